@@ -22,7 +22,7 @@ from statistics import mean
 from fencepost import Command, FencepostError, Wait
 from fencepost.jepsen.cluster.local import LocalCluster
 
-from .outbox import SQLITE, Way, check, measure
+from .outbox import SQLITE, Workload, check, measure
 from .rounds import alternate, machine
 from .snapshots import PAYLOAD, resident_bytes
 
@@ -47,7 +47,7 @@ async def fill(cluster: LocalCluster, count: int) -> None:
 
 async def rate(cluster: LocalCluster, folder: Path, seconds: float) -> float:
     pids = [process.pid for process in cluster.processes.values()]
-    load = (Way("", "done", "sqlite"), 1000, seconds, list(cluster.endpoints.values()), folder, pids)
+    load = (Workload("", "done", "sqlite"), 1000, seconds, list(cluster.endpoints.values()), folder, pids)
     return (await asyncio.to_thread(measure, *load))["rate"]
 
 

@@ -53,7 +53,7 @@ from fencepost.jepsen.cluster.servers import Server, find_program
 from fencepost.runtime.certificates import Authority, replace_files
 from fencepost.runtime.cluster_files import write_new
 
-Call = Callable[[str], Awaitable[Any]]
+ApiCall = Callable[[str], Awaitable[Any]]
 PAYLOAD = {"account": "acct-0001", "cents": 12345}
 
 
@@ -76,7 +76,7 @@ ROWS = (
 class Target(NamedTuple):
     definition: str
     """The keys of the resource's table."""
-    call: Call | None
+    call: ApiCall | None
     """One call by the bare client, if there is one."""
     received: Callable[[], Awaitable[int]]
     """How many different ids have arrived. Raises if the API has received one twice."""
@@ -216,7 +216,7 @@ async def service(folder: Path, row: Row) -> AsyncIterator[Target]:
 
 
 async def drive(
-    call: Call, target: Target, callers: int, row: Row, seconds: float, processes: list[int]
+    call: ApiCall, target: Target, callers: int, row: Row, seconds: float, processes: list[int]
 ) -> tuple[float, float]:
     """Calls a second after a warm-up, and the microseconds of CPU that ``processes`` spend on one."""
     numbers, done, running = itertools.count(), 0, True

@@ -22,7 +22,7 @@ from statistics import median
 
 from fencepost.jepsen.cluster.local import LocalCluster
 
-from .outbox import SQLITE, Way, check, measure
+from .outbox import SQLITE, Workload, check, measure
 from .rounds import alternate, machine
 from .snapshots import filled, resident_bytes, write_snapshot
 
@@ -38,7 +38,14 @@ async def turn(cluster: LocalCluster, folder: Path, size: int, seconds: float) -
         raise RuntimeError(f"{leader['outbox']['operations']} of {size} commands are remembered")
     await cluster.caught_up(leader["commit_index"], *cluster.running(), within_s=600)
     pids = {node: process.pid for node, process in cluster.processes.items()}
-    load = (Way("", "done", "sqlite"), 1000, seconds, list(cluster.endpoints.values()), folder, list(pids.values()))
+    load = (
+        Workload("", "done", "sqlite"),
+        1000,
+        seconds,
+        list(cluster.endpoints.values()),
+        folder,
+        list(pids.values()),
+    )
     figures = await asyncio.to_thread(measure, *load)
     memory = max(resident_bytes(str(pid)) for node, pid in pids.items() if node != leader["node_id"])
     cluster.kill_all()

@@ -60,7 +60,7 @@ DEDUPES = {"table": "table", "ordered": "ordered-lane"}
 """The dedupe setting of each PostgreSQL resource."""
 
 
-class Way(NamedTuple):
+class Workload(NamedTuple):
     """One workload to measure."""
 
     what: str
@@ -69,25 +69,32 @@ class Way(NamedTuple):
     lanes: int = 0
 
 
-LOG = Way("plain proposal, committed", "log")
-WAYS = (
+LOG = Workload("plain proposal, committed", "log")
+WORKLOADS = (
     LOG,
-    Way("SQLite", "done", "sqlite"),
-    Way("SQLite, all in one lane", "done", "sqlite", 1),
-    Way("PostgreSQL, table", "done", "table"),
-    Way("PostgreSQL, ordered-lane, 64 lanes", "done", "ordered", 64),
+    Workload("SQLite", "done", "sqlite"),
+    Workload("SQLite, all in one lane", "done", "sqlite", 1),
+    Workload("PostgreSQL, table", "done", "table"),
+    Workload("PostgreSQL, ordered-lane, 64 lanes", "done", "ordered", 64),
 )
 
 
 def measure(
-    way: Way, submitters: int, seconds: float, endpoints: list[str], folder: Path, processes: list[int]
+    workload: Workload, submitters: int, seconds: float, endpoints: list[str], folder: Path, processes: list[int]
 ) -> dict[str, float]:
     """Run one load process. The CPU time of ``processes`` and their children is measured."""
-    command = [sys.executable, "-m", "benchmarks.load", way.mode, str(submitters), str(seconds), str(VALUE_BYTES)]
+    command = [sys.executable, "-m", "benchmarks.load", workload.mode, str(submitters), str(seconds), str(VALUE_BYTES)]
     command += ["--processes", ",".join(map(str, processes))]
-    if way.resource:
-        acknowledged = folder / f"acknowledged-{way.resource}"
-        command += ["--resource", way.resource, "--lanes", str(way.lanes), "--acknowledged", str(acknowledged)]
+    if workload.resource:
+        acknowledged = folder / f"acknowledged-{workload.resource}"
+        command += [
+            "--resource",
+            workload.resource,
+            "--lanes",
+            str(workload.lanes),
+            "--acknowledged",
+            str(acknowledged),
+        ]
     output = subprocess.run([*command, "--", *endpoints], check=True, capture_output=True, text=True, timeout=300)
     figures: dict[str, float] = json.loads(output.stdout)
     return figures
@@ -97,7 +104,7 @@ async def run(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
     submitters = [int(number) for number in arguments.submitters.split(",")]
     with _postgres(folder) as server:
         url = server.url if server else ""
-        ways = [way for way in WAYS if url or way.resource not in DEDUPES]
+        workloads = [workload for workload in WORKLOADS if url or workload.resource not in DEDUPES]
         definitions = SQLITE
         if url:
             definitions += "".join(
@@ -110,12 +117,12 @@ async def run(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:
             nodes = [process.pid for process in cluster.processes.values()]
             contenders = {}
             for count in submitters:
-                for way in ways:
-                    processes = [*nodes, server.process.pid] if server and way.resource in DEDUPES else nodes
-                    load = (way, count, arguments.seconds, endpoints, folder, processes)
-                    contenders[way, count] = partial(asyncio.to_thread, measure, *load)
+                for workload in workloads:
+                    processes = [*nodes, server.process.pid] if server and workload.resource in DEDUPES else nodes
+                    load = (workload, count, arguments.seconds, endpoints, folder, processes)
+                    contenders[workload, count] = partial(asyncio.to_thread, measure, *load)
             samples = await alternate(contenders, arguments.rounds)
-        executed = await check(folder, sorted({way.resource for way in ways if way.resource}), url)
+        executed = await check(folder, sorted({workload.resource for workload in workloads if workload.resource}), url)
     return summarize(samples, executed)
 
 
@@ -165,15 +172,15 @@ async def _read_postgres(url: str, resource: str) -> list[str]:
         await connection.close()
 
 
-def summarize(samples: dict[tuple[Way, int], list[dict[str, float]]], executed: dict[str, int]) -> dict[str, Any]:
+def summarize(samples: dict[tuple[Workload, int], list[dict[str, float]]], executed: dict[str, int]) -> dict[str, Any]:
     rows = []
-    for (way, count), found in sorted(samples.items(), key=lambda item: item[0][1]):
+    for (workload, count), found in sorted(samples.items(), key=lambda item: item[0][1]):
         log = samples[LOG, count]
         ratios = [ours["rate"] / theirs["rate"] for ours, theirs in zip(found, log, strict=True)]
         rows.append(
             {
                 "submitters": count,
-                "what": way.what,
+                "what": workload.what,
                 "rate": statistics.median(each["rate"] for each in found),
                 "p50_ms": statistics.median(each["p50_ms"] for each in found),
                 "p99_ms": statistics.median(each["p99_ms"] for each in found),

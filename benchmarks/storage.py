@@ -8,7 +8,7 @@ load affects both alike. Figures are medians over the rounds. On a busy machine,
 the rate.
 
 *One at a time*: the next batch is submitted once the previous one is durable, so each pays for two thread switches. The
-raw writes are handed to a thread and back in the same way.
+raw writes are handed to a thread and back in the same workload.
 
 *Pipelined*: the store always has another batch waiting, as on a busy node. Each batch is still its own record and sync.
 The raw writes are a loop in one thread, which shows the limit of the device.

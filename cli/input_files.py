@@ -34,8 +34,7 @@ _OTHER_FORMATS = {
 
 
 class _PolledInput(io.FileIO):
-    """Waits for input in short steps, since a signal that arrives just before a blocking read would not interrupt it.
-    """
+    """Waits in short steps, since a signal that arrives just before a blocking read would not interrupt it."""
 
     def readinto(self, buffer: Any) -> int:
         while not select.select([self], [], [], 0.1)[0]:

@@ -125,9 +125,9 @@ class DevNode:
         from ...runtime.process import run_node
 
         await _create_sources(configuration)
-        return await run_node(configuration, companion=lambda: self._attend(configuration, payload))
+        return await run_node(configuration, companion=lambda: self._watch_definitions(configuration, payload))
 
-    async def _attend(self, configuration: NodeConfiguration, payload: str) -> None:
+    async def _watch_definitions(self, configuration: NodeConfiguration, payload: str) -> None:
         """Print how to use the node, then reload it whenever the definitions change."""
         # A real node reloads on SIGHUP. This one should end with its terminal.
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, signal.raise_signal, signal.SIGTERM)

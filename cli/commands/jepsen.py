@@ -62,7 +62,7 @@ def check(ctx: click.Context, files: tuple[str, ...], steps: int | None) -> None
             render.stream("HistoryVerdict", row)
         elif render.format == "table":
             render.line(f"{row['file']} {row['verdict']}")
-            _tell(render, row, verbose=session.settings.verbose)
+            _explain(render, row, verbose=session.settings.verbose)
     if render.format in ("json", "tsv"):
         render.show("HistoryVerdictList", {"items": rows}, _COLUMNS, rows="items")
     verdicts = {row["verdict"] for row in rows}
@@ -100,7 +100,7 @@ def _explanation(explanation: Explanation, history: History) -> dict[str, Any]:
     }
 
 
-def _tell(render: Renderer, row: dict[str, Any], *, verbose: bool) -> None:
+def _explain(render: Renderer, row: dict[str, Any], *, verbose: bool) -> None:
     """Explain a verdict on stderr, so that stdout keeps one line per file."""
     for explanation in row["explanations"]:
         if verbose:

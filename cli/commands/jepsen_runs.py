@@ -87,7 +87,7 @@ def run(ctx: click.Context, seeds: range, nodes: int | None) -> None:
     for seed in seeds:
         plan = plan_of(seed, nodes=nodes)
         result, _ = run_plan(plan)
-        rows.append(_tell(plan, result))
+        rows.append(_report(plan, result))
     if render.format in ("json", "tsv"):
         render.show("SeedResultList", {"items": rows}, _COLUMNS, rows="items")
     ctx.exit(EXIT_VIOLATED if any(row["verdict"] != "ok" for row in rows) else 0)
@@ -139,7 +139,7 @@ def replay(ctx: click.Context, /, seed: int, shrink: bool, mutant: str, save_pla
             what = " ".join(f"{name}={value}" for name, value in fault.parameters.items())
             session.render.notice(f"{kept:4} {fault.at_ns / SECOND:10.3f} s  {fault.kind:24} {what}")
         session.render.notice(result.failure.text if result.failure else life.world.trace.story())
-    row = _tell(plan, result, mutant)
+    row = _report(plan, result, mutant)
     if session.render.format in ("json", "tsv"):
         session.render.show("SeedResult", row, _COLUMNS)
     ctx.exit(EXIT_VIOLATED if result.failure is not None else 0)
@@ -179,7 +179,7 @@ def _plan(
     return plan
 
 
-def _tell(plan: Plan, result: Result, mutant: str = "") -> dict[str, Any]:
+def _report(plan: Plan, result: Result, mutant: str = "") -> dict[str, Any]:
     """Return the row for one seed's result, and print it now if the output format is line by line."""
     from ...jepsen.proof.replay import replay_command
 

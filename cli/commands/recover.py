@@ -60,10 +60,10 @@ def recover(
     def configure(found: RecoveryPlan) -> Configuration:
         return recovered_configuration(found.identity.node_id, members, found.configuration.retired)
 
-    prospect = preview_recovery(data_dir, incarnation=incarnation or 0)
-    configuration = configure(prospect)
-    inherited = restore_warnings(surviving_outbox(data_dir, prospect.last_index))
-    warnings = consequences(prospect) + ([] if prospect.resumed else inherited.lines)
+    plan = preview_recovery(data_dir, incarnation=incarnation or 0)
+    configuration = configure(plan)
+    inherited = restore_warnings(surviving_outbox(data_dir, plan.last_index))
+    warnings = consequences(plan) + ([] if plan.resumed else inherited.lines)
     if not dry_run:
         # Files that root creates are handed to the directory's owner, but other users cannot do that.
         if os.geteuid() not in (0, owner := (data_dir / IDENTITY).stat().st_uid):
@@ -74,21 +74,21 @@ def recover(
         for warning in warnings:
             session.render.warning(warning)
         if not yes:
-            confirm(f"Recover from {prospect.identity.node_id} alone", cluster_id=prospect.identity.cluster_id)
-        prospect = force_recovery(data_dir, configure, incarnation=incarnation or 0)
+            confirm(f"Recover from {plan.identity.node_id} alone", cluster_id=plan.identity.cluster_id)
+        plan = force_recovery(data_dir, configure, incarnation=incarnation or 0)
     body = {
         "directory": str(data_dir),
-        "cluster_id": prospect.identity.cluster_id,
-        "node": prospect.identity.node_id,
+        "cluster_id": plan.identity.cluster_id,
+        "node": plan.identity.node_id,
         "dry_run": dry_run,
-        "previous_incarnation": prospect.identity.incarnation,
-        "incarnation": prospect.incarnation,
-        "resumed": prospect.resumed,
-        "term": prospect.hard_state.term,
-        "commit_index": prospect.commit_index,
-        "last_index": prospect.last_index,
-        "last_term": prospect.last_term,
-        "previous_configuration": to_wire(Membership.of(prospect.configuration)),
+        "previous_incarnation": plan.identity.incarnation,
+        "incarnation": plan.incarnation,
+        "resumed": plan.resumed,
+        "term": plan.hard_state.term,
+        "commit_index": plan.commit_index,
+        "last_index": plan.last_index,
+        "last_term": plan.last_term,
+        "previous_configuration": to_wire(Membership.of(plan.configuration)),
         "configuration": to_wire(Membership.of(configuration)),
         "uncertain": inherited.uncertain,
         "warnings": warnings,
@@ -105,14 +105,14 @@ def recover(
         Column("members before", lambda row: members_text(row["previous_configuration"])),
         MEMBERS,
     ]
-    footer = list(warnings) if dry_run else _next(prospect.identity.node_id, configuration)
+    footer = list(warnings) if dry_run else _next(plan.identity.node_id, configuration)
     session.render.show("ClusterRecover", body, columns, footer=footer)
 
 
-def consequences(prospect: RecoveryPlan) -> list[str]:
+def consequences(plan: RecoveryPlan) -> list[str]:
     """The warnings shown before a recovery."""
-    node, before = prospect.identity.node_id, prospect.configuration
-    if prospect.resumed:
+    node, before = plan.identity.node_id, plan.configuration
+    if plan.resumed:
         return [f"a recovery of {node} was interrupted; this one completes it"]
     others = [member for member in before.members if member != node]
     found = []
@@ -120,19 +120,19 @@ def consequences(prospect: RecoveryPlan) -> list[str]:
         found.append(f"{node} is the only voter and needs nobody else: starting it is enough")
     elif not before.is_voter(node):
         found.append(f"{node} was not a voter: prefer a node that was one, if any is left")
-    lost = f"everything after index {prospect.last_index} is lost, including acknowledged commands"
+    lost = f"everything after index {plan.last_index} is lost, including acknowledged commands"
     found.append(f"{lost} held only by {', '.join(others)}" if others else lost)
-    if prospect.last_index > prospect.commit_index:
-        first, last = prospect.commit_index + 1, prospect.last_index
+    if plan.last_index > plan.commit_index:
+        first, last = plan.commit_index + 1, plan.last_index
         which = f"entry {last} was" if first == last else f"entries {first} to {last} were"
         found.append(
             f"{which} not known to be committed on {node} and will be: others "
             "may have committed other entries in their place, which are lost, and clients may have been told that "
             "these commands were not executed; a cancellation or failure among them may be wrong"
         )
-    old = prospect.identity.incarnation
+    old = plan.identity.incarnation
     found.append(
-        f"incarnation {prospect.incarnation} begins: nodes of incarnation {old} are refused permanently; "
+        f"incarnation {plan.incarnation} begins: nodes of incarnation {old} are refused permanently; "
         "stop them, move their data directories away, and add them again with empty ones"
     )
     return found

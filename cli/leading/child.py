@@ -65,36 +65,36 @@ class Child:
         pipe = subprocess.PIPE
         # Not an asyncio subprocess: asyncio would kill the watchdog on cleanup, before it has ended the group. Popen
         # blocks only until exec.
-        with subprocess.Popen(program, 0, stdin=pipe, stdout=pipe, start_new_session=True) as dog:  # noqa: ASYNC220
-            assert dog.stdin
-            assert dog.stdout
-            self._orders, orders = dog.stdin, dog.stdin.fileno()
+        with subprocess.Popen(program, 0, stdin=pipe, stdout=pipe, start_new_session=True) as watcher:  # noqa: ASYNC220
+            assert watcher.stdin
+            assert watcher.stdout
+            self._orders, orders = watcher.stdin, watcher.stdin.fileno()
             os.set_blocking(orders, False)
             try:
-                if await asyncio.to_thread(dog.stdout.readline):
+                if await asyncio.to_thread(watcher.stdout.readline):
                     await self._leader.ready()
                     self._extend()
                     self._start(self._command, orders)
-                    while self._is_running() and dog.poll() is None:
+                    while self._is_running() and watcher.poll() is None:
                         self._extend()
                         await asyncio.sleep(POLL_S)
-                    await self._linger(dog)
+                    await self._linger(watcher)
             finally:
-                dog.stdin.close()
-                await self._end(dog)
-        if dog.returncode == watchdog.EXPIRED:
+                watcher.stdin.close()
+                await self._end(watcher)
+        if watcher.returncode == watchdog.EXPIRED:
             raise LeaseLost(f"the lease on scope {self._leader.scope!r} was not renewed in time")
-        if dog.returncode or self.process is None:
-            raise FencepostError(f"the command was killed because its watchdog exited with {dog.returncode}")
+        if watcher.returncode or self.process is None:
+            raise FencepostError(f"the command was killed because its watchdog exited with {watcher.returncode}")
         code = self.process.returncode
         return 128 - code if code < 0 else code
 
-    async def _linger(self, dog: subprocess.Popen[bytes]) -> None:
+    async def _linger(self, watcher: subprocess.Popen[bytes]) -> None:
         """Keep the lease while processes that the command left behind still run, such as gzip in ``tee >(gzip)``."""
         process, since = self.process, now_s()
         if process is None or process.returncode is None or process.returncode < 0:
             return  # The job was ended by a signal or lost its lease, so the rest of it ends too.
-        while dog.poll() is None and not self._is_running() and has_members(process.pid):
+        while watcher.poll() is None and not self._is_running() and has_members(process.pid):
             if now_s() - since >= self.linger_s:
                 self.cut_short = self.linger_s > 0
                 return
@@ -152,21 +152,21 @@ class Child:
                     process.returncode = os.waitstatus_to_exitcode(status)
         return process.poll() is None
 
-    async def _end(self, dog: subprocess.Popen[bytes]) -> None:
+    async def _end(self, watcher: subprocess.Popen[bytes]) -> None:
         """Wait for the watchdog to end the group. If the watchdog dies or is late, kill the group from here."""
         limit = min(now_s(), self._deadline) + self._grace_s
         cancelled = None
-        while dog.poll() is None or self._is_running(0):
+        while watcher.poll() is None or self._is_running(0):
             self._is_running(0)
-            if self.process and (dog.returncode is not None or now_s() > limit):
+            if self.process and (watcher.returncode is not None or now_s() > limit):
                 signal_group(self.process.pid, signal.SIGKILL)
-            dog.send_signal(signal.SIGCONT)
+            watcher.send_signal(signal.SIGCONT)
             try:
                 await asyncio.sleep(EXIT_POLL_S)
             except asyncio.CancelledError as error:  # The lease must not be released while the group runs.
                 cancelled = error
         if self.process:
-            if dog.returncode not in (0, watchdog.EXPIRED):
+            if watcher.returncode not in (0, watchdog.EXPIRED):
                 signal_group(self.process.pid, signal.SIGKILL)
             self.had_terminal = reclaim_terminal(self.process.pid)
         if cancelled:

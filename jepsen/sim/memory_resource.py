@@ -10,7 +10,7 @@ from ...raft.handlers import Permanent, Retryable
 from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
 from ...resources.common.ledger import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence, check_fence
 from ...resources.common.outcomes import Known, failed, replay, superseded, unknown_effect
-from ...resources.common.query import UNTOLD, answer, still_holds
+from ...resources.common.query import UNKNOWN, answer, still_holds
 
 Effect = Callable[[Attempt], bytes]
 """Applies one attempt and returns its result (JSON). May raise ``Permanent`` or ``Retryable``."""
@@ -88,7 +88,7 @@ class FakeResource:
         if self.guarantee is Guarantee.FENCED and (claimed := self._claimed) is not None:
             still_holds(self.name, self.store.fences.get(self.name), self._cluster_id, *claimed)
         elif self.guarantee is Guarantee.FENCED:
-            return UNTOLD
+            return UNKNOWN
         first = self.store.first.get((self.name, attempt.operation_id))
         return answer(attempt, None if first is None else Known(first.digest, first.result), FencingToken(0, 0))
 

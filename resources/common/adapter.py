@@ -23,7 +23,7 @@ def fence_of(stored: StoredFence | None) -> Fence | None:
 
 class Adapter(ABC):
     kind: ClassVar[str]
-    dedupes_by_place = False
+    dedupes_by_position = False
     batch_limit = concurrency = 1
 
     def __init__(self, name: str, effects: Iterable[str], cluster_id: str) -> None:
@@ -47,7 +47,7 @@ class LocalFenceAdapter(Adapter):
     Each call carries one attempt, so a slow attempt delays only its lane.
     """
 
-    refusal_tells = False  # the target may refuse an attempt without looking for earlier ones
+    refusal_is_definite = False  # the target may refuse an attempt without looking for earlier ones
 
     def __init__(self, name: str, effects: Iterable[str], cluster_id: str, concurrency: int) -> None:
         super().__init__(name, effects, cluster_id)
@@ -82,7 +82,7 @@ class LedgerAdapter(Adapter):
     attempts may be sent again. ``time_ns`` is the wall clock for timestamps.
     """
 
-    refusal_tells = True
+    refusal_is_definite = True
 
     def __init__(
         self, name: str, effects: Iterable[str], cluster_id: str, batch_limit: int, time_ns: Callable[[], int]

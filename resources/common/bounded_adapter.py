@@ -19,7 +19,7 @@ Change = Callable[[BoundedLedger, Apply], T]
 
 
 class BoundedAdapter(LedgerAdapter):
-    dedupes_by_place = True
+    dedupes_by_position = True
 
     @abstractmethod
     async def _change(self, token: FencingToken, holder: str, change: Change[T]) -> T:

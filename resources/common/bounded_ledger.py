@@ -14,7 +14,7 @@ import msgspec
 
 from ...raft.core.token import FencingToken
 from ...raft.ports import Answered, Attempt, AttemptOutcome
-from .decisions import Decisions, Place
+from .decisions import Decisions, Position
 from .ledger import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence, check_fence, check_release
 from .outcomes import Known
 from .query import answer
@@ -86,8 +86,8 @@ class BoundedLedger:
         self._kept = kept
         self.changed = False
         self._stored = _Stored() if stored is None else msgspec.convert(stored, _Stored)
-        self._lanes = {lane: _place(place) for lane, place in self._stored.lanes.items()}
-        self._floor = _place(self._stored.floor)
+        self._lanes = {lane: _position(place) for lane, place in self._stored.lanes.items()}
+        self._floor = _position(self._stored.floor)
         self._known = {each.operation_id: each for each in self._stored.operations}
 
     def to_builtins(self) -> Any:
@@ -188,9 +188,9 @@ class BoundedLedger:
         surplus = len(self._known) - self._kept
         if surplus <= 0:
             return
-        for record in sorted(self._known.values(), key=_place_of)[:surplus]:
+        for record in sorted(self._known.values(), key=_position_of)[:surplus]:
             del self._known[record.operation_id]
-            self._floor = max(self._floor, _place_of(record))
+            self._floor = max(self._floor, _position_of(record))
         # The floor already covers lane positions at or below it.
         self._lanes = {lane: place for lane, place in self._lanes.items() if place > self._floor}
 
@@ -247,11 +247,11 @@ def read_refusals(resource: str, rows: Sequence[Sequence[Any]]) -> list[Refusal]
     ]
 
 
-def _place(stored: tuple[str, str]) -> Place:
+def _position(stored: tuple[str, str]) -> Position:
     return (int(stored[0]), int(stored[1]))
 
 
-def _place_of(record: Record) -> Place:
+def _position_of(record: Record) -> Position:
     return (int(record.incarnation), int(record.index))
 
 

@@ -41,7 +41,7 @@ class Claim:
             self._check_newest(newest)
         except ResourceUnavailable as error:
             if self._restored is None:
-                _log.error("ledger was restored", resource=self._resource, reason=error.message)
+                _log.error("ledger_restored", resource=self._resource, reason=error.message)
             self._restored = error
         if self._restored is not None and not claiming:
             raise self._restored.with_traceback(None)

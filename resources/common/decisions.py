@@ -10,7 +10,7 @@ from ...raft.core.entry import new_tuple
 from ...raft.ports import Attempt, AttemptOutcome, AttemptStatus
 from .outcomes import BEHIND, Known, doubt, replay, succeeded, superseded
 
-Place = tuple[int, int]
+Position = tuple[int, int]
 """(incarnation, log index): indexes are comparable only within one incarnation."""
 
 
@@ -21,11 +21,11 @@ class Decisions:
         self.attempts = attempts
         self._incarnation = incarnation
         self.known: dict[str, Known] = {}
-        self.reached: dict[str, Place] = {}
+        self.reached: dict[str, Position] = {}
         """The position of the latest applied command of each lane."""
-        self.forgotten: dict[str, Place] = {}
+        self.forgotten: dict[str, Position] = {}
         """For each lane, the position up to which the ledger has dropped its records."""
-        self.floor: Place = (0, 0)
+        self.floor: Position = (0, 0)
         """The position up to which the ledger has dropped records of all lanes."""
         self.blocked: set[str] = set()
         self.outcomes = [BEHIND] * len(attempts)
@@ -99,5 +99,5 @@ class Decisions:
                 self.moved[lane] = attempt.index
 
 
-def _forgotten(subject: str, attempt: Attempt, up_to: Place) -> AttemptOutcome:
+def _forgotten(subject: str, attempt: Attempt, up_to: Position) -> AttemptOutcome:
     return doubt(f"{subject} keeps no records up to index {up_to[1]}, so {attempt.index} was either applied or skipped")

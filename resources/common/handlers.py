@@ -14,7 +14,7 @@ from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Foun
 from ...raft.settings import BOOL, PAUSE, choice, count, setting
 from .adapter import LocalFenceAdapter
 from .outcomes import replayed, waits
-from .query import UNTOLD, Lookup, past_horizon
+from .query import UNKNOWN, Lookup, past_horizon
 from .registration import ResourceSettings
 
 TIMEOUT_NS = 30 * SECOND
@@ -75,7 +75,7 @@ class HandlerAdapter(LocalFenceAdapter):
     async def query(self, attempt: Attempt) -> Answered:
         """Call the effect's query for a command in doubt."""
         if self._fence is None:
-            return UNTOLD
+            return UNKNOWN
         lookup = await self._call_query(self._fence.token, self._fence.holder, attempt)
         return Answered(lookup.found, lookup.result)
 

@@ -28,10 +28,10 @@ def document(kind: str = "") -> Syntax:
     name = re.split(r"[/+.-]", kind.partition(";")[0].strip().lower())[-1]
     syntax = _DOCUMENTS.get(name, _untyped)
     # A field with nothing around it is the whole document.
-    return lambda slot: _enveloping(syntax, slot) if (slot.before + slot.after).strip() else None
+    return lambda slot: _unless_enveloped(syntax, slot) if (slot.before + slot.after).strip() else None
 
 
-def _enveloping(syntax: Syntax, slot: Slot) -> Escape | None:
+def _unless_enveloped(syntax: Syntax, slot: Slot) -> Escape | None:
     """Choose the escaping for a slot, but leave ``{payload}`` unescaped if the template is only an envelope for it.
 
     That is the case if the payload is already XML, CSV or form data, and stands where elements, rows or fields go.
@@ -171,9 +171,9 @@ def _csv(slot: Slot) -> Escape:
     return escape
 
 
-def _warning(event: str, next_step: str) -> Callable[[], None]:
+def _warning(reason: str, next_step: str) -> Callable[[], None]:
     """Return a function that logs the warning at its first call only."""
-    return cache(lambda: _log.warning(event, next_step=next_step))
+    return cache(lambda: _log.warning("ambiguous_template_value", reason=reason, next_step=next_step))
 
 
 _DOCUMENTS: dict[str, Syntax] = {

@@ -18,8 +18,8 @@ class Row(NamedTuple):
     index: int  # type: ignore[assignment]  # shadows tuple.index, which is unused
 
 
-class Sifted(NamedTuple):
-    gone: list[int]
+class PruneResult(NamedTuple):
+    expired: list[int]
     """The sequence numbers to delete."""
     begin: int
     """The next pass starts after this sequence number."""
@@ -27,13 +27,13 @@ class Sifted(NamedTuple):
     """Whether another pass may find more."""
 
 
-def sift(rows: Sequence[Row], *, below: int, newest: int, begin: int, limit: int) -> Sifted:
+def choose_pruned(rows: Sequence[Row], *, below: int, newest: int, begin: int, limit: int) -> PruneResult:
     """Choose among ``rows``, the first ``limit`` rows after ``begin``.
 
     The cluster has forgotten indexes under ``below``. Row ``newest`` stays, because numbering continues from it.
     """
-    gone = [row.accepted for row in rows if row.ours and row.index < below and row.accepted < newest]
-    going = set(gone)
+    expired = [row.accepted for row in rows if row.ours and row.index < below and row.accepted < newest]
+    going = set(expired)
     stays = next((row.accepted for row in rows if row.ours and row.accepted not in going), 0)
     end = stays - 1 if stays else rows[-1].accepted if rows else begin
-    return Sifted(gone, end, len(rows) == limit and (end > begin or bool(gone)))
+    return PruneResult(expired, end, len(rows) == limit and (end > begin or bool(expired)))

@@ -13,7 +13,7 @@ from ...raft.ports import Answered, Attempt, AttemptOutcome, Found
 from .ledger import StoredFence, check_fence, check_kept
 from .outcomes import Known, doubt, replayed, waits
 
-UNTOLD = Answered(Found.UNKNOWN)
+UNKNOWN = Answered(Found.UNKNOWN)
 NOTHING_FORGOTTEN = (0, 0)
 FIRST_INCARNATION = 1
 
@@ -47,7 +47,7 @@ def answer(
     # Log indexes are comparable only within one incarnation. After a restore we cannot tell in which incarnation the
     # earlier attempts were made, so the answer is unknown.
     is_above = claimed.incarnation == FIRST_INCARNATION and attempt.index > forgotten[1]
-    return Answered(Found.NOT_APPLIED) if is_above else UNTOLD
+    return Answered(Found.NOT_APPLIED) if is_above else UNKNOWN
 
 
 class Lookup(NamedTuple):

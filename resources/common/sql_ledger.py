@@ -26,7 +26,7 @@ from .outcomes import BEHIND, unknown, waits
 _log = get_logger(__name__)
 
 
-class Again(Exception):
+class RetryWithSavepoints(Exception):
     """Roll back and execute the batch again, with savepoints."""
 
     def __init__(self, *, contended: bool = False) -> None:
@@ -48,7 +48,7 @@ class Lookups:
     def needed(self, token: FencingToken, attempts: Sequence[Attempt]) -> bool:
         """Whether to look the batch up first.
 
-        If not, the caller must raise :class:`Again` unless every attempt is applied and recorded.
+        If not, the caller must raise :class:`RetryWithSavepoints` unless every attempt is applied and recorded.
         """
         previous, self._all_new_under = self._all_new_under, None
         return previous != token or {attempt.number for attempt in attempts} != {1}
@@ -115,7 +115,7 @@ def refusable(resource: str, token: FencingToken, operations: int) -> Iterator[l
     except (ResourceUnavailable, BatchRefused) as error:
         if not refusal:
             raise
-        _log.warning("refusal could not be recorded", resource=resource, error=str(error))
+        _log.warning("refusal_not_recorded", resource=resource, error=str(error))
     if refusal:
         log_refusal(resource, refusal[0].code, token, operations)
         raise refusal[0]

@@ -24,9 +24,9 @@ from ..common.errors import unavailable
 from ..common.ledger import StoredFence, check_release
 from ..common.outcomes import failed, succeeded, unknown_effect, waits
 from ..common.payload_template import NotBindable
-from ..common.query import UNTOLD
+from ..common.query import UNKNOWN
 from .calls import Calls
-from .effect import FileEffect, Plan, Step, Waits
+from .effect import Deferred, FileEffect, Plan, Step
 from .state import State
 from .store import FileStore
 
@@ -79,7 +79,7 @@ class FileResource(BoundedAdapter):
         state = await self._call(self._store.load)
         claimed = self._claimed.held(state.ledger.fence)
         # A power loss can still undo a commit whose files are not in place and synced.
-        return state.ledger.find(attempt, claimed) if claimed and self._store.is_completed(state) else UNTOLD
+        return state.ledger.find(attempt, claimed) if claimed and self._store.is_completed(state) else UNKNOWN
 
     async def release(self, token: FencingToken, holder: str, owner: str) -> bool:
         def decide(state: State, _: Plan) -> bool:
@@ -121,5 +121,5 @@ class FileResource(BoundedAdapter):
             return succeeded(encode({"files": plan.add(steps, attempt)}))
         except NotBindable as reason:
             return failed(reason)
-        except Waits as reason:
+        except Deferred as reason:
             return waits(str(reason))

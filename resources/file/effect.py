@@ -111,7 +111,7 @@ def _check_writable(name: str, at: int) -> None:
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
 
 
-class Waits(Exception):
+class Deferred(Exception):
     """The command must wait because of a problem with the folder, not with the command."""
 
 
@@ -130,7 +130,7 @@ class Plan:
     folders: set[str] = field(default_factory=set)
 
     def add(self, steps: Sequence[Step], attempt: Attempt) -> list[dict[str, Any]]:
-        """Plan all steps or none, and return their results. Raises :class:`NotBindable` or :class:`Waits`."""
+        """Plan all steps or none, and return their results. Raises :class:`NotBindable` or :class:`Deferred`."""
         values = Values(attempt)
         ahead = Plan(self.calls, self.root, self.device, dict(self.lines), dict(self.writes), dict(self.appends))
         ahead.folders = set(self.folders)
@@ -143,7 +143,7 @@ class Plan:
         above = {"/".join(parts[:depth]) for depth in range(1, len(parts))}
         if path in self.folders or any(folder in self.writes or folder in self.appends for folder in above):
             raise NotBindable(f"{path!r} is a file for one command of the batch and a folder for another")
-        size = self._look(path)
+        size = self._size_of(path)
         if not appends:
             if path in self.lines:
                 raise NotBindable(f"{path!r} is appended to, and cannot be replaced as a whole")
@@ -154,13 +154,13 @@ class Plan:
             raise NotBindable(f"{path!r} exists and was not created by appending")
         offset, before = self.appends.get(path, (self.lines.get(path, 0), b""))
         if (size or 0) != offset:
-            raise Waits(f"{path!r} holds {size or 0} bytes and should hold {offset}: another program writes to it")
+            raise Deferred(f"{path!r} holds {size or 0} bytes and should hold {offset}: another program writes to it")
         self.appends[path] = (offset, before + content)
         self.lines[path] = offset + len(before) + len(content)
         self.folders |= above
         return {"path": path, "offset": offset + len(before)}
 
-    def _look(self, path: str) -> int | None:
+    def _size_of(self, path: str) -> int | None:
         """The file's current size, or None if it is missing. Raises :class:`NotBindable` for an unusable path."""
         try:
             found = open_parent(self.calls, self.root, path, create=False)
@@ -178,7 +178,7 @@ class Plan:
         except FileNotFoundError:
             return None
         except PermissionError as error:
-            raise Waits(f"{path!r} cannot be written: {error.strerror}") from error
+            raise Deferred(f"{path!r} cannot be written: {error.strerror}") from error
         except OSError as error:
             if error.errno not in (errno.ELOOP, errno.ENOTDIR, errno.ENAMETOOLONG):
                 raise

@@ -135,10 +135,10 @@ class FileStore:
             self._commit(epoch, state, plan)
             self._complete(state)
         else:
-            self._stand(epoch)
+            self._check_not_revoked(epoch)
         return answer
 
-    def _stand(self, epoch: Epoch) -> None:
+    def _check_not_revoked(self, epoch: Epoch) -> None:
         """Raise :class:`Revoked` if a successor has taken over.
 
         A batch that commits nothing has no rename that could fail. Without this check, a deposed leader could fail a
@@ -231,7 +231,7 @@ class FileStore:
             self._remove(name)
         # Finish other leaders' interrupted removals before reading the state.
         for name in self._calls.list(self._at("trash")):
-            self._bury(self._at("trash", name))
+            self._empty_and_remove(self._at("trash", name))
         self._entered = mine
         return True
 
@@ -242,20 +242,20 @@ class FileStore:
 
     def _remove(self, name: str) -> None:
         """Remove an epoch. Afterwards nothing can be created in it or renamed out of it."""
-        grave = self._at("trash", secrets.token_hex(8))
+        trashed = self._at("trash", secrets.token_hex(8))
         with contextlib.suppress(FileNotFoundError):
-            self._calls.rename(self._at("epochs", name), grave)
-            self._bury(grave)
+            self._calls.rename(self._at("epochs", name), trashed)
+            self._empty_and_remove(trashed)
 
-    def _bury(self, grave: str) -> None:
+    def _empty_and_remove(self, trashed: str) -> None:
         # A system call that has already resolved the folder can still create or move a file in it,
         # so empty it repeatedly until rmdir succeeds.
         while True:
             try:
-                for name in self._calls.list(grave):
+                for name in self._calls.list(trashed):
                     with contextlib.suppress(FileNotFoundError):
-                        self._calls.unlink(os.path.join(grave, name))
-                self._calls.rmdir(grave)
+                        self._calls.unlink(os.path.join(trashed, name))
+                self._calls.rmdir(trashed)
                 return
             except FileNotFoundError:
                 return

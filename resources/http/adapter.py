@@ -205,7 +205,7 @@ class HttpResource(LocalFenceAdapter):
             raise unavailable(self.name, why, self.remedy(why)) from error
         except NoAnswer as error:
             return unknown(f"no answer: {self._secrets.hide(str(error))}")
-        return await self._judged(attempt, reply)
+        return await self._outcome_of(attempt, reply)
 
     async def _send(self, method: str, url: str, headers: Mapping[str, str], body: bytes | None = None) -> Reply:
         """Send a request. Follows a redirect only if it adds or drops a trailing slash.
@@ -222,7 +222,7 @@ class HttpResource(LocalFenceAdapter):
                     return await self._client.request(method, twin, headers=headers, content=body, whole=False)
         return reply
 
-    async def _judged(self, attempt: Attempt, reply: Reply) -> AttemptOutcome:
+    async def _outcome_of(self, attempt: Attempt, reply: Reply) -> AttemptOutcome:
         if self._proxy is not None and (outcome := self._proxy.outcome(reply)):
             # The proxy never resends a request that is in doubt, so only the API can decide it.
             lookup = await self._ask(attempt) if outcome.status is AttemptStatus.DOUBT else Lookup()

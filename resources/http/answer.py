@@ -19,7 +19,7 @@ from ..common.http_secrets import Secrets
 from ..common.outcomes import RESULT_BYTES_MAX, failed, waits
 
 REMEMBERED = 10_000
-AWAY = frozenset({502, 503, 504})
+GATEWAY_ERRORS = frozenset({502, 503, 504})
 """Gateway errors, which say nothing about the response stored under a key."""
 REPLAYED_HEADERS = ("Idempotent-Replayed", "Idempotency-Replayed")
 CONFLICTS = ("in-progress", "retry", "failed", "succeeded")
@@ -122,7 +122,7 @@ class StoredErrors:
         # A 303 points at the result of a request that was processed, so a retry would get the same response.
         if reply.status == 303 or (is_replay(reply.headers) and reply.status >= 300):
             return True
-        if reply.status < 500 or reply.status in AWAY or not self._limit:
+        if reply.status < 500 or reply.status in GATEWAY_ERRORS or not self._limit:
             self._last.pop(operation_id, None)
             return False
         digest = hashlib.blake2b(b"%d %b" % (reply.status, reply.body), digest_size=16).digest()

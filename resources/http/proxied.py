@@ -52,18 +52,18 @@ class ProxyLink:
 
         Raises :class:`FenceError` or :class:`ResourceUnavailable`.
         """
-        said = await self._request("POST", "claim", headers, expected="upstream_keyed")
+        fields = await self._request("POST", "claim", headers, expected="upstream_keyed")
         # A proxy that only observes lets a stale leader pass.
-        fenced = said["upstream_keyed"] is True and said.get("mode") == "enforce"
+        fenced = fields["upstream_keyed"] is True and fields.get("mode") == "enforce"
         self.guarantee = Guarantee.FENCED if fenced else Guarantee.KEYED
         self.guarantee_reason = _FENCED_REASON if fenced else _KEYED_REASON
-        if said.get("mode") != "enforce":
+        if fields.get("mode") != "enforce":
             self.guarantee_reason = "the proxy only observes: it counts stale tokens and refuses none"
-        previous = said.get("previous")
+        previous = fields.get("previous")
         if not isinstance(previous, str):
             return None
         incarnation, _, term = previous.partition(".")
-        return Fence(FencingToken(int(incarnation), int(term)), str(said.get("previous_holder", "")))
+        return Fence(FencingToken(int(incarnation), int(term)), str(fields.get("previous_holder", "")))
 
     async def mode(self, headers: Mapping[str, str]) -> ModeReport:
         """The proxy's mode and counters. Raises :class:`ResourceUnavailable`."""
@@ -76,14 +76,14 @@ class ProxyLink:
         except (NotSent, NoAnswer) as error:
             raise ResourceUnavailable(f"resource {self._name!r}: its proxy does not answer: {error}") from error
         self.raise_for(reply)
-        said = _json(reply)
-        if reply.status != 200 or expected not in said:
+        fields = _json(reply)
+        if reply.status != 200 or expected not in fields:
             raise ResourceUnavailable(
                 f"resource {self._name!r}: {self._url}{path} is not a fencepost proxy: HTTP {reply.status}",
                 next_step=f"correct url under [resources.{self._name}], or set proxied = false",
             )
-        self.seen = _report(said)
-        return said
+        self.seen = _report(fields)
+        return fields
 
     def raise_for(self, reply: Reply) -> None:
         """Raises the :class:`FenceError` that the proxy has answered with."""
@@ -116,13 +116,13 @@ class ProxyLink:
         return failed(why)
 
 
-def _report(said: Mapping[str, Any]) -> ModeReport:
+def _report(fields: Mapping[str, Any]) -> ModeReport:
     """``guarded`` stays empty, because the proxy checks every request."""
     names = ("observed_ns", "unfenced", "would_reject", "last_unfenced_ns")
-    counts = {name: said[name] for name in names if isinstance(said.get(name), int)}
-    return OFF._replace(mode=FenceMode(said.get("mode", FenceMode.OFF)), **counts)
+    counts = {name: fields[name] for name in names if isinstance(fields.get(name), int)}
+    return OFF._replace(mode=FenceMode(fields.get("mode", FenceMode.OFF)), **counts)
 
 
 def _json(reply: Reply) -> dict[str, Any]:
-    said = json_or_text(reply.body)
-    return said if isinstance(said, dict) else {}
+    fields = json_or_text(reply.body)
+    return fields if isinstance(fields, dict) else {}

@@ -21,9 +21,18 @@ from ..common.adapter import LedgerAdapter, fence_of
 from ..common.decisions import Decisions
 from ..common.ledger import StoredFence, check_fence, check_release
 from ..common.outcomes import Known, again
-from ..common.pruning import Row, sift
-from ..common.query import UNTOLD, answer
-from ..common.sql_ledger import Again, BatchRefused, Lookups, OneByOne, fence_in, operation_rows, refusable, refusal_row
+from ..common.pruning import Row, choose_pruned
+from ..common.query import UNKNOWN, answer
+from ..common.sql_ledger import (
+    BatchRefused,
+    Lookups,
+    OneByOne,
+    RetryWithSavepoints,
+    fence_in,
+    operation_rows,
+    refusable,
+    refusal_row,
+)
 from ..common.tls import TlsFiles
 from . import tables
 from .batch import Batch
@@ -68,7 +77,7 @@ class PostgresResource(LedgerAdapter):
     ) -> None:
         super().__init__(name, effects, cluster_id, batch_limit, time_ns)
         self.dedupe = dedupe
-        self.dedupes_by_place = dedupe is Dedupe.ORDERED_LANE
+        self.dedupes_by_position = dedupe is Dedupe.ORDERED_LANE
         self._lane_results = lane_results
         self._statements = {effect: Statement(name, effect, definition.sql) for effect, definition in effects.items()}
         self._connection = LedgerConnection(
@@ -125,12 +134,12 @@ class PostgresResource(LedgerAdapter):
             return singly.outcomes
 
     async def query(self, attempt: Attempt) -> Answered:
-        row = await self._look(tables.QUERY, self.name, attempt.operation_id, attempt.lane)
+        row = await self._fetch_row(tables.QUERY, self.name, attempt.operation_id, attempt.lane)
         stored, newest = fence_in(self.name, row)
         self._claimed.check(stored, newest)
         claimed = self._claimed.held(stored)
         if claimed is None:
-            return UNTOLD
+            return UNKNOWN
         known = None if row["digest"] is None else Known(row["digest"], row["result"])
         return answer(attempt, known, claimed, (row["forgotten_incarnation"], row["forgotten_index"]))
 
@@ -139,15 +148,15 @@ class PostgresResource(LedgerAdapter):
         async with self._lock, self._fenced(token, holder) as (connection, _, newest):
             begin, in_lanes = self._claimed.pruned, self.dedupe is Dedupe.TABLE
             found = await connection.fetch(tables.READ_OLDEST, self.name, token.incarnation, begin, limit, in_lanes)
-            sifted = sift([Row(*row) for row in found], below=below, newest=newest, begin=begin, limit=limit)
-            await connection.execute(tables.DELETE_OPERATIONS, self.name, sifted.gone)
-        self._claimed.pruned = sifted.begin
-        return sifted.more
+            pruned = choose_pruned([Row(*row) for row in found], below=below, newest=newest, begin=begin, limit=limit)
+            await connection.execute(tables.DELETE_OPERATIONS, self.name, pruned.expired)
+        self._claimed.pruned = pruned.begin
+        return pruned.more
 
     async def _read_fence(self) -> StoredFence | None:
-        return fence_in(self.name, await self._look(tables.READ_FENCE, self.name))[0]
+        return fence_in(self.name, await self._fetch_row(tables.READ_FENCE, self.name))[0]
 
-    async def _look(self, statement: str, *parameters: Any) -> Any:
+    async def _fetch_row(self, statement: str, *parameters: Any) -> Any:
         async with self._lock, self._connection.transaction() as connection:
             return await connection.fetchrow(statement, *parameters)
 
@@ -180,7 +189,7 @@ class PostgresResource(LedgerAdapter):
             async with self._fenced(token, holder) as (connection, _, _):
                 await self._guard.step(connection, self._statements.values(), mode, quiet_ns, self._time_ns)
         report = await self.mode()
-        _log.info("fence mode", resource=self.name, mode=report.mode.value, guarded=report.guarded)
+        _log.info("fence_mode_set", resource=self.name, mode=report.mode.value, guarded=report.guarded)
         return report
 
     async def close(self) -> None:
@@ -196,14 +205,14 @@ class PostgresResource(LedgerAdapter):
             with contextlib.suppress(Migrated):
                 try:
                     return await self._transact(token, holder, attempts)
-                except Again as error:
+                except RetryWithSavepoints as error:
                     return await self._transact(token, holder, attempts, careful=True, alone=error.contended)
         raise BatchRefused(again("a table or function was altered while the statement executed"))
 
     async def _transact(
         self, token: FencingToken, holder: str, attempts: Sequence[Attempt], careful: bool = False, alone: bool = False
     ) -> list[AttemptOutcome]:
-        """One transaction over the batch. Raises :class:`Again` or :class:`Migrated` if it must be repeated."""
+        """One transaction over the batch. Raises :class:`RetryWithSavepoints` or :class:`Migrated` to repeat it."""
         batch = Decisions(attempts, token.incarnation)
         # Lane positions have to be read, and the lookup shares that round trip.
         look_up = self._lookups.needed(token, attempts) or any(attempt.lane for attempt in attempts)
@@ -216,7 +225,7 @@ class PostgresResource(LedgerAdapter):
                     await self._read_known(connection, batch)
                 await Batch(connection, batch, careful=careful, alone=alone).run(self._statements)
                 if not (look_up or batch.all_applied):
-                    raise Again
+                    raise RetryWithSavepoints
                 await self._guard.batch_done(connection)
                 await self._catalog.executed(connection, {attempt.effect for attempt, _ in batch.applied})
                 try:
@@ -224,7 +233,7 @@ class PostgresResource(LedgerAdapter):
                 except Exception as error:
                     if look_up or sqlstate(error) != UNIQUE_VIOLATION:
                         raise
-                    raise Again from error
+                    raise RetryWithSavepoints from error
         except BaseException:
             self._guard.forget()
             raise

@@ -14,7 +14,7 @@ from ..common.outcomes import (
     waits,
 )
 from ..common.payload_template import NotBindable
-from ..common.sql_ledger import Again
+from ..common.sql_ledger import RetryWithSavepoints
 from .connection import Session
 from .effect import Statement
 from .errors import Cause, cause_of, outcome_of
@@ -27,9 +27,9 @@ FAILURES_SHARE = 16
 class Batch:
     """Executes attempts in order. Consecutive attempts of one effect form a run, which is sent in one round trip.
 
-    Nearly every batch succeeds, so the first try uses no savepoints, and any failure raises :class:`Again`. The batch
-    is then repeated with ``careful``: each run gets a savepoint, and a failing run is bisected to find the attempt at
-    fault. With ``alone``, every run has just one attempt.
+    Nearly every batch succeeds, so the first try uses no savepoints, and any failure raises
+    :class:`RetryWithSavepoints`. The batch is then repeated with ``careful``: each run gets a savepoint, and a failing
+    run is bisected to find the attempt at fault. With ``alone``, every run has just one attempt.
     """
 
     def __init__(self, session: Session, decisions: Decisions, *, careful: bool, alone: bool) -> None:
@@ -43,7 +43,7 @@ class Batch:
         """True on the fast path, where either every attempt is executed and succeeds, or the whole batch raises."""
 
     async def run(self, statements: Mapping[str, Statement]) -> None:
-        """Raises :class:`Again`, or an error that is about the server and not about an attempt."""
+        """Raises :class:`RetryWithSavepoints`, or an error that is about the server and not about an attempt."""
         decisions = self._decisions
         self._plain = plain = (
             not self._careful
@@ -51,7 +51,7 @@ class Batch:
             and decisions.are_all_due()
         )
         for position, attempt in enumerate(decisions.attempts):
-            if not plain and self._run and self._run.bears_on(attempt, decisions):
+            if not plain and self._run and self._run.must_precede(attempt, decisions):
                 await self._send()
             if plain or decisions.is_due(position):
                 statement = statements.get(attempt.effect)
@@ -69,7 +69,7 @@ class Batch:
             values = statement.bind(attempt)
         except NotBindable as error:
             if not self._careful:
-                raise Again from error
+                raise RetryWithSavepoints from error
             return failed(error)
         size = size_of(values)
         if self._run is None or self._alone or not self._run.takes(statement, size):
@@ -81,7 +81,7 @@ class Batch:
     async def _prepare(self, statement: Statement) -> AttemptOutcome | None:
         """None if the server accepts the statement, otherwise the outcome of the attempt that needs it."""
         if not self._careful:
-            raise Again
+            raise RetryWithSavepoints
         await self._send()
         error = await statement.describe(self._session)
         if error is None:
@@ -99,7 +99,7 @@ class Batch:
         except Exception as error:
             if self._careful or cause_of(error) is Cause.SERVER:
                 raise
-            raise Again(contended=cause_of(error) is Cause.CONTENTION) from error
+            raise RetryWithSavepoints(contended=cause_of(error) is Cause.CONTENTION) from error
 
     async def _exchange(self, run: _Run, positions: list[int]) -> None:
         results = await run.statement.run(self._session, [run.values[position] for position in positions])
@@ -113,7 +113,7 @@ class Batch:
         """Execute in one exchange, or in parts until each failing attempt is alone."""
         attempts = self._decisions.attempts
         positions = [position for position in positions if attempts[position].lane not in self._decisions.blocked]
-        if not positions or (error := await self._session.apart(self._exchange, run, positions)) is None:
+        if not positions or (error := await self._session.in_savepoint(self._exchange, run, positions)) is None:
             return
         outcome = outcome_of(error, run.statement.explain(error))
         if len(positions) == 1:
@@ -150,7 +150,7 @@ class _Run:
             self._lanes[attempt.lane] = attempt.index
         self._bytes += size
 
-    def bears_on(self, attempt: Attempt, decisions: Decisions) -> bool:
+    def must_precede(self, attempt: Attempt, decisions: Decisions) -> bool:
         """Whether this run must be sent before ``attempt`` can be decided, because they share an id or a lane."""
         index = self._lanes.get(attempt.lane)
         if index is not None and (attempt.index <= index or attempt.operation_id in decisions.known):

@@ -72,7 +72,7 @@ class Catalog:
                 continue
             if cause_of(error) in (Cause.MISSING, Cause.CONTENTION):
                 _log.warning(
-                    "effect waits for its table", resource=self._resource, effect=statement.effect, reason=str(error)
+                    "effect_waits_for_table", resource=self._resource, effect=statement.effect, reason=str(error)
                 )
             elif strictly:
                 raise statement.error(statement.explain(error)) from error

@@ -97,7 +97,7 @@ class Session:
     async def execute(self, sql: str, *parameters: Any) -> None:
         await (self.fetch(sql, *parameters) if parameters else self.driver.execute(sql))
 
-    async def apart(self, work: Callable[..., Awaitable[object]], *arguments: Any) -> Exception | None:
+    async def in_savepoint(self, work: Callable[..., Awaitable[object]], *arguments: Any) -> Exception | None:
         """Call ``work`` in a savepoint and return its error, if any. An error about the server is raised."""
         await self.execute("SAVEPOINT apart")
         try:

@@ -80,7 +80,7 @@ class Statement:
 
     async def describe(self, connection: Session) -> Exception | None:
         """Learn each parameter's type, and whether a column would round it. Returns the server's error, if any."""
-        if error := await connection.apart(self._prepare, connection):
+        if error := await connection.in_savepoint(self._prepare, connection):
             return error
         for index, wanted in enumerate(self._types):
             cast = rf"(\${index + 1}\s*::\s*|cast\s*\(\s*\${index + 1}\s+as\s+)"
@@ -88,7 +88,7 @@ class Statement:
             if re.search(rf"{cast}(date|real|float[48]?|double)\b", self.sql, re.IGNORECASE):
                 self._types[index] = wanted.throughout(cast=True)
             elif wanted.name in ("numeric", "numeric[]") and not re.search(rounded, self.sql, re.IGNORECASE):
-                await connection.apart(self._find_scale, connection, index)
+                await connection.in_savepoint(self._find_scale, connection, index)
         return None
 
     async def _find_scale(self, connection: Session, index: int) -> None:

@@ -69,7 +69,7 @@ class Guard:
         mode = FenceMode(row["mode"])
         self.seen = ModeReport(mode, row["since_ns"], row["observed_ns"], 0, 0, 0, [], [])
         await self._count(connection)
-        await self._look(connection, mode, frozenset(row["tables"]))
+        await self._read_guarded(connection, mode, frozenset(row["tables"]))
         return self.seen
 
     async def claimed(self, connection: Any, statements: Iterable[Statement]) -> None:
@@ -80,7 +80,7 @@ class Guard:
             return
         await connection.execute(FOLD, self._resource)
         await connection.execute(f"SET LOCAL lock_timeout = {PATIENCE_MS}")
-        await self._stand(connection, report.mode, self._tables | await _planned(connection, statements))
+        await self._install_triggers(connection, report.mode, self._tables | await _planned(connection, statements))
 
     async def step(
         self,
@@ -98,7 +98,7 @@ class Guard:
             # Checked before blocking other writers, and again once they have committed.
             check_step(self._resource, self.seen, wanted, quiet_ns, time_ns())
             tables = self._tables | await _planned(connection, statements)
-            await self._stand(connection, wanted, tables, strictly=True)
+            await self._install_triggers(connection, wanted, tables, strictly=True)
             await self._count(connection)
             now_ns = time_ns()
             if check_step(self._resource, self.seen._replace(mode=found), wanted, quiet_ns, now_ns):
@@ -123,7 +123,7 @@ class Guard:
         written = {row["name"] for row in await connection.fetch(READ_WRITTEN)}
         if not written <= self._tables:
             await connection.execute(f"SET LOCAL lock_timeout = {PATIENCE_MS}")
-            await self._stand(connection, self.seen.mode, self._tables | written)
+            await self._install_triggers(connection, self.seen.mode, self._tables | written)
         if await self._count(connection) >= FOLD_AT:
             await connection.execute(FOLD, self._resource)
 
@@ -144,7 +144,9 @@ class Guard:
         )
         return int(row["fresh"])
 
-    async def _stand(self, connection: Any, mode: FenceMode, tables: frozenset[str], *, strictly: bool = False) -> None:
+    async def _install_triggers(
+        self, connection: Any, mode: FenceMode, tables: frozenset[str], *, strictly: bool = False
+    ) -> None:
         """Create the missing triggers of ``mode``.
 
         Triggers of the observe mode may stay. Triggers fire in order of name, so the enforcing one refuses a statement
@@ -154,18 +156,18 @@ class Guard:
         for row in await connection.fetch(READ_TABLES, sorted(tables), name):
             if not row["guardable"] or row["guarded"]:
                 continue
-            error = await connection.apart(connection.execute, _trigger(row["name"], name, self._resource, mode))
+            error = await connection.in_savepoint(connection.execute, _trigger(row["name"], name, self._resource, mode))
             if error is None:
                 continue
             if strictly and sqlstate(error) != "42501":
                 raise error
-            _log.warning("table not guarded", resource=self._resource, table=row["name"], reason=str(error))
+            _log.warning("table_not_guarded", resource=self._resource, table=row["name"], reason=str(error))
         before = self._tables
-        await self._look(connection, mode, tables)
+        await self._read_guarded(connection, mode, tables)
         if self._tables != before and not strictly:
             await connection.execute(WRITE_TABLES, self._resource, sorted(self._tables))
 
-    async def _look(self, connection: Any, mode: FenceMode, tables: frozenset[str]) -> None:
+    async def _read_guarded(self, connection: Any, mode: FenceMode, tables: frozenset[str]) -> None:
         rows = await connection.fetch(READ_TABLES, sorted(tables), _trigger_name(self._resource, mode))
         self._tables = tables | {row["name"] for row in rows}
         self.seen = self.seen._replace(

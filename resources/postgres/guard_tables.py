@@ -35,7 +35,7 @@ CREATE TABLE fencepost.modes (
     observed_ns bigint NOT NULL,
     tables text[] NOT NULL DEFAULT '{{}}'
 );
--- A row a statement, and no row that two programs meet at. What is rolled back is not there.
+-- One row per unfenced statement, so that writers never contend for a row. Rolled-back statements are not counted.
 CREATE TABLE fencepost.unfenced (
     resource text NOT NULL,
     relation text NOT NULL,
@@ -46,7 +46,7 @@ CREATE TABLE fencepost.unfenced (
 );
 ALTER TABLE fencepost.unfenced REPLICA IDENTITY FULL;
 CREATE INDEX unfenced_by_resource ON fencepost.unfenced (resource);
--- What these add up to, once the holder of the fence has taken them away.
+-- The totals per writer. The leader moves rows from unfenced into this table.
 CREATE TABLE fencepost.writers (
     resource text NOT NULL,
     relation text NOT NULL,
@@ -57,7 +57,7 @@ CREATE TABLE fencepost.writers (
     last_ns bigint NOT NULL,
     PRIMARY KEY (resource, relation, role, application, low)
 );
--- The latch stands where the mode does: not even another program goes back by mistake.
+-- These triggers keep other programs from lowering the mode by mistake.
 CREATE FUNCTION fencepost.latch() RETURNS trigger LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $latch$
 BEGIN
     IF TG_OP = 'UPDATE' THEN
@@ -69,7 +69,8 @@ BEGIN
 END $latch$;
 CREATE TRIGGER latch BEFORE UPDATE OR DELETE ON fencepost.modes FOR EACH ROW EXECUTE FUNCTION fencepost.latch();
 CREATE TRIGGER latch_all BEFORE TRUNCATE ON fencepost.modes FOR EACH STATEMENT EXECUTE FUNCTION fencepost.latch();
--- Called for what has not passed a fence; the mode is the trigger's own, so no old snapshot shows another one.
+-- Called for a statement that has not passed a fence. The mode is an argument of the trigger, not read from a table,
+-- so that a transaction with an old snapshot cannot see an earlier mode.
 CREATE FUNCTION fencepost.guard() RETURNS trigger LANGUAGE plpgsql {_SAFE} AS $guard$
 DECLARE
     low boolean := coalesce(current_setting('fencepost.low', true) = txid_current()::text, false);
@@ -89,8 +90,8 @@ BEGIN
         USING ERRCODE = '{TOKEN_MISSING}', HINT = 'Submit it as a command, or call fencepost.show_token first.';
 END $guard$;
 REVOKE ALL ON FUNCTION fencepost.guard() FROM PUBLIC;
--- For programs that an effect has given its token: compared under the lock that leaders meet at, until the transaction
--- ends. Whoever stands still with it is ended as a leader is.
+-- Lets another program write under a token that an effect has given it. The fence row stays locked until the
+-- transaction ends, and the idle timeout ends a frozen caller, just as it ends a frozen leader.
 CREATE FUNCTION fencepost.show_token(resource text, cluster text, incarnation bigint, term bigint) RETURNS void
 LANGUAGE plpgsql {_SAFE} AS $show$
 BEGIN

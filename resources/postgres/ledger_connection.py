@@ -69,7 +69,7 @@ class LedgerConnection(PostgresConnection):
         for (table,) in await session.fetch(tables.READ_WITHOUT_IDENTITY):
             alter = f"ALTER TABLE fencepost.{table} REPLICA IDENTITY FULL"
             restore = f"SET LOCAL lock_timeout = {self._bounds.lock_ns // 1_000_000}"
-            if error := await session.apart(
+            if error := await session.in_savepoint(
                 session.execute, f"SET LOCAL lock_timeout = {PATIENCE_MS};{alter};{restore}"
             ):
                 _log.warning("replica_identity_missing", resource=self._name, reason=str(error), next_step=alter)

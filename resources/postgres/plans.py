@@ -86,7 +86,7 @@ class ScaleProbe(NamedTuple):
         return scale if not await self._overflow(sql, fits) and await self._overflow(sql, overflows) else None
 
     async def _overflow(self, sql: str, value: str) -> str:
-        error: Any = await self.session.apart(self._plan, sql, value)
+        error: Any = await self.session.in_savepoint(self._plan, sql, value)
         return (error.detail or "") if error and sqlstate(error) == _OVERFLOW else ""
 
     async def _plan(self, sql: str, value: str | None) -> str:

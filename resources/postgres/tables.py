@@ -34,7 +34,7 @@ CREATE TABLE fencepost.fence (
     term bigint NOT NULL,
     holder text NOT NULL
 );
--- Every rise of the fence, so that an audit can tell what was the lowest acceptable token when.
+-- Every claim, so that an audit can tell which token was current for each command.
 CREATE TABLE fencepost.claims (
     sequence bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     resource text NOT NULL,
@@ -45,7 +45,7 @@ CREATE TABLE fencepost.claims (
     claimed_ns bigint NOT NULL
 );
 -- `accepted` rises with every acceptance of one resource, because each happens under its fence's row lock.
--- The key is the second line of defence: even a look-up that fails cannot let one operation in twice.
+-- The primary key is a second line of defence: it rejects a repeated operation id even if the lookup missed it.
 CREATE TABLE fencepost.operations (
     resource text NOT NULL,
     operation_id text NOT NULL,
@@ -63,8 +63,8 @@ CREATE TABLE fencepost.operations (
     PRIMARY KEY (operation_id, resource)
 );
 CREATE INDEX operations_by_acceptance ON fencepost.operations (resource, accepted);
--- How far each lane has come, and up to where its operations were given up. An index is only comparable
--- within one incarnation.
+-- Each lane's position, and the position up to which its records were pruned. Indexes are comparable only within
+-- one incarnation.
 CREATE TABLE fencepost.lanes (
     resource text NOT NULL,
     lane text NOT NULL,

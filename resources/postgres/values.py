@@ -235,7 +235,7 @@ def _check_time(name: str, value: str, kind: str) -> None:
 @functools.cache
 def _warn_of_nanoseconds(name: str) -> None:
     """Not an error: many clocks print nanoseconds, and no PostgreSQL time type could store them."""
-    _log.warning("PostgreSQL rounds times to microseconds", parameter=name)
+    _log.warning("time_rounded_to_microseconds", parameter=name)
 
 
 def _array(name: str, value: Any, wanted: Type, dimension: int = 1) -> list[Any]:

@@ -21,7 +21,7 @@ class Interrupted(Exception):
     """The call timed out, or its leader was deposed."""
 
 
-class Call:
+class HandlerCall:
     """An async function runs on the current loop, a plain one on a thread. Its first argument is its context."""
 
     def __init__(self, function: Callable[..., Any], *arguments: Any, around: Sequence[AroundHook] = ()) -> None:

@@ -23,7 +23,7 @@ from ..common.handlers import TIMEOUT_NS
 from ..common.outcomes import RESULT_BYTES_MAX, again, failed, replayed, succeeded, unknown, waits
 from ..common.query import Lookup
 from .around import AroundHook
-from .call import Call, HandlerCrashed, Interrupted, printable
+from .call import HandlerCall, HandlerCrashed, Interrupted, printable
 
 Handler = Callable[[EffectContext, Any], Any]
 """``handler(context, payload)``, plain or async. The payload is decoded JSON, or else bytes. The result must be
@@ -85,7 +85,7 @@ class HandlerRunner:
         self._handlers: dict[str, Handler] = {}
         self._queries: dict[str, Handler] = {}
         self._threads: ThreadPoolExecutor | None = None
-        self._calls: dict[Call, FencingToken] = {}
+        self._calls: dict[HandlerCall, FencingToken] = {}
         self._on_threads: dict[str, Future[Any]] = {}
         """Plain handlers that have not returned, by operation id. They may outlive their attempt."""
         self._overruns: dict[tuple[str, str, int], Future[Any]] = {}
@@ -138,7 +138,7 @@ class HandlerRunner:
         log = self._log.bind(resource=self.name, token=str(leader.token))
         context = ClaimContext(leader.token, leader.holder, leader.cluster_id, time.monotonic() + timeout_s, log)
         try:
-            await Call(self._claim, context, around=self._around).run(self._threads, timeout_s)
+            await HandlerCall(self._claim, context, around=self._around).run(self._threads, timeout_s)
         except FenceError:
             raise
         except Exception as error:
@@ -172,7 +172,7 @@ class HandlerRunner:
         except values.InvalidValue as error:
             return failed(f"payload: {error}")
         context = self._context(leader, attempt, timeout_s)
-        call = Call(self._handlers[attempt.effect], context, payload, around=self._around)
+        call = HandlerCall(self._handlers[attempt.effect], context, payload, around=self._around)
         self._calls[call] = leader.token
         try:
             result = await call.run(threads, timeout_s, partial(self._track, attempt.operation_id))
@@ -202,12 +202,12 @@ class HandlerRunner:
             return Lookup()
         context = self._context(leader, attempt, timeout_s)
         try:
-            call = Call(query, context, _decode(attempt.payload), around=self._around)
+            call = HandlerCall(query, context, _decode(attempt.payload), around=self._around)
             answer = await call.run(self._threads, timeout_s)
         except FenceError:
             raise
         except Exception as error:
-            context.log.warning("query raised", exc_info=error)
+            context.log.warning("query_raised", exc_info=error)
             return Lookup()
         if answer is None or answer is False:
             return Lookup(Found.UNKNOWN if answer is None else Found.NOT_APPLIED)
@@ -241,10 +241,10 @@ class HandlerRunner:
         try:
             encoded = values.encode(result)
         except Exception as error:  # Encoding may execute the result's own code.
-            context.log.warning("result is not JSON and is not kept", error=printable(error))
+            context.log.warning("result_not_json", error=printable(error))
             return b"null"
         if len(encoded) > RESULT_BYTES_MAX:
-            context.log.warning("result is too large and is not kept", bytes=len(encoded), limit=RESULT_BYTES_MAX)
+            context.log.warning("result_too_large", bytes=len(encoded), limit=RESULT_BYTES_MAX)
             return b"null"
         return encoded
 

@@ -29,7 +29,7 @@ from ..common.outcomes import (
     waits,
 )
 from ..common.payload_template import NotBindable
-from ..common.query import UNTOLD, answer
+from ..common.query import UNKNOWN, answer
 from ..common.tls import ClientTls
 from . import script as script
 from .connection import RedisConnection
@@ -72,7 +72,7 @@ class RedisResource(LedgerAdapter):
         super().__init__(name, effects, cluster_id, batch_limit, time_ns)
         self._forget_after_ns = forget_after_ns
         self._assume_no_failover = assume_no_failover
-        self.dedupes_by_place = forget_after_ns > 0
+        self.dedupes_by_position = forget_after_ns > 0
         prefix = script.key_prefix(name)
         self._keys = [prefix + key for key in script.KEYS]
         self._templates = {
@@ -138,9 +138,9 @@ class RedisResource(LedgerAdapter):
             )
         claimed = self._claimed.held(self._stored(*fence))
         if claimed is None:
-            return UNTOLD
+            return UNKNOWN
         if not record:
-            return UNTOLD if partial or self._forget_after_ns else answer(attempt, None, claimed)
+            return UNKNOWN if partial or self._forget_after_ns else answer(attempt, None, claimed)
         kept = script.unpack(record)
         return answer(attempt, Known(kept[script.RECORD_DIGEST], result_json(kept[script.RECORD_RESULT])), claimed)
 

@@ -86,7 +86,7 @@ local cluster, token, holder, now, claimed, forget_before = unpack(ARGV)
 local attempts = ARGV[7] ~= '' and cmsgpack.unpack(ARGV[7]) or nil
 local RESULT_BYTES_MAX = 65536
 
--- 1. Cluster, then fence: before anything else, because a stale leader must hear that it is stale.
+-- 1. Check the cluster and the fence first, so that a deposed leader always learns that it is deposed.
 local stored = redis.call('HMGET', fence, 'cluster', 'token', 'holder', 'partial')
 local function answer(code, outcomes)
   -- A replica can join at any time, and lowers the guarantee.
@@ -106,7 +106,7 @@ if attempts and claimed ~= '' and (not stored[2] or stored[2] < claimed) then re
 if stored[2] and token < stored[2] then return refuse('STALE', 'STALE_LEADER') end
 if stored[2] == token and stored[3] ~= holder then return refuse('DUPLICATE', 'DUPLICATE_GENERATION') end
 
--- 2. Advance. A server that has no room says so here, at the first write, and not between an effect and its record.
+-- 2. Raise the fence. A full server refuses this first write, and so never fails between an effect and its record.
 local sequence = redis.call('INCRBY', accepted, 0)
 if not stored[2] or token > stored[2] then
   redis.call('HSET', fence, 'cluster', cluster, 'token', token, 'holder', holder)
@@ -114,7 +114,7 @@ if not stored[2] or token > stored[2] then
 end
 if not attempts then return answer('PASSED') end
 
--- Writes that change nothing: a user who may not record an effect is refused before the effect, not after it.
+-- These writes change nothing. They make a user who may not write the ledger fail before the effect, not after it.
 redis.call('HSET', fence, 'cluster', cluster)
 if forget_before ~= '' then
   redis.call('ZADD', applied, 'XX', 0, '')
@@ -124,7 +124,7 @@ if forget_before ~= '' then
   end
 end
 
--- 3. Redis does not roll back. An effect of several commands takes note of what it changes, and puts it back itself.
+-- 3. Redis does not roll back, so an effect of several commands saves what it changes and undoes it after a failure.
 local function note(words)
   local name, key = words[1], words[2]
   if READ[name] then return function() end end
@@ -199,11 +199,11 @@ local function run(commands)
     end
   end
   local result = cmsgpack.pack(replies)
-  -- The effect is done: a result that cannot be kept does not undo it.
+  -- The effect has succeeded even if its result is too large or inexact to keep.
   return exact and #result <= RESULT_BYTES_MAX and result or ''
 end
 
--- 4. Dedupe, lane, effect, record: one attempt after the other.
+-- 4. For each attempt in order: deduplicate, check the lane, apply the effect and record it.
 local outcomes, blocked, any_partial = {}, {}, stored[4]
 for place, attempt in ipairs(attempts) do
   local id, digest, effect, lane, index, try, commands, status, error = unpack(attempt, 1, 9)
@@ -231,7 +231,7 @@ for place, attempt in ipairs(attempts) do
       if code then
         outcome = {code, why}
         if code == 'D' then
-          -- Recorded, so that the steps that remain are not repeated if this answer is lost.
+          -- Record the partial effect, so that its steps are not repeated if this answer is lost.
           redis.call('HSET', fence, 'partial', 1, 'partial:' .. id, why)
           any_partial = true
         end

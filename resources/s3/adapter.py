@@ -24,7 +24,7 @@ from ..common.compare_and_set import CompareAndSet
 from ..common.ledger import StoredFence
 from ..common.outcomes import failed, succeeded, unknown_effect, waits
 from ..common.payload_template import NotBindable
-from ..common.query import UNTOLD
+from ..common.query import UNKNOWN
 from .effect import S3Effect, Step, run_all
 from .object import S3Object, S3Place
 from .signature import Credentials
@@ -103,7 +103,7 @@ class S3Resource(BoundedAdapter):
     async def query(self, attempt: Attempt) -> Answered:
         ledger = await self._ledger()
         claimed = self._claimed.held(ledger.fence)
-        return UNTOLD if claimed is None else ledger.find(attempt, claimed)
+        return UNKNOWN if claimed is None else ledger.find(attempt, claimed)
 
     async def release(self, token: FencingToken, holder: str, owner: str) -> bool:
         return await self._change(
@@ -134,7 +134,7 @@ class S3Resource(BoundedAdapter):
         try:
             await self._change(token, holder, lambda ledger, _: ledger.refuse(token, holder, operations, code, now_ns))
         except (ResourceUnavailable, ConfigurationError) as reason:
-            _log.warning("refusal not recorded", resource=self.name, reason=str(reason))
+            _log.warning("refusal_not_recorded", resource=self.name, reason=str(reason))
 
 
 class _Batch:

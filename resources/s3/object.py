@@ -128,8 +128,8 @@ class S3Object:
 
         Those releases also ignore conditions while they lack read quorum (#21603), which cannot be probed directly.
         """
-        beside = f".probe-{secrets.token_hex(8)}"
-        reply = await self._send("PUT", _PROBE, self._if_match(NO_SUCH_ETAG), beside)
+        suffix = f".probe-{secrets.token_hex(8)}"
+        reply = await self._send("PUT", _PROBE, self._if_match(NO_SUCH_ETAG), suffix)
         if reply.status == 429 or reply.status >= 500:
             raise self._unavailable(reply)
         if reply.status == 200:
@@ -138,10 +138,10 @@ class S3Object:
                 "while they lack read quorum, so a deposed leader could overwrite the object"
             )
             _log.warning("keyed, not fenced", resource=self._name, reason=self.shortfall)
-            await self._send("DELETE", b"", {}, beside)
+            await self._send("DELETE", b"", {}, suffix)
 
     async def _probe(self, condition: dict[str, str], *, made: bool) -> None:
-        reply = await self._send("PUT", _PROBE, condition, beside=".probe")
+        reply = await self._send("PUT", _PROBE, condition, suffix=".probe")
         if reply.status in (409, 412) or (made and reply.status == 200):
             return
         if reply.status in (200, 501):
@@ -153,9 +153,9 @@ class S3Object:
             )
         raise self._unavailable(reply)
 
-    async def read(self, beside: str = "") -> Versioned:
+    async def read(self, suffix: str = "") -> Versioned:
         try:
-            reply = await self._send("GET", b"", {}, beside)
+            reply = await self._send("GET", b"", {}, suffix)
         except AnswerLost as error:
             raise self._unreachable("cannot be read", error) from error
         if reply.status == 200 and reply.headers.get("ETag"):
@@ -176,7 +176,8 @@ class S3Object:
             if not self._versioned and reply.headers.get("x-amz-version-id", "null") != "null":
                 self._versioned = True
                 _log.warning(
-                    "the store reports object versions: with versioning, every batch keeps a full copy",
+                    "bucket_is_versioned",
+                    reason="with versioning, every batch keeps a full copy of the object",
                     resource=self._name,
                     next_step="expire noncurrent versions with a lifecycle rule",
                 )
@@ -188,18 +189,18 @@ class S3Object:
             raise AnswerLost(f"the store answered {reply.status} {_code(reply)}")
         raise self._unavailable(reply)
 
-    async def _send(self, method: str, data: bytes, headers: dict[str, str], beside: str = "") -> Reply:
+    async def _send(self, method: str, data: bytes, headers: dict[str, str], suffix: str = "") -> Reply:
         """Send a request, and retry after a 429. Throttling is normal: Cloudflare R2 allows one write per second."""
         for _ in range(THROTTLED_TRIES - 1):
-            reply = await self._send_once(method, data, headers, beside)
+            reply = await self._send_once(method, data, headers, suffix)
             if reply.status != 429:
                 return reply
             pause_s = retry_after_ns(reply.headers, self._time_ns()) / 1e9 if "Retry-After" in reply.headers else 1.0
             await asyncio.sleep(min(pause_s, THROTTLED_PAUSE_S_MAX))
-        return await self._send_once(method, data, headers, beside)
+        return await self._send_once(method, data, headers, suffix)
 
-    async def _send_once(self, method: str, data: bytes, headers: dict[str, str], beside: str) -> Reply:
-        parts = urlsplit(self._url + beside)
+    async def _send_once(self, method: str, data: bytes, headers: dict[str, str], suffix: str) -> Reply:
+        parts = urlsplit(self._url + suffix)
         all_headers = signed(
             method,
             parts.netloc,
@@ -211,7 +212,7 @@ class S3Object:
             now_ns=self._time_ns(),
         )
         try:
-            return await self.client.request(method, self._url + beside, headers=all_headers, content=data or None)
+            return await self.client.request(method, self._url + suffix, headers=all_headers, content=data or None)
         except NotSent as error:
             raise self._unreachable("cannot be reached", error) from error
         except NoAnswer as error:

@@ -29,7 +29,7 @@ from ..common.outcomes import RESULT_BYTES_MAX, failed, succeeded, unknown, unkn
 from ..common.query import Lookup
 from ..common.tls import ClientTls
 from . import protocol
-from .protocol import Action, Call, Command, Reply, Token
+from .protocol import Action, Command, Reply, Token, WorkerCall
 
 DESCRIBE_INTERVAL_S = 5.0
 """How often a leader asks which effects the service has, so that its status follows a deploy."""
@@ -217,7 +217,7 @@ class ServiceResource(HandlerAdapter):
     async def _send(self, action: Action, token: FencingToken, holder: str, attempt: Attempt | None = None) -> Reply:
         """Raises :class:`NotSent`, :class:`NoAnswer`, :class:`InvalidValue`, or the target's :class:`FenceError`."""
         timeout_s = CLAIM_TIMEOUT_S if attempt is None else self._timeout_s(attempt.effect)
-        call = Call(
+        call = WorkerCall(
             action=action,
             time=int(time.time()),
             resource=self.name,

@@ -89,7 +89,7 @@ class Command(Struct, kw_only=True, omit_defaults=True):
         return AttemptWithMetadata.of(fields, self.metadata)
 
 
-class Call(Struct, kw_only=True, omit_defaults=True):
+class WorkerCall(Struct, kw_only=True, omit_defaults=True):
     action: Action
     time: int
     """Seconds since the Unix epoch."""

@@ -22,9 +22,18 @@ from ..common.decisions import Decisions
 from ..common.ledger import StoredFence, check_fence, check_release
 from ..common.modes import check_step
 from ..common.outcomes import Known
-from ..common.pruning import Row, sift
-from ..common.query import UNTOLD, answer
-from ..common.sql_ledger import Again, BatchRefused, Lookups, OneByOne, fence_in, operation_rows, refusable, refusal_row
+from ..common.pruning import Row, choose_pruned
+from ..common.query import UNKNOWN, answer
+from ..common.sql_ledger import (
+    BatchRefused,
+    Lookups,
+    OneByOne,
+    RetryWithSavepoints,
+    fence_in,
+    operation_rows,
+    refusable,
+    refusal_row,
+)
 from . import tables
 from .batch import Batch
 from .connection import SqliteConnection
@@ -137,7 +146,7 @@ class SqliteResource(LedgerAdapter):
                 if not statement.checked:
                     statement.check(connection)
             except TableMissing as error:
-                _log.warning("effect waits for its table", resource=self.name, effect=effect, reason=str(error))
+                _log.warning("effect_waits_for_table", resource=self.name, effect=effect, reason=str(error))
 
     def _release(self, token: FencingToken, holder: str, owner: str) -> bool:
         with self._connection.transaction() as connection:
@@ -157,16 +166,16 @@ class SqliteResource(LedgerAdapter):
             self._claimed.check(stored, newest)
             claimed = self._claimed.held(stored)
             known = self._known(connection, [attempt]).get(attempt.operation_id)
-        return UNTOLD if claimed is None else answer(attempt, known, claimed)
+        return UNKNOWN if claimed is None else answer(attempt, known, claimed)
 
     def _forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
         with self._fenced(token, holder) as (connection, _, newest):
             begin = self._claimed.pruned
             found = connection.execute(tables.READ_OLDEST, (self.name, token.incarnation, begin, limit))
-            sifted = sift([Row(*row) for row in found], below=below, newest=newest, begin=begin, limit=limit)
-            connection.execute(tables.DELETE_OPERATIONS, (json.dumps(sifted.gone),))
-        self._claimed.pruned = sifted.begin
-        return sifted.more
+            pruned = choose_pruned([Row(*row) for row in found], below=below, newest=newest, begin=begin, limit=limit)
+            connection.execute(tables.DELETE_OPERATIONS, (json.dumps(pruned.expired),))
+        self._claimed.pruned = pruned.begin
+        return pruned.more
 
     def _tables(self) -> frozenset[str]:
         """The tables that the statements checked so far write to."""
@@ -181,9 +190,9 @@ class SqliteResource(LedgerAdapter):
             now_ns = self._time_ns()
             if check_step(self.name, self._guard.read(connection), mode, quiet_ns, now_ns):
                 self._guard.set(connection, mode, now_ns)
-                self._guard.stand(connection, self._tables())
+                self._guard.install_triggers(connection, self._tables())
         report = self._read_mode()
-        _log.info("fence mode", resource=self.name, mode=report.mode.value, guarded=report.guarded)
+        _log.info("fence_mode_set", resource=self.name, mode=report.mode.value, guarded=report.guarded)
         return report
 
     def _stored_fence(self, connection: sqlite3.Connection) -> tuple[StoredFence | None, int]:
@@ -224,11 +233,11 @@ class SqliteResource(LedgerAdapter):
         while True:
             try:
                 return self._transact(token, holder, batch)
-            except Again:
+            except RetryWithSavepoints:
                 batch.careful = True
 
     def _transact(self, token: FencingToken, holder: str, batch: Batch) -> list[AttemptOutcome]:
-        """One transaction over the batch. Raises :class:`Again` if it must be repeated."""
+        """One transaction over the batch. Raises :class:`RetryWithSavepoints` if it must be repeated."""
         decisions = Decisions(batch.attempts, token.incarnation)
         look_up = self._lookups.needed(token, batch.attempts)
         try:
@@ -243,13 +252,13 @@ class SqliteResource(LedgerAdapter):
                 if passes:
                     self._guard.leave(connection)
                 if not (look_up or decisions.all_applied):
-                    raise Again
+                    raise RetryWithSavepoints
                 try:
                     self._record(connection, token, holder, decisions)
                 except sqlite3.IntegrityError as error:
                     if look_up:
                         raise
-                    raise Again from error
+                    raise RetryWithSavepoints from error
         except BaseException:
             self._guard.forget()
             raise

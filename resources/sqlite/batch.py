@@ -17,7 +17,7 @@ from ..common.outcomes import (
     waits,
 )
 from ..common.payload_template import NotBindable
-from ..common.sql_ledger import Again
+from ..common.sql_ledger import RetryWithSavepoints
 from .connection import primary_code
 from .effect import Statement, TableMissing
 
@@ -43,8 +43,8 @@ class Batch:
     """Executes attempts in order.
 
     Savepoints are slow and failures are rare, so the first round uses none and merges consecutive plain inserts into
-    one statement. Any failure raises :class:`Again`. The batch is then repeated with ``careful``, where each attempt
-    has its own savepoint and fails alone.
+    one statement. Any failure raises :class:`RetryWithSavepoints`. The batch is then repeated with ``careful``,
+    where each attempt has its own savepoint and fails alone.
     """
 
     def __init__(self, attempts: Sequence[Attempt], statements: Mapping[str, Statement], statement_ns: int) -> None:
@@ -57,7 +57,7 @@ class Batch:
         """Attempts that aborted the whole transaction, by position."""
 
     def run(self, connection: sqlite3.Connection, decisions: Decisions) -> None:
-        """Raises :class:`Again`, or an ``OperationalError`` that is about the file and not about an attempt."""
+        """Raises :class:`RetryWithSavepoints`, or an ``OperationalError`` that is about the file, not an attempt."""
         connection.set_progress_handler(self._is_overdue, STEPS_PER_CHECK)
         try:
             merging = not self.careful and decisions.are_all_due()
@@ -103,7 +103,7 @@ class Batch:
         return outcome
 
     def _insert_all(self, connection: sqlite3.Connection, run: list[Attempt]) -> bool:
-        """Insert one row for each attempt, or raise ``Again``. False, with nothing done, if they cannot be merged."""
+        """Insert all rows with merged statements. Returns False, with nothing done, if they cannot be merged."""
         statement = self._statements.get(run[0].effect)
         if statement is None or not statement.checked or statement.multi is None:
             return False
@@ -113,10 +113,10 @@ class Batch:
         except NotBindable:
             return False
         except (sqlite3.OperationalError, *_DEFINITE) as error:
-            raise Again from error
+            raise RetryWithSavepoints from error
         if inserted != len(run):
             statement.multi = None  # A view, trigger or conflict clause skips rows.
-            raise Again
+            raise RetryWithSavepoints
         return True
 
     def _undo(
@@ -125,16 +125,16 @@ class Batch:
         """Roll back the attempt that raised ``error`` and return its outcome."""
         if primary_code(error) == sqlite3.SQLITE_INTERRUPT:
             self._decided[position] = again(f"interrupted after {self._statement_ns / 1e9:g} s (statement_timeout)")
-            raise Again from error
+            raise RetryWithSavepoints from error
         if not self.careful:
-            raise Again from error
+            raise RetryWithSavepoints from error
         # Code 0: the sqlite3 module could not decode a returned string.
         if not isinstance(error, _DEFINITE) and primary_code(error) not in (0, sqlite3.SQLITE_ERROR):
             raise error  # The file is locked, full or damaged.
         if not connection.in_transaction:
             # INSERT OR ROLLBACK, or a trigger, rolled back the whole transaction. Skip it in the next round.
             self._decided[position] = failed(error)
-            raise Again from error
+            raise RetryWithSavepoints from error
         connection.execute("ROLLBACK TO attempt")
         if not isinstance(error, _DEFINITE):
             try:

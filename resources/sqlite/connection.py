@@ -122,9 +122,11 @@ class SqliteConnection:
         if self.shortfall:
             _log.warning("not durable", resource=self._name, reason=self.shortfall)
         elif mode != "wal":
-            _log.warning("not in WAL mode: readers block commits", resource=self._name, journal_mode=mode)
+            _log.warning("not_in_wal_mode", resource=self._name, journal_mode=mode, reason="readers block commits")
         if tables := [name for (name,) in connection.execute(_UNENFORCED_KEYS)]:
-            _log.warning("foreign keys are not enforced: set foreign_keys = true", resource=self._name, tables=tables)
+            _log.warning(
+                "foreign_keys_not_enforced", resource=self._name, tables=tables, next_step="set foreign_keys = true"
+            )
 
     def _write_ahead(self, connection: sqlite3.Connection) -> None:
         """Switch to WAL, if the file system allows it: readers do not block commits, and a commit takes one sync."""

@@ -58,7 +58,7 @@ class Guard:
 
     def __init__(self, resource: str) -> None:
         self._resource = resource
-        self._stands_for: frozenset[str] | None = None
+        self._installed_for: frozenset[str] | None = None
         """Tables whose guards were checked since the last claim."""
         self.seen = OFF
 
@@ -87,18 +87,18 @@ class Guard:
     def set(self, connection: sqlite3.Connection, mode: FenceMode, now_ns: int) -> None:
         connection.execute(_WRITE, (self._resource, mode.value, now_ns, now_ns))
         connection.execute(_WRITE_FORMAT, (FORMAT, FORMAT))
-        self._stands_for = None
+        self._installed_for = None
 
     def forget(self) -> None:
         """Check the guards again at the next transaction."""
-        self._stands_for = None
+        self._installed_for = None
 
     def enter(self, connection: sqlite3.Connection, tables: frozenset[str]) -> bool:
         """Install the guards and exempt this fenced transaction. If True, call :meth:`leave` before committing."""
         if connection.execute(_ANY).fetchone() is None:
             return False
         if self.read(connection).mode is not FenceMode.OFF:
-            self.stand(connection, tables)
+            self.install_triggers(connection, tables)
         # Even in mode off: another resource may guard the same tables.
         connection.execute(_ENTER, (self._resource,))
         return True
@@ -107,15 +107,15 @@ class Guard:
     def leave(connection: sqlite3.Connection) -> None:
         connection.execute(_LEAVE)
 
-    def stand(self, connection: sqlite3.Connection, tables: frozenset[str]) -> None:
+    def install_triggers(self, connection: sqlite3.Connection, tables: frozenset[str]) -> None:
         """Create the missing triggers."""
-        if self._stands_for == tables:
+        if self._installed_for == tables:
             return
         there = {name for (name,) in connection.execute(_TABLES)}
         for table in sorted(tables & there):
             for verb in ("INSERT", "UPDATE", "DELETE"):
                 connection.execute(self._trigger(table, verb))
-        self._stands_for = tables
+        self._installed_for = tables
         self.report(connection, tables)
 
     def _trigger(self, table: str, verb: str) -> str:

@@ -68,7 +68,7 @@ async def _convert(session: Session, stored: list[bytes], texts: dict[bytes, str
     async def convert_all() -> None:
         texts.update((cell, converted.decode()) for cell, converted in await session.fetch(_TO_UTF8, stored))
 
-    error = await session.apart(convert_all)
+    error = await session.in_savepoint(convert_all)
     if error and not sqlstate(error).startswith("22"):
         raise error
     if error and (half := len(stored) // 2):

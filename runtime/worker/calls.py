@@ -14,12 +14,12 @@ from ...raft.logs import get_logger
 from ...raft.ports import Attempt, AttemptStatus, Found, Guarantee
 from ...resources.python.runner import HandlerRunner, Leader
 from ...resources.service import protocol
-from ...resources.service.protocol import Call, EffectDescription, Reply
+from ...resources.service.protocol import EffectDescription, Reply, WorkerCall
 from ...transport.http.messages import HttpAnswer
 from ..embedding.outbox import Outbox
 from .secrets import WorkerSecrets
 
-_CALLS = msgspec.json.Decoder(Call)
+_CALLS = msgspec.json.Decoder(WorkerCall)
 _OUTCOMES = {status: outcome for outcome, status in protocol.STATUSES.items() if outcome != "missing"}
 _FINDINGS = {Found.APPLIED: "done", Found.NOT_APPLIED: "not_applied", Found.UNKNOWN: "unknown"}
 _WEAKEST_FIRST = (Guarantee.NAKED, Guarantee.KEYED, Guarantee.FENCED)
@@ -64,7 +64,7 @@ class CallHandler:
         reply.call, reply.error = storable(header(protocol.CALL_HEADER)), storable(reply.error)
         return HttpAnswer(status, msgspec.json.encode(reply))
 
-    def _accepted(self, method: str, header: Callable[[str], str], body: bytes) -> Call:
+    def _accepted(self, method: str, header: Callable[[str], str], body: bytes) -> WorkerCall:
         if method != "POST":
             raise _Refused(405, "it is not a POST")
         if len(body) > protocol.CALL_BYTES_MAX:
@@ -83,7 +83,7 @@ class CallHandler:
             raise _Refused(401, f"its time differs from the worker's clock by more than {protocol.CLOCK_SKEW_MAX_S} s")
         return call
 
-    def _runner(self, call: Call) -> HandlerRunner | None:
+    def _runner(self, call: WorkerCall) -> HandlerRunner | None:
         """Created on first use, so that handlers may be registered after the worker, and threads start after a fork."""
         guarantee = self._outbox._guarantees().get(call.resource)
         if guarantee is None:
@@ -100,7 +100,7 @@ class CallHandler:
             self._runners[call.resource] = runner
         return self._runners[call.resource]
 
-    async def _reply(self, call: Call) -> Reply:
+    async def _reply(self, call: WorkerCall) -> Reply:
         runner = self._runner(call)
         if call.action == "describe":
             effects = {} if runner is None else runner.effects
@@ -126,7 +126,7 @@ class CallHandler:
         return await _execute(runner, leader, attempt, timeout_s)
 
 
-def _attempt_of(call: Call) -> Attempt:
+def _attempt_of(call: WorkerCall) -> Attempt:
     if call.command is None:
         raise _Refused(400, "it has no command")
     try:

@@ -30,7 +30,7 @@ async def after_ten(resource: object) -> AsyncIterator[QueryableResource]:
 
 async def forgets(subject: Subject, resource: object) -> None:
     async with after_ten(resource) as opened:
-        assert opened.dedupes_by_place
+        assert opened.dedupes_by_position
         assert (await opened.query(attempt("k10", 100, cents=10, lane="k"))).found is Found.APPLIED
         assert await opened.query(attempt("k2", 20, cents=2, lane="k")) == UNKNOWN
         assert await opened.query(attempt("never", 25, lane="k")) == UNKNOWN, (

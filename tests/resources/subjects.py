@@ -90,7 +90,7 @@ class SqliteSubject:
             connection.execute("INSERT INTO fencepost_format VALUES (1)")
             guard = Guard("ledger")
             guard.set(connection, mode, 1)
-            guard.stand(connection, frozenset({"entries"}))
+            guard.install_triggers(connection, frozenset({"entries"}))
         return self
 
     def world(self, name: str = "ledger") -> list[str]:

@@ -23,7 +23,7 @@ __all__ = ["postgres", "postgres_server", "redis", "redis_server", "s3", "s3_ser
 
 async def keeps(subject: Subject, resource: object) -> None:
     async with after_ten(resource) as opened:
-        assert not opened.dedupes_by_place
+        assert not opened.dedupes_by_position
         assert (await opened.query(attempt("k2", 20, cents=2, lane="k"))).found is Found.APPLIED
         assert await opened.query(attempt("never", 25, lane="k")) == NOT_APPLIED
         (moved,) = await opened.execute(token(2), "n2", [attempt("k2", 120, cents=2, lane="k", number=2)])
@@ -82,7 +82,7 @@ async def test_a_redis_resource_that_forgets_after_a_while_says_of_nothing_that_
     subject = RedisSubject(redis)
     resource = subject.node(forget_after_ns=10_000_000_000)
     async with after_ten(resource) as opened:
-        assert (opened.absence_is_final, opened.dedupes_by_place) == (False, True)
+        assert (opened.absence_is_final, opened.dedupes_by_position) == (False, True)
         assert await opened.query(attempt("never", 110, lane="k")) == UNKNOWN
         assert (await opened.query(attempt("k10", 100, cents=10, lane="k"))).found is Found.APPLIED
 

@@ -10,8 +10,7 @@ from typing import Any
 import pytest
 
 from fencepost.raft.ports import Resource
-from fencepost.resources.common import pruning
-from fencepost.resources.common import query as asking
+from fencepost.resources.common import pruning, query
 from fencepost.resources.common.claim import Claim
 
 from ..raft.core.planting import planted
@@ -68,21 +67,21 @@ async def pruned_after_a_restore(folder: Path) -> None:
 
 
 FAULTS: list[tuple[Callable[[Path], Awaitable[None]], Any, str, str]] = [
-    (asked_by_a_stale_leader, asking.still_holds, "check_fence(resource, stored, cluster, claimed, holder)", "pass"),
+    (asked_by_a_stale_leader, query.still_holds, "check_fence(resource, stored, cluster, claimed, holder)", "pass"),
     (
         asked_about_another_command,
-        asking.answer,
+        query.answer,
         "if known is not None and known.digest == attempt.digest:",
         "if known:",
     ),
-    (asked_about_what_is_forgotten, asking.answer, "and attempt.index > forgotten[1]", ""),
-    (asked_about_what_is_forgotten, asking.answer, "claimed.incarnation == FIRST_INCARNATION and ", ""),
+    (asked_about_what_is_forgotten, query.answer, "and attempt.index > forgotten[1]", ""),
+    (asked_about_what_is_forgotten, query.answer, "claimed.incarnation == FIRST_INCARNATION and ", ""),
     (asked_about_what_is_forgotten, Claim.held, "still_holds(", "not still_holds("),
-    (pruned, pruning.sift, "row.index < below", "row.index <= below"),
-    (pruned, pruning.sift, " and row.accepted < newest", ""),
-    (pruned, pruning.sift, "end = stays - 1 if stays else", "end ="),
-    (pruned, pruning.sift, "if row.ours and row.index", "if row.index"),
-    (pruned_after_a_restore, pruning.sift, "if row.ours and row.index", "if row.index"),
+    (pruned, pruning.choose_pruned, "row.index < below", "row.index <= below"),
+    (pruned, pruning.choose_pruned, " and row.accepted < newest", ""),
+    (pruned, pruning.choose_pruned, "end = stays - 1 if stays else", "end ="),
+    (pruned, pruning.choose_pruned, "if row.ours and row.index", "if row.index"),
+    (pruned_after_a_restore, pruning.choose_pruned, "if row.ours and row.index", "if row.index"),
 ]
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from fencepost.raft.core.errors import ResourceUnavailable
 from fencepost.raft.ports import Resource
-from fencepost.resources.common.pruning import Row, sift
+from fencepost.resources.common.pruning import Row, choose_pruned
 from fencepost.resources.postgres.adapter import Dedupe
 from fencepost.resources.sqlite.adapter import SqliteEffect, SqliteResource
 
@@ -91,11 +91,11 @@ def test_whatever_the_order_and_the_limit_everything_below_goes_and_nothing_else
             limit = chance.randint(100, 150)
             window = [rows[place] for place in sorted(rows) if place > begin][:limit]
             before = (begin, len(rows))
-            sifted = sift(window, below=below, newest=max(rows), begin=begin, limit=limit)
-            for place in sifted.gone:
+            chosen = choose_pruned(window, below=below, newest=max(rows), begin=begin, limit=limit)
+            for place in chosen.expired:
                 assert rows[place].ours
                 assert rows.pop(place).index < below
-            begin, more = sifted.begin, sifted.more
+            begin, more = chosen.begin, chosen.more
             assert not more or (begin, len(rows)) != before, "it goes on for ever"
         left = [row.accepted for row in rows.values() if row.ours and row.index < below]
         assert set(left) <= {max(rows)}

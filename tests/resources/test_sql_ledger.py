@@ -62,7 +62,7 @@ def test_a_restore_is_reported_whatever_comes_first(db, term, first):
                 db.run(calls[first]())
         db.run(resource.claim(token(term), "n1"))
         assert db.run(calls["execute"]())[0].status.name == "SUCCEEDED"
-    assert [log["event"] for log in logs] == ["ledger was restored"]
+    assert [log["event"] for log in logs] == ["ledger_restored"]
 
 
 def test_release_gives_the_new_cluster_an_empty_ledger_and_refuses_the_old(db):

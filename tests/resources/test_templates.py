@@ -115,7 +115,7 @@ def test_a_file_is_escaped_by_its_extension_and_needs_a_name():
     step = Step("files", "put", ["write", "out/{v}.xml", "<a>{v}</a>"])
     with capture_logs() as logs:
         assert step.bind(Values(attempt_of({"v": "a/&"}))) == ("out/a/&.xml", b"<a>a/&amp;</a>")
-    assert "subdirectory" in logs[0]["event"]
+    assert "subdirectory" in logs[0]["reason"]
     with pytest.raises(NotBindable, match="'v' is empty"):
         step.bind(Values(attempt_of({"v": ""})))
 

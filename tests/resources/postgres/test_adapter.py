@@ -239,7 +239,7 @@ async def test_an_effect_waits_for_its_table(postgres: PostgresServer) -> None:
     resource = subject.node(effects={"later": "INSERT INTO later VALUES (:operation_id)", "credit": "SELECT 1 AS one"})
     with capture_logs() as logs:
         await resource.open()
-    assert [log["effect"] for log in logs if log["event"] == "effect waits for its table"] == ["later"]
+    assert [log["effect"] for log in logs if log["event"] == "effect_waits_for_table"] == ["later"]
     waits, other = await resource.execute(token(1), "n1", [attempt("a", 1, effect="later"), attempt("b", 2)])
     assert (waits.status, other.status) == (NOT_ATTEMPTED, SUCCEEDED)
     assert 'relation "later" does not exist' in waits.error

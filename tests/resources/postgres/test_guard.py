@@ -382,7 +382,7 @@ async def test_a_claim_does_not_wait_long_for_a_guard(ledger: Ledger) -> None:
     with capture_logs() as logs:
         await newer.claim(token(2), "n2")
     assert newer.mode_seen.unguarded == [ENTRIES]
-    assert ["lock timeout" in log["reason"] for log in logs if log["event"] == "table not guarded"] == [True]
+    assert ["lock timeout" in log["reason"] for log in logs if log["event"] == "table_not_guarded"] == [True]
     await other.execute("COMMIT")
     # Asked for again, the same mode is no step, and puts it back.
     assert (await ledger.to(FenceMode.OBSERVE, term=2)).unguarded == []
