@@ -25,7 +25,7 @@ from fencepost.runtime.proxy.settings import ProxySettings
 from fencepost.runtime.sources.settings import KINDS as SOURCE_KINDS
 from fencepost.transport.client.settings import ClientSettings
 
-from . import facts, python_reference
+from . import facts, python_reference, state_diagram
 from .tree import ROOT
 
 FOLDER = ROOT / "docs" / "reference"
@@ -330,3 +330,4 @@ def _limits() -> Iterator[str]:
 if __name__ == "__main__":
     for name, text in pages().items():
         (FOLDER / name).write_text(text, encoding="utf-8")
+    state_diagram.PAGE.write_text(state_diagram.page(), encoding="utf-8")

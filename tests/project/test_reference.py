@@ -7,12 +7,22 @@ import pytest
 from fencepost.cli.main import fencepost as root
 from fencepost.transport.wire.codec import Ping
 
-from . import facts, python_reference, reference
+from . import facts, python_reference, reference, state_diagram
 
 
 def test_the_pages_are_up_to_date() -> None:
     written = {page.name: page.read_text(encoding="utf-8") for page in reference.FOLDER.iterdir()}
     assert written == reference.pages(), "run: python -m tests.project.reference"
+
+
+def test_the_state_diagram_is_up_to_date() -> None:
+    assert state_diagram.PAGE.read_text(encoding="utf-8") == state_diagram.page(), "run: make fix"
+
+
+def test_a_removed_transition_changes_the_state_diagram(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "dead --> committed: redrive" in state_diagram.page()
+    monkeypatch.delitem(state_diagram.TRANSITIONS, state_diagram.Trigger.REDRIVE)
+    assert "dead --> committed" not in state_diagram.page()
 
 
 def test_a_changed_limit_changes_the_page(monkeypatch: pytest.MonkeyPatch) -> None:
