@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 if os.path.isfile(os.path.join(os.path.dirname(__file__), "raft")):
     raise ImportError(
         "this checkout has no symbolic links (src/fencepost/raft is a text file): "
-        "run `git config core.symlinks true` and `git checkout -- src`, or install the published wheel"
+        "run `git config core.symlinks true` and `git checkout -- src`, or clone it again with links enabled"
     )
 
 __version__ = "0.3.0"
