@@ -138,6 +138,7 @@ main.addEventListener("input", ({ target: { form } }) => {
   selection.clear();
   route.loaded = false;
   history.replaceState(null, "", href(route.name, route.query));
+  render(); // The links on the page carry the filters.
   refreshView(TYPING_MS);
 });
 addEventListener("hashchange", () => {
