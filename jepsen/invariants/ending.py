@@ -169,11 +169,13 @@ def _check_disk(node: ObservedNode) -> None:
 
 def _check_clients(properties: Properties) -> None:
     ledger, jobs = properties.ledger, list(properties.jobs)
-    twice = repeated(jobs, ledger.committed)
+    # The jobs are those of this incarnation. Clients of an earlier one may have proposed the same bytes.
+    inherited_to = max(ledger.adopted_to, ledger.forced_index)
+    twice = repeated(jobs, [entry for entry in ledger.committed if entry.index > inherited_to])
     if twice:
         raise PropertyViolated("history", f"proposals committed more than once, with their indexes: {twice}")
     _check_asked_for(properties, jobs)
-    _check_against_log(of_log(jobs, ledger.first_index, ledger.committed, ledger.adopted_to))
+    _check_against_log(of_log(jobs, ledger.first_index, ledger.committed, inherited_to))
     past = Past(ledger.adopted_to, properties.reference.values_at(ledger.adopted_to))
     values = properties.reference.at_end().registers.values
     history = of_registers(jobs, ledger.committed, values, ledger.now_ns, past)

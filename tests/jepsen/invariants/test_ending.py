@@ -243,3 +243,10 @@ def test_the_history_of_a_fence() -> None:
         resource.calls.append(it.call()._replace(number=99, kind="fence"))
         told = [(each.value.idem, str(each.out)) for each in of_fence(resource)]  # type: ignore[attr-defined]
         assert told == [("claim in call 1", "accepted"), ("first at ledger", "accepted"), ("first at ledger", "stale")]
+
+
+def test_a_proposal_kept_by_a_forced_recovery_is_not_counted_as_a_repeat() -> None:
+    with scene() as it:
+        do_it_twice(it)
+        it.ledger.forced_index = next(entry.index for entry in it.ledger.committed if b"write" in entry.data)
+        final_scan(it.world)
