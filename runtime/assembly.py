@@ -253,9 +253,9 @@ class WiredNode:
         """Apply a reload. ``resources`` and ``sources`` are those that have changed; None removes one."""
         self.settings = settings
         self.peers.configure(settings.peers)
-        self.effects.define_on_end(settings.on_end)
         for name, resource in resources.items():
             self.effects.redefine(name, None if resource is None else settings.definition(name, resource))
+        self.effects.define_on_end(settings.on_end)  # It has to know which resources are draining.
         self.sources.redefine(sources)
         self.loop.wake()
 
@@ -363,6 +363,7 @@ class WiredNode:
         return ClientService(
             loop=loop,
             machine=self.machine,
+            incarnation=self.identity.incarnation,
             leader_address=address,
             require_level=self.levels.require,
             limits=effects.limits,

@@ -14,7 +14,8 @@ ENQUEUED_AT_ONCE = 1024
 ENQUEUED_BYTES_MAX = 2 << 20
 """Limits of one round. Applying an entry parses the request and the result on the node's loop."""
 
-LEVEL_TOO_LOW = "it has an effect with on_end, which needs feature level 3; run:  fencepost cluster upgrade"
+LEVEL_TOO_LOW = "it has an effect with on_end, which needs feature level 3"
+UPGRADE = "fencepost cluster upgrade"
 
 
 class FollowUps:
@@ -52,7 +53,9 @@ class FollowUps:
         restored = self._recorded is None and machine.incarnation != self._incarnation
         # This node can cancel or expire the commands of a resource that it lacks, and knows nothing of its ``on_end``.
         # What is kept cannot close a cycle, because this node's own definitions lead only to resources that it has.
-        kept = {key: on_end for key, on_end in current.items() if key[0] not in self._context.resources}
+        # A resource that drains for a reload keeps its definitions too, because its running calls have yet to end.
+        settled = {name for name, managed in self._context.resources.items() if not managed.outgoing}
+        kept = {key: on_end for key, on_end in current.items() if key[0] not in settled}
         self._source, wanted = wanted, {**kept, **wanted}
         if wanted != current or (wanted and restored):
             rows = [(resource, effect, on_end) for (resource, effect), on_end in sorted(wanted.items())]

@@ -115,7 +115,7 @@ class DispatchQueue:
         """An operation that was not running here finished or became startable: check its lane again."""
         name = operation.lane
         if not name:
-            if operation.state is _RETRY_WAIT:
+            if self.startable(operation):  # Its due time may have changed, which makes its heap item invalid.
                 self.offer(operation)
             return
         if operation.state is _DEAD:

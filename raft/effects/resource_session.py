@@ -124,13 +124,14 @@ class ResourceSession:
         _LOG.info("resource active", **self._log_fields)
         return True
 
-    def block(self, reason: str) -> None:
-        self.blocked, self.last_error, self._assess_at_ns = True, reason, 0
+    def block(self, reason: str, remedy: str) -> None:
+        self.blocked, self.last_error, self._assess_at_ns = True, f"{reason}; run:  {remedy}", 0
+        self.dispatcher.health.note_error(reason, remedy, self._context.node_loop.cluster_time_ns())
         self._reloaded = False
         self.enter(ActivationState.FENCING)
         self.dispatcher.suspend()
         self._cancel_timers()
-        _LOG.warning("resource_blocked", resource=self.name, reason=reason)
+        _LOG.warning("resource_blocked", resource=self.name, reason=self.last_error)
 
     def unblock(self) -> None:
         self.blocked, self.last_error = False, ""

@@ -9,7 +9,7 @@ from ..api.method import to_wire
 from ..core.entry import Entry
 from ..core.level import LevelTooLow
 from ..core.token import token_json
-from ..outbox.codec import DISPATCH, INTERVENTIONS, REDRIVE, RESOLVE, RETRY, Election
+from ..outbox.codec import CANCEL, DISPATCH, INTERVENTIONS, REDRIVE, RESOLVE, RETRY, Election
 from ..outbox.machine import SubmitResult
 from ..outbox.operation import TERMINAL, Operation, OperationState
 from ..ports import Answered, dedupes_by_position
@@ -17,7 +17,7 @@ from .activation import ActivationState, StageClock
 from .authority import Authority
 from .context import EffectsContext
 from .deadlines import Deadlines
-from .follow_ups import LEVEL_TOO_LOW, FollowUps
+from .follow_ups import LEVEL_TOO_LOW, UPGRADE, FollowUps
 from .proposing import propose
 from .resource_session import ResourceSession
 from .scans import Scan, Scans
@@ -98,6 +98,7 @@ class Tenure:
     def _scan_inherited(self, unrecorded: UnrecordedAttempts) -> Scan:
         yield from unrecorded.scan()
         if not self.recovered:
+            self.record_definitions()  # A reload may have finished during the scan.
             self._begin_acting()
 
     def _begin_acting(self) -> None:
@@ -124,7 +125,7 @@ class Tenure:
         self._follow_ups.record_definitions()
         for name, session in self._sessions.items():
             if name in self._follow_ups.blocked and not session.blocked:
-                session.block(LEVEL_TOO_LOW)
+                session.block(LEVEL_TOO_LOW, UPGRADE)
             elif session.blocked and name not in self._follow_ups.blocked:
                 session.unblock()
 
@@ -150,6 +151,8 @@ class Tenure:
 
     def _changed(self, kind: int, operations: list[Operation]) -> None:
         """An entry changed these operations, all of one resource. A dispatcher tracks its own entries itself."""
+        if kind == RESOLVE:
+            self._deadlines.watch(operations)  # A deadline is dropped if it passes while its command is in doubt.
         session = self._sessions.get(operations[0].resource)
         if session is None:
             return
@@ -160,7 +163,7 @@ class Tenure:
                 session.dispatcher.queue.redriven(operation, offer=session.filled)
             elif kind == RETRY:
                 session.retry_now(operation)
-            elif has_queue and standing and (operation.state in TERMINAL or kind == RESOLVE):
+            elif has_queue and standing and (operation.state in TERMINAL or kind in (RESOLVE, CANCEL)):
                 session.dispatcher.changed(operation)  # Other changes leave it where it is in the queue.
             if operation.state is _IN_DOUBT:
                 session.resolver.consider((operation,))
@@ -172,7 +175,7 @@ class Tenure:
         if operation.resource in self._follow_ups.blocked:
             raise LevelTooLow(
                 f"resource {operation.resource!r} has an effect with on_end, which needs feature level 3",
-                next_step="fencepost cluster upgrade",
+                next_step=UPGRADE,
             )
 
     def hold(self, operation: Operation) -> None:

@@ -13,6 +13,8 @@ from operator import itemgetter
 from typing import Any
 from weakref import WeakSet
 
+from msgspec.structs import replace
+
 from ..core.backlog_limits import Limits
 from ..core.entry import Entry, EntryKind, Snapshot, new_tuple
 from ..core.errors import CommandInvalid, FencepostError, NotLeader, OperationIdExpired, OperationIdReused, StorageError
@@ -26,6 +28,7 @@ from ..outbox.machine import Expired, OutboxMachine, SubmitResult
 from ..outbox.operation import AT_REST, TERMINAL, Operation, OperationState
 from ..outbox.retention import is_expired
 from ..outbox.revival import may_be_revived
+from ..outbox.uncertainty import is_uncertain_dead_letter
 from ..ports import Answer, AnswerStatus, Connection, ProposeRequest, SubmitRequest, Wait
 from .admin.calls import request_failure
 from .admin.router import CallRouter
@@ -42,6 +45,7 @@ _IN_DOUBT, _DEAD, _LEADER = OperationState.IN_DOUBT, OperationState.DEAD, Role.L
 _UNSUCCESSFUL = TERMINAL - {OperationState.SUCCEEDED}
 _STATE_NAMES = {state: state.value for state in OperationState}
 _LAGGING = "but this node is not up to date"
+_REDRIVEN_BEFORE_RESTORE = "it is a dead letter, but may have been redriven before the cluster was restored"
 _UNCOMMITTED = "leadership was lost before it committed"
 
 
@@ -61,6 +65,7 @@ class ClientService(LoopObserver):
         *,
         loop: RaftLoop,
         machine: OutboxMachine,
+        incarnation: int,
         leader_address: Callable[[str], str],
         require_level: Callable[[str, int], None],
         limits: Callable[[str], Limits | None],
@@ -69,6 +74,7 @@ class ClientService(LoopObserver):
         """``leader_address(node_id)`` returns a node's client address, or "" if it is unknown."""
         self._loop = loop
         self._machine = machine
+        self._incarnation = incarnation
         self._require_level = require_level
         self._leader_address = leader_address
         self.reads = LocalReads(loop, leader_address)
@@ -378,6 +384,9 @@ class ClientService(LoopObserver):
         operation, replayed, reused = result
         self.replayed += replayed
         self.reused += reused
+        if operation.state is _DEAD and self._is_uncertain(operation):
+            # Clients take "dead" to mean "not applied", so they are answered as for a command in doubt.
+            operation = replace(operation, state=_IN_DOUBT, error=_REDRIVEN_BEFORE_RESTORE)
         if reused:
             status = int(AnswerStatus.REFUSED)
             detail = f"operation id {operation.operation_id!r} belongs to another command, at index {operation.index}"
@@ -391,6 +400,10 @@ class ClientService(LoopObserver):
             self.queue(connection, _unknown_answer(request_id, operation, replayed, "but this node is not the leader"))
         elif connection not in self._gone:
             self._done_waiters.setdefault(operation.index, []).append((connection, request_id, replayed))
+
+    def _is_uncertain(self, operation: Operation) -> bool:
+        term, now_ns = self._loop.raft.current_term, self._loop.cluster_time_ns()
+        return is_uncertain_dead_letter(self._machine, operation, self._incarnation, term, now_ns)
 
     def _answer_waiters(self, settled: list[Operation]) -> None:
         """Answer the clients that wait for these commands, which finished or went in doubt."""

@@ -9,12 +9,13 @@ query or an operator. A dead letter may have been redriven meanwhile, so it is m
 
 from __future__ import annotations
 
+from itertools import pairwise
 from typing import NamedTuple
 
 from ..core.entry import Entry
 from .bookkeeping import begin_change, finish_change, is_current
 from .codec import Uncertain
-from .operation import TERMINAL, Operation, OperationState
+from .operation import AT_REST, TERMINAL, Operation, OperationState
 from .operator_requests import waits_for_its_dispatch, was_fenced
 from .state import OutboxState
 from .transitions import TRANSITIONS, Trigger
@@ -36,6 +37,8 @@ class IncarnationStart(NamedTuple):
         """Whether an earlier incarnation may have executed this command, and this one has not noted that."""
         if operation.term >= self.term or operation.state not in _MARKABLE or operation.not_before_ns > self.time_ns:
             return False
+        if any(before.state in AT_REST and row.time_ns > self.time_ns for before, row in pairwise(operation.rows)):
+            return False  # It was resolved or redriven in this incarnation. Those rows keep the old attempt's token.
         return not any(row.token and row.token.incarnation == self.incarnation for row in operation.rows)
 
 
@@ -51,6 +54,19 @@ def incarnation_start(state: OutboxState, incarnation: int, term: int, now_ns: i
     events += [(each.activation.token, each.time_ns) for each in state.activations]
     points = [(token.term, time_ns) for token, time_ns in events if token.incarnation == incarnation]
     return IncarnationStart(incarnation, *min(points, default=(term, now_ns)))
+
+
+def is_uncertain_dead_letter(
+    state: OutboxState, operation: Operation, incarnation: int, term: int, now_ns: int
+) -> bool:
+    """Whether it is a dead letter that an earlier incarnation may have redriven.
+
+    The mark alone cannot tell: it is applied only after a new leader has begun to answer, and needs feature level 3.
+    """
+    if operation.state is not OperationState.DEAD:
+        return False
+    marked = operation.rows[-1].note == UNRECORDED
+    return marked or incarnation_start(state, incarnation, term, now_ns).inherited(operation)
 
 
 def may_have_been_applied(state: OutboxState, operation: Operation, start: IncarnationStart, term: int) -> bool:

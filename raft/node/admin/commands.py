@@ -28,7 +28,7 @@ from ...outbox.machine import OutboxMachine
 from ...outbox.operation import AT_REST, TERMINAL, Operation, OperationState
 from ...outbox.revival import REVIVAL_LEVEL, why_final
 from ...outbox.transitions import TRANSITIONS, Finding, Trigger
-from ...outbox.uncertainty import UNRECORDED
+from ...outbox.uncertainty import is_uncertain_dead_letter
 from ...ports import Answered, Found
 from ...values import suggested
 from ..loop import RaftLoop
@@ -120,9 +120,9 @@ class CommandCalls:
         call = self._call(request, reply, operation, "redriven")
         entry = Redrive(operation.operation_id, note)
         doubtful = (operation.unsure or operation.lost) and tenure.dedupes_by_place(operation.resource)
-        doubtful = doubtful or operation.rows[-1].note == UNRECORDED  # It may have been redriven before a restore.
+        doubtful = doubtful or self._is_uncertain(tenure, operation)
         if failed and operation.token is not None and operation.token.incarnation < tenure.token.incarnation:
-            doubtful = True  # The same, but failed commands are not marked.
+            doubtful = True  # It may have been redriven before a restore.
         if not doubtful or request.not_applied:
             self._propose(call, operation, entry, "redriven")
             return
@@ -165,6 +165,9 @@ class CommandCalls:
         if len(result) > PAYLOAD_BYTES_MAX or (result and finding is not Finding.DONE):
             raise CommandInvalid(f"a result needs --as done, and may have at most {PAYLOAD_BYTES_MAX} bytes")
         if operation.state is OperationState.DEAD and finding is not Finding.DONE:
+            if self._is_uncertain(tenure, operation):
+                discard = suggested("command discard", operation.operation_id)
+                raise _wrong(operation, "a dead letter can only be resolved as done", f"to give it up:  {discard}")
             raise _wrong(operation, "it counts as not applied already")
         retried = operation.state not in AT_REST and operation.unsure and tenure.has(operation.resource)
         if not retried and operation.state not in (OperationState.IN_DOUBT, OperationState.DEAD):
@@ -205,6 +208,9 @@ class CommandCalls:
             raise NotFound(f"no command {operation_id!r} is known", next_step="fencepost command list")
         tenure.check_may_end(operation)
         return tenure, operation, note
+
+    def _is_uncertain(self, tenure: Tenure, operation: Operation) -> bool:
+        return is_uncertain_dead_letter(self.machine, operation, *tenure.token, self.loop.cluster_time_ns())
 
     def _call(self, request: CommandRequest, reply: Reply[Any], operation: Operation, word: str) -> PendingCall:
         return PendingCall(self.loop, reply, request.limit_s, lambda: _unknown(operation, word))

@@ -1,6 +1,7 @@
 """What leaders do so that no ending loses its follow-up."""
 
 import json
+from dataclasses import replace
 
 import pytest
 
@@ -82,6 +83,8 @@ def test_below_level_3_commands_wait_and_say_why():
         world.done(leader, "a", wait=Wait.COMMITTED)
         world.advance(1)
         assert "feature level 3" in world.reply(leader, "status")["resources"]["ledger"]["last_error"]
+        health = world.reply(leader, "status")["resources"]["ledger"]["health"]
+        assert (health["state"], health["remedy"]) == ("failing", "fencepost cluster upgrade")
         assert "feature level 3" in world.reply(leader, "command.get", id="a")["waiting_reason"]
         assert world.error(leader, "command.cancel", id="a").code == "LEVEL_TOO_LOW"
         assert leader.operation("a").attempt == 0
@@ -103,3 +106,17 @@ def test_a_follow_up_that_waited_in_a_backup_is_not_repeated_at_a_naked_resource
         world.advance(1)
         [link] = world.reply(new, "command.get", id="a")["follow_ups"]
         assert (link["state"], delivered(world, new)) == ("in-doubt", [("a", "succeeded")])
+
+
+def test_a_call_that_outlasts_the_removal_of_its_resource_has_its_follow_up():
+    with shop() as world:
+        leader = world.lead("n1")
+        ledger = leader.resources["ledger"]
+        ledger.hold_after = True
+        world.done(leader, "a", wait=Wait.COMMITTED)
+        world.until(lambda: ledger.held)
+        leader.process.loop.call_soon(leader.reconfigure, replace(leader.settings, on_end={}), {"ledger": None}, {})
+        world.advance(0.1)
+        ledger.release()
+        world.settle()
+        assert delivered(world, leader) == [("a", "succeeded")]

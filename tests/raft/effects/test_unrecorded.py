@@ -5,6 +5,7 @@ import pytest
 from fencepost.jepsen.sim import node as sim_node
 from fencepost.jepsen.sim.node import DATA_DIRECTORY
 from fencepost.raft.effects.policy import DispatchPolicy
+from fencepost.raft.handlers import Retryable
 from fencepost.raft.outbox.codec import Command, encode
 from fencepost.raft.outbox.state import EVENTS_KEPT
 from fencepost.raft.ports import AnswerStatus, Guarantee, SubmitRequest, Wait
@@ -47,6 +48,14 @@ def lose_the_next_seconds(world, meanwhile=lambda: None):
     leader = world.active_leader()
     world.advance(1)
     return leader
+
+
+def lose_a_redrive(world):
+    """Continue from a state in which "a" is dead, although it was redriven and executed afterwards."""
+    old = world.lead("n1")
+    schedule(world, old, "a", deadline_in_s=-1)
+    world.until(lambda: old.operation("a").state == "dead")
+    return lose_the_next_seconds(world, lambda: world.reply(old, "command.redrive", id="a"))
 
 
 def executed(world):
@@ -97,12 +106,9 @@ def test_an_executed_command_past_its_deadline_is_not_dead(level, queryable, sta
         assert (new.operation("a").state, executed(world)) == (state, ["a"])
 
 
-def test_a_dead_letter_that_was_redriven_is_not_redriven_unasked():
+def test_a_dead_letter_that_was_redriven_is_not_redriven_unasked(level):
     with World(ResourceSpec(guarantee=Guarantee.NAKED)) as world:
-        old = world.lead("n1")
-        schedule(world, old, "a", deadline_in_s=-1)
-        world.until(lambda: old.operation("a").state == "dead")
-        new = lose_the_next_seconds(world, lambda: world.reply(old, "command.redrive", id="a"))
+        new = lose_a_redrive(world)
         assert world.reply(new, "command.get", id="a")["may_have_been_applied"]
         assert "--not-applied" in world.error(new, "command.redrive", id="a").next_step
         assert executed(world) == ["a"]
@@ -135,3 +141,71 @@ def test_a_lagging_node_does_not_answer_dead():
         world.reply(leader, "command.redrive", id="a")
         assert world.answer(*world.submit(world.nodes["n3"], "a")).status == AnswerStatus.RETRY
         assert world.done(leader, "a")[0].state == "succeeded"
+
+
+@pytest.mark.parametrize("wait", [Wait.COMMITTED, Wait.DONE])
+def test_a_repeat_of_a_restored_dead_letter_is_in_doubt(level, wait):
+    with World(ResourceSpec(guarantee=Guarantee.NAKED)) as world:
+        new = lose_a_redrive(world)
+        answer = world.answer(*world.submit(new, "a", wait=wait))
+        status = AnswerStatus.UNKNOWN if wait is Wait.DONE else AnswerStatus.DONE
+        assert (answer.status, answer.state) == (status, "in-doubt")
+        assert "discard" in world.error(new, "command.resolve", id="a", note="absent", **{"as": "failed"}).next_step
+        world.reply(new, "command.resolve", id="a", note="found", **{"as": "done"})
+        assert world.done(new, "a")[0].state == "succeeded"
+
+
+def test_a_command_that_is_resolved_after_a_restore_stays_certain(level):
+    with World(ResourceSpec(guarantee=Guarantee.NAKED)) as world:
+        old = world.lead("n1")
+        old.resource.executes_fail = TimeoutError()
+        assert world.answer(*world.submit(old, "a")).state == "in-doubt"
+        new = lose_the_next_seconds(world)
+        world.reply(new, "command.resolve", id="a", note="absent", **{"as": "failed"})
+        world.reelect(new)
+        world.advance(1)
+        assert not world.reply(new, "command.get", id="a")["may_have_been_applied"]
+        assert world.done(new, "a")[0].state == "dead"
+
+
+def test_a_cancel_request_does_not_strand_a_waiting_retry(level):
+    def busy_at_first(attempt):
+        if attempt.number == 1:
+            raise Retryable("busy", after_s=8)
+        return b"1"
+
+    with World(ResourceSpec(effects={"credit": busy_at_first}), ResourceSpec("other")) as world:
+        old = world.lead("n1")
+        schedule(world, old, "a")
+        world.until(lambda: old.operation("a").state == "retry-wait")
+        new = world.lead("n2")
+        for _ in range(EVENTS_KEPT + 1):
+            world.reply(new, "resource.claim", name="other")
+            world.advance(0.02)
+        assert world.reply(new, "command.cancel", id="a")["did"] == "requested"
+        world.settle()
+
+
+def test_a_deadline_that_passes_while_a_query_is_recorded_still_expires():
+    with World(ResourceSpec(guarantee=Guarantee.NAKED, queryable=True)) as world:
+        old = world.lead("n1")
+        old.resource.hold_before = True
+        schedule(world, old, "a", deadline_in_s=4)
+        world.until(lambda: old.resource.held)
+        world.settle_log()
+        for node in world.nodes.values():
+            node.resource.query_fails = TimeoutError()
+        world.kill("n1")
+        new = world.active_leader()
+        operation = new.operation("a")
+        world.until(lambda: operation.deadline_ns - new.loop.cluster_time_ns() < S // 20)
+        # The answer to the next query is appended before the deadline, and applied after it.
+        new.resource.query_fails = None
+        world.call(new, "resource.claim", name="ledger")
+        asked = len(new.resource.asked)
+        world.until(lambda: len(new.resource.asked) > asked)
+        for node in world.up():
+            node.delay("log", 0.15)
+        world.advance(2)
+        assert "retry-wait" in [row.state for row in operation.rows]
+        assert operation.state == "dead"
