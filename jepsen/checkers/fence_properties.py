@@ -54,7 +54,7 @@ class _Apply(NamedTuple):
 
 
 def violations(history: Sequence[Operation]) -> list[Violation]:
-    """Every broken property of the ``apply`` operations of a history, key by key, in the order of answers."""
+    """All violations among the ``apply`` operations of a history, grouped by key."""
     keys: dict[int | str, list[_Apply]] = {}
     for operation in history:
         if operation.op == "apply" and operation.status is not Status.FAIL:
@@ -71,7 +71,7 @@ def _violations(applies: list[_Apply]) -> Iterator[Violation]:
 
 
 def _lower_after_higher(answered: list[_Apply]) -> Iterator[Violation]:
-    """A duplicate has passed the fence, like an accepted operation."""
+    """Both accepted and duplicate results count as having passed the fence."""
     passed = [each for each in answered if each.answer != Answer.STALE]
     highest: _Apply | None = None
     returned = 0

@@ -41,7 +41,7 @@ class History(NamedTuple):
 
 
 class _Malformed(ValueError):
-    """What is wrong with one line."""
+    """One line of the file is invalid; the message says why."""
 
 
 def read_history(path: Path) -> History:

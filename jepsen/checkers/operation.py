@@ -11,7 +11,7 @@ from ...raft.core.token import FencingToken
 
 
 class Status(StrEnum):
-    """What the client knows of its operation."""
+    """What the client knows about the outcome of its operation."""
 
     OK = "ok"
     """It took effect once, between ``invoke`` and ``return_``, and answered ``out``."""
@@ -39,7 +39,7 @@ class ApplyValue(NamedTuple):
 
     @property
     def rank(self) -> tuple[int, int]:
-        """The token as a pair that can be compared; a plain number has no incarnation."""
+        """The token as a comparable (incarnation, term) pair. A plain integer gets incarnation 0."""
         return (0, self.token) if isinstance(self.token, int) else (self.token[0], self.token[1])
 
 
@@ -60,7 +60,7 @@ class Operation(NamedTuple):
 
     process: int | str
     op: str
-    """``read``, ``write``, ``cas``, ``append``, ``sappend`` or ``apply``; the model says which it knows."""
+    """``read``, ``write``, ``cas``, ``append``, ``sappend`` or ``apply``. Each model supports some of these."""
     key: int | str
     """Keys are independent: each has an object of its own."""
     value: object

@@ -57,15 +57,16 @@ class _Placed(NamedTuple):
 
 
 def search(operations: Sequence[Operation], model: Model, steps_max: int) -> Found:
-    """Look for an order of ``operations``: frozen, of one key, and valid (``validation.py``).
+    """Search for a linearization of ``operations``, which must be frozen, valid and all on one key.
 
-    ``steps_max`` bounds how often an operation is tried in a state.
+    ``steps_max`` limits the total number of times that an operation is tried in a state.
     """
     return _Search(*model.narrowed(operations), steps_max).run()
 
 
 class _Search:
-    """Nodes of the list: ``i`` is the call of operation i, ``n + i`` its return, ``2n`` both ends."""
+    """In the linked list, node ``i`` is the call of operation i, ``n + i`` is its return, and ``2n`` is the sentinel.
+    """
 
     def __init__(self, model: Model, operations: Sequence[Operation], steps_max: int) -> None:
         self._operations = operations
@@ -170,7 +171,7 @@ class _Search:
         return True
 
     def _place_observers(self) -> None:
-        """Place every operation that fits and leaves the state as it is."""
+        """Place every read-only operation that is legal in the current state."""
         node = self._next[self._end]
         while node < self._n:
             if self._observes[node] and not self._after[node] & ~self._done:
@@ -227,7 +228,7 @@ def _own_order(operations: Sequence[Operation]) -> list[int]:
     latest: dict[int | str, int] = {}
     for i in sorted(range(len(operations)), key=lambda i: own_order(operations[i])):
         operation = operations[i]
-        # The times of a DONE are those of the log, not of its process.
+        # The times of a DONE operation were derived from the log, so they say nothing about its process.
         if operation.status in (Status.FAIL, Status.DONE):
             continue
         before = latest.get(operation.process)

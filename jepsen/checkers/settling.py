@@ -68,7 +68,7 @@ class Disagreement(NamedTuple):
     about: Contradiction
     operation: Operation
     other: Operation | None
-    """With DISORDER: the one that began after ``operation`` had returned, and has a lower position."""
+    """For DISORDER: an operation that began after ``operation`` returned, yet has a lower log position."""
 
     def __str__(self) -> str:
         beside = f"; {describe(self.other)}" if self.other is not None else ""

@@ -45,7 +45,7 @@ def _problem(operation: Operation, model: Model) -> str:
 
 
 def _shared_positions(history: Sequence[Operation]) -> Iterator[Problem]:
-    """A position of a log holds one operation."""
+    """Two operations must not have the same log position."""
     held: dict[int, int] = {}
     for place, operation in enumerate(history):
         if operation.position is not None and held.setdefault(operation.position, place) != place:

@@ -37,7 +37,7 @@ def frozen(value: object) -> Hashable:
 
 
 def freeze(operation: Operation) -> Operation:
-    """The operation with value and answer frozen."""
+    """A copy of the operation whose value and result are hashable."""
     value = operation.value
     if isinstance(value, CasValue):
         value = CasValue(frozen(value.from_), frozen(value.to))

@@ -34,7 +34,7 @@ def main() -> int:
         outcome = asyncio.run(run(folder, settings, _out))
     else:
         with tempfile.TemporaryDirectory(prefix="fencepost-outbox-") as made:
-            Path(made).chmod(0o755)  # The database server may run as a user of its own.
+            Path(made).chmod(0o755)  # The database server may run as a different user.
             outcome = asyncio.run(run(Path(made), settings, _out))
     if asked.out:
         write_report(Path(asked.out), outcome.report)

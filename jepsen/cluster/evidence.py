@@ -77,17 +77,17 @@ class FenceSample(NamedTuple):
 @dataclass(frozen=True, slots=True)
 class Evidence:
     commands: dict[str, Command]
-    """By operation id: everything that was submitted."""
+    """Every submitted command, by operation id."""
     answers: dict[str, tuple[str, bytes]]
-    """By operation id: state and result, as the client was told."""
+    """The state and result that the client received, by operation id."""
     entries: list[Entry]
     """All committed entries."""
     disagreements: list[str]
-    """Where the nodes' logs disagree on those entries."""
+    """A message for each log that disagrees with the committed entries."""
     leaders: dict[int, list[str]]
-    """By term: the nodes that logged becoming leader."""
+    """The nodes that logged becoming leader, by term."""
     incarnations: dict[str, int]
-    """By node."""
+    """The incarnation of each node."""
     resources: dict[str, ResourceRecord]
     samples: list[FenceSample] = field(default_factory=list)
 
@@ -160,7 +160,7 @@ def file_fence(path: Path) -> FencingToken:
 
 
 async def database_fence(url: str) -> FencingToken:
-    """The same in the database."""
+    """The current fence in PostgreSQL, or 0.0."""
     import asyncpg
 
     connection = await asyncpg.connect(url, timeout=10, command_timeout=60)

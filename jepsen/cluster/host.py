@@ -1,4 +1,4 @@
-"""What a node's machine provides and the nemesis can break: its wall clock, its descriptors, the reader of its log."""
+"""The parts of a node's machine that the nemesis can break: wall clock, file descriptors and log reader."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from contextlib import suppress
 from pathlib import Path
 
 DESCRIPTORS = 512
-"""The soft and the hard limit of a node."""
+"""The soft and hard limit on a node's open file descriptors."""
 
 
 class Host:
-    """The nemesis's side, a context manager. The node runs :attr:`prelude` first; its stderr is copied to ``log``."""
+    """Controls one node's machine. The node must run :attr:`prelude` first; its stderr is then copied to ``log``."""
 
     def __init__(self, log: Path) -> None:
         self.prelude = f"from {__name__} import move_in\nmove_in({str(log)!r})\n"
@@ -38,7 +38,7 @@ class Host:
 
     def start_log_reader(self) -> None:
         if self._pipe < 0:
-            # Also open for writing, so that the pipe has no end of file between two processes of the node.
+            # Open it for writing too, so that the reader sees no end of file while the node restarts.
             self._pipe = os.open(self._log.with_suffix(".pipe"), os.O_RDWR | os.O_NONBLOCK)
         asyncio.get_running_loop().add_reader(self._pipe, self._copy_log)
 
@@ -65,7 +65,7 @@ class Host:
 
 
 def move_in(log: str) -> None:
-    """The node's side: take clock, limit and stderr from the :class:`Host` of ``log``."""
+    """Runs inside the node: use the clock offset, descriptor limit and stderr pipe of the :class:`Host` for ``log``."""
     resource.setrlimit(resource.RLIMIT_NOFILE, (DESCRIPTORS, DESCRIPTORS))
     with Path(log).with_suffix(".pipe").open("wb") as pipe:
         os.dup2(pipe.fileno(), 2)

@@ -38,7 +38,7 @@ class Verdict:
     violations: dict[str, list[str]] = field(default_factory=dict)
     counts: Counter[str] = field(default_factory=Counter)
     figures: dict[str, dict[str, int]] = field(default_factory=dict)
-    """By resource: what was counted there."""
+    """Counts of effects, claims, refusals and duplicates, by resource."""
 
     def found(self, check: str, sentence: str) -> None:
         self.counts[check] += 1
@@ -78,7 +78,7 @@ def judge(evidence: Evidence) -> Verdict:
 
 
 def _check_calls(verdict: Verdict, recorded: Recorded, name: str, properties: list[Property]) -> None:
-    """Show every call of a resource to every property, and count."""
+    """Check every call of a resource against every property, and count the calls by kind."""
     resource = recorded.resources[name]
     outside = cast("OutsideResource", resource)
     figures = verdict.figures[name] = dict.fromkeys(
@@ -107,8 +107,7 @@ def _check(verdict: Verdict, look: Callable[..., None], *arguments: object) -> N
 
 
 def _once(verdict: Verdict, evidence: Evidence, operations: Mapping[str, Operation]) -> None:
-    """Every command that was submitted is committed as it was submitted, has succeeded, and took effect once; and
-    nothing else did."""
+    """Every submitted command was committed unchanged, succeeded and took effect once. Nothing else took effect."""
     effects: defaultdict[str, Counter[str]] = defaultdict(Counter)
     for record in evidence.resources.values():
         effects[record.name].update(_effect_ids(record))

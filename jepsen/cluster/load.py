@@ -14,18 +14,17 @@ PASSES_MAX = 5
 
 
 class Load:
-    """``answers`` by operation id: state and result. ``rate`` is commands a second over all resources, 0 for as fast as
-    they are taken."""
+    """``answers`` holds each command's state and result. ``rate`` is in commands per second; 0 means unlimited."""
 
     def __init__(self, client: Client, *, rate: float = 0.0, window: int = 128) -> None:
         self.answers: dict[str, tuple[str, bytes]] = {}
         self.retried = 0
-        """Commands that were submitted again, under the same id, because an answer had not come or was *retry*."""
+        """How many commands were resubmitted because they got no answer or were told to retry."""
         self.replayed = 0
         self.longest_gap_s = 0.0
         """The longest gap between any two responses."""
         self.gaps_s: dict[str, float] = {}
-        """The longest between two answers about one resource, by its name."""
+        """The longest gap between two responses, by resource."""
         self._heard_of: dict[str, float] = {}
         self._client = client
         self._rate = rate
@@ -76,6 +75,6 @@ class Load:
         for command in commands:
             due = max(due + 1 / self._rate, time.monotonic() - 1.0)
             ahead_s = due - time.monotonic()
-            if ahead_s > 0.01:  # Timers are no finer.
+            if ahead_s > 0.01:  # Shorter sleeps would be inaccurate.
                 await asyncio.sleep(ahead_s)
             yield command

@@ -1,8 +1,7 @@
 """A cluster of real node processes on this machine, for the demo, tests and benchmarks.
 
-Each node is one operating system process started from its own TOML file, as a person would start it
-in a shell; what happens to it is what the operating system can do to a process: SIGKILL, SIGTERM,
-SIGSTOP, SIGCONT. No process outlives this one, whatever ends it.
+Each node is started from its own TOML file, as a user would start it, and can be sent SIGKILL, SIGTERM, SIGSTOP and
+SIGCONT. The nodes never outlive this process, however it ends.
 """
 
 from __future__ import annotations
@@ -41,22 +40,22 @@ from ...transport.tls.credentials import Credentials
 
 T = TypeVar("T")
 Status = dict[str, Any]
-"""What a node answers to the call ``status``."""
+"""The result of a node's ``status`` call."""
 
 POLL_S = 0.02
 QUESTION_TIMEOUT_S = 0.5
 """The timeout of a status call, which a frozen node never answers."""
 GRACE_S = 10.0
-"""How long a node may take to end after SIGTERM before it is killed at the end of everything."""
+"""How long to wait for a node to exit after SIGTERM."""
 _PORTS = range(20_000, 29_800)
 """Below the ephemeral range, so that outgoing connections cannot take them."""
 
 
 def node_command(prelude: str = "") -> tuple[str, ...]:
-    """The command that runs ``fencepost`` in a process of its own, tied to the life of this one.
+    """The command line that runs ``fencepost`` in a child process, which dies with this one.
 
-    ``prelude`` is Python that the process runs first; tests plant faults with it. ``-P`` keeps the
-    working folder off the import path.
+    ``prelude`` is Python that the child runs first; tests plant faults with it. ``-P`` keeps the working directory off
+    the import path.
     """
     source = (
         "from fencepost.jepsen.cluster.local import end_with_parent\n"
@@ -69,19 +68,19 @@ def node_command(prelude: str = "") -> tuple[str, ...]:
 
 
 def end_with_parent(parent: int) -> None:
-    """Have the kernel kill this process when process ``parent``, which started it, ends (Linux).
+    """Ask Linux to kill this process, even if it is stopped, when process ``parent`` ends.
 
-    Stopped processes are killed as well. Elsewhere the parent's own clean-up has to do.
+    On other systems the parent has to kill its children itself.
     """
     if sys.platform == "linux":
         pr_set_pdeathsig = 1
         ctypes.CDLL(None, use_errno=True).prctl(pr_set_pdeathsig, int(signal.SIGKILL), 0, 0, 0)
-        if os.getppid() != parent:  # It ended before the line above.
+        if os.getppid() != parent:  # The parent ended before prctl took effect.
             os._exit(128 + signal.SIGKILL)
 
 
 def _source() -> str:
-    """The folder this package was imported from: every process of a cluster runs the same source."""
+    """The directory that this package was imported from, so that all nodes run the same source."""
     front_door = sys.modules[__name__.partition(".")[0]].__file__
     assert front_door is not None
     return str(Path(front_door).absolute().parents[1])
@@ -106,15 +105,15 @@ def free_peer_addresses(
 
 
 def _hold(held: contextlib.ExitStack, port: int) -> bool:
-    """Bind a port and the client port that goes with it until ``held`` closes, if both are free."""
+    """Reserve a peer port and its client port until ``held`` closes. Returns False if either is in use."""
     with contextlib.ExitStack() as trial:
         for each in (port, port + CLIENT_PORT_OFFSET):
             listener = trial.enter_context(socket.socket())
             try:
-                listener.bind(("127.0.0.1", each))  # Alone: fails beside any other socket there.
+                listener.bind(("127.0.0.1", each))  # Without SO_REUSEADDR, this fails if the port is reserved.
             except OSError:
                 return False
-            # From now on a server can bind the port too, since nobody listens here and both allow it (socket(7)).
+            # With SO_REUSEADDR set, and nobody listening here, a server can still bind the port (socket(7)).
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         held.push(trial.pop_all())
     return True
@@ -133,12 +132,11 @@ async def until(look: Callable[[], Awaitable[T | None]], *, within_s: float, wha
 
 
 class LocalCluster:
-    """Nodes by id. An async context manager: leaving it kills every process that is left.
+    """A set of node processes. Leaving the ``async with`` block kills any that still run.
 
-    ``definitions`` is TOML put at the end of every node's file (resources, ``[raft]``, …); relative
-    paths in it are relative to ``folder``. ``commands`` gives single nodes another command than
-    ``command``, which is the beginning of a command line like :func:`node_command`'s. With
-    ``initial_level=1`` the files omit that key, so that older versions can read them.
+    ``definitions`` is TOML appended to every node's file, such as resources or ``[raft]``; its paths are relative to
+    ``folder``. ``command`` starts the nodes (see :func:`node_command`), and ``commands`` overrides it for individual
+    nodes. With ``initial_level=1`` the files omit that key, so that older versions can read them.
     """
 
     def __init__(
@@ -162,10 +160,10 @@ class LocalCluster:
         self.peers = free_peer_addresses(self.nodes, reserved=self._reserved)
         self.endpoints = {node: client_address(peer) for node, peer in self.peers.items()}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        """The latest process of each node that was started, running or ended."""
+        """The most recent process of each started node, whether or not it still runs."""
         self.commands = {node: tuple((commands or {}).get(node) or command or node_command()) for node in self.nodes}
         self._definitions = definitions
-        # What configures this process must not configure the nodes; and they run the same source.
+        # The nodes must not inherit this process's FENCEPOST_ settings.
         inherited = {key: value for key, value in os.environ.items() if not key.startswith("FENCEPOST_")}
         self.environment = {**inherited, "PYTHONPATH": _source(), **(environment or {})}
         write_cluster(
@@ -209,7 +207,7 @@ class LocalCluster:
         await self._questions.close()
 
     def prepare(self, node: str, *, incarnation: int = 1) -> str:
-        """Write the file of one more node, which waits to be added once it is started: its peer address."""
+        """Write the configuration of a new node that will wait to be added, and return its peer address."""
         peer = free_peer_addresses([node], reserved=self._reserved)[node]
         own = node_tables(
             self.cluster_id, node, peer, client_address(peer), self.peers, join=True, incarnation=incarnation
@@ -226,7 +224,7 @@ class LocalCluster:
     # -- processes ----------------------------------------------------------------------------------
 
     def start(self, *nodes: str) -> None:
-        """Start these nodes, or all, without waiting for anything. Their logs go on in the same files."""
+        """Start these nodes, by default all, without waiting. Output is appended to their existing log files."""
         for node in nodes or self.nodes:
             before = self.processes.get(node)
             if before is not None and before.poll() is None:
@@ -238,12 +236,12 @@ class LocalCluster:
                     stdout=log,
                     stderr=log,
                     env=self.environment,
-                    # A group of its own: Ctrl-C in a terminal is for whoever runs the cluster.
+                    # A separate process group keeps a terminal's Ctrl-C from reaching the nodes.
                     process_group=0,
                 )
 
     def last_line(self, node: str) -> str:
-        """Of the node's log; empty if it has none."""
+        """The last line of the node's log, or an empty string."""
         lines = self.log_path(node).read_text(encoding="utf-8", errors="replace").splitlines()
         return lines[-1] if lines else ""
 
@@ -252,13 +250,13 @@ class LocalCluster:
             self.processes[node].send_signal(number)
 
     def kill(self, *nodes: str) -> None:
-        """SIGKILL, and gone when this returns."""
+        """Send SIGKILL and wait for the processes to exit."""
         self.signal(signal.SIGKILL, *nodes)
         for node in nodes:
             self.processes[node].wait()
 
     def freeze(self, *nodes: str) -> None:
-        """SIGSTOP: the process neither runs nor ends, and its connections stay open."""
+        """Send SIGSTOP. The nodes' connections stay open."""
         self.signal(signal.SIGSTOP, *nodes)
 
     def thaw(self, *nodes: str) -> None:
@@ -266,7 +264,7 @@ class LocalCluster:
         self.signal(signal.SIGCONT, *nodes)
 
     def kill_all(self) -> None:
-        """End every process at once. Whatever happened before."""
+        """Kill every process, including frozen ones, and wait for them to exit."""
         for process in self.processes.values():
             process.kill()
         for process in self.processes.values():
@@ -276,7 +274,7 @@ class LocalCluster:
         return [node for node, process in self.processes.items() if process.poll() is None]
 
     async def exit_code(self, node: str, *, within_s: float) -> int:
-        """Wait for a process to end: its exit code, or minus the number of the signal that ended it."""
+        """Wait for a node to exit and return its exit code, which is negative if a signal ended it."""
         process = self.processes[node]
 
         async def ended() -> tuple[int] | None:
@@ -286,7 +284,7 @@ class LocalCluster:
         return (await until(ended, within_s=within_s, what=f"end of node {node}"))[0]
 
     async def stop(self, *nodes: str, within_s: float = GRACE_S) -> dict[str, int]:
-        """SIGTERM these nodes, or all that run, and wait: exit code by node."""
+        """Send SIGTERM to these nodes, by default all running ones, and return their exit codes."""
         chosen = nodes or self.running()
         self.signal(signal.SIGTERM, *chosen)
         return {node: await self.exit_code(node, within_s=within_s) for node in chosen}
@@ -294,7 +292,7 @@ class LocalCluster:
     # -- questions ----------------------------------------------------------------------------------
 
     def client(self, *, timeout_s: float = 30.0, credentials: Credentials | None = None) -> Client:
-        """A new client of the whole cluster; with ``tls``, by default the administrator."""
+        """A new client for the whole cluster. With ``tls``, it uses the administrator's credentials by default."""
         credentials = credentials or self.credentials
         return Client(
             list(self.endpoints.values()), cluster_id=self.cluster_id, timeout_s=timeout_s, credentials=credentials
@@ -321,7 +319,7 @@ class LocalCluster:
         return {node: status for node, status in zip(self.nodes, found, strict=True) if status is not None}
 
     async def leader(self, *, within_s: float = 30.0, besides: Sequence[str] = ()) -> Status:
-        """Wait for a leader that a quorum follows, and that is none of ``besides``: its status."""
+        """Wait for a leader that a quorum has confirmed, ignoring the nodes in ``besides``, and return its status."""
 
         async def look() -> Status | None:
             found = await self.statuses()
@@ -331,7 +329,7 @@ class LocalCluster:
         return await self._wait(look, within_s, "a leader")
 
     async def ready(self, *, within_s: float = 30.0, besides: Sequence[str] = ()) -> Status:
-        """Wait for a leader at which every resource is active: its status."""
+        """Wait for a leader that has activated every resource, and return its status."""
 
         async def look() -> Status | None:
             status = await self.leader(within_s=within_s, besides=besides)
@@ -377,7 +375,7 @@ class LocalCluster:
         return self.folder / f"{node}.log"
 
     def data_path(self, node: str) -> Path:
-        """The node's data directory, as cluster init has it."""
+        """The node's data directory, in the layout that ``cluster init`` creates."""
         return self.folder / node
 
     def log_lines(self, node: str) -> list[dict[str, Any]]:

@@ -1,4 +1,4 @@
-"""The committed entries in the logs that stopped nodes left, and where those logs disagree."""
+"""Finds the committed entries in the logs of stopped nodes, and reports where the logs disagree."""
 
 from __future__ import annotations
 

@@ -37,11 +37,11 @@ FROZEN_MAX_S = 6.0
 class Faults:
     counts: Counter[str] = field(default_factory=Counter)
     casualties: list[str] = field(default_factory=list)
-    """Nodes that a fault ended or blocked, although it must not."""
+    """A message for each node that crashed or hung under a fault that it should have survived."""
     cut_short: int = 0
     """Freezes ended after ``FROZEN_MAX_S`` because the successor was still blocked."""
     recoveries_s: list[float] = field(default_factory=list)
-    """From a kill, freeze or partition of the leader until one was active at every resource."""
+    """Seconds from each kill, freeze or partition until a leader was active at every resource."""
 
     def as_json(self) -> dict[str, Any]:
         ordered = sorted(self.recoveries_s)
@@ -80,7 +80,8 @@ class Nemesis:
         self._schedule = schedule
 
     async def run(self, ends: asyncio.Event) -> None:
-        """Until ``ends`` is set and the schedule was run once, however fast the machine. Every process runs then."""
+        """Inject faults until ``ends`` is set and the whole schedule has run at least once. Leaves all nodes running.
+        """
         inject = {
             "kills": self._kill,
             "freezes": self._freeze,
@@ -106,7 +107,7 @@ class Nemesis:
         return True
 
     async def _ready(self, besides: str = "") -> str:
-        """A leader that is active everywhere, and what the fences say then."""
+        """Wait for an active leader, sample the resources' fences, and return the leader's name."""
         status = await self._cluster.ready(within_s=RECOVERS_WITHIN_S, besides=[besides])
         at_least = FencingToken(1, int(status["term"]))
         file = self._cluster.folder / f"{FILE}.db"
@@ -120,7 +121,7 @@ class Nemesis:
         if self._chance.random() < 0.5:
             await self._recovered(began, besides=leader)
             self._cluster.start(leader)
-        else:  # It comes back into the election that its end has made necessary.
+        else:  # Restart it during the election that its death has caused.
             await asyncio.sleep(self._chance.uniform(0.0, 1.5))
             self._cluster.start(leader)
             await self._recovered(began)
@@ -130,7 +131,7 @@ class Nemesis:
         self._cluster.freeze(leader)
         try:
             await asyncio.sleep(self._chance.uniform(1.5, 4.0) * ELECTION_TIMEOUT_S)
-            if self._chance.random() < 0.75:  # Else it wakes while its successor is still at it.
+            if self._chance.random() < 0.75:  # Otherwise it wakes while its successor is still taking over.
                 async with asyncio.timeout(FROZEN_MAX_S):
                     await self._recovered(began, besides=leader)
         except TimeoutError:
@@ -165,7 +166,7 @@ class Nemesis:
         await until(leads, within_s=RECOVERS_WITHIN_S, what=f"{node} as leader")
 
     async def _flood(self, leader: str) -> None:
-        """More connections than the node has descriptors, while its log keeps needing new files."""
+        """Open more connections than the node has file descriptors, while its log keeps needing new files."""
         endpoint = self._cluster.endpoints[leader]
         async with AsyncExitStack() as stack:
             clients = [await stack.enter_async_context(Client([endpoint], timeout_s=2)) for _ in range(FLOOD_CLIENTS)]
@@ -185,7 +186,7 @@ class Nemesis:
         self._hosts[leader].start_log_reader()
 
     async def _survives(self, node: str, fault: str) -> None:
-        """The node must still step down, which makes it log and write, and then answer. Restarted if it does not."""
+        """Check that the node can still step down, which needs its log and disk. If not, record that and restart it."""
 
         async def follows() -> bool:
             with suppress(FencepostError):

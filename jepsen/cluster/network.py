@@ -11,9 +11,9 @@ from pathlib import Path
 
 
 class LocalNetwork:
-    """An async context manager, entered before the nodes start. Inside it their files in ``folder`` name the relays.
+    """Enter it with ``async with`` before the nodes start. It points their files in ``folder`` at the relays.
 
-    A cut link is silent, like a real one: nothing is refused or reset, and what was sent arrives after the heal.
+    A cut link is silent, like a real one: nothing is refused or reset, and buffered data arrives once it is healed.
     """
 
     def __init__(self, folder: Path, peers: Mapping[str, str]) -> None:

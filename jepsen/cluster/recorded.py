@@ -62,10 +62,10 @@ class Recorded:
         self.holders: dict[tuple[str, FencingToken], str] = {}
         """The holder that the log activated, by resource and token."""
         self.successes: dict[int, list[tuple[FencingToken, OutcomeRow]]] = defaultdict(list)
-        """By the index of the command."""
+        """The token and row of each recorded success, by the command's index."""
         self._read_log()
         for term, nodes in evidence.leaders.items():
-            # More than one leader of a term is found by :func:`.judge.judge`.
+            # :func:`.judge.judge` reports a term with more than one leader.
             start = self.ledger.no_ops.get(term, 0)
             self.ledger.leaderships[term] = Leadership(term, nodes[0], 0, start, ())
 
@@ -135,7 +135,7 @@ class Recorded:
     def _repeats(
         self, record: ResourceRecord, noted: dict[str, deque[AcceptedOperation]]
     ) -> tuple[dict[FencingToken, list[ResourceCall]], dict[str, list[ResourceCall]]]:
-        """Successful retries of operations that the resource had already accepted, by the retry's token.
+        """Successful retries of commands that the resource had already accepted, by the retry's token.
 
         Retries with a lower token than the original are returned separately, by operation id, to be placed after it.
         """
@@ -161,7 +161,7 @@ class Recorded:
 
 
 def _precedes(refusal: Refusal, claim: ClaimRecord) -> bool:
-    """By their timestamps, unless one of the two was stamped by a clock that the nemesis had moved."""
+    """Whether the refusal came before the claim. If a clock jump makes the timestamps useless, compare tokens."""
     apart_ns = claim.claimed_ns - refusal.refused_ns
     return apart_ns > 0 if abs(apart_ns) < CLOCK_JUMP_NS // 2 else refusal.stored < claim.token
 

@@ -1,4 +1,4 @@
-"""One run: a cluster, its resources, load and faults at once, and then the verdict over what they have left."""
+"""One run: start a cluster and its resources, apply load and faults together, then check the records."""
 
 from __future__ import annotations
 
@@ -37,9 +37,9 @@ class Settings:
     commands: int
     seed: int
     rate: float = 200.0
-    """Commands a second, at most; 0 for as fast as they are taken."""
+    """The maximum number of commands per second; 0 means unlimited."""
     every_s: tuple[float, float] = (2.0, 5.0)
-    """Between two faults."""
+    """The shortest and longest pause between two faults."""
     schedule: Sequence[str] = SCHEDULE
     prelude: str = ""
     """Python that every node runs first; tests plant faults with it."""
@@ -113,7 +113,7 @@ async def run(folder: Path, settings: Settings, out: Callable[[str], None] = pri
 
 
 async def _both(load: Load, nemesis: Nemesis, commands: list[Any], out: Callable[[str], None]) -> None:
-    """The load to its end, and faults as long as it lasts."""
+    """Run the load to completion, injecting faults meanwhile."""
     ends = asyncio.Event()
     began = told = time.monotonic()
 

@@ -11,7 +11,7 @@ from ...raft.outbox.codec import Command
 FILE, DATABASE, API = "file", "database", "api"
 RESOURCES = (FILE, DATABASE, API)
 _SHARES = (2, 2, 1)
-"""Of the commands: a call of the API carries one command, and a transaction carries many."""
+"""Each resource's share of the commands. The API gets fewer, because it takes only one per call."""
 
 EFFECTS = ("credit", "slow")
 
@@ -19,7 +19,7 @@ SLOW = 0.3
 """The share of slow commands: enough that a fault nearly always interrupts an effect."""
 
 LANES = 40
-"""Of each resource. A quarter of the commands has none."""
+"""Lanes per resource. A quarter of the commands have no lane."""
 
 DEFINITIONS = """
 [raft]
@@ -27,11 +27,11 @@ election_timeout = "500ms"
 heartbeat = "50ms"
 
 [storage]
-# Small, so that faults meet a node that opens files.
+# Small, so that nodes often open new files during faults.
 segment = "64KiB"
 
 [snapshots]
-# Nodes start from snapshots, and yet the whole log is there in the end to be looked at.
+# Nodes start from snapshots, but keep the whole log for the final checks.
 entries = 5000
 retained = 10000000
 retained_payload = "0B"
@@ -78,7 +78,7 @@ def definitions(*, api: str, database: str) -> str:
 
 
 def commands(seed: int, count: int) -> Iterator[Command]:
-    """So many commands, the same ones for the same seed."""
+    """Generate ``count`` commands. The same seed gives the same commands."""
     chance = random.Random(f"commands {seed}")
     for number in range(count):
         (resource,) = chance.choices(RESOURCES, _SHARES)

@@ -20,9 +20,9 @@ class Cell:
     play: Play
     promised_by: frozenset[Guarantee]
     needs_claim: str = ""
-    """Why the cell needs a claim hook; empty if it does not."""
+    """If the cell needs a claim hook, the reason; otherwise empty."""
     needs_resource: str = ""
-    """Why no handler can promise the cell; empty if one can."""
+    """If only a full resource, not a plain handler, can pass the cell, the reason; otherwise empty."""
     needs_query: bool = False
     needs_lanes: bool = False
     steps: bool = False

@@ -44,7 +44,7 @@ def _end(setting: Setting, findings: Findings, scene: Scene) -> bool:
     # Staying frozen is equivalent to a crash, unless its locks block the successor.
     paused = FrozenCall(end, scene.call, scene.patience_s, setting.bound_s, if_needed=True)
     replies, late = paused.while_frozen(lambda: _claim_and_run(scene.stage, scene.other, "a"))
-    # A resource of handlers catches whatever they raise, and reports the crash as an unknown outcome.
+    # PythonResource catches whatever a handler raises, so it reports the crash as an unknown outcome.
     if late.status is not Status.ENDED and not (late.status is Status.UNKNOWN and scene.old.stepper.may_end):
         return False
     findings.expect(replies[-1].status is Status.DONE, DEDUPED, f"the successor got {replies[-1]}")

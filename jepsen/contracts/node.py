@@ -99,7 +99,7 @@ class Node:
         self.forwards_claims = True
         """Whether claims reach the external system."""
         self.not_shown: NotShown | None = None
-        """Why the world cannot make this node, if it has said so."""
+        """Set if the world raised NotShown instead of creating this node."""
         self._make = make
         self._effect = effect
         self._guarantee = guarantee
@@ -127,7 +127,7 @@ class Node:
         return self._start(lambda: self._execute(token, holder, attempt), threads_too=True)
 
     def query(self, attempt: Attempt) -> Reply:
-        """DONE with the result if the operation was applied, FAILED if it was not."""
+        """DONE with the result if the command was applied, FAILED if it was not."""
         return self._start(lambda: self._query(attempt)).wait(self._bound_s)
 
     def close(self) -> None:

@@ -1,4 +1,4 @@
-"""Cells for repeated operations."""
+"""Cells for repeated commands."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def two_attempts(setting: Setting, findings: Findings) -> None:
         node = stage.node()
         stage.done(node, 1, "a", number=2)
         late = stage.run(node, 1, "a", number=1)
-        # A superseded attempt may be refused as well: nobody waits for it.
+        # The resource may also reject the superseded attempt, since nobody waits for its result.
         findings.expect_status(DEDUPED, late, "the first attempt", Status.DONE, Status.FAILED)
         findings.expect_effects(DEDUPED, stage.effects(), ["a"])
 
@@ -68,7 +68,7 @@ def other_payload(setting: Setting, findings: Findings) -> None:
 
 
 def lost_outcome(setting: Setting, findings: Findings) -> None:
-    """Each leader executes the operation and crashes before committing the outcome."""
+    """Each leader executes the command and crashes before committing the outcome."""
     with setting.stage() as stage:
         first = stage.done(stage.node(), 1, "a")
         for term in (2, 3, 4):

@@ -119,7 +119,7 @@ class Report:
             raise ContractViolated(str(self))
 
     def summary(self) -> str:
-        """One line."""
+        """The report in one line."""
         counts = [f"{len([c for c in self.cells if c.verdict is verdict])} {verdict}" for verdict in Verdict]
         return f"{self.subject}: {self.declared} declared, {self.shown or 'nothing'} shown; {', '.join(counts)}"
 

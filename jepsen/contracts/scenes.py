@@ -17,7 +17,7 @@ class Scene(NamedTuple):
     stage: Stage
     old: Node
     other: Node
-    """Opened before the freeze, which might otherwise block it."""
+    """A second node, opened first because the frozen node's locks might block its opening."""
     call: Call
     patience_s: float
     """How long another node may take before it counts as blocked."""

@@ -71,7 +71,9 @@ class Stepper:
         self.place = ""
         """Where the node is frozen, as ``file:line``."""
         self.may_end = True
-        """False while leaving a ``with``: an error would skip ``__exit__`` and leak locks, which no real fault does."""
+        """False while a ``with`` block exits. An error there would skip ``__exit__`` and leak locks, unlike a real
+        fault.
+        """
         self.halted = threading.Event()
         """Set when the node freezes. A waiter may substitute its own event."""
 

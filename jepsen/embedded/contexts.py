@@ -26,7 +26,7 @@ def effect_context(
     cluster_id: str = "test",
     timeout_s: Duration = 30,
 ) -> EffectContext:
-    """A handler's first argument. By default it is the first attempt of a new operation, under token 1.1."""
+    """A handler's first argument. By default it is the first attempt of a new command, under token 1.1."""
     operation_id, token = operation_id or new_operation_id(), token or FencingToken(1, 1)
     check_metadata(metadata or {})
     return EffectContext(

@@ -74,7 +74,7 @@ class NodeResolver:
 
 
 class _End(asyncio.Protocol):
-    """One of the two connections of a relayed connection."""
+    """One side of a relayed connection. It forwards what it receives to the other side."""
 
     transport: asyncio.Transport
 

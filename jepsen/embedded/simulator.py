@@ -66,14 +66,14 @@ class Simulator(SimLoop):
         self._servers: dict[int, _Server] = {}
         self._disks: dict[Path, SimDisk] = {}
         self.free_port = count(1001, 101).__next__
-        """A port that is not in use, nor is the client port that goes with it."""
+        """Returns an unused peer port whose client port is unused too."""
 
     def between(self, low: int, high: int) -> int:
         """``ports.Randomness``."""
         return self._chance.randint(low, high)
 
     def platform(self, data_dir: Path) -> Platform:
-        """For one start of a node. Its disk outlives it."""
+        """The platform for one start of a node. The simulated disk is kept across restarts."""
 
         def sync_ns() -> int:
             return self.between(*_SYNC_NS)

@@ -33,9 +33,9 @@ class Acknowledged(Property):
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self.promises: dict[int, Promise] = {}
-        """The first acknowledgement of each index."""
+        """The first acknowledgement of each log index."""
         self._outcomes: dict[str, Promise] = {}
-        """By operation id: the first answer that says how it ended."""
+        """The first answer that reported each command's final state, by operation id."""
 
     def answered(self, invocation: Invocation, answer: Answer | Reply | None) -> None:
         if not isinstance(answer, Answer) or not _claims_committed(invocation, answer):

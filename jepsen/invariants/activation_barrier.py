@@ -26,9 +26,9 @@ class ActivationBarrier(Property):
         self._no_ops: dict[tuple[str, int, int], int] = {}
         """When the term's no-op was applied, by node, boot and term."""
         self._activations: dict[tuple[str, int, str, FencingToken], int] = {}
-        """By node, boot, resource and token: when it applied its activation."""
+        """When each activation was applied, by node, boot, resource and token."""
         self._granted: dict[tuple[str, FencingToken, str], int] = {}
-        """By resource, token and holder: when the first claim was granted."""
+        """When the first claim was granted, by resource, token and holder."""
 
     def leaving(self, node: ObservedNode, resource: str, token: FencingToken) -> None:
         raft = node.raft

@@ -28,7 +28,7 @@ class _Statement(NamedTuple):
 
 
 class _Denial(NamedTuple):
-    """An answer that said that a command was not applied."""
+    """An answer that reported a command as not applied."""
 
     told: str
     final: bool
@@ -39,8 +39,7 @@ class _Denial(NamedTuple):
 
 
 class TrueAnswers(Property):
-    """A command that is called succeeded took effect. One that is called not applied did not take effect before, and
-    does not later unless it is redriven."""
+    """Commands reported as succeeded took effect. Those reported as not applied never do, unless they are redriven."""
 
     name = "true answers"
     spans_incarnations = True
@@ -48,11 +47,12 @@ class TrueAnswers(Property):
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._effects: dict[str, tuple[ResourceCall | None, list[bytes]]] = {}
-        """By operation id: the call of its first effect (None if that was before the run), and all its results."""
+        """By operation id: the call that first applied it (None if before the run), and every result that it produced.
+        """
         self._denials: dict[str, _Denial] = {}
         self._asked_at: dict[int, int] = {}
         self._rolled_back: set[str] = set()
-        """Resources that were restored. Their fence went back, so no denial can be relied on there."""
+        """Restored resources. Their fences were rolled back, so "not applied" cannot be guaranteed there."""
 
     def resource_restored(self, resource: OutsideResource) -> None:
         if resource.calls:
@@ -68,13 +68,13 @@ class TrueAnswers(Property):
             denial = self._denials.get(attempt.operation_id)
             if denial is None or call.resource in self._rolled_back:
                 continue
-            # A redrive gives the command the index of the redrive as its place.
+            # A redriven command is sent with the log index of the redrive.
             redriven = call.token.incarnation == self.ledger.incarnation and attempt.index > denial.asked_at
             if denial.final or not redriven:
                 raise self.broken(f"{denial.told}, and then it took effect in {text(call)}")
 
     def incarnation_began(self, kept_index: int) -> None:
-        """A decision that was committed after the backup is lost with the old cluster."""
+        """Forget the "not applied" answers that rested on entries after the backup, since those entries are lost."""
         self._denials = {
             name: denial
             for name, denial in self._denials.items()
@@ -125,7 +125,9 @@ class TrueAnswers(Property):
             raise self.broken(f"{denial.told}, and it took effect in {text(call)}")
 
     def _check_not_inherited(self, told: str, operation_id: str, asked_at: int) -> None:
-        """The current leader may just be executing a command, but what earlier ones may have done must be admitted."""
+        """If a previous leader applied the command, the answer must not rule that out. The current leader is exempt,
+        because its call may still be in flight.
+        """
         call, _ = self._effects.get(operation_id, (None, []))
         if call is None or call.resource in self._rolled_back:
             return

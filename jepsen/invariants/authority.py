@@ -19,7 +19,7 @@ class Authority(Property):
     name = "authority"
 
     def elected(self, node: ObservedNode, leadership: Leadership) -> None:
-        # The votes are a contact, too.
+        # The votes count as contact with every peer.
         node.contacts = dict.fromkeys(node.raft.progress, node.raft.now)
         node.renews_until = 0
 
@@ -31,7 +31,7 @@ class Authority(Property):
             return
         contacts = node.contacts
         for member in node.configuration.members:
-            contacts.setdefault(member, raft.now)  # It has just become one.
+            contacts.setdefault(member, raft.now)  # A new member counts as just contacted.
         contacts[node.name] = _ALWAYS
         contact = quorum_value(node.configuration, contacts)
         node.renews_until = contact + raft.options.election_timeout

@@ -48,7 +48,7 @@ class CommittedForEver(Property):
             self.ledger.quorum_lost = True
 
     def _check_gone(self, node: ObservedNode, first: int, does: str) -> None:
-        """Whether the disk loses a committed entry from ``first`` on, which is the end of its log."""
+        """Fail if deleting the log from index ``first`` onwards would remove a committed entry."""
         image, ledger = node.disk, self.ledger
         start = max(first, ledger.base + 1, image.previous_index + 1)
         end = min(image.last_index, ledger.last_index)

@@ -41,14 +41,14 @@ class DurableBeforeSaid(Property):
                 pass
 
     def _check_acknowledged(self, node: ObservedNode, to: str, term: int, index: int) -> None:
-        """The disk agrees with the log of the leader of that term up to that index."""
+        """The node's disk must match the log of that term's leader up to ``index``."""
         disk = node.disk
         leadership = self.ledger.leaderships.get(term)
         # A later leader may have replaced the entries.
         if disk.hard_state.term == term:
             wanted = leadership.term_at(index) if leadership is not None else disk.term_at(index)
             if wanted == -1 and leadership is not None:
-                wanted = disk.term_at(index)  # Cut off at the leader when it was elected: it is committed.
+                wanted = disk.term_at(index)  # The leader had compacted this entry, so it is committed.
             held = disk.term_at(index)
             covered = disk.snapshot is not None and index <= disk.snapshot.last_index
             if not covered and (held == -1 or held != wanted):

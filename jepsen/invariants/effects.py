@@ -15,7 +15,7 @@ from .property import Property
 
 
 class EffectOnce(Property):
-    """An operation takes effect at most once. At a naked resource no attempt runs twice, or after a success."""
+    """A command takes effect at most once. At a naked resource no attempt runs twice, or after a success."""
 
     name = "F2 effect once"
     spans_incarnations = True
@@ -23,9 +23,11 @@ class EffectOnce(Property):
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._effects: dict[tuple[str, str], int] = {}
-        """By resource and operation id: the call in which it took effect."""
+        """The number of the call that applied each command, by resource and operation id."""
         self._attempts: dict[tuple[str, str, int, int], int] = {}
-        """The call that executed each attempt at a naked resource. A restore can take the numbers back."""
+        """The call that executed each attempt at a naked resource. Keyed by incarnation too, as a restore reuses
+        attempt numbers.
+        """
 
     def called(self, call: ResourceCall, resource: OutsideResource) -> None:
         in_this_call: set[str] = set()
@@ -98,7 +100,7 @@ class EffectCommitted(Property):
             raise self.broken(f"{what}, with {sent}; committed there is {known}")
 
     def _submitted_at(self, place: int) -> int:
-        """An operation's place is where it was submitted, or redriven last."""
+        """The index at which a command was submitted, given its lane position, which may be the index of a redrive."""
         entry = self.ledger.entry(place)
         redrive = decode(entry.data) if entry is not None and entry.kind == EntryKind.OUTBOX else None
         return self.ledger.first_index.get(redrive.operation_id, 0) if isinstance(redrive, Redrive) else place
@@ -133,7 +135,7 @@ class OutcomeRecorded(Property):
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._effects: dict[tuple[str, str], int] = {}
-        """By resource and operation id: how often it took effect, those undone by a restore included."""
+        """How often each command took effect, including effects undone by a restore, by resource and operation id."""
 
     def called(self, call: ResourceCall, resource: OutsideResource) -> None:
         for attempt in effects_of(call):
@@ -141,7 +143,7 @@ class OutcomeRecorded(Property):
             self._effects[name] = self._effects.get(name, 0) + 1
 
     def resource_restored(self, resource: OutsideResource) -> None:
-        if not resource.calls:  # What it had done when the world began.
+        if not resource.calls:  # Count the effects that predate this run.
             for done in resource.store.operations:
                 self._effects.setdefault((resource.name, done.operation_id), 1)
 
@@ -196,7 +198,7 @@ class LaneOrder(Property):
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._last: dict[tuple[str, str], tuple[int, str, int]] = {}
-        """By resource and lane: index and id of the last one that took effect, and the call."""
+        """The index, id and call number of the last effect, by resource and lane."""
 
     def called(self, call: ResourceCall, resource: OutsideResource) -> None:
         for attempt in effects_of(call):
@@ -220,7 +222,7 @@ class LaneOrder(Property):
 
 
 class FirstResult(Property):
-    """A repeat gets the first result, and only an operation that was applied counts as a repeat."""
+    """A repeat gets the first result, and only a command that was applied counts as a repeat."""
 
     name = "F7 first result"
     spans_incarnations = True
@@ -228,7 +230,7 @@ class FirstResult(Property):
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._results: dict[tuple[str, str], tuple[bytes, int]] = {}
-        """By resource and operation id: its first result, and the call that gave it."""
+        """Each command's first result and the call that returned it, by resource and operation id."""
 
     def called(self, call: ResourceCall, resource: OutsideResource) -> None:
         for attempt in call.attempts:

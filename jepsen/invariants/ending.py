@@ -104,7 +104,7 @@ def _check_at_rest(properties: Properties, nodes: list[SimNode]) -> None:
 
 
 def _check_logs(properties: Properties, nodes: list[SimNode]) -> None:
-    """Every member's log is the committed one, as far as it is not in a snapshot."""
+    """Apart from compacted entries, every member's log equals the committed log."""
     ledger = properties.ledger
     for node in nodes:
         log = node.raft.log

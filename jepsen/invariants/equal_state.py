@@ -51,7 +51,7 @@ class EqualState(Property):
         self.look(node, index)
 
     def look(self, node: ObservedNode, index: int) -> None:
-        """``index`` is what this node has applied."""
+        """Check the node's state, which has applied the log up to ``index``."""
         held = state_hash(node.node.applier)
         other = self._held.setdefault(index, (held, str(node)))
         if len(self._held) > 64:
@@ -61,7 +61,7 @@ class EqualState(Property):
         wanted = self.ledger.reference.hash_at(index)
         if wanted is not None and held != wanted:
             raise self.broken(f"at index {index} {node} has state {held.hex()}; replaying the log gives {wanted.hex()}")
-        try:  # What can be derived is not in the hash, and may be wrong on one node alone.
+        try:  # The hash omits derived data such as indexes, so check those separately.
             check(node.node.machine)
         except AssertionError as error:
             raise self.broken(f"{node} at index {index}: {error}") from error

@@ -17,7 +17,7 @@ class _Highest(NamedTuple):
     token: FencingToken
     holder: str
     call: int
-    """The first call that was accepted with it; 0 if it comes from a backup."""
+    """The number of the first call accepted with this token; 0 if the token comes from a backup."""
 
 
 class _FenceProperty(Property):

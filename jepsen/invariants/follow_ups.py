@@ -28,9 +28,9 @@ class OneFollowUp(Property):
         super().__init__(ledger)
         self._replay: Replay | None = None
         self._ids: set[str] = set()
-        """The ids of all follow-ups, including those that a restore has lost."""
+        """The ids of all follow-ups, including those lost in a restore."""
         self._lanes: dict[int, str] = {}
-        """By the index of a command: the lane of its last follow-up."""
+        """The lane of each command's latest follow-up, by the command's index."""
 
     def incarnation_began(self, kept_index: int) -> None:
         self._replay, self._lanes = None, {}

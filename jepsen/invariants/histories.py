@@ -17,7 +17,7 @@ from ..sim.resource import OutsideResource, ResourceCall
 from .ledger import is_submission
 
 LOG = "log"
-"""The key of the history of everything that goes into the log."""
+"""The history key under which all submissions and proposals are recorded."""
 
 _STATUS = {Fate.DONE: Status.OK, Fate.REFUSED: Status.FAIL}
 _STRICT = ("linearizable", "lease")
@@ -41,9 +41,9 @@ class Past(NamedTuple):
     """The state before the first client request."""
 
     adopted_to: int = 0
-    """Entries up to this were committed."""
+    """Entries up to this index were already committed."""
     values: Mapping[str, Any] = {}
-    """Registers and lists after them."""
+    """The values of the registers and lists after those entries."""
 
 
 NO_PAST = Past()
@@ -80,7 +80,7 @@ def of_registers(
 
 
 def unrequested(jobs: Iterable[Job], committed: Iterable[Entry]) -> list[Entry]:
-    """Commands and proposals in the log that none of these clients has asked for."""
+    """Commands and proposals in the log that no client requested."""
     asked = {job.data: None for job in jobs}
     return [entry for entry in committed if _is_clients(entry) and entry.data not in asked]
 
@@ -124,7 +124,7 @@ def _operation(job: Job) -> Operation | None:
 def _asked_for(
     process: str, data: bytes, value: Any, invoke: int, return_: int | None, status: Status
 ) -> Operation | None:
-    """The operation of a proposal; None if it is none on a register or a list."""
+    """Convert a proposal to a history operation; None if it does not act on a register or list."""
     try:
         asked = json.loads(data)
     except ValueError:
@@ -139,7 +139,7 @@ def _asked_for(
 
 
 def is_list(operations: Iterable[Operation]) -> bool:
-    """Whether these, of one key, are those of a list."""
+    """Whether these operations on one key treat it as a list."""
     return any(operation.op == "append" for operation in operations)
 
 

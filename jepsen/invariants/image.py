@@ -24,17 +24,17 @@ class LogImage:
         snapshot: Snapshot | None = None,
         commit_index: int = 0,
     ) -> None:
-        """``configuration`` is the one that the cluster began with."""
+        """``configuration`` is the cluster's initial configuration."""
         self.hard_state = hard_state
         self.entries: list[Entry] = list(entries or ())
         self.previous_index = previous_index
         self.previous_term = previous_term
         self.snapshot = snapshot
         self.commit_index = commit_index
-        """A durable lower bound, as the writes say it."""
+        """The highest commit index that any write recorded."""
         base = (0, configuration) if snapshot is None else (snapshot.configuration_index, snapshot.configuration)
         self.configurations = [base]
-        """(index, configuration), in log order; the first is the one from before the first entry."""
+        """(index, configuration) pairs in log order. The first is the configuration in force before the first entry."""
         self._note(self.entries)
 
     def copy(self) -> LogImage:
@@ -52,7 +52,7 @@ class LogImage:
         return self.entries[-1].term if self.entries else self.previous_term
 
     def term_at(self, index: int) -> int:
-        """-1 where it holds no such entry."""
+        """The term of the entry at ``index``, or -1 if there is none."""
         place = index - self.previous_index - 1
         if 0 <= place < len(self.entries):
             return self.entries[place].term
@@ -61,11 +61,11 @@ class LogImage:
         return 0 if index == 0 else -1
 
     def slice(self, first: int, last: int) -> list[Entry]:
-        """Entries with ``first <= index <= last``, as far as it has them."""
+        """The entries in this log with ``first <= index <= last``."""
         return self.entries[max(first - self.previous_index - 1, 0) : max(last - self.previous_index, 0)]
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether the entry of ``term`` at ``index`` would be there after a crash: itself, or in a snapshot."""
+        """Whether the entry with this index and term would survive a crash, in the log or in a snapshot."""
         if self.term_at(index) == term:
             return True
         return self.snapshot is not None and index <= self.snapshot.last_index
@@ -73,7 +73,7 @@ class LogImage:
     # -- what changes it ----------------------------------------------------------------------------
 
     def take(self, write: Persist) -> None:
-        """Truncation, reset, term and vote, entries, compaction, in this order."""
+        """Apply a write in the store's order: truncation, reset, term and vote, entries, compaction."""
         if write.truncate_from:
             self._truncate(write.truncate_from)
         if write.reset is not None:

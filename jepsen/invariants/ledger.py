@@ -20,7 +20,7 @@ class Commit(NamedTuple):
 
     index: int  # type: ignore[assignment]  # the thesis's word; tuple.index is not used
     term: int
-    """Of the entry there."""
+    """The term of the entry at ``index``."""
     configuration: Configuration
     by: str
 
@@ -46,18 +46,18 @@ class Ledger:
         self.adopted_to = 0
         """Entries up to this index were already committed on the initial disks."""
         self.committed: list[Entry] = []
-        """Every other committed entry, as the first node to commit it saw it."""
+        """The committed entries after ``base``, as seen by the first node to commit them."""
         self.committed_in: list[int] = []
-        """In which term each of them was committed."""
+        """The term in which each entry of ``committed`` was committed."""
         self.commit: Commit | None = None
         self.leaderships: dict[int, Leadership] = {}
-        """By term."""
+        """The leader of each term."""
         self.no_ops: dict[int, int] = {}
-        """By term: the index of its committed no-op."""
+        """The index of each term's committed no-op."""
         self.commands: dict[int, Command] = {}
-        """By index: every committed submission, repetitions included."""
+        """Every committed submission, including repeats, by index."""
         self.first_index: dict[str, int] = {}
-        """By operation id: where it was committed first."""
+        """The index at which each operation id was first committed."""
         self.reference = Reference(self)
         self.quorum_lost = False
         """A majority's disks were lost or altered, so committed entries may be gone."""
@@ -72,7 +72,7 @@ class Ledger:
         return self.base + len(self.committed)
 
     def term_at(self, index: int) -> int:
-        """The term of the committed entry there; -1 where none is known."""
+        """The term of the committed entry at ``index``, or -1 if it is unknown."""
         place = index - self.base - 1
         if 0 <= place < len(self.committed):
             return self.committed[place].term
@@ -83,7 +83,7 @@ class Ledger:
         return self.committed[place] if 0 <= place < len(self.committed) else None
 
     def slice(self, first: int, last: int) -> list[Entry]:
-        """Committed entries with ``first <= index <= last``, as far as they are known."""
+        """The known committed entries with ``first <= index <= last``."""
         return self.committed[max(first - self.base - 1, 0) : max(last - self.base, 0)]
 
     def extend(self, entries: Sequence[Entry], term: int) -> None:
@@ -115,7 +115,8 @@ class Ledger:
         ledger.unknowable = {command.operation_id for command in ledger.lost_commands}
         lost = (decode(each.data) for each in self.slice(kept_index + 1, self.last_index) if _is_outbox(each, REDRIVE))
         ledger.unknowable |= {each.operation_id for each in lost if isinstance(each, Redrive)}
-        if self.term_at(kept_index) != kept_term:  # A forced recovery commits entries that the old cluster overruled.
+        # A forced recovery can commit entries that the old cluster had overwritten.
+        if self.term_at(kept_index) != kept_term:
             ledger.unknowable |= {*self.first_index, *self.reference.at_end().machine.operations}
         return ledger
 

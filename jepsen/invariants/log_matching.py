@@ -21,7 +21,7 @@ class LogMatching(Property):
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._known: dict[tuple[int, int], tuple[Entry, int]] = {}
-        """By index and term: the entry, and the term of the one before it."""
+        """Every entry seen so far and the term of its predecessor, by index and term."""
         self._writes = 0
 
     def started(self, node: ObservedNode) -> None:
@@ -53,7 +53,7 @@ class LogMatching(Property):
             previous_term = entry.term
 
     def _compare(self, node: ObservedNode) -> None:
-        """The log in memory is the one that was handed over to the disk."""
+        """The log in memory must match the writes that the core requested."""
         log, asked = node.raft.log, node.asked
         if (log.previous_index, log.previous_term) != (asked.previous_index, asked.previous_term):
             raise self.broken(

@@ -19,10 +19,10 @@ class MajorityTime(Property):
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._allowed_ns = -WALL_CLOCK_NS
-        """The greatest lead over true time justified so far. It never falls, because cluster time cannot go back."""
+        """How far cluster time may be ahead of true time. It never shrinks, because cluster time cannot go back."""
 
     def started(self, node: ObservedNode) -> None:
-        if node.disk_before is None:  # A log that was written before this run.
+        if node.disk_before is None:  # The log may predate this run, so accept its last timestamp.
             self._allowed_ns = max(self._allowed_ns, node.raft.log.last_time_ns - WALL_CLOCK_NS - self.ledger.now_ns)
 
     def wrote(self, node: ObservedNode, write: Persist, before: Summary) -> None:
@@ -34,9 +34,9 @@ class MajorityTime(Property):
         self._allowed_ns = max(self._allowed_ns, quorum_value(before.configuration, highest))
         entry = write.entries[-1]
         if entry.kind in (EntryKind.NO_OP, EntryKind.CONFIGURATION):
-            return  # These repeat the time of the entry before.
+            return  # These entries copy the timestamp of the previous entry.
         lead_ns = entry.time_ns - WALL_CLOCK_NS - self.ledger.now_ns
-        # The longest round trip of a reading, and oscillator drift.
+        # Allow for the longest round trip of a clock reading, and for drift.
         slack_ns = 2 * node.raft.options.election_timeout + self.ledger.now_ns // 100
         lowest_ns = min(map(min, skews.values()))
         if not lowest_ns - slack_ns <= lead_ns <= self._allowed_ns + slack_ns:

@@ -24,7 +24,7 @@ class Leadership(NamedTuple):
     name: str
     boot: int
     start_index: int
-    """Of its no-op."""
+    """The index of this leader's no-op."""
     runs: tuple[tuple[int, int], ...]
     """(first index, term) of each run of equal terms in its log, starting at the compaction point."""
 
@@ -47,7 +47,7 @@ def runs_of(image: LogImage) -> tuple[tuple[int, int], ...]:
 
 
 class ObservedNode:
-    """What is known of one node. ``raft`` and ``node`` are those of the process that runs, or of the last one."""
+    """The observed state of one node. ``raft`` and ``node`` belong to its most recent process."""
 
     def __init__(self, node: SimNode) -> None:
         self.name = node.name
@@ -83,7 +83,7 @@ class ObservedNode:
         """The newest configuration in the log at the last check, with its index."""
         # Bounds that were already checked, so that routine messages can be skipped.
         self.spoken_term = 0
-        """Heartbeats of terms up to this may leave: the disk has that term."""
+        """The term on disk. Heartbeats up to this term need no further check."""
         self.vouched_term = 0
         self.vouched_index = 0
         """Acknowledgements in ``vouched_term`` up to this index are durable."""
@@ -124,7 +124,7 @@ class ObservedNode:
         return summary if summary.quorum_contact == contact else summary._replace(quorum_contact=contact)
 
     def synced(self, write: Persist) -> None:
-        """A write is on the disk."""
+        """Record that a write has become durable."""
         self.disk.take(write)
         if write.hard_state is not None:
             self.spoken_term = write.hard_state.term

@@ -45,14 +45,14 @@ _AFTER = {
     Verdict.UNHEARD: _FREE,
 }
 _COUNTED = (Verdict.FAILED, Verdict.DEAD, Verdict.RETRY, Verdict.UNANSWERED)
-"""What counts against the limit of failed attempts."""
+"""The verdicts that count towards the limit on failed attempts."""
 _UNSURE = (Verdict.UNANSWERED, Verdict.UNHEARD)
 _AGAIN = (Verdict.RETRY, Verdict.NOT_ATTEMPTED, *_UNSURE)
-"""Verdicts that lead to another attempt unless the operation is cancelled."""
+"""Verdicts that lead to another attempt unless the command is cancelled."""
 
 
 class Standing(NamedTuple):
-    """An operation's state between two entries."""
+    """A command's state between two entries."""
 
     state: OperationState
     attempt: int
@@ -253,7 +253,7 @@ class OutboxRules(Property):
             self._expect(entry, operation, was, then)
 
     def _forgotten(self, entry: Entry, replay: Replay) -> None:
-        """Only finished operations are forgotten, and only under a retention policy."""
+        """Only finished commands are forgotten, and only under a retention policy."""
         machine = replay.machine
         if not any(machine.retention):
             raise self.broken(f"{_text(entry)} forgets operations without a retention policy")
@@ -271,7 +271,7 @@ class OutboxRules(Property):
 
 
 Touched = dict[int, tuple[Operation, Standing]]
-"""By index: the operations that an entry refers to, with their previous state."""
+"""The commands that an entry refers to, with their previous state, by index."""
 
 
 def _active_token(replay: Replay, resource: str) -> FencingToken:
@@ -298,7 +298,7 @@ def _is_over(entry: Entry, operation: Operation) -> bool:
 
 
 def _after_cancel(entry: Entry, made: Cancel, operation: Operation, was: Standing, *, fenced: bool) -> Standing:
-    """An operation is cancelled only if no unrecorded attempt can have applied it, or still can."""
+    """A command is cancelled only if no unrecorded attempt has applied it or still can."""
     if was.state is OperationState.DISPATCHED:
         return was._replace(unwanted=True)
     if was.state not in _FREE:
@@ -348,7 +348,7 @@ def _touched(replay: Replay, made: object) -> Iterable[Operation]:
 
 
 def _is_current(entry: Entry, token: FencingToken, highest: FencingToken) -> bool:
-    """Whether an entry is its own leader's, and no later leader has been activated at that resource."""
+    """Whether the token belongs to the entry's term, and no later leader has been activated at the resource."""
     return token.term == entry.term and token >= highest
 
 

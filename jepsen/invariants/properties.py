@@ -177,7 +177,7 @@ class Properties(Observer):
         self._notify("ended", seen, why)
 
     def disk_changed(self, name: str, fate: DiskFate) -> None:
-        """Declare what is done to the disk of a node while it is down, now or before its next start."""
+        """Declare that a stopped node's disk has been, or is about to be, lost, restored or damaged."""
         seen = self._nodes.get(name)
         if seen is None:
             return

@@ -45,7 +45,9 @@ class Property:
 
     name: ClassVar[str]
     spans_incarnations: ClassVar[bool] = False
-    """Whether it keeps its state after a restore, and still sees late calls of the old cluster. Others start anew."""
+    """If True, the property keeps its state across a restore and sees late calls from the old cluster. Otherwise it is
+    recreated.
+    """
 
     def __init__(self, ledger: Ledger) -> None:
         self.ledger = ledger
@@ -67,7 +69,7 @@ class Property:
         """Like ``stepped``, but only for rare events, read results and snapshot requests."""
 
     def configured(self, node: ObservedNode) -> None:
-        """The configuration in force has changed, or the newest one in the log has."""
+        """The active configuration, or the newest one in the log, has changed."""
 
     def changed_role(self, node: ObservedNode, before: Summary) -> None: ...
 
@@ -80,10 +82,10 @@ class Property:
         """The commit index of a node has moved up."""
 
     def first_committed(self, node: ObservedNode, entries: Sequence[Entry], before: Summary) -> None:
-        """The first node committed these entries. They are not in the ledger yet."""
+        """These entries were committed for the first time on any node. They are not in the ledger yet."""
 
     def syncing(self, node: ObservedNode, write: Persist) -> None:
-        """A write is on the disk; ``node.disk`` is as it was before it."""
+        """A write has become durable; ``node.disk`` does not include it yet."""
 
     def said(self, node: ObservedNode, to: str, message: Message) -> None:
         """A message was sent that earlier checks do not already cover."""
@@ -91,7 +93,7 @@ class Property:
     def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None: ...
 
     def restored(self, node: ObservedNode, snapshot: Snapshot) -> None:
-        """The state machines of a node have been replaced: they are as after ``snapshot.last_index``."""
+        """The node's state machines have been restored from ``snapshot``."""
 
     def disk_changed(self, node: ObservedNode, fate: DiskFate) -> None:
         """A disk fault was declared; ``node.disk`` is not updated yet."""
@@ -116,7 +118,7 @@ class Property:
     # -- the end ------------------------------------------------------------------------------------
 
     def finished(self) -> None:
-        """The run is over, everything was healed, and all nodes are at rest."""
+        """The run is over: all faults are healed and all nodes are idle."""
 
 
 HOOKS = tuple(

@@ -20,14 +20,16 @@ class Reads(Property):
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._asked: dict[tuple[str, int, int], tuple[int, bool, int]] = {}
-        """By node, boot and request id: the commit index then, whether it is a lease read, and the newest led term."""
+        """By node, boot and request id: the commit index at arrival, whether it is a lease read, and the latest
+        leader's term.
+        """
         self._invoked: dict[int, int] = {}
-        """By request: what was committed when a client sent it."""
+        """The commit index when each request was sent, by request id."""
         self.heard = 0
 
     def special(self, node: ObservedNode, before: Summary, event: Event, effects: Effects) -> None:
         if type(event) is Read:
-            # What this very step commits was not committed when the read came.
+            # Record the commit index from before this step, which is when the read arrived.
             newest_term = max(self.ledger.leaderships, default=0)
             for request_id in event.request_ids:
                 self._asked[node.name, node.boot, request_id] = (self.ledger.last_index, event.lease, newest_term)

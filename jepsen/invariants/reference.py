@@ -45,7 +45,7 @@ class Reference:
         self.start_index = 0
         """Earlier indexes cannot be replayed."""
         self._start: list[bytes] = []
-        """The contents of a snapshot, where the log is not known from its first entry on."""
+        """The snapshot from which replays start, if the beginning of the log is unknown."""
         self._front = self.fresh()
         self._rear: Replay | None = None
         self._hashes: dict[int, bytes] = {}
@@ -55,27 +55,27 @@ class Reference:
         return self._front.applier.last_applied
 
     def begin_at(self, index: int, applier: Applier) -> None:
-        """Replay from the state of ``applier``, which is the one after ``index``."""
+        """Start all replays from the state of ``applier``, which has applied the log up to ``index``."""
         self.start_index = index
         self._start = list(applier.capture())
         self._front, self._rear = self.fresh(), None
         self._hashes.clear()
 
     def fresh(self) -> Replay:
-        """Another replay, at :attr:`start_index`."""
+        """A new replay, positioned at :attr:`start_index`."""
         made = Replay(self._ledger.world.application())
         if self._start:
             made.applier.adopt(made.applier.prepare(self._start), self.start_index)
         return made
 
     def caught_up(self, replay: Replay | None, index: int) -> Replay:
-        """A property's own replay, or a fresh one, after at least ``index``."""
+        """Advance ``replay`` to at least ``index``. It is replaced by a new one if it is None or out of date."""
         if replay is None or replay.applier.last_applied < self.start_index:
             replay = self.fresh()
         return self._advance(replay, index)
 
     def at_end(self) -> Replay:
-        """The state after everything that is committed."""
+        """The state after all committed entries."""
         return self._advance(self._front, self._ledger.last_index)
 
     def values_at(self, index: int) -> dict[str, Any]:
@@ -83,7 +83,7 @@ class Reference:
         return dict(self._at(max(index, self.start_index)).registers.values)
 
     def hash_at(self, index: int) -> bytes | None:
-        """The hash of the state after ``index``; None where that cannot be replayed."""
+        """The hash of the state after ``index``, or None if that index cannot be replayed."""
         if index < self.start_index or index > self._ledger.last_index:
             return None
         found = self._hashes.get(index)

@@ -47,7 +47,7 @@ class ScopeProperties(Observer):
         self._restored = False
 
     def restored(self) -> None:
-        """Part of the log is gone. Only the properties of tokens hold across that."""
+        """The cluster was restored and lost part of its log. From now on, only check tokens."""
         self._restored = True
 
     # -- the cluster --------------------------------------------------------------------------------

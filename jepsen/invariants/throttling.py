@@ -21,7 +21,7 @@ class PauseHolds(Property):
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._allowed: dict[tuple[str, int, str], int] = {}
-        """By node, boot and paused resource: how many more calls may leave."""
+        """How many more calls may be sent, by node, boot and paused resource."""
 
     def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None:
         pauses = node.node.applier.cluster.pauses

@@ -129,7 +129,7 @@ def _leads_on(raft: SimRaft, effects: Effects) -> bool:
 
 
 def note_contact(node: ObservedNode, event: Receive) -> None:
-    """Remember when the newest message was sent that this peer has answered (``authority``)."""
+    """Record the send time of the newest message that this peer has answered. ``authority`` checks it."""
     _, source, message = event
     if type(message) in _ANSWERS and message.term == node.raft.current_term:
         contacts = node.contacts

@@ -32,7 +32,7 @@ class Contenders:
         self.holders: list[HolderProcess] = []
         self.working: list[HolderProcess] = []
         self.restore_after_ns = 0
-        """If set, the run ends with the restore of a backup of this age."""
+        """If non-zero, the run ends by restoring a backup of this age."""
         self._properties = ScopeProperties(world)
         self._fences: dict[str, tuple[str, int, int]] = {}
         self._tasks: dict[asyncio.Task[None], HolderProcess] = {}
@@ -124,7 +124,7 @@ class Contenders:
             self._properties.accepted(token)
 
     def heal(self) -> None:
-        """Nobody campaigns again, but those in line keep waiting."""
+        """Stop starting new campaigns. Contenders that are already queued keep waiting."""
         self._repeat = False
         for holder in self.holders:
             holder.heal()

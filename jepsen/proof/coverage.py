@@ -13,19 +13,19 @@ MEMBERSHIP_PARTITION_SHARE_MIN = 0.2
 
 @dataclass(slots=True)
 class Coverage:
-    """Counted over runs."""
+    """Coverage totals over many runs."""
 
     seeds: int = 0
     faults: Counter[str] = field(default_factory=Counter)
     """Faults that took effect, by kind. A fault that found no target is not counted."""
     hard_states: Counter[str] = field(default_factory=Counter)
     zombie_seeds: int = 0
-    """Runs in which a call of a superseded leader reached a resource after a newer leader's claim."""
+    """Runs in which a deposed leader's call reached a resource after its successor's claim."""
     membership_partition_seeds: int = 0
     """Runs in which a membership change was accepted during a partition."""
 
     def add(self, faults: Mapping[str, int], hard_state: str, *, zombie: bool, membership_partition: bool) -> None:
-        """One run."""
+        """Add one run."""
         self.seeds += 1
         self.faults.update(faults)
         if hard_state:

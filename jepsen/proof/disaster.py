@@ -29,17 +29,17 @@ class Recovery(NamedTuple):
 
     members: tuple[str, ...]
     last_index: int
-    """Of the last entry that has survived."""
+    """The index of the last entry that survived."""
     last_term: int
     forced: bool
 
 
 class Disaster(NamedTuple):
-    """Strikes at the end of the fault phase."""
+    """The loss of the whole cluster, which happens at the end of the fault phase."""
 
     kind: str
     down_ns: int
-    """How long it takes until the operator has recovered the cluster."""
+    """How long the operator takes to recover the cluster."""
     recover: Callable[[World], Recovery]
     """Prepares the disks of the new cluster. All nodes are down, and all disks are empty."""
 
@@ -94,7 +94,7 @@ def _restore(file: BackupFile, disk: SimDisk, world: World) -> Recovery:
 
 
 def keep_disk(stage: Stage, name: str) -> Callable[[World], Recovery]:
-    """This node's disk survives as it is now, as if the node had heard nothing more from the others."""
+    """Copy this node's disk now, and return a function that forces a recovery from the copy."""
     others = [other for other in stage.members() if other != name][:2]
     return partial(_force, name, stage.world.hosts[name].disk.after_kill(), others)
 

@@ -29,7 +29,7 @@ from .surroundings import world_of
 QUIET_THINK_NS = 25 * SECOND
 """Mean time between a client's requests after healing."""
 RECOVERY_NS = 6 * SECOND
-"""The fault phase of the incarnation after a disaster."""
+"""The duration of the second fault phase, which follows a disaster."""
 RESUBMITTED_MAX = 20
 
 LOAD = LoadSettings(proposals=0.25, reads=0.2, consistencies=("linearizable", "linearizable", "lease", "stale"))
@@ -120,7 +120,7 @@ class Life:
         self.world.run_for(for_ns)
 
     def _recover(self, disaster: Disaster) -> Stage:
-        """Start the next incarnation, which meets the plan's first faults again."""
+        """Start the next incarnation, and inject the plan's first faults again."""
         world, plan = self.world, self.plan
         self.load.abandon()
         stage = self.stage = self.stage.recover(disaster)
@@ -128,7 +128,7 @@ class Life:
         stage.supervise()
         self.load.start()
         ask_about_commands(stage, RECOVERY_NS)
-        # Clients submit again what the cluster has lost. Only a fenced resource is sure to recognise it.
+        # Clients resubmit the lost commands, but only to fenced resources, which are certain to deduplicate them.
         for command in stage.properties.ledger.lost_commands[:RESUBMITTED_MAX]:
             if world.resources[command.resource].spec.guarantee is Guarantee.FENCED and not any(command[5:7]):
                 name, resource, effect, lane, payload, *_ = command
@@ -150,7 +150,7 @@ class Life:
             stage.happened[kind] += 1
 
     def _final_scan(self) -> None:
-        """The final scan, which judges every history as well."""
+        """Run the final checks, and count the histories that they covered."""
         final_scan(self.world)
         jobs = self.stage.properties.jobs
         keys = {job.parameters.get("key") for job in jobs if job.kind is Kind.READ}
@@ -194,6 +194,6 @@ def failure_of(error: BaseException, at_ns: int) -> Failure:
 
 
 def _without_particulars(text: str) -> str:
-    """The last line, which says what was violated, without numbers and names of nodes."""
+    """The last line of a violation, with numbers and node names masked so that failures can be compared."""
     last = text.strip().rsplit("\n", 1)[-1]
     return re.sub(r"\bn?\d[\d.:]*\b", "#", last.split(" ms: ", 1)[-1])[:200]

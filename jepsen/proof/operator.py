@@ -20,7 +20,7 @@ PATIENCE_NS = 20 * SECOND
 REPAIR_PATIENCE_NS = 60 * SECOND
 AGAIN_NS = 300 * MILLISECOND
 NODES_MAX = 10
-"""More than this many nodes are not made in a run."""
+"""The maximum number of nodes created in a run."""
 MEMBERS_MAX = 7
 VOTERS_MIN = 3
 
@@ -83,11 +83,11 @@ class Operator:
         return bool(names) and self._begin([_learning(names), _promotion(names)])
 
     def promote(self, names: list[str]) -> None:
-        """Make these members voters, one after another."""
+        """Promote these learners one after another."""
         self._begin([_promotion([name]) for name in names], within_ns=REPAIR_PATIENCE_NS)
 
     def remove(self, name: str) -> bool:
-        """Take a member out; where too few would be left, put a new one in its place."""
+        """Remove a member, or replace it if too few voters would remain."""
         configuration = self._configuration()
         if configuration is None or name not in configuration.members or self._stage.damaged:
             return False  # With damaged disks, every intact member is needed.

@@ -12,14 +12,14 @@ from typing import Any, NamedTuple
 from ...raft.core.options import SECOND
 
 Parameters = Mapping[str, int | float | str]
-"""Of one fault. Names with ``_ns`` are nanoseconds."""
+"""The parameters of one fault. Names ending in ``_ns`` are nanoseconds."""
 
 
 class Fault(NamedTuple):
     """One fault to inject."""
 
     at_ns: int
-    """Since the run began."""
+    """The time since the start of the run."""
     kind: str
     parameters: Parameters
 
@@ -35,7 +35,7 @@ class Plan(NamedTuple):
     settings: Parameters
     """Node and environment options that differ from the defaults."""
     safety_ns: int
-    """The phase with faults."""
+    """The duration of the fault phase."""
     quiet_ns: int
     """The duration of the fault-free phase after recovery."""
     faults: tuple[Fault, ...]
@@ -52,7 +52,7 @@ class Plan(NamedTuple):
 
 
 def to_json(plan: Plan) -> str:
-    """The plan as text that :func:`from_json` reads and a person can change."""
+    """The plan as editable JSON, which :func:`from_json` reads."""
     body = plan._asdict()
     body["faults"] = [fault._asdict() for fault in plan.faults]
     return json.dumps(body, indent=1)
@@ -72,7 +72,7 @@ def from_json(text: str) -> Plan:
 
 
 def command(plan: Plan, whole: Plan, *, mutant: str = "") -> str:
-    """The one line that replays ``plan``, a part of ``whole``, the plan of its seed."""
+    """The command line that replays ``plan``, given that its seed generates ``whole``."""
     parts = [f"fencepost jepsen replay {plan.seed}"]
     if plan.nodes != whole.nodes:
         parts.append(f"--nodes {plan.nodes}")

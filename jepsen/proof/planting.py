@@ -39,7 +39,8 @@ def _made(function: FunctionType, line: str, fault: str) -> FunctionType:
         raise NotPlanted(f"{function.__qualname__} has {source.count(line)} times {line!r}")
     text = "from __future__ import annotations\n" + source.replace(line, fault)
     scope = dict(vars(sys.modules[function.__module__]))
-    exec(compile(text, f"planted in {function.__name__}", "exec"), scope)  # Its own source with one line changed.
+    # The function's own source, with one line changed.
+    exec(compile(text, f"planted in {function.__name__}", "exec"), scope)
     made = scope[function.__name__]
     made = getattr(made, "fget", None) or getattr(made, "__func__", None) or made
     # Look through decorators such as contextmanager and cache.

@@ -42,11 +42,11 @@ def _run(plan: Plan, mutant: str, events_max: int) -> tuple[Result, Life]:
 
 
 def shrink(plan: Plan, failure: Failure, *, mutant: str = "", tries_max: int = 200) -> Shrunk:
-    """The smallest plan that fails like this one, as far as ``tries_max`` runs can tell."""
+    """The smallest plan found within ``tries_max`` runs that fails in the same way."""
     shrinker = Shrinker(lambda smaller: run_plan(smaller, mutant=mutant)[0].failure, tries_max=tries_max)
     return shrinker.shrink(plan, failure)
 
 
 def replay_command(plan: Plan, *, mutant: str = "") -> str:
-    """The one line that runs this plan again."""
+    """The command line that replays this plan."""
     return command(plan, plan_of(plan.seed), mutant=mutant)

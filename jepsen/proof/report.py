@@ -36,7 +36,7 @@ class Speed:
 class Report:
     coverage: Coverage = field(default_factory=Coverage)
     speeds: dict[int, Speed] = field(default_factory=dict)
-    """By the number of nodes that runs began with."""
+    """Simulation speed, by initial number of nodes."""
     virtual_ns: int = 0
     events: int = 0
     histories: int = 0
@@ -44,10 +44,10 @@ class Report:
     slowest_alive_ns: int = 0
     violations: list[dict[str, Any]] = field(default_factory=list)
     trials: dict[str, list[Trial]] = field(default_factory=dict)
-    """By mutant."""
+    """The trials of each mutant."""
 
     def add(self, result: Result) -> None:
-        """One run of a seed without a mutant."""
+        """Add the result of a run without a mutant."""
         self.coverage.add(
             result.faults,
             result.hard_state,

@@ -25,7 +25,7 @@ SEEDS_MIN = 1000
 HOURS_PER_SEED = 0.1
 """Virtual hours that the seeds must cover on average."""
 TRIALS = 3
-"""Hunts for each mutant, each from another first seed."""
+"""Trials per mutant, each starting from a different seed."""
 TRIAL_SEEDS_MAX = 200
 TRIAL_SEEDS_APART = 10_000
 MUTANT_EVENTS_MAX = 200_000
@@ -34,7 +34,7 @@ SHRINK_TRIES = 60
 
 
 class Task(NamedTuple):
-    """A piece of work for one process: a seed, or (``mutant``) a hunt."""
+    """Work for one process: run a seed or, if ``mutant`` is set, search for that mutant starting from the seed."""
 
     seed: int
     scale: Scale
@@ -106,7 +106,7 @@ def _start_worker() -> None:
 
 
 class Prover:
-    """``out`` prints a line at once; ``report`` is what has been found so far."""
+    """Runs a proof. ``out`` prints progress, and ``report`` holds the results so far."""
 
     def __init__(self, *, processes: int, first_seed: int = 1, out: Callable[[str], None] = print) -> None:
         self.report = Report()
@@ -137,7 +137,7 @@ class Prover:
                     self._take(work(Task(seed, USUAL)))
 
     def soak(self, minutes: float) -> bool:
-        """New seeds for ``minutes`` (0: without end), or until interrupted."""
+        """Run new seeds for ``minutes`` (0: no limit), or until interrupted."""
         deadline = self._began + 60 * minutes if minutes else 0.0
         try:
             with workers(self._processes) as do:

@@ -23,11 +23,11 @@ class Scale(NamedTuple):
     """How long runs are."""
 
     safety_ns: int = 16 * SECOND
-    """The mean; durations are uniform between 0.5 and 1.5 times this."""
+    """The mean duration of the fault phase. Actual durations are 0.5 to 1.5 times this."""
     quiet_heartbeats: int = 1000
     """The mean length of the fault-free phase, in heartbeats because they dominate its cost."""
     pace_ns: int = 1100 * MILLISECOND
-    """Between two faults, on average."""
+    """The mean time between two faults."""
 
 
 class Focus(NamedTuple):
@@ -38,7 +38,7 @@ class Focus(NamedTuple):
     settings: Parameters = MappingProxyType({})
     hard_state: str = ""
     nodes: int = 3
-    """0 leaves it to the seed."""
+    """The number of nodes; 0 lets the seed choose."""
 
 
 NO_FOCUS = Focus(nodes=0)
@@ -47,7 +47,7 @@ SHORT = Scale(quiet_heartbeats=12)
 """For mutants, which show up during faults or recovery if at all."""
 
 OFTEN = {"resource.zombie": 0.65, "membership.in-partition": 0.3}
-"""The share of runs that have these kinds, however many kinds there are."""
+"""The minimum share of runs that include these kinds of fault."""
 HARD_STATE_SHARE = 0.4
 FIVE_SHARE = 0.35
 CLIENTS_MAX = 4
@@ -73,9 +73,9 @@ EXTRAS = {
     **dict.fromkeys(DISASTERS, 0.08),
     "operator.retry": 0.12,
 }
-"""The share of runs that have one fault of these kinds, in addition to the others. It waits for an active leader."""
+"""The share of runs that get one extra fault of each of these kinds. Such a fault waits for an active leader."""
 HORIZON_S = 20
-"""Of the keyed resource, in the runs that have one."""
+"""The deduplication horizon of the keyed resource, in runs that set one."""
 
 DIRECTED = {
     **{name: Focus(name, {"holders": HOLDERS * (name in HOLDER_KINDS), "think_ms": 300}) for name in KINDS},
@@ -84,7 +84,7 @@ DIRECTED = {
     "observed.upgrade": Focus("cluster.upgrade", {"level": 1}),
 }
 DIRECTED_SEEDS = range(900_000_000, 900_000_000 + 20 * len(DIRECTED))
-"""Reserved: each has only one kind of fault, or a fixed starting state, and can be replayed like any other seed."""
+"""Reserved seeds. Each has only one kind of fault or a fixed initial state, and can be replayed like any other."""
 
 
 def directed_seeds(name: str) -> range:
@@ -93,7 +93,7 @@ def directed_seeds(name: str) -> range:
 
 
 def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus: Focus = NO_FOCUS) -> Plan:
-    """The plan of a seed. ``nodes`` overrides how many there are, and nothing else."""
+    """The plan for a seed. ``nodes`` overrides the number of nodes without changing anything else."""
     if seed in DIRECTED_SEEDS and focus is NO_FOCUS:
         focus = list(DIRECTED.values())[DIRECTED_SEEDS.index(seed) % len(DIRECTED)]
     holders = HOLDERS if focus is NO_FOCUS and seed % HOLDERS_EVERY == 2 else 0
@@ -115,7 +115,8 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
         faults += _extras(stream(seed, "extra faults"), safety_ns, disasters=not holders)
         faults = tuple(sorted(faults, key=lambda fault: fault.at_ns))
     if settings["skew_s"] or any(fault.kind.startswith("clock.") for fault in faults):
-        settings |= {"horizon_s": 0, "rate": 0}  # They follow cluster time, and the checks follow true time.
+        # Horizons and rate limits use cluster time, but their checks use true time, so wrong clocks disable them.
+        settings |= {"horizon_s": 0, "rate": 0}
     if holders:
         # Spread out, because at the usual pace the cluster is seldom available long enough for a lease to expire.
         faults, safety_ns = tuple(fault._replace(at_ns=3 * fault.at_ns) for fault in faults), 3 * safety_ns
@@ -142,7 +143,7 @@ def _faults(random: Random, chosen: list[str], safety_ns: int, pace_ns: int) -> 
 
 
 def _extras(random: Random, safety_ns: int, *, disasters: bool) -> tuple[Fault, ...]:
-    """Holders have a restore of their own, so their runs have no ``disasters``."""
+    """Draw the faults in ``EXTRAS``. Runs with holders have their own restore, so they exclude ``disasters``."""
     names = [name for name, share in EXTRAS.items() if random.random() < share and (disasters or name not in DISASTERS)]
     return tuple(Fault(random.randint(0, 3 * safety_ns // 4), name, KINDS[name].draw(random)) for name in names)
 
@@ -160,7 +161,7 @@ def _subset(random: Random) -> list[str]:
 
 
 def _settings(random: Random) -> dict[str, Any]:
-    """Small limits more often than large ones, so that every one of them is reached."""
+    """Draw a run's settings. Limits are often tiny, so that short runs reach them."""
     heartbeat_ms, election_timeout_ms = random.choice(TIMES_MS)
     snapshots = random.choice((0, 8, 20, 60))
     return {

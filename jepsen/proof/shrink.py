@@ -36,7 +36,7 @@ class Shrunk(NamedTuple):
 
 
 class Shrinker:
-    """``attempt`` runs a plan; after ``tries_max`` runs the smallest failing plan found so far is the answer."""
+    """``attempt`` runs a plan. After ``tries_max`` runs, the smallest failing plan so far is returned."""
 
     def __init__(self, attempt: Try, *, tries_max: int = 200) -> None:
         self._attempt = attempt
@@ -64,7 +64,7 @@ class Shrinker:
         return Shrunk(plan, failure, self.tries)
 
     def _shorter(self, best: Shrunk) -> Shrunk:
-        """Cut off what comes after the failure, then shorten what comes before it as long as it still fails."""
+        """Drop everything after the failure, then halve the fault phase for as long as the plan still fails."""
         best = self._try(best, best.plan._replace(quiet_ns=0)) or best
         if best.failure.at_ns < best.plan.safety_ns:
             plan = best.plan

@@ -43,7 +43,7 @@ class Stage:
     """``happened`` counts faults by kind. Actions are immediate unless they take a delay."""
 
     def __init__(self, world: World, previous: Stage | None = None) -> None:
-        """``previous`` is the stage of the incarnation before, whose counts and properties carry over."""
+        """After a disaster, ``previous`` is the old incarnation's stage, whose counts and properties carry over."""
         self.world = world
         self.happened: Counter[str] = previous.happened if previous else Counter()
         self.operator = Operator(self)
@@ -61,7 +61,7 @@ class Stage:
         self.subscribers: Subscribers = previous.subscribers if previous else Subscribers(world)
         self.disaster: Disaster | None = None
         self.others: list[Client] = previous.others if previous else []
-        """Clients beside those of the load, each with one job."""
+        """Clients that faults created, each for a single job."""
         self.sleepers: list[Client] = []
         """Clients that missed an answer, and retry only at the end of the run."""
         self.put_back: dict[str, None] = {}
@@ -104,7 +104,7 @@ class Stage:
         return names
 
     def two_groups(self, pick: int) -> tuple[list[str], list[str]]:
-        """All nodes in two parts, neither empty."""
+        """Split the members into two non-empty groups."""
         names = self.shuffled(pick)
         size = 1 + pick % max(1, len(names) - 1)
         return names[:size], names[size:]
@@ -346,7 +346,7 @@ class Stage:
         self.world.hosts[name].disk.restore(copy)
         self.properties.disk_changed(name, DiskFate.RESTORED)
         self.put_back[name] = None
-        self.wiped.pop(name, None)  # If it was empty, it is the directory again that others have met.
+        self.wiped.pop(name, None)  # If the disk had been wiped, the copy brings back the identity that its peers know.
         self.later(down_ns, self.start, name)
 
     def rests_on_others(self, name: str) -> bool:
@@ -390,7 +390,7 @@ class Stage:
         return stage
 
     def heal(self) -> None:
-        """Undo everything that can be undone, and start whatever does not run."""
+        """Undo all reversible faults, and restart stopped nodes."""
         self.world.note("healed")
         self._undo_faults()
         self.supervise()

@@ -25,7 +25,7 @@ class _Subscriber:
     node: SimNode
     application: Application
     after: int
-    """It has every applied command up to this index."""
+    """The subscriber has received every applied command up to this index."""
 
     def expected(self) -> tuple[int, str] | None:
         return next((each for each in self.application.journal.commands if each[0] > self.after), None)
@@ -48,7 +48,7 @@ class _Subscriber:
 
 
 class Subscribers(Observer):
-    """Each process gets one, which starts at the oldest entry in its log."""
+    """Gives each node process a subscriber, which starts at the oldest entry in its log."""
 
     def __init__(self, world: World) -> None:
         self._world = world

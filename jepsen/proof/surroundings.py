@@ -27,11 +27,11 @@ KEY_MARGIN_NS = 100 * SECOND
 """A keyed resource remembers ids for this long beyond the horizon, which is more than any call is delayed."""
 BURST = 15
 PERMANENT_SHARE = 0.2
-"""Of the commands that fail at all."""
+"""The share of failing commands that fail permanently."""
 
 
 def failing(share: float) -> Callable[[Attempt], bytes]:
-    """An effect that fails for some commands, by their id alone: once, several times, or for good."""
+    """An effect that fails once, several times or permanently for a share of commands, chosen by operation id."""
 
     def credit(attempt: Attempt) -> bytes:
         drawn = int.from_bytes(hashlib.blake2b(attempt.operation_id.encode(), digest_size=4).digest()) / (1 << 32)
@@ -39,7 +39,7 @@ def failing(share: float) -> Callable[[Attempt], bytes]:
             if attempt.number > (1, 1000)[int(drawn * 1_000_000) % 2]:  # Half of them succeed if they are redriven.
                 return b'{"rows":1}'
             raise Permanent("400")
-        # Some exhaust their attempts.
+        # With 1000 failures, a command exhausts its attempts.
         if drawn < share and attempt.number <= (1, 2, 3, 1000)[int(drawn * 1_000_000) % 4]:
             raise Retryable("503")
         return b'{"rows":1}'
@@ -71,7 +71,7 @@ def specs(
 
 
 def on_end_of(settings: Parameters) -> OnEndByEffect:
-    """Each resource reports its endings to the next one."""
+    """Send each resource's follow-ups to the next resource."""
     names = str(settings["resources"]).split() if settings.get("on_end") else []
     return {(names[at - 1], "credit"): OnEnd(name, "settle") for at, name in enumerate(names)}
 
@@ -95,7 +95,7 @@ def options_of(settings: Parameters) -> Options:
 
 
 def world_of(plan: Plan) -> World:
-    """The nodes are not started yet."""
+    """Build the world for a plan, without starting its nodes."""
     settings = plan.settings
     world = World(
         plan.seed,

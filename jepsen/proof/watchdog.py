@@ -1,4 +1,4 @@
-"""A watchdog for the one kind of endless run that counting events cannot see: a callback that never returns."""
+"""Detects a callback that never returns, which the limit on events cannot catch."""
 
 from __future__ import annotations
 

@@ -21,7 +21,7 @@ class Row(NamedTuple):
 
 class Mark(NamedTuple):
     at: float
-    """In buckets from the beginning."""
+    """The position on the time axis, in buckets."""
     text: str
 
 

@@ -1,4 +1,4 @@
-"""The state machine of the proof's clusters: the registers, and beside them the shipped embedded state machine."""
+"""The state machine of simulated clusters: the registers, plus the real embedded state machine."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ...runtime.embedding.machine import EmbeddedMachine
 from .registers import Registers
 
 IDS_KEPT = 4
-"""So few that ids expire during a run."""
+"""Small, so that ids expire during a run."""
 _FOR_REGISTERS = b'["'
 _TEXT: MsgpackCodec[str] = MsgpackCodec(str)
 
@@ -70,5 +70,5 @@ class Application(Registers):
 
 
 def journal_entry(operation_id: str, command: str) -> bytes:
-    """What ``Node.propose`` sends."""
+    """A proposal encoded as ``Node.propose`` would send it."""
     return encode_envelope(Envelope(operation_id, Retention(ids=IDS_KEPT), _TEXT.encode(command)))

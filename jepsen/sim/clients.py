@@ -99,7 +99,7 @@ class Client:
         return self._begin(job, at)
 
     def repeat(self, command: Command, wait: Wait, *, at: str) -> Job:
-        """Submit a command again, to hear what became of it. Not retried."""
+        """Resubmit a command once, to learn its outcome."""
         job = Job(self.name, Kind.SUBMIT, command.operation_id, encode(command), command.resource, wait=wait, once=True)
         return self._begin(job, at)
 
@@ -117,7 +117,7 @@ class Client:
         return self._begin(job, at)
 
     def call(self, method: str, *, at: str = "", once: bool = False, **parameters: Any) -> Job:
-        """Call any method of a node. Not retried if the outcome is unknown, and with ``once`` not at all."""
+        """Call a node's method. It is retried only after a retryable error, and never if ``once`` is set."""
         return self._begin(Job(self.name, Kind.CALL, method, method=method, parameters=parameters, once=once), at)
 
     def abandon(self) -> None:
@@ -270,7 +270,7 @@ class Client:
 
 
 def _fate_of_refusal(job: Job, answer: Answer) -> Fate:
-    """By the shipped clients' rule for a refusal that follows a request with an unknown outcome."""
+    """Classify a refusal as the real clients do: after an earlier unknown outcome, the outcome stays unknown."""
     earlier = [each.answer for each in job.tries[:-1] if each.boot]
     unknown = any(not isinstance(each, Answer) or each.status == AnswerStatus.UNKNOWN for each in earlier)
     refusal = error_of(ErrorBody(answer.code, answer.detail, OutcomeOf.REFUSED, [], ""))

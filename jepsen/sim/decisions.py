@@ -81,7 +81,7 @@ class Decisions:
             return "command.resolve", {"as": "done", "note": "looked"}
         if operation.state is OperationState.DEAD:
             if self._world.incarnation > 1 and resource is not None and resource.expects(operation.operation_id):
-                return None  # The lost cluster had redriven it.
+                return None  # The lost cluster redrove it, and that call is still in flight.
             return ("command.discard", {"note": "of no use"}) if drawn < 0.3 else ("command.redrive", {"note": "again"})
         if operation.state is OperationState.IN_DOUBT:
             settled = self._no_attempt_can_arrive(leader, operation)

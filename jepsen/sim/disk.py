@@ -45,9 +45,9 @@ class SimDisk:
         self.top = Directory()
         self.calls: Counter[str] = Counter()
         self.capacity_bytes = NO_LIMIT
-        """Of all files together; a write takes what still fits."""
+        """The limit on the total size of all files. A write that exceeds it is cut short."""
         self.write_bytes_max = NO_LIMIT
-        """A longer write is a short write."""
+        """Longer writes are cut short."""
         self.broken: dict[str, int] = {}
         """Operations that always fail, with their errno."""
         self.after_step: Callable[[str], None] = lambda operation: None
@@ -79,17 +79,19 @@ class SimDisk:
         self._end_in, self._on_end = nth, on_end
 
     def never_mind_the_end(self) -> None:
-        """Cancel :meth:`end_at`."""
+        """Cancel a pending :meth:`end_at`."""
         self._end_in = 0
 
     def kill(self) -> None:
-        """End the process and release its locks. What it did not sync stays in the cache, and stays pending."""
+        """End the process and release its locks. Unsynced writes stay in the cache, and a power loss can still drop
+        them.
+        """
         self.process += 1
         self.locked = set()
         self._end_in = 0
 
     def lose_power(self, chance: Random | None) -> None:
-        """Leave what was synced and, with ``chance``, some of the pending sectors, truncations and names."""
+        """Keep only synced data and, if ``chance`` is given, a random part of the unsynced changes."""
         self.kill()
         self.top = self.top.after_power_loss(chance)
 
@@ -119,14 +121,14 @@ class SimDisk:
     # -- copies and inspection ----------------------------------------------------------------------
 
     def after_kill(self) -> SimDisk:
-        """Another disk, as :meth:`kill` would leave this one."""
+        """A copy of this disk as :meth:`kill` would leave it."""
         disk = SimDisk()
         with self.mutex:
             disk.restore(self)
         return disk
 
     def after_power_loss(self, chance: Random | None = None) -> SimDisk:
-        """Another disk, as :meth:`lose_power` would leave this one."""
+        """A copy of this disk as :meth:`lose_power` would leave it."""
         disk = SimDisk()
         with self.mutex:
             disk.top = self.top.after_power_loss(chance)
@@ -176,7 +178,7 @@ class SimDisk:
 
     @contextmanager
     def step(self, operation: str, on_failure: Callable[[], None] = lambda: None) -> Iterator[None]:
-        """One operation: injected faults before it, ``after_step`` after it."""
+        """Wrap one disk operation: inject faults before it, and call ``after_step`` after it."""
         with self.mutex:
             self._end_in -= 1
             if not self._end_in:

@@ -22,7 +22,7 @@ class SimRuntime:
         self._node = node
         self._effects = effects
         self.unfinished = 0
-        """Pieces of work that may still call a resource."""
+        """The number of unfinished tasks, which may still call a resource."""
 
     def run(self, work: Callable[[], Coroutine[Any, Any, Any]], done: Completion) -> None:
         def finished(result: Any, error: BaseException | None) -> None:

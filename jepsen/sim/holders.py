@@ -26,7 +26,7 @@ T = TypeVar("T")
 
 @dataclass(eq=False)
 class Exchange:
-    """One call on its way, and the ``ports.Connection`` that its reply comes through."""
+    """One call in flight. It also acts as the ``ports.Connection`` that carries the reply."""
 
     holder: HolderProcess
     node: SimNode
@@ -61,7 +61,7 @@ class Exchange:
 
 
 class HolderProcess:
-    """Its session's ``LeaderChannel``. Like the real one it stays with a node until a call fails there."""
+    """A holder process, and the ``LeaderChannel`` of its session. It stays with one node until a call fails there."""
 
     cluster_id = CLUSTER_ID
 

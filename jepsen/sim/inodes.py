@@ -98,7 +98,7 @@ def _tear(change: Change, chance: Random) -> list[Change]:
 
 
 class NameChange(NamedTuple):
-    """Atomically, ``name`` leads to ``node`` (None: is removed) and ``gone`` is removed."""
+    """An atomic directory change: link ``name`` to ``node`` (or remove it, if None) and remove ``gone``."""
 
     name: str
     node: Inode | Directory | None
@@ -129,7 +129,7 @@ class Directory:
         self.pending.append(change)
 
     def walk(self, above: str = "") -> Iterator[tuple[str, Inode | Directory]]:
-        """Everything below it by path, each directory before its contents."""
+        """All paths under this directory, each directory before its contents."""
         for name, node in self.seen.items():
             yield f"{above}/{name}", node
             if isinstance(node, Directory):

@@ -64,7 +64,7 @@ class Invocation:
 
 @dataclass(slots=True, eq=False)
 class Job:
-    """One client operation, with all its retries."""
+    """One client request, with all its retries."""
 
     client: str
     kind: Kind

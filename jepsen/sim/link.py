@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True, eq=False)
 class Link:
-    """Outlives the processes at both ends."""
+    """The link's state, which outlives the processes at both ends."""
 
     source: str
     to: str

@@ -115,7 +115,7 @@ class Load:
         return f"{letter}{int(random() * KEYS)}"
 
     def _proposal(self, client: Client) -> bytes:
-        """Every value is written once."""
+        """A write, append or cas. Values are unique, which makes stale reads detectable."""
         random = self._choices[client.name]
         value = self._number(client, self._counts[client.name])
         drawn = random()

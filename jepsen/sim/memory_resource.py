@@ -83,7 +83,7 @@ class FakeResource:
         return self.guarantee is Guarantee.FENCED
 
     async def query(self, attempt: Attempt) -> Answered:
-        """Whether an operation was applied. The store knows this under every guarantee."""
+        """Whether a command was applied. The store knows this under every guarantee."""
         self._reach()
         if self.guarantee is Guarantee.FENCED and (claimed := self._claimed) is not None:
             still_holds(self.name, self.store.fences.get(self.name), self._cluster_id, *claimed)

@@ -63,7 +63,7 @@ class Network:
             self.dialling.suspect(source, to)
 
     def mend(self, source: str, to: str) -> None:
-        """Undo ``cut`` and ``half_open``."""
+        """Repair a link after ``cut`` or ``half_open``."""
         link = self.link(source, to)
         if link.half_open:
             self.dialling.heard_again(link)

@@ -43,7 +43,7 @@ class ResourceSpec(NamedTuple):
     settings: ResourceSettings = ResourceSettings()
     dispatch: DispatchPolicy = DispatchPolicy()
     queryable: bool = False
-    """Whether it answers queries about operations. Needs a fence, or an attempt could arrive after the answer."""
+    """Whether it answers queries about commands. This needs a fence, or an attempt could arrive after the answer."""
     key_lifetime_ns: int = 0
     """How long a keyed resource remembers an operation id; 0 for ever."""
 
@@ -141,7 +141,7 @@ class OutsideResource:
         self.hooks = hooks
         self._newest_token = newest_token
         self._connections = 0
-        """Incremented when all connections break."""
+        """Incremented each time all connections break."""
         self._open: dict[Request, None] = {}
         self._held: list[Request] = []
         self._expected: dict[Request, None] = {}
@@ -227,7 +227,7 @@ class OutsideResource:
         self.outside.call_after_ns(latency_ns, self.arrive, request)
 
     def expects(self, operation_id: str) -> bool:
-        """Whether a call with this operation is on its way."""
+        """Whether a call with this operation id is in flight."""
         return any(each.operation_id == operation_id for request in self._expected for each in request.attempts)
 
     def arrive(self, request: Request) -> None:

@@ -39,9 +39,9 @@ from .trace import Trace
 from .violation import Violation
 
 RUNAWAY = 2_000_000
-"""More events per virtual minute, in one ``run_for`` or ``run_until``, count as a message storm."""
+"""A run fails as a message storm if one ``run_for`` or ``run_until`` exceeds this many events per virtual minute."""
 CUT_OPERATIONS_MAX = 6
-"""The latest disk operation at which a kill interrupts a running write. A shorter write may complete."""
+"""A kill interrupts a running write at a random disk operation up to this one. A shorter write may complete."""
 
 
 class World:

@@ -18,7 +18,7 @@ class Beyond(Enum):
 
 
 BEYOND = Beyond.BEYOND
-"""Any state that no value read starts with. No read can follow until the next write."""
+"""Stands for every state that is not a prefix of any value read. From here, no read can succeed before a write."""
 
 
 class Append:
@@ -119,7 +119,7 @@ class Append:
         if reads is None or reads.has_prefix(state):
             whole: Hashable = state
             return whole
-        # Without writes, the longest read would have to start with this state, unless the state is longer.
+        # If the value only grows, every state up to the length of the longest read must be a prefix of that read.
         return IMPOSSIBLE if self._only_grows and len(state) <= reads.longest else BEYOND
 
 

@@ -16,7 +16,9 @@ class Impossible(Enum):
 
 
 IMPOSSIBLE = Impossible.IMPOSSIBLE
-"""In this state the object cannot have given that answer. (Not None: a register may well hold null.)"""
+"""Returned by ``step`` if the result is impossible in that state. None cannot be used, because a register may hold
+null.
+"""
 
 
 class Model(Protocol):

@@ -17,7 +17,7 @@ class Unseen(Enum):
 
 
 UNSEEN = Unseen.UNSEEN
-"""Stands for every value that was written and that no answer depends on."""
+"""Stands for all written values that are never read or compared, which the search need not tell apart."""
 
 
 class Register:

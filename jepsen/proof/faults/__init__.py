@@ -1,4 +1,4 @@
-"""Every kind of fault, by name. A plan names kinds; the modules here do what they say."""
+"""Every kind of fault, by name. Plans refer to these names, and the modules here implement them."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""What clients do that is hard to serve: many commands at once, one twice, and reads where an answer is most likely
-to be old, at a leader that has just been replaced, or just been elected."""
+"""Difficult client behaviour: bursts, repeats, garbage, and reads at moments when a stale answer is most likely."""
 
 from __future__ import annotations
 
@@ -20,7 +19,7 @@ from .kind import kind, lasting, number, one_of
 
 @kind("clients.burst", number("count", 5, 40), number("which", 0, 999), one_of("lanes", 0, 1, 2), weight=3)
 def burst(stage: Stage, leader: SimNode, resource: OutsideResource, count: int, lanes: int) -> None:
-    """Many commands at once, most of them into one or two lanes, where they wait for one another."""
+    """Submit many commands at once, usually into one or two lanes so that they queue."""
     for turn in range(count):
         stage.submit_at(leader.name, resource.name, f"burst{turn % lanes}" if lanes else "")
 
@@ -72,7 +71,7 @@ def _uuid7(time_ns: int, random: Random) -> str:
 
 @kind("clients.read-at-old-leader", number("after_ms", 0, 30), number("pick", 0, 999), lasting(500, 3000), weight=3)
 def at_old_leader(stage: Stage, leader: SimNode, after_ms: int, pick: int, for_ns: int) -> bool:
-    """It hands over, is cut off from its peers before it hears of its successor, and is asked by clients."""
+    """The leader transfers leadership, is isolated before it learns of its successor, and then receives reads."""
     if not stage.operator.transfer(pick):
         return False
     name = leader.name
@@ -84,7 +83,7 @@ def at_old_leader(stage: Stage, leader: SimNode, after_ms: int, pick: int, for_n
 
 @kind("clients.read-at-election", number("count", 1, 5), lasting(2000, 12_000), weight=2)
 def at_election(stage: Stage, count: int, for_ns: int) -> bool:
-    """Whoever is elected is asked at once, before it knows what others have committed."""
+    """Kill the leader, and send reads to each new leader before it has learned the commit index."""
 
     def ask() -> None:
         leader = stage.world.leader()

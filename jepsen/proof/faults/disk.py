@@ -1,4 +1,4 @@
-"""What happens to disks. A minority may be damaged for good; everything else may happen to all of them."""
+"""Disk faults. Permanent damage is limited to a minority of nodes; other faults may hit them all."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from .kind import kind, lasting, number, one_of, whom
 
 @kind("disk.power-cut", whom("leader", "any"), lasting(20, 8000), weight=2)
 def power_cut(stage: Stage, name: str, for_ns: int) -> bool:
-    """What was not synced is gone or torn: bytes, cuts and names."""
+    """Unsynced writes, truncations and directory changes are lost or torn."""
     return stage.end(name, for_ns, stage.world.cut_power)
 
 
@@ -23,20 +23,20 @@ def power_cut_all(stage: Stage, for_ns: int) -> bool:
 
 @kind("disk.torn-write", whom("leader", "any"), number("nth", 1, 30), lasting(20, 4000))
 def torn_write(stage: Stage, name: str, nth: int) -> None:
-    """The power goes in the middle of whatever the disk does at its nth operation from now."""
+    """The power fails at the disk's nth operation from now."""
     stage.world.cut_at_operation(name, nth, power=True)
 
 
 @kind("disk.power-cut-starting", whom("leader", "any"), number("cut_at", 1, 40), lasting(20, 2000))
 def power_cut_starting(stage: Stage, name: str, cut_at: int, for_ns: int) -> None:
-    """The power goes, and goes again while the node reads its disk and mends it."""
+    """The power fails, and fails again while the node recovers its disk."""
     stage.end(name, None, stage.world.cut_power)
     stage.later(for_ns, stage.start, name, cut_at, True)
 
 
 @kind("disk.short-writes", whom("leader", "any"), number("bytes", 100, 4000), lasting(500, 8000))
 def short_writes(stage: Stage, name: str, bytes: int, for_ns: int) -> None:
-    """A write takes only so many bytes at a time."""
+    """Each write stores at most ``bytes`` bytes."""
     disk = stage.world.hosts[name].disk
     usual = disk.write_bytes_max
     disk.write_bytes_max = bytes
@@ -56,13 +56,13 @@ def write_fails(stage: Stage, name: str, nth: int) -> None:
     weight=3,
 )
 def sync_fails(stage: Stage, name: str, nth: int, which: str) -> None:
-    """One sync fails, and the next would succeed over the hole that it left."""
+    """One sync fails and loses its data. A second sync would report success without writing that data."""
     stage.world.hosts[name].disk.fail(which, nth, errno.EIO)
 
 
 @kind("disk.full", whom("leader", "any"), number("left", 0, 6000), lasting(500, 10_000))
 def full(stage: Stage, name: str, left: int, for_ns: int) -> None:
-    """Hardly any space is left, and after a while there is some again."""
+    """The disk is almost full for a while."""
     disk = stage.world.hosts[name].disk
     disk.capacity_bytes = disk.used_bytes + left
     stage.later(for_ns, setattr, disk, "capacity_bytes", NO_LIMIT)
@@ -77,15 +77,14 @@ def slow_sync(stage: Stage, name: str, extra_ms: int, for_ns: int) -> None:
 
 @kind("disk.hanging-sync", whom("leader", "leader", "any"), lasting(300, 10_000))
 def hanging_sync(stage: Stage, name: str, for_ns: int) -> None:
-    """No sync comes back for a while."""
+    """Syncs hang for a while."""
     stage.world.hang_syncs(name)
     stage.later(for_ns, stage.world.syncs_go_on, name)
 
 
 @kind("disk.rot", whom("leader", "any"), number("place", 0, 10**9), number("mask", 1, 255), lasting(20, 2000), weight=3)
 def rot(stage: Stage, name: str, place: int, mask: int, for_ns: int) -> bool:
-    """A bit of a file on a minority of the disks is not what it was. The node must refuse to start on it, or
-    start as if nothing were (where nothing reads that byte): never with another history."""
+    """Corrupt one byte of a file. The node must refuse to start, unless it can recover exactly what it had."""
     if not stage.may_damage(name):
         return False
     stage.end(name, None, stage.world.kill)
@@ -98,8 +97,7 @@ def rot(stage: Stage, name: str, place: int, mask: int, for_ns: int) -> bool:
 
 @kind("disk.lost", whom("leader", "any"), lasting(50, 3000), weight=2)
 def lost(stage: Stage, name: str, for_ns: int) -> bool:
-    """The directory of one of a minority is gone, and the node starts on an empty disk: whoever has met it
-    before turns it away."""
+    """A node restarts on an empty disk. Every peer that knew it must reject it."""
     if not stage.may_damage(name) or not stage.all_have_met(name):
         return False
     stage.end(name, None, stage.world.kill)
@@ -110,10 +108,12 @@ def lost(stage: Stage, name: str, for_ns: int) -> bool:
 
 @kind("disk.old-copy", whom("follower", "any"), number("age_ms", 200, 6000), lasting(50, 2000), weight=0.7)
 def old_copy(stage: Stage, name: str, age_ms: int, for_ns: int) -> bool:
-    """The directory of one node goes back to an old copy of itself. Only the leader can tell, and only after a while,
-    so this is safe no further than where nothing rests on what it has forgotten, and is only done there
-    (``Stage.rests_on_others``)."""
+    """Roll a node's directory back to an older copy.
+
+    Only the leader can detect this, and not at once. So it is done only if the other nodes hold everything that this
+    node forgets (``Stage.rests_on_others``).
+    """
     copy = stage.world.hosts[name].disk.copy()
     age_ns = age_ms * MILLISECOND
     stage.later(age_ns, stage.restore_directory, name, copy, for_ns)
-    return False  # Not yet; it is counted when it is done.
+    return False  # The fault is counted when the rollback happens.

@@ -1,4 +1,4 @@
-"""What happens to the holders of scopes. Only plans with holders have these faults."""
+"""Faults of the processes that hold scopes. Only plans with holders include them."""
 
 from __future__ import annotations
 
@@ -41,13 +41,15 @@ def replies_late(stage: Stage, holder: HolderProcess, delay_ms: int, for_ns: int
 
 @kind("holder.requests-repeated", _PICK, share("ttls", 0.2, 2.0), lasting(1000, 8000))
 def requests_repeated(stage: Stage, holder: HolderProcess, ttls: float, for_ns: int) -> None:
-    """As when a request on an abandoned connection arrives after its retry."""
+    """Requests arrive twice, as when one on an abandoned connection arrives after its retry."""
     _set_for(stage, holder, "echo_ns", int(ttls * stage.contenders.ttl_ns), for_ns)
 
 
 @kind("holder.drift", _PICK, one_of("ppm", -5000, -5000, 5000, 100_000))
 def drift(stage: Stage, holder: HolderProcess, ppm: int) -> None:
-    """A slow clock is the dangerous one. With ``clock.rate`` on the leader it reaches the limit of 1%."""
+    """A holder's clock drifts. Slow is the dangerous direction; with ``clock.rate`` on the leader it nears the 1%
+    limit.
+    """
     holder.clock.set_rate(ppm)
 
 
@@ -65,7 +67,7 @@ def resign(stage: Stage, leader: SimNode, scope: str) -> bool:
 
 @kind("holder.leader-replaced", lasting(3000, 8000))
 def leader_replaced(stage: Stage, leader: SimNode, for_ns: int) -> None:
-    """Holders still reach a leader that has lost its peers, which believe it dead and elect another at once."""
+    """Isolate the leader from its peers, which elect a successor at once, while holders can still reach it."""
     stage.cut_for(for_ns, stage.links_of(leader.name))
     for node in stage.world.up():
         if node is not leader:
@@ -75,5 +77,5 @@ def leader_replaced(stage: Stage, leader: SimNode, for_ns: int) -> None:
 
 @kind("holder.restore", lasting(1000, 8000), weight=0.5)
 def restore(stage: Stage, for_ns: int) -> None:
-    """Takes effect after all other checks."""
+    """Restore the cluster from a backup at the very end of the run, after all other checks."""
     stage.contenders.restore_after_ns = for_ns

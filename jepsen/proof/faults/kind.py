@@ -14,7 +14,7 @@ from ..stage import Stage
 Act = Callable[..., bool | None]
 """Injects a fault now. Returns False if the fault must not be counted as having happened.
 
-After the stage it takes, by name, the parameters that it needs and any of ``TARGETS``.
+Its first argument is the stage. The others are matched by name to the drawn parameters and to ``TARGETS``.
 """
 Draw = Callable[[Random], dict[str, Any]]
 
@@ -64,22 +64,22 @@ def kind(name: str, *draws: Draw, weight: float = 1.0) -> Callable[[Act], Act]:
 
 
 def whom(*roles: str) -> Draw:
-    """A node that runs: one of these roles, and a number that tells it from others of its role."""
+    """Draw a target node: one of these roles, and a number that selects among the nodes in that role."""
     return lambda random: {"role": random.choice(roles), "pick": random.randrange(1000)}
 
 
 def lasting(least_ms: int, most_ms: int) -> Draw:
-    """For how long. Short ones are as likely as long ones, by order of magnitude."""
+    """Draw a duration. Each order of magnitude is equally likely."""
     return lambda random: {"for_ns": log_uniform(random, least_ms, most_ms) * MILLISECOND}
 
 
 def number(name: str, least: int, most: int) -> Draw:
-    """A whole number, evenly."""
+    """Draw an integer uniformly."""
     return lambda random: {name: random.randint(least, most)}
 
 
 def share(name: str, least: float, most: float) -> Draw:
-    """A chance, to three digits so that a plan can be read."""
+    """Draw a fraction, rounded to three digits to keep plans readable."""
     return lambda random: {name: round(random.uniform(least, most), 3)}
 
 
@@ -88,5 +88,5 @@ def one_of(name: str, *values: int | str) -> Draw:
 
 
 def log_uniform(random: Random, least: int, most: int) -> int:
-    """A whole number between the two, each order of magnitude as likely as the next."""
+    """An integer in the range, with each order of magnitude equally likely."""
     return max(least, min(most, round(float(least * (most / least) ** random.random()))))

@@ -1,4 +1,4 @@
-"""What operators do: members come, go and are replaced, and leadership is handed over, whatever else is going on."""
+"""Membership changes and leadership transfers, often interrupted by another fault."""
 
 from __future__ import annotations
 
@@ -7,26 +7,27 @@ from ..stage import Stage, between
 from .kind import kind, lasting, number, one_of, whom
 
 _FATE = one_of("then", "nothing", "nothing", "kill", "isolate", "pause", "power", "others", "part", "part")
-"""What happens in the middle of a change: to the leader; or all others are stopped for a while; or the old voters
-that go, and as many of those that stay as it takes, are parted from the rest."""
+"""The fault that interrupts a change: one that hits the leader, a pause of all other nodes ("others"), or a partition
+between a majority of the old voters and the rest ("part").
+"""
 
 
 @kind("membership.add", number("after_ms", 5, 500), _FATE, lasting(1000, 8000), weight=2)
 def add(stage: Stage, after_ms: int, then: str, for_ns: int) -> bool:
-    """A new node: a learner first, and a voter once it has caught up."""
+    """Add a learner, and promote it once it has caught up."""
     return stage.operator.add() and _and_then(stage, after_ms, then, for_ns)
 
 
 @kind("membership.remove", whom("leader", "follower", "any"), number("after_ms", 5, 500), _FATE, lasting(1000, 8000))
 def remove(stage: Stage, name: str, after_ms: int, then: str, for_ns: int) -> bool:
-    """A member is taken out for good, perhaps the leader itself."""
+    """Remove a member, which may be the leader."""
     return stage.operator.remove(name) and _and_then(stage, after_ms, then, for_ns)
 
 
 @kind("membership.replace", number("count", 1, 2), number("after_ms", 5, 500), _FATE, lasting(1000, 8000), weight=2)
 def replace(stage: Stage, count: int, after_ms: int, then: str, for_ns: int) -> bool:
-    """Several members at once by as many new ones, through a joint configuration."""
-    # A joint configuration is in force for as long as one round takes.
+    """Replace several members in one change, through a joint configuration."""
+    # A joint configuration lasts only about one round trip, so the delay must be short.
     stage.at_joint(after_ms * MILLISECOND // 50, _meanwhile, stage, then, for_ns)
     return stage.operator.replace(count)
 
@@ -39,7 +40,7 @@ def replace(stage: Stage, count: int, after_ms: int, then: str, for_ns: int) -> 
     weight=2,
 )
 def in_partition(stage: Stage, pick: int, what: str, for_ns: int) -> bool:
-    """The change is asked for while the cluster is parted, on the side that can make it or on the other."""
+    """Request a membership change during a partition. The leader may be on either side."""
     one, other = stage.two_groups(pick)
     stage.cut_for(for_ns, between(one, other))
     if what == "add":
@@ -52,13 +53,13 @@ def in_partition(stage: Stage, pick: int, what: str, for_ns: int) -> bool:
 
 @kind("membership.transfer", number("pick", 0, 999), number("after_ms", 0, 300), _FATE, lasting(500, 5000), weight=2)
 def transfer(stage: Stage, pick: int, after_ms: int, then: str, for_ns: int) -> bool:
-    """The leader is told to hand over, to a named node or to whom it likes."""
+    """Ask the leader to transfer leadership, to a given node or to one of its choice."""
     return stage.operator.transfer(pick) and _and_then(stage, after_ms, then, for_ns)
 
 
 @kind("membership.at-election", one_of("what", "add", "remove", "replace"), lasting(2000, 12_000), weight=2)
 def at_election(stage: Stage, what: str, for_ns: int) -> bool:
-    """Whoever is elected is asked for a change at once, before it has committed anything."""
+    """Ask each new leader for a membership change before it has committed an entry in its term."""
 
     def ask() -> None:
         leader = stage.world.leader()
@@ -78,7 +79,7 @@ def at_election(stage: Stage, what: str, for_ns: int) -> bool:
 
 @kind("membership.absent", lasting(1000, 6000))
 def absent(stage: Stage) -> bool:
-    """A learner whose machine is never switched on, and which is to be made a voter all the same."""
+    """Add a learner that never starts, and try to promote it."""
     return stage.operator.add(absent=True)
 
 
@@ -88,7 +89,7 @@ def _and_then(stage: Stage, after_ms: int, then: str, for_ns: int) -> bool:
 
 
 def _meanwhile(stage: Stage, then: str, for_ns: int) -> None:
-    """What ``then`` says."""
+    """Inject the fault named by ``then``."""
     leader = stage.world.leader()
     if leader is None:
         return

@@ -1,4 +1,4 @@
-"""What happens to messages and connections between nodes, and between nodes and clients."""
+"""Faults of the messages and connections between nodes, and between nodes and clients."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def loss(stage: Stage, share: float, for_ns: int) -> None:
 
 @kind("network.delay", share("share", 0.01, 0.3), number("tail_ms", 5, 800), lasting(500, 15_000))
 def delay(stage: Stage, share: float, tail_ms: int, for_ns: int) -> None:
-    """A heavy tail: some messages come long after they were sent."""
+    """Some messages arrive long after they were sent."""
     tail_ns = tail_ms * MILLISECOND
     stage.weather(for_ns, tail=share, tail_ns=tail_ns)
 
@@ -39,7 +39,7 @@ def reordering(stage: Stage, spread_ms: int, for_ns: int) -> None:
 
 @kind("network.stale", share("share", 0.005, 0.05), lasting(1000, 15_000))
 def stale(stage: Stage, share: float, for_ns: int) -> None:
-    """Copies of messages turn up seconds or minutes later, whoever runs and leads then."""
+    """Duplicates of messages arrive seconds or minutes later, even after restarts and elections."""
     stage.weather(for_ns, stale=share, stale_max_ns=120 * SECOND)
 
 
@@ -53,21 +53,22 @@ def corruption(stage: Stage, share: float, for_ns: int) -> None:
 
 @kind("network.partition", number("pick", 0, 999), lasting(500, 20_000), weight=2)
 def partition(stage: Stage, pick: int, for_ns: int) -> bool:
-    """Two groups that do not hear each other."""
+    """Split the nodes into two groups."""
     one, other = stage.two_groups(pick)
     return stage.cut_for(for_ns, between(one, other))
 
 
 @kind("network.isolation", whom("leader", "leader", "any"), lasting(500, 20_000), weight=2)
 def isolation(stage: Stage, name: str, for_ns: int) -> bool:
-    """One node hears nobody and is heard by nobody."""
+    """Cut all links of one node."""
     return stage.cut_for(for_ns, stage.links_of(name))
 
 
 @kind("network.long-tail", number("count", 5, 30), number("which", 0, 999), lasting(2500, 6000), weight=2)
 def long_tail(stage: Stage, leader: SimNode, resource: OutsideResource, count: int, for_ns: int) -> None:
-    """A leader that is cut off fills its log with what is never committed. When it is heard again its successor is
-    gone, so that the next leader is elected between a long old log and shorter newer ones."""
+    """Isolate the leader while it appends entries that never commit. When it reconnects, kill its successor, so that
+    the next election compares a long old log with shorter, newer ones.
+    """
     stage.cut_for(for_ns, stage.links_of(leader.name))
     for _ in range(count):
         stage.submit_at(leader.name, resource.name, "")
@@ -82,7 +83,7 @@ def long_tail(stage: Stage, leader: SimNode, resource: OutsideResource, count: i
 
 @kind("network.one-way", whom("leader", "any"), number("to", 0, 999), lasting(500, 20_000))
 def one_way(stage: Stage, name: str, to: int, for_ns: int) -> bool:
-    """One direction of one link, or (a third of the time) all that leaves a node, or all that reaches it."""
+    """Cut one direction of one link, or all of a node's outgoing links, or all of its incoming links."""
     others = [other for other in stage.world.names if other != name]
     if not others:
         return False
@@ -97,7 +98,7 @@ def one_way(stage: Stage, name: str, to: int, for_ns: int) -> bool:
 
 @kind("network.bridge", number("pick", 0, 999), lasting(1000, 20_000))
 def bridge(stage: Stage, pick: int, for_ns: int) -> bool:
-    """Two groups that do not hear each other, and one node that hears both."""
+    """Split the nodes into two groups, with one node that reaches both."""
     names = stage.shuffled(pick)
     if len(names) < 3:
         return False
@@ -108,7 +109,7 @@ def bridge(stage: Stage, pick: int, for_ns: int) -> bool:
 
 @kind("network.ring", number("pick", 0, 999), lasting(1000, 20_000))
 def ring(stage: Stage, pick: int, for_ns: int) -> bool:
-    """Everybody hears two neighbours and nobody else: each has a majority, and no two have the same one."""
+    """Each node reaches only its two neighbours, so every node sees a different majority."""
     names = stage.shuffled(pick)
     if len(names) < 4:
         return False
@@ -119,7 +120,7 @@ def ring(stage: Stage, pick: int, for_ns: int) -> bool:
 
 @kind("network.flapping", whom("leader", "any"), number("period_ms", 50, 1500), number("times", 3, 12))
 def flapping(stage: Stage, name: str, period_ms: int, times: int) -> None:
-    """A node is cut off and heard again, over and over."""
+    """Repeatedly isolate a node and reconnect it."""
     links = stage.links_of(name)
     period_ns = period_ms * MILLISECOND
     for turn in range(times):
@@ -129,7 +130,7 @@ def flapping(stage: Stage, name: str, period_ms: int, times: int) -> None:
 
 @kind("network.half-open", whom("leader", "any"), number("to", 0, 999), lasting(1000, 20_000))
 def half_open(stage: Stage, name: str, to: int, for_ns: int) -> bool:
-    """A connection that takes everything, delivers nothing, and never says so."""
+    """A connection silently drops all messages without closing."""
     others = [other for other in stage.world.names if other != name]
     if not others:
         return False
@@ -141,13 +142,13 @@ def half_open(stage: Stage, name: str, to: int, for_ns: int) -> bool:
 
 @kind("network.reset", whom("leader", "any"))
 def reset(stage: Stage, name: str) -> None:
-    """Every connection of one node breaks, and is made anew."""
+    """Reset all connections of one node."""
     for source, to in stage.links_of(name):
         stage.world.network.break_link(source, to)
 
 
 @kind("network.clients", whom("leader", "any"), lasting(500, 10_000))
 def clients(stage: Stage, name: str, for_ns: int) -> None:
-    """Clients reach a node no more, nor its answers them. Its peers do."""
+    """Partition a node from its clients, but not from its peers."""
     stage.world.cut_clients(name)
     stage.later(for_ns, stage.world.mend_clients, name)

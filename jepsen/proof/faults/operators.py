@@ -1,4 +1,4 @@
-"""What operators do about commands and about the cluster as a whole, at the worst moments."""
+"""Operator actions on commands, resources and the whole cluster, at awkward moments."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def _operate(stage: Stage, for_ns: int) -> None:
 
 
 def ask_about_commands(stage: Stage, for_ns: int, name: str = "") -> None:
-    """Keep asking a node, or any node, about the commands that it has not finished: by a query, or by a repeat."""
+    """Keep asking about unfinished commands, by querying or resubmitting them, at the given node or a random one."""
     world, client = stage.world, stage.other_client()
     random = Random(len(stage.others))
 
@@ -88,7 +88,7 @@ def backlog(stage: Stage, leader: SimNode, resource: OutsideResource, count: int
 
 @kind("operator.lagging-node", *_BACKLOG, whom("follower", "follower", "leader"))
 def lagging_node(stage: Stage, leader: SimNode, name: str, resource: OutsideResource, count: int, pick: int) -> None:
-    """A node that knows of dead letters is cut off from its peers and answers clients, while they are redriven."""
+    """Isolate a node that has dead letters. It keeps answering clients while the rest of the cluster redrives them."""
     for_ns = 3 * SECOND + 2 * stage.world.options.election_timeout
 
     def cut_off() -> None:
@@ -121,7 +121,7 @@ def reload(
         remove = random.random() < 0.2
         for node in world.up():
             node.reload(resource.name, remove=remove)
-            if remove:  # Also after the fault phase has ended.
+            if remove:  # Scheduled on the world, so that the resource returns even after the fault phase.
                 world.later(random.randint(1, 500) * MILLISECOND, node.reload, resource.name)
 
     _build_backlog(stage, leader, resource, count, pick)
@@ -148,8 +148,11 @@ def retry(stage: Stage, leader: SimNode, resource: OutsideResource, count: int, 
 
 @kind("operator.many-claims", number("which", 0, 999))
 def many_claims(stage: Stage, leader: SimNode, resource: OutsideResource) -> bool:
-    """A leader executes a command and is cut off before it can record that. While the resource is down, another one is
-    claimed more often than the state remembers, and then the command is cancelled."""
+    """Cancel a command that may have been applied, after its resource's activation has left the recent history.
+
+    The leader executes the command and is isolated before it records the outcome. While the resource is down, a second
+    resource is claimed more than ``EVENTS_KEPT`` times.
+    """
     world, operation_id = stage.world, stage.new_id()
     other = next((name for name in world.resources if name != resource.name), None)
     if other is None or resource.spec.guarantee is not Guarantee.FENCED:
@@ -214,7 +217,8 @@ def force(
     after_ms: int,
     down_s: int,
 ) -> bool:
-    """The same with one node's disk, from which the cluster is recovered by force."""
+    """Copy one node's disk with work in flight. The fault counts when the cluster is lost and recovered from that copy.
+    """
 
     def keep() -> None:
         node = stage.world.hosts[name].node

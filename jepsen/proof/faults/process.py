@@ -1,4 +1,4 @@
-"""What happens to processes: every way to end, to stop for a while, and to be slow."""
+"""Process faults: kills, shutdowns, pauses, slow event loops and unnecessary elections."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ def kill(stage: Stage, name: str, for_ns: int) -> bool:
 
 @kind("process.kill-all", lasting(20, 5000))
 def kill_all(stage: Stage, for_ns: int) -> bool:
-    """All at once; they come back one after another."""
+    """Kill all nodes at once, and restart them one after another."""
     return stage.end_all(for_ns, stage.world.kill)
 
 
 @kind("process.kill-starting", whom("leader", "any"), number("cut_at", 1, 40), lasting(20, 1000))
 def kill_starting(stage: Stage, name: str, cut_at: int, for_ns: int) -> None:
-    """Killed, started, and killed again while it reads its disk."""
+    """Kill a node, and kill it again while it recovers its disk."""
     stage.end(name, None, stage.world.kill)
     stage.later(for_ns, stage.start, name, cut_at, False)
 
 
 @kind("process.stop", whom("leader", "any"), lasting(100, 5000))
 def stop(stage: Stage, name: str, for_ns: int) -> bool:
-    """An orderly end, and a start after a while."""
+    """Shut a node down gracefully, and restart it later."""
     return stage.end(name, for_ns, stage.world.stop)
 
 
@@ -41,13 +41,13 @@ def pause(stage: Stage, name: str, for_ns: int) -> None:
 
 @kind("process.pause-in-effect", lasting(1000, 15_000), weight=2)
 def pause_in_effect(stage: Stage, for_ns: int) -> bool:
-    """The leader is stopped at a moment at which a call of an effect is on its way, or about to leave."""
+    """Pause the leader while it has a call to a resource in flight."""
     return stage.when_effect_under_way("process.pause-in-effect", lambda name: stage.world.pause(name, for_ns))
 
 
 @kind("process.kill-in-effect", lasting(20, 5000))
 def kill_in_effect(stage: Stage, for_ns: int) -> bool:
-    """The leader is killed between the beginning of an effect and its outcome in the log."""
+    """Kill the leader after it starts an effect and before it logs the outcome."""
     return stage.when_effect_under_way("process.kill-in-effect", lambda name: stage.end(name, for_ns, stage.world.kill))
 
 
@@ -61,19 +61,19 @@ def slow(stage: Stage, name: str, cost_us: int, for_ns: int) -> None:
 
 @kind("process.block", whom("leader", "leader", "any"), lasting(20, 6000))
 def block(stage: Stage, name: str, for_ns: int) -> None:
-    """One long callback: a collection, a handler that computes."""
+    """Block the node's event loop with one long callback, like a garbage collection."""
     stage.world.block(name, for_ns)
 
 
 @kind("process.block-effects", whom("leader"), lasting(50, 6000), weight=2)
 def block_effects(stage: Stage, name: str, for_ns: int) -> None:
-    """A handler holds up the thread of the effects, and the node's own loop goes on."""
+    """A handler blocks the effects thread, while the node's event loop keeps running."""
     stage.world.block_effects(name, for_ns)
 
 
 @kind("process.step-down", one_of("times", 1, 1, 3), lasting(200, 3000))
 def step_down(stage: Stage, times: int, for_ns: int) -> bool:
-    """The leader gives up for a reason of its own, once or again and again."""
+    """The leader steps down voluntarily, once or several times."""
 
     def act() -> None:
         leader = stage.world.leader()
@@ -94,13 +94,13 @@ def step_down(stage: Stage, times: int, for_ns: int) -> bool:
     weight=2,
 )
 def contest(stage: Stage, leader: SimNode, spread_ms: int, how: str, late: int, for_ns: int) -> None:
-    """The leader goes away, and as soon as the others may forget it all of them campaign at about the same time."""
+    """Kill or isolate the leader. Once the election timeout has passed, all other nodes campaign almost at once."""
     if how == "kill":
         stage.end(leader.name, for_ns, stage.world.kill)
     else:
         stage.cut_for(for_ns, stage.links_of(leader.name))
     if late:
-        # Answers may come when their question was given up long ago.
+        # Delay some votes until long after their election has ended.
         timeout_ns = stage.world.options.election_timeout
         stage.weather(4 * timeout_ns, tail=0.5, tail_ns=timeout_ns // 3, tail_max_ns=3 * timeout_ns)
     others = [node.name for node in stage.world.up() if node is not leader]
@@ -112,5 +112,5 @@ def contest(stage: Stage, leader: SimNode, spread_ms: int, how: str, late: int, 
 
 @kind("process.campaign", whom("follower", "any"), number("after_ms", 0, 50))
 def campaign(stage: Stage, name: str, after_ms: int) -> None:
-    """A node asks for an election although nothing is wrong."""
+    """A node starts an election although the leader is healthy."""
     stage.later(after_ms * MILLISECOND, stage.campaign, name)

@@ -1,4 +1,4 @@
-"""What happens to outside resources, and to calls on their way there and back."""
+"""Faults of external resources, and of the calls to them."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ def down(stage: Stage, resource: OutsideResource, for_ns: int) -> None:
 
 @kind("resource.restart", _WHICH)
 def restart(stage: Stage, resource: OutsideResource) -> None:
-    """Its connections break; of what was under way some has happened."""
+    """The resource's connections break. Some calls in flight have been applied."""
     resource.restart()
 
 
 @kind("resource.hang", _WHICH, lasting(200, 12_000))
 def hang(stage: Stage, resource: OutsideResource, for_ns: int) -> None:
-    """It takes calls and does nothing for a while; then it carries them out, whoever leads by then."""
+    """The resource holds all calls for a while and then executes them, even if the leader has changed."""
     resource.hang()
     stage.later(for_ns, resource.go_on)
 
@@ -44,20 +44,20 @@ def late_calls(stage: Stage, resource: OutsideResource, tail: float, tail_ms: in
 
 @kind("resource.answers-lost", _WHICH, number("count", 1, 5), one_of("told", 0, 1))
 def answers_lost(stage: Stage, resource: OutsideResource, count: int, told: int) -> None:
-    """It acts, and the answer never arrives."""
+    """The resource applies calls, but its responses are lost."""
     resource.lose_answers(count, told=bool(told))
 
 
 @kind("resource.unreached", _WHICH, whom("leader", "leader", "any"), lasting(500, 15_000))
 def unreached(stage: Stage, name: str, resource: OutsideResource, for_ns: int) -> None:
-    """One node reaches the resource no more, nor its answers that node."""
+    """Partition one node from the resource."""
     resource.unreached[name] = None
     stage.later(for_ns, resource.unreached.pop, name, None)
 
 
 @kind("resource.restored", _WHICH, lasting(500, 8000), weight=0.5)
 def restored(stage: Stage, resource: OutsideResource, for_ns: int) -> None:
-    """It goes back to a backup of a while ago, fence and memory of operations with it."""
+    """Restore the resource from a backup, which also rolls back its fence and deduplication records."""
     backup = resource.backup()
     stage.later(for_ns, resource.restore, backup)
 
@@ -70,12 +70,12 @@ def restored(stage: Stage, resource: OutsideResource, for_ns: int) -> None:
     weight=2,
 )
 def zombie(stage: Stage, tenths: int, gone: str, for_ns: int) -> bool:
-    """A call of the leader is long on its way, and its leader is superseded before it arrives."""
+    """Delay one of the leader's calls until another leader has taken over."""
     leader = stage.world.leader()
     if leader is None or not leader.active:
         stage.later(SECOND, zombie, stage, tenths, gone, for_ns)
         return False
-    # In election timeouts: as long as the others need to find a successor, and longer.
+    # The delay is 2.2 to 4.5 election timeouts, which is enough to elect a successor.
     way_ns = tenths * stage.world.options.election_timeout // 10
     for each in stage.world.resources.values():
         stage.slow_ways(each, SECOND, way_min_ns=way_ns, way_spread_ns=way_ns // 4)

@@ -1,7 +1,6 @@
-"""Beginnings that a cluster reaches seldom and must get out of: logs, votes, members, commands in every bad place.
+"""Difficult initial states that random faults rarely reach, and from which a cluster must recover.
 
-Each is a history that could have been: what the disks and the resources hold is written by the real
-stores, as the processes that ended before this run began would have left it.
+Each state is the result of a legal history. The real stores write it to the disks before the run begins.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Commands whose leader has ended in the middle of them."""
+"""Initial states in which a leader died while it was executing commands."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from .past import Disk, Log, Past, hard_state
 
 
 def _office(past: Past, log: Log, term: int, node: str) -> FencingToken:
-    """A leader comes into office: no-op, claims, activations."""
+    """Append what a new leader writes: its no-op and an activation for each resource."""
     token = past.lead(term, node)
     log.no_op(term)
     for resource in past.world.resources.values():
@@ -39,7 +39,7 @@ def _attempt(log: Log, index: int, command: Command, number: int = 1) -> Attempt
 
 
 def _everywhere(past: Past, log: Log, term: int, leader: str, *, back: int = 0) -> None:
-    """All have this log; the followers may lack its last ``back`` entries, but for a majority."""
+    """Give every node this log. The nodes beyond a majority lack its last ``back`` entries."""
     for place, name in enumerate(past.names):
         lacks = back if place > len(past.names) // 2 else 0
         held = log.up_to(log.last_index - lacks)
@@ -49,7 +49,7 @@ def _everywhere(past: Past, log: Log, term: int, leader: str, *, back: int = 0) 
 
 @hard_state("dispatch-without-outcome")
 def dispatch_without_outcome(past: Past) -> None:
-    """Dispatches are committed, the effects were never begun, and their leader has ended (S50)."""
+    """The leader committed dispatch entries and died before it called the resources."""
     leader, log = past.names[0], Log()
     token = _office(past, log, 1, leader)
     for number, resource in enumerate(past.world.resources.values()):
@@ -60,8 +60,9 @@ def dispatch_without_outcome(past: Past) -> None:
 
 @hard_state("effect-unrecorded")
 def effect_unrecorded(past: Past) -> None:
-    """Effects were accepted by their resources, and the log knows nothing of it: their outcomes, of a fenced
-    resource even their dispatches, went with their leader."""
+    """The resources applied commands, but the leader died before logging the outcomes. At a fenced resource the
+    dispatch entry is missing too.
+    """
     leader, log = past.names[0], Log()
     token = _office(past, log, 1, leader)
     for number, resource in enumerate(past.world.resources.values()):
@@ -75,7 +76,7 @@ def effect_unrecorded(past: Past) -> None:
 
 @hard_state("in-doubt", "naked")
 def in_doubt(past: Past) -> None:
-    """A naked effect was under way when its leader ended, and a successor has put it in doubt."""
+    """The leader died during a call to a naked resource, and its successor marked the command as in doubt."""
     first, second = past.names[0], past.names[1]
     log = Log()
     token = _office(past, log, 1, first)
@@ -92,7 +93,7 @@ def in_doubt(past: Past) -> None:
 
 @hard_state("retry-waiting")
 def retry_waiting(past: Past) -> None:
-    """An attempt has failed, and the next one waits for a time that is in the log."""
+    """An attempt has failed, and the log schedules a retry for a later time."""
     leader, log = past.names[0], Log()
     token = _office(past, log, 1, leader)
     resource = next(iter(past.world.resources.values()))
@@ -106,7 +107,7 @@ def retry_waiting(past: Past) -> None:
 
 @hard_state("dead-lane-head")
 def dead_lane_head(past: Past) -> None:
-    """The head of a lane is dead, and what stands behind it has not gone on yet."""
+    """The first command of a lane is a dead letter, and the following ones have not started."""
     leader, log = past.names[0], Log()
     token = _office(past, log, 1, leader)
     resource = next(iter(past.world.resources.values()))

@@ -1,4 +1,4 @@
-"""Logs and votes: what the Raft paper draws, and what an election leaves behind when it is interrupted."""
+"""Initial states with diverged logs and votes: figures from the Raft paper, and interrupted elections."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ def _log_of(terms: tuple[int, ...]) -> Log:
 
 
 def _figure_7(past: Past, letter: str) -> None:
-    """One node has the log of the figure's leader and one that of ``letter``; the others have any of the figure's.
+    """One node gets the log of the figure's leader, one that of follower ``letter``, and the rest random ones.
 
-    What a majority has is committed, and known to be by some. The leader of term 8 has not been elected yet; who led
-    the newest term that left an entry was elected by a majority, which therefore has that term.
+    The leader of term 8 has not been elected yet. The leader of the newest term in any log was elected by a majority,
+    so those voters get that term too. Each node knows part of the committed prefix.
     """
     letters = ["leader", letter, *(past.random.choice("abcdef") for _ in past.names[2:])]
     logs = {name: _FIGURE_7[each] for name, each in zip(past.names, letters, strict=True)}
     newest = max(max(terms) for terms in logs.values())
     leader = max(past.names, key=lambda name: (max(logs[name]) == newest, len(logs[name])))
-    # It was elected with the log that it had before its own term; who had more did not vote for it.
+    # That leader campaigned with the entries of earlier terms. Nodes with more recent logs did not vote for it.
     inherited = tuple(term for term in logs[leader] if term < newest)
     voters = [name for name in past.names if name == leader or _may_vote(logs[name], inherited, newest)]
     voters = voters[: len(past.names) // 2 + 1] if leader in voters[: len(past.names) // 2 + 1] else voters
@@ -52,8 +52,9 @@ def _figure_7(past: Past, letter: str) -> None:
 
 
 def _committed(logs: list[tuple[int, ...]], newest: tuple[int, ...]) -> tuple[int, ...]:
-    """As much of the newest leader's log as a majority has. What others have of older terms in its place was never
-    committed, on however many disks it lies: the newest leader would have had it."""
+    """The committed prefix: the part of the newest leader's log that a majority holds. Entries that conflict with that
+    log were never committed, however many nodes hold them.
+    """
     sizes = [
         size
         for size in range(1, len(newest) + 1)
@@ -63,7 +64,7 @@ def _committed(logs: list[tuple[int, ...]], newest: tuple[int, ...]) -> tuple[in
 
 
 def _may_vote(terms: tuple[int, ...], candidate: tuple[int, ...], term: int) -> bool:
-    """Whether a node that has this log now can have voted then for a candidate with that one."""
+    """Whether a node with log ``terms`` could have voted in ``term`` for a candidate with log ``candidate``."""
     before = tuple(each for each in terms if each < term)
     return (max(before), len(before)) <= (max(candidate), len(candidate))
 
@@ -108,7 +109,7 @@ def figure_8(past: Past) -> None:
 
 @hard_state("high-term-isolated")
 def high_term_isolated(past: Past) -> None:
-    """A node was alone for long without pre-vote, and its term has climbed while its log stood still."""
+    """A node was isolated without pre-vote, so it has a very high term and an old log."""
     *others, alone = past.names
     log = Log().extended(1, 3)
     ahead = log.extended(2, 5)
@@ -119,17 +120,17 @@ def high_term_isolated(past: Past) -> None:
 
 @hard_state("vote-newer-than-log")
 def vote_newer_than_log(past: Past) -> None:
-    """Votes were given in a term of which nobody has an entry, and they do not agree."""
+    """A split vote: all nodes have voted in a term that has no entries."""
     log = Log().extended(1, 6)
     for place, name in enumerate(past.names):
-        # Each for itself or for the first: no majority has come together.
+        # Nodes vote for the first node or for themselves, so nobody has a majority.
         voted_for = past.names[0] if place < len(past.names) // 2 else name
         past.disks[name] = Disk(log.up_to(5 + place % 2 * 2), 5, voted_for, commit_index=5)
 
 
 @hard_state("long-old-suffix")
 def long_old_suffix(past: Past) -> None:
-    """A former leader has a long log of entries that nobody else has; the others have committed fewer, and newer."""
+    """A deposed leader has many uncommitted entries. The other nodes have committed fewer entries of a newer term."""
     *others, alone = past.names
     log = Log().extended(1, 2)
     long = log.extended(1, past.random.randint(5, 12))

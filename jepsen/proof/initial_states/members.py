@@ -1,4 +1,4 @@
-"""Configurations in the middle of being changed."""
+"""Initial states in the middle of a membership change."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from .past import Disk, Log, Past, hard_state
 
 
 def _joint(past: Past) -> Configuration:
-    """The last voters become learners, as many as no quorum of the old ones could do without."""
+    """A joint configuration that keeps a bare majority of the voters and demotes the rest to learners."""
     names = tuple(sorted(past.names))
     stay = len(names) // 2 + 1
     return Configuration(names[:stay], names, (), names[stay:], auto_leave=True)
@@ -28,7 +28,7 @@ def joint_uncommitted(past: Past) -> None:
 
 @hard_state("joint-committed")
 def joint_committed(past: Past) -> None:
-    """A joint configuration is committed, and its leader has ended before it could leave it (S24)."""
+    """A joint configuration is committed, and the leader died before leaving it."""
     log = Log().extended(1, 3)
     index = log.configuration(1, _joint(past))
     past.lead(1, past.names[0])
@@ -38,7 +38,7 @@ def joint_committed(past: Past) -> None:
 
 @hard_state("configuration-on-minority")
 def configuration_on_minority(past: Past) -> None:
-    """A node has a configuration that nobody else knows, and the others have gone on without it (S25)."""
+    """One node has an uncommitted configuration entry, and the others have elected a leader without it."""
     first, *others = past.names
     log = Log().extended(1, 2)
     left = log.copy()

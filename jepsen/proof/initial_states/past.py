@@ -1,4 +1,4 @@
-"""What a node's disk holds before the run begins, put together in memory and written by the real stores."""
+"""Builds the contents of the nodes' disks in memory, and writes them with the real stores before a run."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ INCARNATION = 1
 
 
 class Log:
-    """Entries of one history, stamped as a leader would."""
+    """A log under construction, with timestamps as a leader would assign them."""
 
     def __init__(self, entries: list[Entry] | None = None) -> None:
         self.entries = list(entries or ())
@@ -42,7 +42,7 @@ class Log:
         return self.entries[-1].index if self.entries else 0
 
     def add(self, term: int, kind: EntryKind, data: bytes = b"") -> int:
-        """Append one entry; its index."""
+        """Append one entry and return its index."""
         index = self.last_index + 1
         time_ns = WALL_CLOCK_NS - PAST_NS + index * 10 * MILLISECOND
         self.entries.append(Entry(index, term, int(kind), time_ns, data))
@@ -81,13 +81,13 @@ class Disk(NamedTuple):
     voted_for: str = ""
     commit_index: int = 0
     snapshot_at: int = 0
-    """A snapshot holds everything up to there; 0: there is none."""
+    """The last index covered by a snapshot; 0 if there is none."""
     begins_behind: int = 0
-    """Entries up to here are gone from the log."""
+    """Entries up to this index have been compacted."""
 
 
 class Past:
-    """The beginning of a world under construction. ``names`` are its nodes, the first members."""
+    """The history that precedes a run. ``names`` are the initial members."""
 
     def __init__(self, world: World, random: Random) -> None:
         self.world = world
@@ -97,24 +97,24 @@ class Past:
         self._leaders: dict[int, str] = {}
 
     def holder(self, node: str) -> str:
-        """Of a process of this node that has ended."""
+        """The holder id of an earlier process of this node."""
         return f"{node}/past/1/00000000"
 
     def lead(self, term: int, node: str) -> FencingToken:
-        """This node was the leader of that term; its token."""
+        """Record that this node led ``term``, and return its token."""
         self._leaders[term] = node
         return FencingToken(INCARNATION, term)
 
     # -- resources ----------------------------------------------------------------------------------
 
     def claim(self, log: Log, resource: OutsideResource, token: FencingToken, node: str) -> None:
-        """The leader of that token has claimed the resource, and put that on record."""
+        """Claim the resource with this token, and append the activation to ``log``."""
         self.call(resource, "claim", token, node)
         guarantee = resource.spec.guarantee.value
         log.outbox(token.term, Activation(resource.name, token, self.holder(node), guarantee))
 
     def call(self, resource: OutsideResource, kind: str, token: FencingToken, node: str, attempts: tuple = ()) -> None:  # type: ignore[type-arg]
-        """A call of a process that has ended reached the resource, and its answer nobody."""
+        """Apply a call from a dead process, and drop the response."""
         resource._act(
             Request(kind, node, 1, token, self.holder(node), attempts, 0, lambda result, error: None),
             resource._connections,
@@ -123,13 +123,13 @@ class Past:
     # -- writing ------------------------------------------------------------------------------------
 
     def write(self) -> None:
-        """Put everything on the disks. Those of whom nothing was said hold an empty log."""
+        """Write all disks. Nodes missing from ``disks`` get an empty log."""
         world = self.world
         for term, node in self._leaders.items():
             world.leaders[term] = node
             world.newest_token = max(world.newest_token, FencingToken(INCARNATION, term))
         for resource in world.resources.values():
-            # Calls of another time: who looks at this run has not seen their leaders. What they did stays.
+            # The properties never saw the leaders that made these calls, so hide the calls. Their effects remain.
             resource.calls.clear()
         directories = {name: self._open(name) for name in self.names}
         for name, directory in directories.items():
@@ -193,15 +193,15 @@ class HardState(NamedTuple):
     name: str
     build: Callable[[Past], None]
     needs: tuple[str, ...]
-    """Resources that the world must have for it."""
+    """The resources that this state requires."""
 
 
 HARD_STATES: dict[str, HardState] = {}
-"""By name."""
+"""All initial states, by name."""
 
 
 def hard_state(name: str, *needs: str) -> Callable[[Callable[[Past], None]], Callable[[Past], None]]:
-    """Put the decorated builder on the list."""
+    """Register the decorated function as the builder of an initial state."""
 
     def enter(build: Callable[[Past], None]) -> Callable[[Past], None]:
         HARD_STATES[name] = HardState(name, build, needs)
@@ -211,7 +211,7 @@ def hard_state(name: str, *needs: str) -> Callable[[Callable[[Past], None]], Cal
 
 
 def begin(world: World, name: str, random: Random) -> None:
-    """Put the disks and resources of a world that has not begun into a hard state."""
+    """Write the named initial state to the disks and resources of a world whose nodes have not started."""
     past = Past(world, random)
     HARD_STATES[name].build(past)
     past.write()

@@ -1,4 +1,4 @@
-"""Followers that need a snapshot: one that is far behind, and one whose log has gone another way."""
+"""Initial states in which a follower needs a snapshot."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from .past import Disk, Log, Past, hard_state
 
 @hard_state("snapshot-conflicting-suffix")
 def snapshot_conflicting_suffix(past: Past) -> None:
-    """The others have compacted past the place where a follower's log conflicts with theirs (S15)."""
+    """A follower's log conflicts with the others' logs at an index that they have compacted."""
     *others, behind = past.names
     log = Log().extended(1, 2)
     conflicting = log.extended(1, past.random.randint(1, 14))
@@ -28,7 +28,7 @@ def snapshot_conflicting_suffix(past: Past) -> None:
 
 @hard_state("behind-compacted-log")
 def behind_compacted_log(past: Past) -> None:
-    """A follower was away while the others took snapshots and let their logs go."""
+    """A follower was down while the others took snapshots and compacted their logs."""
     *others, behind = past.names
     log = Log().extended(1, 40)
     past.lead(1, others[0])

@@ -54,7 +54,7 @@ def registers() -> None:
     _judged([_write(1, 1, 2), failed], Register(), Verdict.ILLEGAL)
     concurrent = [_write(1, 1, 9), _write(2, 2, 8, who=3), _read(2, 3, 4), _read(1, 5, 6)]
     _judged(concurrent, Register(), Verdict.OK)
-    # The order that is tried first leads nowhere.
+    # The first order that the search tries is a dead end, so it has to backtrack.
     back = [_write(1, 1, 10), _write(2, 1, 10, who=3), _write(3, 1, 10, who=4), _read(2, 11, 12), _read(2, 13, 14)]
     _judged(back, Register(), Verdict.OK)
     other_key = [_write(1, 1, 2), Operation(2, "read", "y", None, 5, 3, 4)]
