@@ -217,8 +217,7 @@ def force(
     after_ms: int,
     down_s: int,
 ) -> bool:
-    """Copy one node's disk with work in flight. The fault counts when the cluster is lost and recovered from that copy.
-    """
+    """Copy one node's disk with work in flight. The fault counts when the cluster is recovered from that copy."""
 
     def keep() -> None:
         node = stage.world.hosts[name].node

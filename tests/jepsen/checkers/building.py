@@ -1,4 +1,4 @@
-"""Short words for operations: who, what, and from when to when."""
+"""Short constructors for the operations of hand-written histories."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def done(operation: Operation) -> Operation:
 
 
 def judge(model: Model, *history: Operation) -> Judgement:
-    """The judgement, after a look at what every judgement has to keep."""
+    """Check the history, and assert that every key has either an order or an explanation."""
     judgement = check(history, model)
     keys = {operation.key for operation in history}
     told = {explanation.key for explanation in judgement.explanations}

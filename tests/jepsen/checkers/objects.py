@@ -1,6 +1,6 @@
-"""The objects themselves, as plainly as can be: what a recording comes from, and what the oracle asks.
+"""Minimal implementations of the objects, used by the recorder and by the brute-force oracle.
 
-They share nothing with the models of the checker, which they are there to contradict.
+They share no code with the checker's models, so that they can expose bugs in them.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from fencepost.jepsen.checkers import Append, ApplyValue, CasValue, Fenced, Mode
 
 class Thing(Protocol):
     def perform(self, operation: Operation) -> Any:
-        """Do it, and answer as a client would hear it."""
+        """Execute the operation and return its result."""
         ...
 
 
@@ -89,5 +89,5 @@ KINDS: dict[str, tuple[Callable[[], Thing], Model]] = {
 
 
 def same(one: Any, other: Any) -> bool:
-    """Whether two answers are the same JSON."""
+    """Whether two results are equal as JSON."""
     return json.dumps(one) == json.dumps(other)

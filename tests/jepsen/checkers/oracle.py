@@ -1,4 +1,4 @@
-"""The definition of linearizability, tried out: every order there is. For a handful of operations only."""
+"""A brute-force linearizability check that tries every order. Usable only for a few operations."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from .objects import Thing, same
 
 
 def linearizable(history: Sequence[Operation], make: Callable[[], Thing]) -> bool:
-    """Whether some order of all that happened, and of any of what may have, explains the answers."""
+    """Whether some order of the completed operations, plus any subset of the unknown ones, explains the results."""
     possible = [place for place, operation in enumerate(history) if operation.status is not Status.FAIL]
     return _extends([], possible, history, make)
 
 
 def explains(order: Sequence[int], history: Sequence[Operation], make: Callable[[], Thing]) -> bool:
-    """Whether this very order is one: complete, true to time and log, and with the answers that were heard."""
+    """Whether ``order`` is complete, respects real time and log positions, and produces the recorded results."""
     due = [place for place, operation in enumerate(history) if operation.status in (Status.OK, Status.DONE)]
     shows = [place for place in due if history[place].status is Status.OK or history[place].op != "read"]
     if len(set(order)) != len(order) or not set(shows) <= set(order):
@@ -59,7 +59,7 @@ def _precedes(one: int, other: int, history: Sequence[Operation]) -> bool:
         return False
     if first.return_ < second.invoke:
         return True
-    # One process does one thing after the other, even where the clock stands still.
+    # A process's operations are sequential, even if their timestamps are equal.
     mine = first.process == second.process and first.status is Status.OK
     if not mine or first.return_ != second.invoke or second.status is Status.DONE:
         return False
@@ -68,7 +68,7 @@ def _precedes(one: int, other: int, history: Sequence[Operation]) -> bool:
 
 
 def _answers(order: Sequence[int], history: Sequence[Operation], make: Callable[[], Thing]) -> bool:
-    """Whether the last of ``order`` hears from the object, after the others, what it has heard."""
+    """Whether executing ``order`` gives its last operation the recorded result."""
     thing = make()
     answer = None
     for place in order:

@@ -1,4 +1,4 @@
-"""Helpers that test_oracle.py shares with other tests."""
+"""Generates small histories, and compares the checker's verdicts on them with the oracle's."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .recorder import record
 
 
 def small(seed: int, kind: str) -> list[Operation]:
-    """A history of up to six operations, times and answers by chance, out of few values."""
+    """A history of up to six operations, with random times and results drawn from few values."""
     chance = Random(f"{seed} {kind} small")
     history: list[Operation] = []
     clock: dict[int, int] = {}
@@ -36,7 +36,7 @@ def small(seed: int, kind: str) -> list[Operation]:
 
 
 def near(seed: int, kind: str) -> list[Operation]:
-    """A short recording of a real object, often with an answer changed for another that the object might give."""
+    """A short legal recording, usually with one result replaced by another plausible one."""
     chance = Random(f"{seed} {kind} near")
     shape = {"clients": chance.randrange(2, 5), "operations": chance.randrange(4, 8)}
     recording = record(seed, kind, **shape, unknown=chance.choice((0.1, 0.5)), failed=0.05)
@@ -64,7 +64,7 @@ def _other(operation: Operation, asked: list[object], chance: Random) -> object:
 
 
 def _asked(chance: Random, kind: str) -> tuple[str, object, object]:
-    """What is asked, and what is answered, possible or not."""
+    """A random operation, argument and result, which may be impossible."""
     if kind == "fenced":
         value = ApplyValue(chance.randrange(3), f"c{chance.randrange(3)}")
         return "apply", value, chance.choice(("accepted", "accepted", "accepted", "duplicate", "stale"))

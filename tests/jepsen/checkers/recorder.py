@@ -1,4 +1,4 @@
-"""Seeded recordings of clients at a real object: legal by making, whatever a checker thinks of them."""
+"""Seeded recordings of concurrent clients. They are linearizable by construction."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ Log = dict[tuple[int | str, int | str, int], int | None]
 class Recording(NamedTuple):
     history: list[Operation]
     committed: Log
-    """The position of each operation that took effect, None for each that never will."""
+    """The log position of each operation that took effect, and None for each that never will."""
 
 
 class _Call:
-    """One operation under way."""
+    """An operation in progress."""
 
     def __init__(self, operation: Operation) -> None:
         self.operation = operation
         self.performed = False
         self.lost = False
-        """Nobody waits for its answer any more."""
+        """True once its client has stopped waiting."""
         self.answer: Any = None
 
 
@@ -40,9 +40,11 @@ def record(
     failed: float = 0.0,
     writes: float = 0.0,
 ) -> Recording:
-    """``clients`` at ``keys`` objects. Of all operations the share ``unknown`` loses its answer: some of these took
-    effect before, some do later, some never. ``failed`` are refused and never take effect. ``writes`` is the share
-    of appends that replace the whole value instead."""
+    """Record ``clients`` working on ``keys`` objects.
+
+    The share ``unknown`` of operations lose their response; they may take effect before that, later or never. The share
+    ``failed`` are refused. The share ``writes`` of appends replace the whole value instead.
+    """
     chance = Random(f"{seed} {kind}")
     things: dict[str, Thing] = {f"k{number}": KINDS[kind][0]() for number in range(keys)}
     history: list[Operation] = []
@@ -92,7 +94,7 @@ def _ask(chance: Random, kind: str, process: int, key: str, number: int, clock: 
     op: str
     value: object = None
     if kind == "fenced":
-        # Tokens rise with time, and late ones come from leaders that were replaced.
+        # Tokens rise over time, but some calls come from deposed leaders.
         token = max(0, number // 6 - chance.choice((0, 0, 0, 1, 2)))
         op, value = "apply", ApplyValue(token, f"c{number - chance.choice((0, 0, 0, 1, 4))}")
     elif roll < 0.4:

@@ -1,4 +1,4 @@
-"""A string or a list that grows, by hand."""
+"""Hand-written histories of strings and lists."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def test_illegal(kind: type[str] | type[list[object]], history: tuple[Operation,
 
 
 class as_kind:
-    """The operation as one of a string, or, a letter an element, of a list."""
+    """Converts an operation to act on a string, or on a list with one element per letter."""
 
     def __init__(self, kind: type) -> None:
         self._kind = kind
@@ -88,20 +88,20 @@ class as_kind:
         return operation._replace(value=items) if operation.op == "write" else operation
 
 
-def test_elements_of_every_kind() -> None:
+def test_elements_may_be_any_json_value() -> None:
     history = [append(1, {"a": [1]}, 1, 2), append(1, True, 3, 4), read(1, [{"a": [1]}, True], 5, 6)]
     assert judge(Append(list), *history).verdict is Verdict.OK
     assert judge(Append(list), *history[:2], read(1, [{"a": [1]}, 1], 5, 6)).verdict is Verdict.ILLEGAL
 
 
-def test_a_text_appended_to_a_list_is_one_element() -> None:
+def test_string_appended_to_list_is_one_element() -> None:
     history = [append(1, "ab", 1, 2), append(1, "c", 3, 4)]
     assert judge(Append(list), *history, read(1, ["ab", "c"], 5, 6)).verdict is Verdict.OK
     assert judge(Append(list), *history, read(1, ["a", "b", "c"], 5, 6)).verdict is Verdict.ILLEGAL
 
 
-def test_many_concurrent_appends_are_not_tried_in_every_order() -> None:
-    """Thirty factorial orders; which is the right one is read from the end of the history."""
+def test_concurrent_appends_are_not_permuted() -> None:
+    """There are 30! orders, but the final read reveals the right one."""
     count = 30
     appends = [append(i, f"{i};", 1, 100) for i in range(count)]
     text = "".join(f"{i};" for i in reversed(range(count)))

@@ -1,4 +1,4 @@
-"""``fencepost jepsen check``: one line a file, and an exit code."""
+"""``fencepost jepsen check``: its output and exit codes."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ],
 )  # fmt: skip
 @pytest.mark.parametrize("more", [(), ("-v",), ("-q",)])
-def test_one_line_a_file_in_the_order_given(
+def test_one_line_per_file_in_argument_order(
     names: list[str], lines: list[str], code: int, more: tuple[str, ...]
 ) -> None:
     result = run("jepsen", "check", *names, "--steps", "5", *more)
@@ -52,7 +52,7 @@ def test_one_line_a_file_in_the_order_given(
     assert result.exit_code == code, result.stderr
 
 
-def test_a_file_that_is_no_history() -> None:
+def test_invalid_file_is_reported() -> None:
     result = run("jepsen", "check", "none.jsonl", "away.jsonl")
     assert result.stderr.splitlines() == [
         "error HISTORY_INVALID: none.jsonl:1: field 'op' is missing",
@@ -64,7 +64,7 @@ def test_a_file_that_is_no_history() -> None:
     assert (error["code"], error["exit_code"], error["committed"]) == ("HISTORY_INVALID", 2, "no")
 
 
-def test_why_is_told_on_stderr_with_v() -> None:
+def test_verbose_explains_on_stderr() -> None:
     assert run("jepsen", "check", "stale.jsonl").stderr == ""
     assert run("jepsen", "check", "stale.jsonl", "-v").stderr.splitlines() == [
         '  key "x": illegal after 3 steps',
@@ -75,7 +75,7 @@ def test_why_is_told_on_stderr_with_v() -> None:
     ]
 
 
-def test_an_unknown_verdict_says_what_to_do() -> None:
+def test_unknown_verdict_suggests_more_steps() -> None:
     result = run("jepsen", "check", "crowd.jsonl", "--steps", "5")
     assert result.stderr == '  key "k": unknown after 6 steps; --steps N lets it search for longer\n'
     assert run("jepsen", "check", "crowd.jsonl", "--steps", "5", "-q").stderr == ""
@@ -127,7 +127,7 @@ def test_json_lines_and_tsv() -> None:
     }
 
 
-def test_what_a_file_holds_never_speaks_to_the_terminal() -> None:
+def test_control_characters_are_escaped() -> None:
     rows = [
         {"process": "\x1b[31m", "op": "write", "key": "\x1b", "value": "\x9b2J\n", "invoke": 1, "return": 2},
         {"process": 2, "op": "read", "key": "\x1b", "out": "\u202e", "invoke": 3, "return": 4},

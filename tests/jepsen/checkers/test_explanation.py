@@ -1,4 +1,4 @@
-"""The first answer that fits nowhere: named exactly, with an order of all before it."""
+"""Explanations name the first result that cannot be linearized, and give a valid order up to it."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from .oracle import explains, linearizable
 from .oracle_helpers import small
 
 
-def test_the_operation_the_order_and_the_state() -> None:
+def test_explanation_has_blocked_operation_order_and_state() -> None:
     history = (write(1, 1, 1, 2), write(1, 2, 3, 4), read(2, 1, 5, 6), read(2, 2, 7, 8))
     (explanation,) = judge(Register(), *history).explanations
     assert explanation.key == "x"
@@ -21,7 +21,7 @@ def test_the_operation_the_order_and_the_state() -> None:
     assert explanation.blocked == 2
 
 
-def test_as_it_is_told() -> None:
+def test_explanation_as_text() -> None:
     history = (write(1, {"a": True}, 1, 2), info(write("w", 2, 3, None)), read(2, 7, 5, 6))
     (explanation,) = judge(Register(), *history).explanations
     assert list(lines(explanation, history, [4, 5, 9])) == [
@@ -33,7 +33,7 @@ def test_as_it_is_told() -> None:
     ]
 
 
-def test_a_long_order_is_told_from_its_end() -> None:
+def test_long_order_shows_only_its_end() -> None:
     history = [write(1, number, 2 * number, 2 * number + 1) for number in range(30)]
     (explanation,) = judge(Register(), *history, read(1, 3, 100, 101)).explanations
     told = list(lines(explanation, [*history, read(1, 3, 100, 101)], range(1, 32)))
@@ -45,21 +45,21 @@ def test_a_long_order_is_told_from_its_end() -> None:
 @pytest.mark.parametrize(
     ("model", "history", "blocked"),
     [
-        # What is read later must not be held against what was answered before.
+        # An earlier operation must not be blamed for a later wrong read.
         (Append(str), (append(1, "a", 1, 2), append(1, "b", 3, 4), read(1, "bc", 5, 6)), 2),
         (Append(str), (write(1, "x", 1, 2), append(1, "a", 3, 4), read(1, "xa", 5, 6), read(1, "ya", 7, 8)), 3),
-        # The one that returns first, not the one that was invoked first.
+        # The first operation to return is blamed, not the first one invoked.
         (Register(), (read(1, 5, 1, 9), read(2, 6, 2, 8), read(3, 7, 3, 7)), 2),
-        # A settled operation may be what has no place.
+        # A settled operation has no recorded result, so it may have been refused as stale.
         (KINDS["fenced"][1], (apply(1, 5, "a", "accepted", 1, 2), done(apply(1, 4, "a", None, 3, 4))), None),
     ],
 )
-def test_the_first_answer_that_fits_nowhere(model: Model, history: tuple[Operation, ...], blocked: int | None) -> None:
+def test_first_impossible_result_is_blamed(model: Model, history: tuple[Operation, ...], blocked: int | None) -> None:
     explanations = judge(model, *history).explanations
     assert [explanation.blocked for explanation in explanations] == ([] if blocked is None else [blocked])
 
 
-def test_each_illegal_key_is_explained_and_no_other() -> None:
+def test_only_illegal_keys_are_explained() -> None:
     history = (read(1, 1, 1, 2, "a"), read(1, None, 3, 4, "b"), read(1, 2, 5, 6, "c"))
     judgement = judge(Register(), *history)
     assert [explanation.key for explanation in judgement.explanations] == ["a", "c"]
@@ -67,8 +67,8 @@ def test_each_illegal_key_is_explained_and_no_other() -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_all_before_is_legal_and_with_it_nothing_is(kind: str) -> None:
-    """By the definition: cut where the blocked operation returns, and tried out."""
+def test_blocked_operation_ends_shortest_illegal_prefix(kind: str) -> None:
+    """The oracle checks the history up to the blocked operation's return, with and without that return."""
     make, model = KINDS[kind]
     told = 0
     for seed in range(400):
@@ -85,7 +85,7 @@ def test_all_before_is_legal_and_with_it_nothing_is(kind: str) -> None:
 
 
 def _cut(history: list[Operation], place: int, *, until: bool) -> list[Operation]:
-    """What was known when the operation at ``place`` returned: of it too, or just before."""
+    """The history as of the return of the operation at ``place``, including that return if ``until`` is set."""
     end = _end(history, place)
     seen = []
     for at, operation in enumerate(history):
@@ -105,8 +105,8 @@ def bounded(history: list[Operation], steps_max: int) -> Judgement:
     return check(history, Register(), steps_max=steps_max)
 
 
-def test_unknown_at_the_bound_and_never_a_guess() -> None:
-    """From no steps to all of them: unknown, then the verdict, and never another one."""
+def test_step_limit_gives_unknown_never_a_wrong_verdict() -> None:
+    """As the step limit grows, the verdict changes once, from unknown to the right one."""
     for illegal, last in ((False, 3), (True, 99)):
         history = [write(number, number, 1, 100) for number in range(6)]
         history += [read(10 + number, number, 101 + 2 * number, 102 + 2 * number) for number in (last,)]
@@ -116,7 +116,7 @@ def test_unknown_at_the_bound_and_never_a_guess() -> None:
         assert verdicts == sorted(verdicts, key=lambda verdict: verdict is not Verdict.UNKNOWN)
 
 
-def test_unknown_says_which_key_and_after_how_much() -> None:
+def test_unknown_verdict_names_key_and_steps() -> None:
     history = [write(number, number, 1, 100) for number in range(6)]
     judgement = bounded([*history, read(1, None, 1, 2, "y")], 3)
     (explanation,) = judgement.explanations

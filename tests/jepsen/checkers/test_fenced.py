@@ -1,4 +1,4 @@
-"""A fenced resource, by hand; and the properties that need no search."""
+"""Hand-written histories of a fenced resource, checked by search and by the fence properties."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ ILLEGAL: dict[str, tuple[set[FenceProperty], tuple[Operation, ...]]] = {
         {FenceProperty.STALE_FOR_NOTHING},
         (apply(1, 5, "b", "stale", 1, 2), apply(2, 6, "c", "accepted", 3, 4)),
     ),
-    # Weaker than the search: nothing is wrong with any two of these alone.
+    # Only the search finds these, because no pair of their operations is contradictory.
     "an unknown one that fenced and cannot have": (
         set(),
         (
@@ -145,12 +145,12 @@ def test_a_violation_names_both_operations() -> None:
 
 
 @pytest.mark.parametrize("broken", FenceProperty)
-def test_chance_breaks_every_property(broken: FenceProperty) -> None:
-    """That a legal history breaks none is seen in test_oracle; here, that wrong ones do."""
+def test_random_histories_violate_every_property(broken: FenceProperty) -> None:
+    """test_oracle.py shows the converse: legal histories violate no property."""
     assert any(broken in {violation.broken for violation in violations(small(seed, "fenced"))} for seed in range(200))
 
 
-def test_a_history_too_long_to_search_is_illegal_by_its_properties() -> None:
+def test_properties_decide_history_too_long_to_search() -> None:
     history = [apply(i, 5, f"c{i}", "accepted", 1, 1000) for i in range(40)]
     history += [apply(50, 6, "d", "accepted", 1001, 1002), apply(51, 5, "e", "accepted", 1003, 1004)]
     judgement = check(history, Fenced(), steps_max=10)

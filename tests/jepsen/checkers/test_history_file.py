@@ -1,4 +1,4 @@
-"""Files of histories: what is read, as what, and what is refused, by file and line."""
+"""Parsing of history files, inference of the model, and error messages with file and line."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ READ: dict[str, Any] = {"process": 0, "op": "read", "key": "x", "out": None, "in
 
 
 def row(**fields: Any) -> dict[str, Any]:
-    """A good read with these fields changed; ... takes one out."""
+    """A valid read with these fields changed. The value ``...`` removes a field."""
     found = {**READ, **{name.rstrip("_"): value for name, value in fields.items()}}
     return {name: value for name, value in found.items() if value is not ...}
 
@@ -43,7 +43,7 @@ def model_of(*rows: dict[str, Any]) -> str:
     return parse_history(raw(*rows), "h.jsonl").model.name
 
 
-# -- what is read --------------------------------------------------------------------------------------
+# -- valid lines ---------------------------------------------------------------------------------------
 
 
 CAS = {"op": "cas", "from": 1, "to": 2}
@@ -84,29 +84,29 @@ def operation(op: str, value: object = None, out: object = None, **changed: Any)
     ],
     ids=str,
 )
-def test_a_line(fields: dict[str, Any], expected: Operation) -> None:
+def test_valid_line_is_parsed(fields: dict[str, Any], expected: Operation) -> None:
     assert parsed(row(**fields)) == [expected]
 
 
-def test_lines_are_numbered_as_they_stand() -> None:
+def test_line_numbers_count_blank_lines() -> None:
     text = b"\xef\xbb\xbf" + raw(READ) + b"\n  \r\n" + raw(row(invoke=3, return_=4)).replace(b"\n", b"\r\n") + b"\n"
     history = parse_history(text, "h.jsonl")
     assert history.numbers == [1, 4]
     assert [operation.invoke for operation in history.operations] == [1, 3]
 
 
-def test_no_line_at_all_is_a_history() -> None:
+def test_empty_file_is_legal() -> None:
     for text in (b"", b"\n\n"):
         history = parse_history(text, "h.jsonl")
         assert history.operations == []
         assert check(history.operations, history.model).verdict is Verdict.OK
 
 
-def test_a_last_line_without_an_end() -> None:
+def test_last_line_needs_no_newline() -> None:
     assert len(parse_history(raw(READ).rstrip(b"\n"), "h.jsonl").operations) == 1
 
 
-# -- what kind of object it is -------------------------------------------------------------------------
+# -- inferring the model -------------------------------------------------------------------------------
 
 WRITE = row(op="write", value="a")
 APPEND, SAPPEND = row(op="append", value="a", process=1), row(op="sappend", value="a", process=2)
@@ -128,11 +128,11 @@ APPLY = row(op="apply", token=1, idem="a", out="accepted")
         ([APPEND, SAPPEND], "string"),
     ],
 )
-def test_the_kind_of_object(rows: list[dict[str, Any]], name: str) -> None:
+def test_model_is_inferred(rows: list[dict[str, Any]], name: str) -> None:
     assert model_of(*rows) == name
 
 
-# -- what is refused -----------------------------------------------------------------------------------
+# -- invalid input -------------------------------------------------------------------------------------
 
 BAD_LINES = {
     b"{": "not JSON: Expecting property name enclosed in double quotes at column 2",
@@ -152,7 +152,7 @@ BAD_LINES = {
 
 
 @pytest.mark.parametrize("line", BAD_LINES, ids=lambda line: repr(line[:20]))
-def test_a_line_that_is_none(line: bytes) -> None:
+def test_malformed_line_is_refused(line: bytes) -> None:
     with pytest.raises(HistoryInvalid) as caught:
         parse_history(raw(READ) + line + b"\n", "h.jsonl")
     assert caught.value.message.startswith(f"h.jsonl:2: {BAD_LINES[line]}")
@@ -197,8 +197,8 @@ BAD_FIELDS: list[tuple[dict[str, Any], str]] = [
 
 
 @pytest.mark.parametrize(("fields", "says"), BAD_FIELDS, ids=str)
-def test_a_field_that_is_wrong(fields: dict[str, Any], says: str) -> None:
-    """Each of them alone in a line that would be good without."""
+def test_invalid_field_is_refused(fields: dict[str, Any], says: str) -> None:
+    """Each case makes one change to an otherwise valid line."""
     with pytest.raises(HistoryInvalid) as caught:
         parsed(row(**fields))
     assert caught.value.message.startswith(f"h.jsonl:1: {says}")
@@ -232,7 +232,7 @@ def test_a_field_that_is_wrong(fields: dict[str, Any], says: str) -> None:
         ),
     ],
 )  # fmt: skip
-def test_lines_that_do_not_go_together(rows: list[dict[str, Any]], says: str) -> None:
+def test_inconsistent_lines_are_refused(rows: list[dict[str, Any]], says: str) -> None:
     with pytest.raises(HistoryInvalid) as caught:
         parsed(*rows)
     assert caught.value.message.startswith(says)
@@ -250,7 +250,7 @@ def test_lines_that_do_not_go_together(rows: list[dict[str, Any]], says: str) ->
         [row(return_=5), row(status="done", invoke=3, return_=9, position=1)],
     ],
 )
-def test_lines_that_do_go_together(rows: list[dict[str, Any]]) -> None:
+def test_consistent_lines_are_accepted(rows: list[dict[str, Any]]) -> None:
     assert len(parsed(*rows)) == 2
 
 
@@ -266,20 +266,20 @@ def test_all_problems_are_listed_up_to_a_limit() -> None:
     assert caught.value.tried[-1] == "and 5 more"
 
 
-def test_the_error() -> None:
+def test_error_has_code_and_next_step() -> None:
     with pytest.raises(HistoryInvalid) as caught:
         parsed(row(process=None))
     assert (caught.value.code, caught.value.exit_code) == ("HISTORY_INVALID", 2)
     assert (caught.value.outcome, caught.value.next_step) == (Outcome.REFUSED, "fencepost explain HISTORY_INVALID")
 
 
-def test_a_file_that_cannot_be_read(tmp_path: Path) -> None:
+def test_unreadable_file_is_reported(tmp_path: Path) -> None:
     for path, why in ((tmp_path / "none.jsonl", "No such file or directory"), (tmp_path, "Is a directory")):
         with pytest.raises(HistoryInvalid, match=f"cannot read {path}: {why}"):
             read_history(path)
 
 
-def test_a_history_in_memory_is_held_to_the_same() -> None:
+def test_in_memory_history_is_validated_too() -> None:
     (good,) = parsed(READ)
     model = parse_history(raw(READ), "h.jsonl").model
     for bad, says in (

@@ -1,4 +1,4 @@
-"""The checker beside the definition: thousands of small histories, most of them wrong somewhere."""
+"""Compares the checker with a brute-force oracle on thousands of small histories."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ PROVE_HISTORIES = 8_000
 @pytest.mark.parametrize("source", [small, near])
 def test_small_histories(source: Make, kind: str) -> None:
     seen = compare(0, HISTORIES, kind, source)
-    # A set of which nearly all are right, or nearly none, would compare little.
+    # The comparison is meaningful only if both verdicts are common.
     assert min(seen[True], seen[False]) > HISTORIES / 10, seen
 
 

@@ -1,7 +1,6 @@
-"""Faults that a checker can have, planted one at a time: the tests must see every one of them.
+"""Plants bugs in the checker one at a time, and requires that a test catches each.
 
-What finds a fault stands beside it. Faults that let a wrong history pass matter most: a checker that says
-ok to everything is never complained about.
+Bugs that accept a wrong history matter most, because nobody notices a checker that accepts everything.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ pytestmark = pytest.mark.endure
 
 
 def by_hand() -> None:
-    """Every history of test_register, test_append and test_fenced."""
+    """Check all hand-written histories of registers, strings, lists and fenced resources."""
     for history in test_register.LEGAL.values():
         assert judge(Register(), *history).verdict is Verdict.OK
     for history in test_register.ILLEGAL.values():
@@ -147,7 +146,7 @@ FAULTS = (
         search._Search.run,
         "self._found(Verdict.UNKNOWN)",
         "self._found(Verdict.ILLEGAL)",
-        test_explanation.test_unknown_at_the_bound_and_never_a_guess,
+        test_explanation.test_step_limit_gives_unknown_never_a_wrong_verdict,
     ),
     Fault(
         "keys are one object",
@@ -199,13 +198,13 @@ FAULTS = (
         "passed[returned].end < each.end",
         by_definition,
     ),
-    # -- what comes before and after
+    # -- settling and explanations
     Fault(
         "what the log does not hold stays unknown",
         settling.settle,
         "committed[name] is None:",
         "False:",
-        test_settle.test_a_read_of_what_was_never_committed_is_found,
+        test_settle.test_read_of_uncommitted_write_is_found,
     ),
     Fault(
         "the log bounds no beginning",
@@ -233,7 +232,7 @@ FAULTS = (
         explanation.explain,
         "places[returns[illegal - 1]]",
         "places[returns[legal - 1]]",
-        lambda: test_explanation.test_all_before_is_legal_and_with_it_nothing_is("register"),
+        lambda: test_explanation.test_blocked_operation_ends_shortest_illegal_prefix("register"),
     ),
 )
 
@@ -244,6 +243,6 @@ def test_a_planted_fault_is_found(fault: Fault) -> None:
         fault.found_by()
 
 
-def test_without_a_fault_nothing_is_found() -> None:
+def test_checks_pass_without_planted_faults() -> None:
     for found_by in dict.fromkeys(fault.found_by for fault in FAULTS):
         found_by()

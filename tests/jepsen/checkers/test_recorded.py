@@ -1,4 +1,4 @@
-"""Recordings of real objects are legal; with one answer changed for one that nobody can have given, they are not."""
+"""Recorded histories are legal, and become illegal when an impossible result is inserted."""
 
 from __future__ import annotations
 
@@ -61,8 +61,8 @@ def test_many_recordings_are_legal(kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_recording_is_worth_judging(kind: str) -> None:
-    """Concurrent, with every status in it, and every answer."""
+def test_recordings_are_concurrent_and_varied(kind: str) -> None:
+    """Recordings must have concurrent operations, and contain every status and every kind of result."""
     histories = [recording.history for recording in recordings(kind, 0, SEEDS)]
     statuses = Counter(operation.status for history in histories for operation in history)
     assert min(statuses[status] for status in (Status.OK, Status.INFO, Status.FAIL)) > SEEDS
@@ -75,12 +75,12 @@ def test_a_recording_is_worth_judging(kind: str) -> None:
         assert len(beside) > len(history) / 10
 
 
-def test_the_same_seed_is_the_same_recording() -> None:
+def test_same_seed_gives_same_recording() -> None:
     assert record(3, "register", unknown=0.1) == record(3, "register", unknown=0.1)
     assert record(3, "register") != record(4, "register")
 
 
-# -- one answer that nobody can have given ------------------------------------------------------------
+# -- impossible results --------------------------------------------------------------------------------
 
 
 class Mutation(NamedTuple):
@@ -88,7 +88,7 @@ class Mutation(NamedTuple):
     kinds: tuple[str, ...]
     change: Callable[[History, Random], History]
     settled: bool = False
-    """Whether it is certain to be illegal only where nothing is unknown."""
+    """Whether the change is certain to be illegal only after unknown outcomes are settled."""
 
 
 def end(history: History) -> int:
@@ -96,7 +96,7 @@ def end(history: History) -> int:
 
 
 def any_of(history: History, chance: Random, *ops: str) -> tuple[int, Operation]:
-    """One answered operation of ``ops``, and its place."""
+    """The index and value of a random successful operation whose kind is in ``ops``."""
     places = [place for place, each in enumerate(history) if each.op in ops and each.status is Status.OK]
     place = chance.choice(places)
     return place, history[place]
@@ -120,7 +120,7 @@ def stale_register(history: History, chance: Random) -> History:
 
 
 def lost_append(history: History, chance: Random) -> History:
-    """Whoever reads last sees all but one."""
+    """Add a final read that lacks one appended value."""
     now = end(history)
     _, found = any_of(history, chance, "append", "sappend")
     longest = _longest(history, str(found.key))
@@ -194,7 +194,7 @@ def test_a_wrong_answer_is_found(mutation: Mutation, kind: str) -> None:
             assert judgement.explanations[0].blocked is not None
 
 
-def test_what_is_unknown_hides_a_stale_read_and_the_log_shows_it() -> None:
+def test_settling_exposes_stale_read_hidden_by_unknown_write() -> None:
     hidden = 0
     for seed in range(20):
         recording = record(seed, "register", operations=200, unknown=0.1)

@@ -1,4 +1,4 @@
-"""A register, by hand: what is legal, and what must not be."""
+"""Hand-written histories of a register."""
 
 from __future__ import annotations
 
@@ -96,14 +96,14 @@ def test_illegal(history: tuple[Operation, ...]) -> None:
     assert judge(Register(), *history).verdict is Verdict.ILLEGAL
 
 
-def test_the_order_of_the_lines_says_nothing() -> None:
+def test_line_order_does_not_affect_verdict() -> None:
     for history in (*LEGAL.values(), *ILLEGAL.values()):
         times = [operation.invoke for operation in history]
         if len(set(times)) == len(times):
             assert judge(Register(), *history[::-1]).verdict is judge(Register(), *history).verdict
 
 
-def test_the_log_orders_what_time_does_not() -> None:
+def test_log_positions_order_concurrent_writes() -> None:
     beside = (write(1, 1, 1, 9), write(2, 2, 1, 9), read(3, 1, 10, 11))
     assert judge(Register(), *beside).verdict is Verdict.OK
     logged = (beside[0]._replace(position=4), beside[1]._replace(position=5), beside[2])

@@ -1,4 +1,4 @@
-"""What the log says of unknown outcomes, and where it contradicts the clients."""
+"""Settling unknown outcomes from the log, and finding where the log contradicts the clients."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from .objects import KINDS
 from .recorder import Log, record
 
 
-def test_done_not_done_and_not_spoken_of() -> None:
+def test_unknown_outcomes_become_done_failed_or_stay_unknown() -> None:
     history = [info(write(1, 1, 1, None)), info(write(2, 2, 2, 9)), info(write(3, 3, 3, None)), read(4, 1, 4, 5)]
     log: Log = {(1, "x", 1): 7, (2, "x", 2): None}
     settled = settle(history, log)
@@ -32,13 +32,13 @@ def test_done_not_done_and_not_spoken_of() -> None:
     assert settled[2:] == history[2:]
 
 
-def test_what_is_known_stays_as_it_was_but_for_its_position() -> None:
+def test_known_outcomes_only_gain_a_position() -> None:
     history = [write(1, 1, 1, 2), fail(write(2, 2, 1, 2)), read(3, 1, 3, 4)]
     assert settle(history, {(1, "x", 1): 3}) == [history[0]._replace(position=3), *history[1:]]
 
 
-def test_the_log_bounds_the_time_of_what_it_holds() -> None:
-    """Over all keys: 6 was answered at 20, so 5 had happened; 3 was invoked at 11, so 5 had not."""
+def test_log_neighbours_bound_settled_operation_time() -> None:
+    """Position 5 took effect after position 3 was invoked (time 11) and before position 6 returned (time 20)."""
     history = [
         *(write(1, 1, 11, 12, "a"), info(write(2, 2, 1, None, "b")), write(3, 3, 13, 20, "c")),
         *(write(4, 4, 14, 40, "d"), info(write(5, 5, 15, None, "e"))),
@@ -50,7 +50,7 @@ def test_the_log_bounds_the_time_of_what_it_holds() -> None:
 
 
 def test_a_dirty_read_is_found() -> None:
-    """The value was read before anything of a lower position had been asked for."""
+    """The value was read before the entry that precedes it in the log was even submitted."""
     history = [info(write(1, 1, 1, None)), read(2, 1, 3, 4), write(3, 3, 5, 6, "y")]
     assert check(history, Register()).verdict is Verdict.OK
     assert check(settle(history, {(1, "x", 1): 9, (3, "y", 5): 8}), Register()).verdict is Verdict.ILLEGAL
@@ -63,13 +63,13 @@ def test_a_lost_write_is_found() -> None:
     assert check(settle(history, {(1, "x", 1): 1, (2, "y", 3): 2}), Register()).verdict is Verdict.ILLEGAL
 
 
-def test_a_read_of_what_was_never_committed_is_found() -> None:
+def test_read_of_uncommitted_write_is_found() -> None:
     history = [info(write(1, 1, 1, None)), read(3, 1, 5, 6)]
     assert check(history, Register()).verdict is Verdict.OK
     assert check(settle(history, {(1, "x", 1): None}), Register()).verdict is Verdict.ILLEGAL
 
 
-def test_a_settled_cas_may_not_have_held() -> None:
+def test_settled_cas_may_have_failed() -> None:
     for first, last in ((1, 2), (3, 3)):
         history = [
             write(1, first, 1, 2),
@@ -89,13 +89,13 @@ def test_positions_order_concurrent_operations() -> None:
     assert check(settle(history, {(1, "x", 1): 2, (2, "x", 2): 1}), Register()).verdict is Verdict.OK
 
 
-def test_identities_of_ones_own() -> None:
+def test_custom_identity_function() -> None:
     history = [info(write(1, "id-1", 1, None)), info(write(2, "id-2", 1, None))]
     settled = settle(history, {"id-1": 1, "id-2": None}, lambda operation: str(operation.value))
     assert [operation.status for operation in settled] == [Status.DONE, Status.FAIL]
 
 
-def test_one_position_for_two_is_no_log() -> None:
+def test_duplicate_position_is_refused() -> None:
     history = [write(1, 1, 1, 2), write(2, 2, 3, 4)]
     log: Log = {(1, "x", 1): 5, (2, "x", 3): 5}
     for ask in (settle, contradictions):
@@ -103,8 +103,8 @@ def test_one_position_for_two_is_no_log() -> None:
             ask(history, log)
 
 
-def test_a_process_may_go_on_while_its_unknown_write_is_settled_later() -> None:
-    """Its bounds are the log's, and lie within an operation that the same process made later."""
+def test_settled_write_may_overlap_its_own_process() -> None:
+    """The settled write's time interval overlaps a later operation of the same process, which is allowed."""
     history = [info(write(1, 1, 1, None)), write(1, 2, 3, 9), write(2, 3, 4, 5, "y"), read(3, 1, 10, 11)]
     settled = settle(history, {(1, "x", 1): 3, (1, "x", 3): 2, (2, "y", 4): 1})
     assert (settled[0].invoke, settled[0].return_) == (4, None)
@@ -125,17 +125,17 @@ def test_no_contradiction() -> None:
     assert contradictions(history, {}) == []
 
 
-def test_acknowledged_and_lost() -> None:
+def test_acknowledged_write_missing_from_log_is_found() -> None:
     history = [write(1, 1, 1, 2)]
     assert found_in(history, {(1, "x", 1): None}) == [(Contradiction.LOST, history[0], None)]
 
 
-def test_refused_and_committed() -> None:
+def test_refused_write_in_log_is_found() -> None:
     history = [fail(write(1, 1, 1, 2))]
     assert found_in(history, {(1, "x", 1): 4}) == [(Contradiction.DENIED, history[0], None)]
 
 
-def test_a_log_against_time() -> None:
+def test_log_order_violating_real_time_is_found() -> None:
     history = [write(1, 1, 1, 2), write(2, 2, 3, 4, "y"), write(3, 3, 3, 9)]
     log: Log = {(1, "x", 1): 8, (2, "y", 3): 7, (3, "x", 3): 6}
     (found,) = contradictions(history, log)
@@ -143,12 +143,12 @@ def test_a_log_against_time() -> None:
     assert str(found) == (
         f"before the other in time, and after it in the log: {describe(history[0])}; {describe(history[2])}"
     )
-    # Concurrent ones stand in any order.
+    # Concurrent operations may be logged in any order.
     assert contradictions(history[1:], log) == []
 
 
-def test_what_the_log_contradicts_keeps_its_own_times() -> None:
-    """Between 1 (from 50 on) and 3 (until 20) there is no room."""
+def test_operation_keeps_its_times_if_log_bounds_conflict() -> None:
+    """Position 2 would have to take effect after time 50 and before time 20."""
     history = [write(1, 1, 50, 60), info(write(2, 2, 5, None, "y")), write(3, 3, 10, 20)]
     log: Log = {(1, "x", 50): 1, (2, "y", 5): 2, (3, "x", 10): 3}
     settled = settle(history, log)

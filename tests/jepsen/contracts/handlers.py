@@ -1,4 +1,4 @@
-"""A ledger in memory and the handlers that write to it: one that is right, and many that are not quite."""
+"""An in-memory ledger, with correct handlers and subtly wrong ones that write to it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ Handler = Callable[[EffectContext, Any], Any]
 
 
 class Ledger:
-    """The outside thing. Its lock is what a transaction is elsewhere."""
+    """The external system. Its lock stands in for a transaction."""
 
     def __init__(self) -> None:
         self.lock = threading.RLock()
@@ -36,14 +36,14 @@ class Ledger:
         return known[1]
 
     def add(self, context: EffectContext, payload: Any) -> int:
-        """The effect alone."""
+        """Apply the effect without recording it for deduplication."""
         if payload["cents"] < 0:
             raise Permanent("cents must not be negative")
         self.effects.append(context.operation_id)
         return len(self.effects)
 
     def keep(self, context: EffectContext, payload: Any, place: int) -> int:
-        """What was done, for whoever asks again."""
+        """Record the result for deduplication."""
         return self.known.setdefault(context.operation_id, (payload, place))[1]
 
 
@@ -90,7 +90,7 @@ def keyed(ledger: Ledger, context: EffectContext, payload: Any) -> int:
 
 
 def _add(ledger: Ledger, context: EffectContext, payload: Any) -> int:
-    """What a transaction is: if it ends in the middle, it never began."""
+    """Apply and record the effect, and roll back if interrupted, as a transaction would."""
     effects, known = list(ledger.effects), dict(ledger.known)
     try:
         return ledger.keep(context, payload, ledger.add(context, payload))
@@ -103,7 +103,7 @@ def naked(ledger: Ledger, context: EffectContext, payload: Any) -> int:
     return ledger.add(context, payload)
 
 
-# -- not quite -----------------------------------------------------------------------------------------
+# -- wrong handlers ------------------------------------------------------------------------------------
 
 
 def check_then_act(ledger: Ledger, context: EffectContext, payload: Any) -> int:
@@ -221,7 +221,7 @@ def refused_too_late(ledger: Ledger, context: EffectContext, payload: Any) -> in
 
 
 class KnownToTheNodeAlone(LedgerWorld):
-    """Each node remembers for itself what was done."""
+    """Each node keeps its own deduplication records instead of sharing them."""
 
     def __init__(self) -> None:
         super().__init__(fenced)

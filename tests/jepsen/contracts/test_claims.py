@@ -1,4 +1,4 @@
-"""Handlers with a claim hook: what else they can be shown to promise, and the hooks that do not keep it."""
+"""The additional cells for handlers with a claim hook, on correct and faulty hooks."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ def found(make: Callable[[], World], **options: Any) -> Report:
     return effect_contract(make, "fenced", queryable=True, **options)
 
 
-def test_a_right_one_is_shown_to_hear_of_claims() -> None:
+def test_correct_claim_hook_passes_claim_cells() -> None:
     report = found(Claimed, steps_max=2)
     report.check(complete=True)
     assert report.shown == "fenced"
@@ -121,7 +121,7 @@ def test_a_right_one_is_shown_to_hear_of_claims() -> None:
         (of_any_cluster, of_any_cluster, "wrong-cluster"),
     ],
 )
-def test_a_hook_that_does_not_compare_is_found(claims: Pass, passes: Pass, cell: str) -> None:
+def test_faulty_claim_hook_is_found(claims: Pass, passes: Pass, cell: str) -> None:
     report = found(lambda: Claimed(claims, passes), only=CLAIM_CELLS)
     violated = {each.cell for each in report.violated}
     assert cell in violated

@@ -1,4 +1,4 @@
-"""Handlers that are wrong in one way each: the kit finds them, and names the cell that it was."""
+"""Handlers with one bug each. The contract must find the bug and name the right cells."""
 
 from __future__ import annotations
 
@@ -41,19 +41,19 @@ RIGHT = [
 
 
 @pytest.mark.parametrize(("handler", "guarantee", "ordered"), RIGHT)
-def test_a_right_one_is_shown_to_be_what_it_is(handler: Written, guarantee: str, ordered: bool) -> None:
+def test_correct_handler_shows_its_guarantee(handler: Written, guarantee: str, ordered: bool) -> None:
     report = report_on(handler, guarantee, ordered=ordered)
     report.check(complete=True)
     assert report.shown == report.standing == guarantee
 
 
-def test_a_right_one_is_shown_at_a_few_of_its_steps() -> None:
+def test_correct_handler_passes_with_few_steps() -> None:
     report = report_on(handlers.fenced, "fenced", steps_max=2)
     report.check(complete=True)
     assert report.shown == "fenced"
 
 
-def test_a_handler_is_shown_to_be_more_than_it_says() -> None:
+def test_stronger_guarantee_than_declared_is_reported() -> None:
     assert report_on(handlers.fenced, "keyed").shown == "fenced"
 
 
@@ -86,7 +86,7 @@ WRONG = [
 
 
 @pytest.mark.parametrize(("handler", "declared", "shown", "cells"), WRONG)
-def test_each_wrong_one_is_found_by_its_cells_and_no_others(
+def test_each_bug_violates_exactly_its_cells(
     handler: Written, declared: str, shown: str | None, cells: set[str]
 ) -> None:
     report = report_on(handler, declared)
@@ -108,19 +108,19 @@ def test_each_wrong_one_is_found_by_its_cells_and_no_others(
         (handlers.refused_too_late, "naked", "refused"),
     ],
 )
-def test_a_wrong_one_is_found_by_its_cell(handler: Written, declared: str, cell: str) -> None:
+def test_bug_is_found_by_running_one_cell(handler: Written, declared: str, cell: str) -> None:
     (found,) = report_on(handler, declared, only=[cell]).violated
     assert found.cell == cell
     assert f'only=["{cell}' in found.reproduce
 
 
-def test_what_a_node_knows_for_itself_alone_is_found() -> None:
+def test_per_node_deduplication_is_found() -> None:
     report = effect_contract(KnownToTheNodeAlone, "fenced", only=["same-id-twice", "two-leaders", "lost-outcome"])
     assert violated(report) == {"two-leaders", "lost-outcome"}
 
 
 @pytest.mark.parametrize(("cell", "ordered"), [("out-of-order", True), ("hung-in-lane", True), ("out-of-order", False)])
-def test_a_lane_is_kept_only_where_that_is_declared(cell: str, ordered: bool) -> None:
+def test_lane_order_is_checked_only_if_declared(cell: str, ordered: bool) -> None:
     report = report_on(handlers.fenced, "fenced", ordered=ordered, only=[cell], steps_max=2)
     assert violated(report) == ({cell} if ordered else set())
 
@@ -129,7 +129,7 @@ def test_a_lane_is_kept_only_where_that_is_declared(cell: str, ordered: bool) ->
 
 
 class Asked(LedgerWorld):
-    """A naked effect whose query looks at ``where``."""
+    """A naked effect whose query checks the list named by ``where``."""
 
     def __init__(self, where: str) -> None:
         super().__init__(self.intended)
@@ -152,7 +152,7 @@ class Asked(LedgerWorld):
     ("where", "cells"),
     [("effects", set()), ("intents", {"query", "query-after-crash"}), ("nowhere", {"query", "query-after-crash"})],
 )
-def test_a_query_that_does_not_look_at_the_effects_is_found(where: str, cells: set[str]) -> None:
+def test_query_that_ignores_effects_is_found(where: str, cells: set[str]) -> None:
     asking = ["query", "query-after-crash"]
     assert violated(effect_contract(lambda: Asked(where), "naked", queryable=True, only=asking)) == cells
     assert violated(effect_contract(lambda: Asked(where), "naked", only=asking)) == set()
@@ -162,14 +162,14 @@ def test_a_query_that_does_not_look_at_the_effects_is_found(where: str, cells: s
 
 
 class Forgetful(FakeResource):
-    """Its claim is not kept."""
+    """A resource that does not store claims."""
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
         return await self.fence()
 
 
 class Holderless(FakeResource):
-    """All holders are one to it."""
+    """A resource that ignores the holder."""
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
         return await super().claim(token, "")
@@ -221,11 +221,11 @@ FENCES = ["claim-then-stale", "equal-token", "wrong-cluster"]
         (lambda: StoreWorld(FakeResource, "cluster"), {"wrong-cluster"}),
     ],
 )
-def test_a_resource_that_is_wrong_about_its_fence_is_found(make: Callable[[], World], cells: set[str]) -> None:
+def test_faulty_resource_fence_is_found(make: Callable[[], World], cells: set[str]) -> None:
     assert violated(effect_contract(make, Guarantee.FENCED, only=FENCES)) == cells
 
 
-def test_a_resource_that_goes_on_with_an_old_copy_is_found() -> None:
+def test_write_to_restored_resource_without_claim_is_found() -> None:
     report = effect_contract(lambda: StoreWorld(FakeResource), "fenced", only=["old-copy"])
     assert violated(report) == {"old-copy"}
     assert "without claiming it again" in report.cells[0].seen[0]

@@ -1,4 +1,4 @@
-"""The kit inside pytest, as a user has it: a run of its own over a file of the user's."""
+"""The pytest plugin, tested by running pytest on a user's file in a subprocess."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ WORLD = """
 
 def run_pytest(folder: Path, text: str, *options: str) -> str:
     (folder / "test_notes.py").write_text(textwrap.dedent(WORLD) + textwrap.dedent(text))
-    # By its name where the installed package is older than the plugin.
+    # Load the plugin explicitly if the installed package has no entry point for it.
     installed = {each.value: each.name for each in entry_points(group="pytest11")}
     named = [] if installed.pop(MODULE, None) else ["-p", MODULE]
     named += [f"-pno:{name}" for name in installed.values()]  # Other plugins take seconds to import.
@@ -53,7 +53,7 @@ def run_pytest(folder: Path, text: str, *options: str) -> str:
 
 
 @pytest.mark.endure
-def test_the_fixture_fails_where_the_contract_is_violated_and_sums_up(tmp_path: Path) -> None:
+def test_fixture_fails_on_violation_and_prints_summary(tmp_path: Path) -> None:
     printed = run_pytest(
         tmp_path,
         """
@@ -70,7 +70,7 @@ def test_the_fixture_fails_where_the_contract_is_violated_and_sums_up(tmp_path: 
     assert "Notes: keyed declared, naked shown;" in printed
 
 
-def test_the_marker_makes_one_test_of_each_cell(tmp_path: Path) -> None:
+def test_marker_makes_one_test_per_cell(tmp_path: Path) -> None:
     printed = run_pytest(
         tmp_path,
         """
@@ -86,12 +86,12 @@ def test_the_marker_makes_one_test_of_each_cell(tmp_path: Path) -> None:
     assert "1 passed, 2 skipped" in printed
 
 
-def test_a_test_of_cells_without_the_marker_is_told_so(tmp_path: Path) -> None:
+def test_missing_marker_is_reported(tmp_path: Path) -> None:
     printed = run_pytest(tmp_path, "def test_notes(contract_cell): pass")
     assert "has no @pytest.mark.effect_contract(make, guarantee)" in printed
 
 
-def test_the_plugin_loads_nothing_before_it_is_used() -> None:
+def test_plugin_imports_lazily() -> None:
     program = (
         f"import sys, pytest; before = set(sys.modules); import {MODULE};"
         "print(*sorted(name for name in set(sys.modules) - before))"

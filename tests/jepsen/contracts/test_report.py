@@ -1,4 +1,4 @@
-"""What a report says, and what it does not: a cell whose means are missing is never held."""
+"""Contract reports. A cell that could not be tested is never reported as held."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from .handlers import LedgerWorld
 
 
 class Opaque(World):
-    """Its handler is one call of something that has no lines of its own, and it has no means besides."""
+    """A world whose handler has no traceable lines, and which implements no optional methods."""
 
     def __init__(self) -> None:
         self.done: list[str] = []
@@ -37,7 +37,7 @@ class Opaque(World):
 
 
 def compiled(source: str, **names: Any) -> Any:
-    """Stands for a function that is not Python: lines without a file are no steps."""
+    """Simulates a native function: code without a source file has no steps."""
     exec(compile(source, "<compiled>", "exec"), names)
     return names["handler"]
 
@@ -45,7 +45,7 @@ def compiled(source: str, **names: Any) -> Any:
 NEEDY = {"refused", "lost-answer", "crash-before", "crash-after", "frozen", "hung-attempt"}
 
 
-def test_a_cell_whose_means_are_missing_is_not_shown() -> None:
+def test_cell_without_world_support_is_not_shown() -> None:
     report = effect_contract(Opaque, "keyed", only=sorted(NEEDY))
     assert {cell.cell for cell in report.not_shown} == NEEDY
     assert all(cell.note for cell in report.not_shown)
@@ -56,7 +56,7 @@ def test_a_cell_whose_means_are_missing_is_not_shown() -> None:
 
 
 class WithMeans(Opaque):
-    """The means of its own: whoever is let in next stands, or is ended."""
+    """A world that implements its own crashes and freezes, through hooks around the handler."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -108,12 +108,12 @@ def _wait(event: threading.Event) -> None:
     assert event.wait(10)
 
 
-def test_a_world_may_bring_its_own_crashes_and_freezes() -> None:
+def test_world_may_implement_crashes_and_freezes() -> None:
     report = effect_contract(WithMeans, "keyed", only=["crash-before", "crash-after", "frozen", "hung-attempt"])
     assert {cell.verdict for cell in report.cells} == {Verdict.HELD}
 
 
-def test_the_violated_cell_says_what_was_seen_and_how_to_see_it_again() -> None:
+def test_violated_cell_has_findings_and_reproduction() -> None:
     def ledger_world() -> LedgerWorld:
         return LedgerWorld(handlers.fence_that_does_not_rise)
 
@@ -129,7 +129,7 @@ def test_the_violated_cell_says_what_was_seen_and_how_to_see_it_again() -> None:
         report.check()
 
 
-def test_the_step_is_named_and_can_be_run_alone() -> None:
+def test_failing_step_is_named_and_can_be_run_alone() -> None:
     report = effect_contract(lambda: LedgerWorld(handlers.without_a_lock), "fenced", only=["frozen"], steps_max=12)
     (cell,) = report.violated
     step = cell.seen[0].partition(" ")[0]
@@ -139,7 +139,7 @@ def test_the_step_is_named_and_can_be_run_alone() -> None:
     assert [text for text in cell.seen if text.startswith(f"{step} ")] == list(alone.cells[0].seen)
 
 
-def test_where_nothing_works_every_cell_says_so() -> None:
+def test_handler_that_always_fails_is_reported() -> None:
     class Broken(Opaque):
         def node(self) -> Any:
             return _raise
@@ -157,12 +157,12 @@ def _raise(context: EffectContext, payload: Any) -> None:
     ("guarantee", "only"),
     [("safe", None), ("fenced", ["nothing"]), ("fenced", ["one-effect@1"]), ("fenced", ["frozen@"])],
 )
-def test_what_there_is_not_is_refused(guarantee: str, only: list[str] | None) -> None:
+def test_unknown_guarantee_or_cell_is_refused(guarantee: str, only: list[str] | None) -> None:
     with pytest.raises(ConfigurationError):
         effect_contract(Opaque, guarantee, only=only)
 
 
-def test_the_strongest_guarantee_is_shown_only_if_all_of_it_was() -> None:
+def test_guarantee_is_shown_only_if_all_its_cells_held() -> None:
     def cell(name: str, **by: Verdict) -> CellReport:
         verdicts = tuple((each, by[each.value]) for each in Guarantee)
         return CellReport(name, f"the {name} cell", by["fenced"], verdicts=verdicts)
@@ -177,7 +177,7 @@ def test_the_strongest_guarantee_is_shown_only_if_all_of_it_was() -> None:
     assert str(report).endswith("no cell violates fenced, but this was not shown: the second cell")
 
 
-def test_nothing_is_left_behind() -> None:
+def test_run_leaves_no_threads_or_trace_hooks() -> None:
     tracing = (threading.gettrace(), sys.gettrace())
     effect_contract(
         lambda: LedgerWorld(handlers.check_then_act), "fenced", only=["frozen", "crash-before"], steps_max=3

@@ -1,6 +1,6 @@
-"""Every kind of resource that comes with fencepost is shown to keep what it declares, on real files and servers.
+"""Each built-in resource keeps its declared guarantee, on real files and servers.
 
-The long runs stop a node at many of its steps; the short ones at a few.
+The long runs interrupt a node at many steps, and the short ones at a few.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Stopping between two lines: at each of them, and never so that an end passes over an ``__exit__``."""
+"""The stepper can freeze a thread before any line, and a simulated crash never skips an ``__exit__``."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def leaves_two(lock: threading.Lock) -> int:
 
 
 def stop_before(step: int, work: Work, lock: threading.Lock, error: type[BaseException] | None) -> Stepper:
-    """Stop ``work`` there and let it go on, or give it ``error`` where that can be; the thread has ended."""
+    """Run ``work`` on a thread, freeze it before ``step``, and resume it, raising ``error`` if that is allowed."""
     stepper = Stepper(Files([]))
 
     def live() -> None:
@@ -59,7 +59,7 @@ def stop_before(step: int, work: Work, lock: threading.Lock, error: type[BaseExc
 
 @pytest.mark.parametrize("work", [leaves_at_its_end, leaves_by_return, leaves_two])
 @pytest.mark.parametrize("error", [None, Ended])
-def test_a_lock_is_free_wherever_its_holder_was_ended(work: Work, error: type[BaseException] | None) -> None:
+def test_crash_at_any_step_releases_lock(work: Work, error: type[BaseException] | None) -> None:
     lock = threading.Lock()
     stopped = ended = 0
     for step in range(1, 20):
@@ -72,7 +72,7 @@ def test_a_lock_is_free_wherever_its_holder_was_ended(work: Work, error: type[Ba
     assert 2 <= ended < stopped
 
 
-def test_lines_of_the_library_are_no_steps_and_those_that_are_named_are() -> None:
+def test_library_lines_are_steps_only_if_listed() -> None:
     own, library, ours = __file__, threading.__file__, sys.modules[Stepper.__module__].__file__
     assert ours is not None
     assert [Files([]).hold(each) for each in (own, library, ours, "<string>")] == [True, False, False, False]

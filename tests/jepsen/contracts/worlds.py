@@ -1,4 +1,4 @@
-"""The worlds of our own resources, on real files and real servers."""
+"""Contract worlds for the built-in resources, on real files and servers."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from ...servers.s3 import S3Server
 
 
 class Resources(World):
-    """What all of them have in common."""
+    """The base class of these worlds."""
 
     effect = "credit"
     refused_payload = b'{"cents":-1}'
@@ -82,7 +82,7 @@ class FileWorld(Resources):
         return Path(shutil.copytree(self.folder, self.folder.with_name("copy"), dirs_exist_ok=True))
 
     def restore(self, copy: Path) -> None:
-        # As a restore does it: into the folder that is there, whose lock somebody may have open.
+        # Restore into the existing folder, because a node may have its lock file open.
         kept = {path.relative_to(copy) for path in copy.rglob("*")}
         for path in sorted(self.folder.rglob("*"), reverse=True):
             if path.is_file() and path.relative_to(self.folder) not in kept:
@@ -92,7 +92,7 @@ class FileWorld(Resources):
 
 
 class CutWay:
-    """A way to a server, on a loop and a thread of its own, that is cut after a request with a word in it."""
+    """A TCP proxy on its own thread, which cuts the connection after a request that contains a given word."""
 
     def __init__(self, port: int) -> None:
         self._loop = asyncio.new_event_loop()
@@ -118,7 +118,7 @@ class CutWay:
 
 
 class ServerWorld(Resources):
-    """Nodes reach the server by a way that can be cut."""
+    """A world whose nodes reach their server through a proxy that can drop responses."""
 
     word: bytes
 
@@ -164,7 +164,7 @@ class PostgresWorld(ServerWorld):
         rows = "".join(
             f"INSERT INTO {name} OVERRIDING SYSTEM VALUE TABLE copy.{name.replace('.', '_')};" for name in copy
         )
-        # As `pg_restore --disable-triggers` does: an old copy knows nothing of rules about what came after it.
+        # Disable triggers, as `pg_restore --disable-triggers` does, so that they do not reject the old rows.
         quiet = "SET session_replication_role = replica;"
         self.server.query(f"{quiet} TRUNCATE {', '.join(copy)}; {rows} DROP SCHEMA copy CASCADE;")
 

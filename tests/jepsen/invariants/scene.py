@@ -1,4 +1,4 @@
-"""A small world that all properties look at, with something committed and done, and short ways to its parts."""
+"""A small running cluster with all properties attached, and helpers for showing them false events."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ RESOURCES = (
 
 
 class Scene:
-    """``leader`` and ``follower`` are what is known of two of the nodes."""
+    """``leader`` and ``follower`` are the observed states of two of the nodes."""
 
     def __init__(self, world: World, properties: Properties) -> None:
         self.world = world
@@ -42,25 +42,25 @@ class Scene:
         self.refresh()
 
     def refresh(self) -> None:
-        """Find out anew who leads."""
+        """Wait for a leader, and update ``leader`` and the followers."""
         leader = self.world.elect().name
         self.leader = self.ledger.nodes[leader]
         self.followers = [node for name, node in self.ledger.nodes.items() if name != leader]
         self.follower = self.followers[0]
 
     def of(self, kind: type[P]) -> P:
-        """The property of this kind."""
+        """The attached instance of this property."""
         return next(each for each in self.properties.all if type(each) is kind)
 
     @contextmanager
     def breaks(self, kind: type[Property], says: str) -> Iterator[None]:
-        """What is done within breaks this property, and the text says so."""
+        """Expect the block to violate this property, with a message that matches ``says``."""
         with pytest.raises(PropertyViolated, match=says) as caught:
             yield
         assert caught.value.property_name == kind.name
         assert str(caught.value).startswith(f"{kind.name}: ")
 
-    # -- what wrong histories are made of -----------------------------------------------------------
+    # -- building false events -------------------------------------------------------------------------
 
     @property
     def term(self) -> int:
@@ -70,7 +70,7 @@ class Scene:
         return summarize((node or self.leader).raft)
 
     def next_entry(self, data: bytes = b"x", *, term: int = 0, kind: int = EntryKind.EMBEDDED) -> Entry:
-        """One that would follow the log of the leader."""
+        """An entry that would come next in the leader's log."""
         return Entry(self.leader.raft.log.last_index + 1, term or self.term, kind, 1, data)
 
     def call(self, kind: str = "execute", resource: str = "ledger") -> ResourceCall:
@@ -79,24 +79,24 @@ class Scene:
         return next(call for call in reversed(calls) if call.kind == kind and call.decision == "accepted")
 
     def tell(self, kind: type[Property], call: ResourceCall) -> None:
-        """Have one property hear of a call that never was."""
+        """Report a made-up resource call to one property."""
         self.of(kind).called(call, self.world.resources[call.resource])
 
     def submit(self, operation_id: str, **options: Any) -> Any:
-        """Have a command executed, and wait for its answer."""
+        """Submit a command and wait for its result."""
         job = self.world.client().submit(operation_id, **options)
         self.world.run_until(lambda: job.done)
         return job
 
 
 def persist(entries: Sequence[Entry] = (), **parts: Any) -> Persist:
-    """A write; what is not named is not in it."""
+    """A log write that is empty except for the given parts."""
     filled = {"sequence": 99, "hard_state": None, "truncate_from": 0, "commit_index": 0, **parts}
     return Persist(entries=list(entries), **filled)
 
 
 def come_to_rest(world: World, load: Load) -> None:
-    """Want nothing more, and let everything that was wanted come to its end."""
+    """Stop the load, and run until all commands have finished or are in doubt."""
     load.stop()
     leader = world.elect()
 
@@ -109,7 +109,7 @@ def come_to_rest(world: World, load: Load) -> None:
 
 @contextmanager
 def scene(seed: int = 1, nodes: int = 3, **options: Any) -> Iterator[Scene]:
-    """Three commands done, one at each resource, and one register written."""
+    """A cluster that has executed one command at each resource and written one register."""
     with World(seed, nodes, resources=RESOURCES, **options) as world:
         properties = all_properties(world)
         world.start_all()

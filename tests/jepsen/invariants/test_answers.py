@@ -17,7 +17,7 @@ APPLIED = "first at ledger"
 
 
 def say(it: Scene, operation_id: str, state: str, **fields: Any) -> None:
-    """A node answers ``command.get``."""
+    """Simulate a node's answer to ``command.get``."""
     invocation = Invocation(Job("client", Kind.CALL, "get", method="command.get"), 1, "n1", 1, it.world.now_ns)
     it.of(TrueAnswers).invoked(invocation)
     it.of(TrueAnswers).answered(invocation, Reply(1, {"id": operation_id, "state": state, **fields}, None))
@@ -35,7 +35,7 @@ def test_success_needs_an_effect() -> None:
             say(it, "other", "succeeded")
 
 
-def test_denial_of_an_effect_is_found() -> None:
+def test_applied_command_reported_as_not_applied_is_found() -> None:
     with scene() as it:
         say(it, APPLIED, "dead", may_have_been_applied=True)
         for state in ("dead", "failed", "cancelled"):
@@ -43,7 +43,7 @@ def test_denial_of_an_effect_is_found() -> None:
                 say(it, APPLIED, state)
 
 
-def test_only_a_redriven_dead_letter_may_take_effect_after_a_denial() -> None:
+def test_only_redriven_command_may_apply_after_reported_not_applied() -> None:
     with scene() as it:
         redriven_at = it.ledger.last_index + 1
         for name, state in (("redriven", "dead"), ("not redriven", "dead"), ("cancelled", "cancelled")):
@@ -54,7 +54,7 @@ def test_only_a_redriven_dead_letter_may_take_effect_after_a_denial() -> None:
                 it.tell(TrueAnswers, call)
 
 
-def test_effect_of_an_earlier_leader_must_be_admitted() -> None:
+def test_answer_must_not_rule_out_earlier_leaders_effect() -> None:
     with scene() as it:
         say(it, APPLIED, "committed", may_have_been_applied=False)
         it.world.kill(it.leader.name)

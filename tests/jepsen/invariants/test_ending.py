@@ -1,4 +1,4 @@
-"""The last look: silent where all is well, and not where anything is left or has gone wrong."""
+"""The final scan passes on a healthy cluster, and finds leaks and inconsistencies."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from fencepost.raft.core.token import FencingToken
 from .scene import MILLISECOND, RESOURCES, Scene, come_to_rest, scene
 
 
-def test_a_run_with_faults_ends_well() -> None:
+def test_final_scan_passes_after_faults() -> None:
     options = Options(snapshot_entries=30, retained_entries=5)
     with scene(4, options=options) as it:
         world = it.world
@@ -88,7 +88,7 @@ def do_it_twice(it: Scene) -> None:
     place = next(place for place, other in enumerate(it.ledger.committed) if b"first at naked" in other.data)
     for log in (it.ledger.committed, *(node.raft.log._entries for node in it.ledger.nodes.values())):
         log[place] = entry._replace(index=log[place].index)
-    # Nothing but the history is asked here: everything else would notice, too.
+    # Disable the properties, which would report this before the history check does.
     it.properties._hooks["finished"].clear()
 
 
@@ -122,7 +122,7 @@ def let_a_lower_token_in(it: Scene) -> None:
     ],
     ids=lambda value: getattr(value, "__name__", ""),
 )
-def test_what_is_left_or_wrong_in_the_end_is_found(spoil: Callable[[Scene], None], says: str) -> None:
+def test_final_scan_finds_leaks_and_inconsistencies(spoil: Callable[[Scene], None], says: str) -> None:
     with scene() as it:
         final_scan(it.world)
         spoil(it)
@@ -132,14 +132,14 @@ def test_what_is_left_or_wrong_in_the_end_is_found(spoil: Callable[[Scene], None
         assert str(caught.value).startswith("seed 1, at ")
 
 
-def test_a_property_that_speaks_in_the_end_is_heard() -> None:
+def test_final_scan_runs_properties_final_checks() -> None:
     with scene() as it:
         it.properties.reference.at_end().registers.values["r"] = "?"
         with pytest.raises(Violation, match="in the end: equal state: "):
             final_scan(it.world)
 
 
-def test_properties_have_to_be_there_from_the_beginning() -> None:
+def test_properties_must_be_attached_before_start() -> None:
     with World(1, 1) as world:
         with pytest.raises(AssertionError, match="no properties are attached to this world"):
             properties_of(world)
@@ -150,8 +150,8 @@ def test_properties_have_to_be_there_from_the_beginning() -> None:
 
 
 @pytest.mark.parametrize("snapshot_entries", [0, 6])
-def test_a_world_may_begin_with_a_history(snapshot_entries: int) -> None:
-    """What the disks call committed is, and what resources hold was done; from there on everything is looked at."""
+def test_properties_accept_preexisting_data(snapshot_entries: int) -> None:
+    """The properties accept the initial contents of disks and resources, and check everything that follows."""
     options = Options(snapshot_entries=snapshot_entries, retained_entries=0)
     with scene(options=options) as it:
         disks = {name: host.disk.copy() for name, host in it.world.hosts.items()}
@@ -188,7 +188,7 @@ def proposed(it: Scene, name: str, data: bytes) -> Any:
     return job
 
 
-def test_histories_say_what_was_asked_and_heard_and_where_it_stands() -> None:
+def test_register_history_has_results_and_positions() -> None:
     with scene() as it:
         held, failed = proposed(it, "held", cas("r", 1, 2)), proposed(it, "failed", cas("r", 1, 3))
         added = proposed(it, "added", append("l", "x"))
@@ -215,7 +215,7 @@ def test_histories_say_what_was_asked_and_heard_and_where_it_stands() -> None:
         assert not is_list(each for each in history.operations if each.key == "r")
 
 
-def test_the_history_of_the_log_has_every_command_and_proposal_once() -> None:
+def test_log_history_has_each_command_and_proposal_once() -> None:
     with scene() as it:
         jobs = [job for job in it.properties.jobs if job.kind is not Kind.READ]
         history = of_log([*jobs, *jobs], it.ledger.first_index, it.ledger.committed)
@@ -226,7 +226,7 @@ def test_the_history_of_the_log_has_every_command_and_proposal_once() -> None:
         assert list(repeated(jobs, twice)) == ["first write"]
 
 
-def test_in_the_history_of_the_log_an_id_belongs_to_one_command() -> None:
+def test_log_history_gives_reused_id_no_position() -> None:
     with scene() as it:
         first = next(job for job in it.properties.jobs if job.name == "first at ledger")
         other = it.world.client().submit(first.name, payload=b"other")
@@ -236,7 +236,7 @@ def test_in_the_history_of_the_log_an_id_belongs_to_one_command() -> None:
         final_scan(it.world)
 
 
-def test_the_history_of_a_fence() -> None:
+def test_fence_history_has_claims_effects_and_refusals() -> None:
     with scene() as it:
         resource = it.world.resources["ledger"]
         resource.calls.append(it.call()._replace(number=98, decision="STALE_LEADER", token=FencingToken(1, 0)))

@@ -1,4 +1,4 @@
-"""The properties of what is said, of authority and of the lease: each fires on a history that breaks it."""
+"""The properties of messages, leader authority and leases each detect a violation."""
 
 from __future__ import annotations
 
@@ -60,12 +60,12 @@ def says_too_much(it: Scene, what: str) -> Message:
         ("snapshot", "sends n9 a snapshot of 5; its disk has None"),
     ],
 )
-def test_durable_before_said(what: str, says: str) -> None:
+def test_message_ahead_of_disk_is_found(what: str, says: str) -> None:
     with scene() as it, it.breaks(DurableBeforeSaid, f"{it.follower} {says}"):
         it.properties.on_sent(it.follower.name, "n9", says_too_much(it, what))
 
 
-def test_durable_before_said_compares_with_the_log_of_the_leader_of_that_term() -> None:
+def test_acknowledgement_must_match_leaders_log() -> None:
     with scene() as it:
         end = it.ledger.last_index
         answer = AppendEntriesResponse(1, True, end, 0, 0, 0)
@@ -76,7 +76,7 @@ def test_durable_before_said_compares_with_the_log_of_the_leader_of_that_term() 
             it.properties.on_sent(it.follower.name, it.leader.name, answer)
 
 
-def test_authority() -> None:
+def test_heartbeat_without_quorum_contact_is_found() -> None:
     with scene() as it:
         name, end = it.leader.name, it.ledger.last_index
         timeout = it.world.options.election_timeout
@@ -95,7 +95,7 @@ def test_authority() -> None:
 # -- the lease ------------------------------------------------------------------------------------------
 
 
-def test_lease() -> None:
+def test_election_during_old_lease_is_found() -> None:
     with scene() as it:
         own, newer = it.of(Lease), it.ledger.leaderships[1]._replace(term=2, name=it.follower.name)
         it.world.run_for(3 * SECOND)
@@ -104,7 +104,7 @@ def test_lease() -> None:
 
 
 @pytest.mark.parametrize("what", ["restart", "campaign", "transfer", "lost disk", "isolated"])
-def test_lease_is_not_promised_where_somebody_forgets_his_own_promise(what: str) -> None:
+def test_lease_check_allows_documented_exceptions(what: str) -> None:
     with scene() as it:
         own, newer = it.of(Lease), it.ledger.leaderships[1]._replace(term=2, name=it.follower.name)
         it.world.run_for(3 * SECOND)

@@ -1,4 +1,4 @@
-"""The rules of the outbox as a property: faults planted in the machine itself, which all replicas have alike."""
+"""The outbox rules detect bugs planted in the state machine, which affect all replicas alike."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ OLD, NEW = FencingToken(1, 2), FencingToken(1, 3)
 
 
 class Tale:
-    """Entries that follow the log of a world, one after another, as far as the property takes them."""
+    """Feeds made-up outbox entries to the property, as if they were committed after the world's log."""
 
     def __init__(self, it: Scene) -> None:
         self.it = it
@@ -74,16 +74,16 @@ def begun(**options: Any) -> Iterator[Tale]:
 
 
 def whole_life(tale: Tale) -> None:
-    """Every rule, once kept in each direction."""
-    tale.dispatch(OLD, 2)  # There was no first attempt.
-    tale.dispatch(OLD, term=3)  # Carried over into another term.
-    tale.end(OLD, Verdict.FAILED)  # Nothing is under way.
+    """Exercise each rule with entries that it must accept and entries that it must ignore."""
+    tale.dispatch(OLD, 2)  # Ignored: attempt 1 was skipped.
+    tale.dispatch(OLD, term=3)  # Ignored: the token is not of the entry's term.
+    tale.end(OLD, Verdict.FAILED)  # Ignored: no attempt is in progress.
     tale.dispatch(OLD)
     tale.end(OLD, Verdict.NOT_ATTEMPTED)
     tale.dispatch(OLD, 2)
     tale.end(OLD, Verdict.NOT_ATTEMPTED, 2, next_ns=9)
     tale.dispatch(OLD, 3)
-    tale.end(OLD, Verdict.RETRY, 2)  # Of another attempt.
+    tale.end(OLD, Verdict.RETRY, 2)  # Ignored: it names an earlier attempt.
     tale.end(OLD, Verdict.RETRY, 3, next_ns=9)
     tale.dispatch(OLD, 4)
     tale.activate(OLD, term=3)
@@ -100,7 +100,7 @@ def whole_life(tale: Tale) -> None:
     tale.activate(FencingToken(1, 4), resource="naked", guarantee="naked")
 
 
-def test_right_entries_and_wrong_ones_that_change_nothing_are_passed_in_silence() -> None:
+def test_correct_state_machine_passes() -> None:
     with begun() as tale:
         whole_life(tale)
         assert tale.own._replay is not None
@@ -190,14 +190,14 @@ FAULTS: tuple[tuple[str, Callable[..., Any], str, str, str], ...] = (
 
 
 @pytest.mark.parametrize(("name", "function", "line", "fault", "says"), FAULTS, ids=[each[0] for each in FAULTS])
-def test_a_machine_that_breaks_a_rule_is_found(
+def test_state_machine_that_breaks_a_rule_is_found(
     name: str, function: Callable[..., Any], line: str, fault: str, says: str
 ) -> None:
     with begun() as tale, planted(function, line, fault), tale.it.breaks(OutboxRules, says):
         whole_life(tale)
 
 
-def test_what_is_in_doubt_at_a_naked_resource_is_not_begun_anew(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_takeover_that_retries_naked_command_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     with scene() as it:
         tale = Tale(it)
         tale.submit("naked")

@@ -1,6 +1,6 @@
-"""Faults planted in the running code, each of which one property sees that looks on from outside.
+"""Bugs planted in the running code, each of which a particular property must detect.
 
-Only such as the invariants of the single core do not see: it believes of itself what the fault makes it believe.
+The core's own invariants miss these bugs, because its view of itself stays consistent.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ SLOW = ResourceSettings(way_spread_ns=400 * MILLISECOND)
 
 
 def trouble(seed: int) -> None:
-    """A cluster whose leaders are cut off, killed, stopped and told to hand over, one after another, under load."""
+    """Run a cluster under load while successive leaders are isolated, crashed, paused and asked to transfer."""
     options = Options(snapshot_entries=25, retained_entries=5)
     with World(seed, 3, options=options, resources=[ResourceSpec(settings=SLOW, concurrency=2)]) as world:
         all_properties(world)
@@ -73,7 +73,7 @@ def strike(world: World, leader: str, turn: int) -> None:
             world.transfer(at=leader)
 
 
-# -- scenes in which one thing happens ------------------------------------------------------------------
+# -- scenarios with a single fault ---------------------------------------------------------------------
 
 
 def a_node_left_behind_campaigns() -> None:
@@ -149,7 +149,7 @@ class Fault(NamedTuple):
     fault: str
     property_name: str
     happens: Callable[[], None] | None = None
-    """Where it shows; None: in the trouble of some seed."""
+    """The scenario that exposes the bug; None to try a few seeds of ``trouble``."""
 
 
 FAULTS = (
@@ -262,7 +262,7 @@ FAULTS = (
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name)
-def test_each_is_seen_by_its_property(fault: Fault) -> None:
+def test_planted_bug_is_found_by_its_property(fault: Fault) -> None:
     seen: list[str] = []
     tries = [fault.happens] if fault.happens is not None else [partial(trouble, seed) for seed in range(1, 7)]
     with planted(fault.function, fault.line, fault.fault):
@@ -297,5 +297,5 @@ def properties_broken_by(happens: Callable[[], None]) -> list[str]:
     ],
     ids=["trouble", "left behind", "no power", "deaf", "handed over", "late call", "held up"],
 )
-def test_none_is_seen_where_there_is_none(happens: Callable[[], None]) -> None:
+def test_scenarios_pass_without_planted_bugs(happens: Callable[[], None]) -> None:
     happens()

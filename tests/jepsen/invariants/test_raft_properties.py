@@ -1,5 +1,4 @@
-"""The properties of consensus: each fires on a history that breaks it. That all are silent on right ones is shown by
-every world that they look at, and by the longest of these here."""
+"""Each consensus property detects a made-up violation. Every simulated run shows that they accept correct behaviour."""
 
 from __future__ import annotations
 
@@ -22,7 +21,7 @@ from fencepost.raft.core.events import Effects, Tick
 from .scene import SECOND, persist, scene
 
 
-def test_core_wraps_what_a_core_breaks_by_itself() -> None:
+def test_core_invariant_failure_is_reported() -> None:
     with scene() as it:
         before = it.before()
         it.leader.raft.uncommitted_bytes += 1
@@ -61,7 +60,7 @@ def test_leader_completeness_at_an_election() -> None:
             it.of(LeaderCompleteness).elected(it.follower, later)
 
 
-def test_leader_completeness_of_leaders_that_were_elected_before_a_late_commit() -> None:
+def test_leader_completeness_at_a_late_commit() -> None:
     with scene() as it:
         won = it.ledger.leaderships[it.term]
         entry = it.next_entry()
@@ -75,7 +74,7 @@ def test_leader_completeness_of_leaders_that_were_elected_before_a_late_commit()
 # -- logs -----------------------------------------------------------------------------------------------
 
 
-def test_log_matching_of_what_is_written() -> None:
+def test_log_matching_of_written_entries() -> None:
     with scene() as it:
         known = it.leader.asked.entries[-1]
         it.of(LogMatching).wrote(it.follower, persist([known]), it.before())
@@ -112,7 +111,7 @@ def test_leader_append_only(what: str, says: str) -> None:
             "reset": persist(reset=snapshot),
             "entry": persist([it.leader.asked.entries[1]]),
         }[what]
-        own.wrote(it.follower, write, it.before(it.follower))  # Followers may.
+        own.wrote(it.follower, write, it.before(it.follower))  # A follower is allowed to do this.
         with it.breaks(LeaderAppendOnly, f"{it.leader}, leader of term 1, {says}"):
             own.wrote(it.leader, write, it.before())
 
@@ -138,7 +137,7 @@ def test_state_machine_safety() -> None:
 # -- commitment -----------------------------------------------------------------------------------------
 
 
-def test_committed_by_quorum_is_judged_by_the_disks_of_the_configuration_in_force() -> None:
+def test_commit_needs_durable_quorum_of_active_configuration() -> None:
     with scene() as it:
         own, entry = it.of(CommittedByQuorum), it.next_entry()
         nodes = it.ledger.nodes
@@ -157,7 +156,7 @@ def test_committed_by_quorum_is_judged_by_the_disks_of_the_configuration_in_forc
         own.first_committed(it.leader, [entry], it.before()._replace(configuration=joint))
 
 
-def test_committed_by_quorum_is_for_leaders_and_entries_of_their_terms() -> None:
+def test_only_leader_commits_and_only_in_its_term() -> None:
     with scene() as it:
         own, entry = it.of(CommittedByQuorum), it.next_entry()
         for node in it.ledger.nodes.values():
@@ -168,7 +167,7 @@ def test_committed_by_quorum_is_for_leaders_and_entries_of_their_terms() -> None
             own.first_committed(it.leader, [it.next_entry(term=-1)], it.before())
 
 
-def test_committed_for_ever_on_every_disk() -> None:
+def test_deleting_committed_entry_is_found() -> None:
     with scene() as it:
         own, last = it.of(CommittedForEver), it.ledger.last_index
         own.syncing(it.follower, persist(truncate_from=last + 1))
@@ -180,7 +179,7 @@ def test_committed_for_ever_on_every_disk() -> None:
             own.syncing(it.follower, persist(reset=snapshot))
 
 
-def test_committed_for_ever_over_restarts() -> None:
+def test_committed_entry_lost_in_restart_is_found() -> None:
     with scene() as it:
         own, node = it.of(CommittedForEver), it.follower
         node.disk_before = node.disk.copy()
@@ -188,13 +187,13 @@ def test_committed_for_ever_over_restarts() -> None:
         lost = node.disk.entries.pop()
         with it.breaks(CommittedForEver, f"the disk of {node} held index {lost.index} of term 1, which is committed"):
             own.started(node)
-        node.disk_before = None  # As if it were its first start; then the quorum is short of a copy.
+        node.disk_before = None  # Treat it as a first start, so that only the quorum is checked.
         it.followers[1].disk.entries.pop()
         with it.breaks(CommittedForEver, f"index {lost.index} of term 1, committed by .*, is on .* only"):
             own.started(node)
 
 
-def test_committed_for_ever_excepts_disks_of_a_minority_that_are_declared() -> None:
+def test_quorum_is_lost_only_with_majority_of_disks() -> None:
     with scene() as it:
         one, other = it.followers
         for node in (one, other):
@@ -205,7 +204,7 @@ def test_committed_for_ever_excepts_disks_of_a_minority_that_are_declared() -> N
             assert it.ledger.quorum_lost is (node is other)
 
 
-def test_a_disk_that_is_lost_without_a_word_is_found() -> None:
+def test_undeclared_disk_loss_is_found() -> None:
     with scene() as it:
         it.world.kill(it.follower.name)
         it.world.hosts[it.follower.name].disk.wipe()
@@ -214,7 +213,7 @@ def test_a_disk_that_is_lost_without_a_word_is_found() -> None:
             it.world.run_for(SECOND)
 
 
-# -- what only goes up ----------------------------------------------------------------------------------
+# -- monotonic state -----------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -226,7 +225,7 @@ def test_a_disk_that_is_lost_without_a_word_is_found() -> None:
         ("applied", "asks to apply to .* after 99"),
     ],
 )
-def test_monotone_over_events(what: str, says: str) -> None:
+def test_term_vote_and_indexes_never_go_back(what: str, says: str) -> None:
     with scene() as it:
         own, raft = it.of(Monotone), it.leader.raft
         before = it.before()
@@ -246,7 +245,7 @@ def test_monotone_over_events(what: str, says: str) -> None:
         raft.current_term, raft.voted_for = kept
 
 
-def test_monotone_applies_without_gaps() -> None:
+def test_entries_are_applied_without_gaps() -> None:
     with scene() as it:
         own, applied = it.of(Monotone), it.follower.applied
         entry = it.next_entry()
@@ -259,7 +258,7 @@ def test_monotone_applies_without_gaps() -> None:
             own.restored(it.follower, Snapshot(1, 1, 0, it.follower.raft.configuration, 0))
 
 
-def test_monotone_on_a_disk() -> None:
+def test_durable_term_and_vote_never_go_back() -> None:
     with scene() as it:
         own, vote = it.of(Monotone), it.leader.name
         own.syncing(it.follower, persist(hard_state=HardState(1, vote)))
@@ -279,7 +278,7 @@ def test_monotone_on_a_disk() -> None:
         ("too much", "its log ends at"),
     ],
 )
-def test_monotone_over_a_restart(what: str, says: str) -> None:
+def test_restart_must_recover_durable_state(what: str, says: str) -> None:
     with scene() as it:
         own, node = it.of(Monotone), it.follower
         node.disk_before = node.disk.copy()
@@ -287,7 +286,7 @@ def test_monotone_over_a_restart(what: str, says: str) -> None:
         node.pending.extend([persist([first]), persist([second])])
         own.started(node)
         node.disk.take(node.pending[0])
-        own.started(node)  # Written, and not yet synced as far as anybody knew.
+        own.started(node)  # A pending write may survive the restart.
         match what:
             case "vote":
                 node.disk.hard_state = HardState(1, "n9")
@@ -306,7 +305,7 @@ def test_monotone_over_a_restart(what: str, says: str) -> None:
             own.started(node)
 
 
-def test_each_property_has_a_name_of_its_own_and_a_docstring() -> None:
+def test_property_names_are_unique() -> None:
     with scene() as it:
         names = [each.name for each in it.properties.all]
         assert len(set(names)) == len(names) == 34

@@ -1,4 +1,4 @@
-"""The properties of fencing, on resources' own records: each fires on a record that breaks it."""
+"""The fencing properties F1 to F9 each detect a violation in a resource's record of calls."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ AGAIN = AttemptOutcome(AttemptStatus.SUCCEEDED, b'{"rows":1}', "", True)
 
 
 def attempted(call: ResourceCall, outcome: AttemptOutcome | None = None, **parts: Any) -> ResourceCall:
-    """The same call later, with its first attempt changed."""
+    """A later copy of the call, with its first attempt changed."""
     first = call.attempts[0]
     changed = first._replace(outcome=outcome or first.outcome, **parts)
     return call._replace(number=call.number + 100, attempts=(changed, *call.attempts[1:]))
 
 
-def test_f1_no_lower_token_after_a_higher_one_and_one_holder_a_token() -> None:
+def test_lower_token_or_second_holder_is_found() -> None:
     with scene() as it:
         call = it.call()
         it.tell(TokenOrder, call._replace(token=LOWER, decision="STALE_LEADER"))
@@ -42,7 +42,7 @@ def test_f1_no_lower_token_after_a_higher_one_and_one_holder_a_token() -> None:
             it.tell(TokenOrder, call._replace(holder="another"))
 
 
-def test_f1_begins_anew_where_a_resource_was_restored() -> None:
+def test_token_order_resets_after_resource_restore() -> None:
     with scene() as it:
         resource = it.world.resources["ledger"]
         backup = resource.backup()
@@ -55,7 +55,7 @@ def test_f1_begins_anew_where_a_resource_was_restored() -> None:
 
 
 @pytest.mark.parametrize("resource", ["ledger", "keyed", "naked"])
-def test_f2_at_most_one_effect(resource: str) -> None:
+def test_second_effect_is_found(resource: str) -> None:
     with scene() as it:
         call = it.call(resource=resource)
         if resource != "naked":
@@ -64,7 +64,7 @@ def test_f2_at_most_one_effect(resource: str) -> None:
             it.tell(EffectOnce, attempted(call))
 
 
-def test_f2_at_a_naked_resource_no_attempt_is_carried_out_twice_nor_one_behind_a_success() -> None:
+def test_naked_attempt_repeated_or_after_success_is_found() -> None:
     with scene() as it:
         call, failed = it.call(resource="naked"), AttemptOutcome(AttemptStatus.RETRY, b"", "no", False)
         it.tell(EffectOnce, attempted(call, AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)))
@@ -76,7 +76,7 @@ def test_f2_at_a_naked_resource_no_attempt_is_carried_out_twice_nor_one_behind_a
             it.tell(EffectOnce, attempted(call, failed, number=2))
 
 
-def test_f2_what_a_restore_has_undone_may_be_done_again() -> None:
+def test_effect_undone_by_restore_may_repeat() -> None:
     with scene() as it:
         resource = it.world.resources["ledger"]
         backup = resource.backup()
@@ -100,15 +100,15 @@ def test_f2_what_a_restore_has_undone_may_be_done_again() -> None:
         ({"index": 999}, "and committed there is None"),
     ],
 )
-def test_f3_effects_are_committed_commands(parts: dict[str, Any], says: str) -> None:
+def test_effect_must_match_committed_command(parts: dict[str, Any], says: str) -> None:
     with scene() as it:
         it.tell(EffectCommitted, it.call())
         with it.breaks(EffectCommitted, f"took effect in call .* as the command at index .*{says}"):
             it.tell(EffectCommitted, attempted(it.call(), **parts))
-        it.tell(EffectCommitted, attempted(it.call(), AGAIN, **parts))  # It has taken no effect.
+        it.tell(EffectCommitted, attempted(it.call(), AGAIN, **parts))  # A replay has no effect, so it is not checked.
 
 
-def test_f3_knows_commands_of_before_its_log_from_the_state() -> None:
+def test_effect_of_compacted_command_is_checked_against_state() -> None:
     with scene() as it:
         it.properties.reference.begin_at(it.ledger.last_index, it.follower.node.applier)
         it.ledger.begin_at(it.ledger.last_index, 1)
@@ -134,7 +134,9 @@ def test_f3_knows_commands_of_before_its_log_from_the_state() -> None:
         ("keyed", OperationState.RETRY_WAIT, 1, "why", "it never finished"),
     ],
 )
-def test_f4_every_command_has_an_end(resource: str, state: OperationState, effects: int, error: str, says: str) -> None:
+def test_recorded_outcome_must_match_effects(
+    resource: str, state: OperationState, effects: int, error: str, says: str
+) -> None:
     with scene() as it:
         own, name = it.of(OutcomeRecorded), f"first at {resource}"
         own.finished()
@@ -148,8 +150,8 @@ def test_f4_every_command_has_an_end(resource: str, state: OperationState, effec
             own.finished()
 
 
-def test_f4_a_deadline_may_leave_in_doubt_what_a_fenced_resource_would_recognise() -> None:
-    """Recognised or not: it may not be begun any more."""
+def test_deadline_may_leave_fenced_command_in_doubt() -> None:
+    """The resource would deduplicate a retry, but no attempt may start after the deadline."""
     with scene() as it:
         own = it.of(OutcomeRecorded)
         own.finished()
@@ -158,12 +160,12 @@ def test_f4_a_deadline_may_leave_in_doubt_what_a_fenced_resource_would_recognise
         own.finished()
 
 
-def test_f4_what_stands_behind_one_in_doubt_has_an_excuse() -> None:
+def test_lane_may_wait_behind_in_doubt_command() -> None:
     with scene() as it:
         it.submit("second at naked", resource="naked", lane="lane")
         it.submit("no lane", resource="naked")
         own, machine = it.of(OutcomeRecorded), it.properties.reference.at_end().machine
-        operations = machine.operations = dict(machine.operations)  # Archived operations cannot be changed in place.
+        operations = machine.operations = dict(machine.operations)  # Archived commands cannot be changed in place.
         first, second, alone = operations["first at naked"], operations["second at naked"], operations["no lane"]
         second.state = OperationState.COMMITTED
         with it.breaks(OutcomeRecorded, "'second at naked' .*it never finished"):
@@ -176,7 +178,7 @@ def test_f4_what_stands_behind_one_in_doubt_has_an_excuse() -> None:
 
 
 @pytest.mark.parametrize("kind", ["claim", "execute"])
-def test_f5_a_token_is_of_a_leader_whose_no_op_is_committed(kind: str) -> None:
+def test_token_needs_leader_with_committed_no_op(kind: str) -> None:
     with scene() as it:
         call = it.call(kind, "keyed")
         it.tell(TokenElected, call)
@@ -192,7 +194,7 @@ def test_f5_a_token_is_of_a_leader_whose_no_op_is_committed(kind: str) -> None:
             it.tell(TokenElected, call)
 
 
-def test_f6_lanes_in_log_order() -> None:
+def test_lane_effects_follow_log_order() -> None:
     with scene() as it:
         call = it.call()
         index = call.attempts[0].index
@@ -206,7 +208,7 @@ def test_f6_lanes_in_log_order() -> None:
             it.tell(LaneOrder, attempted(call, index=index + 4, operation_id="earlier"))
 
 
-def test_f7_a_repetition_gets_the_first_result() -> None:
+def test_repeat_gets_first_result() -> None:
     with scene() as it:
         call = it.call()
         it.tell(FirstResult, attempted(call, AGAIN))
@@ -216,7 +218,7 @@ def test_f7_a_repetition_gets_the_first_result() -> None:
             it.tell(FirstResult, attempted(call, AGAIN, operation_id="new"))
 
 
-def test_f8_the_mark_is_durable() -> None:
+def test_fence_must_be_durable() -> None:
     with scene() as it:
         own, store = it.of(MarkDurable), it.world.resources["ledger"].store
         it.world.resources["ledger"].restart()
@@ -230,7 +232,7 @@ def test_f8_the_mark_is_durable() -> None:
             own.finished()
 
 
-def test_f9_stale_only_where_a_higher_token_was_let_in() -> None:
+def test_stale_refusal_needs_higher_token() -> None:
     with scene() as it:
         refused = it.call()._replace(decision="STALE_LEADER", token=LOWER)
         it.tell(StaleMeansHigher, refused)
@@ -250,7 +252,7 @@ def test_f9_stale_only_where_a_higher_token_was_let_in() -> None:
 
 @contextmanager
 def with_a_past() -> Iterator[Scene]:
-    """A world whose ledger remembers another life, with a leader of term 3 as its newest one."""
+    """A new cluster whose resource was used before the run, and is fenced at term 3."""
     with scene() as it:
         past = it.world.resources["ledger"].backup()
     with World(3, 3) as world:
@@ -265,8 +267,8 @@ def with_a_past() -> Iterator[Scene]:
         yield Scene(world, properties)
 
 
-def test_resources_may_have_a_past() -> None:
-    """What stands in a resource when the world begins was accepted and done before."""
+def test_properties_accept_previously_used_resource() -> None:
+    """The properties treat a resource's initial contents as earlier claims and effects."""
     with with_a_past() as it:
         calls = it.world.resources["ledger"].calls
         assert calls[0].decision == "STALE_LEADER"

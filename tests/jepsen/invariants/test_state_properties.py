@@ -1,4 +1,4 @@
-"""The properties of members, snapshots, state, reads and acknowledgements: each fires on a history that breaks it."""
+"""The properties of membership, snapshots, state, reads and acknowledgements each detect a violation."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from .scene import SECOND, Scene, persist, scene
 
 
 def configured(it: Scene, configuration: Configuration) -> Any:
-    """The entry of a configuration that follows the leader's log, already handed over by the leader."""
+    """Append a configuration entry to the model of the leader's log, and return the entry."""
     entry = it.next_entry(encode_configuration(configuration), kind=EntryKind.CONFIGURATION)
     it.leader.asked.take(persist([entry]))
     return entry
@@ -55,7 +55,7 @@ def test_one_change_in_flight() -> None:
             OneChangeInFlight, f"appends a configuration at {second.index} before it has committed in its term"
         ):
             own.wrote(it.leader, persist([second]), it.before())
-        own.wrote(it.follower, persist([second]), it.before())  # Whoever follows takes what it is given.
+        own.wrote(it.follower, persist([second]), it.before())  # The rule does not apply to followers.
 
 
 def test_configuration_in_force_is_the_newest_in_the_log() -> None:
@@ -89,7 +89,7 @@ JOINT = Configuration(("n1", "n2", "n4"), outgoing=("n1", "n2", "n3"))
         (Configuration(("n1",), retired=("n2",)), Configuration(("n1", "n2"), retired=("n2",)), r"takes \['n2'\] back"),
     ],
 )
-def test_configuration_follows_from_the_one_before(before: Configuration, after: Configuration, says: str) -> None:
+def test_configuration_must_follow_from_previous_one(before: Configuration, after: Configuration, says: str) -> None:
     with scene() as it:
         own = it.of(ConfigurationInForce)
         it.leader.asked.configurations = [(0, before)]
@@ -104,7 +104,7 @@ def test_configuration_follows_from_the_one_before(before: Configuration, after:
 # -- snapshots and state --------------------------------------------------------------------------------
 
 
-def test_snapshot_equals_replay_where_it_becomes_state() -> None:
+def test_restored_snapshot_must_equal_replay() -> None:
     with scene(options=Options(snapshot_entries=5, retained_entries=0)) as it:
         own, node = it.of(SnapshotEqualsReplay), it.follower
         snapshot = node.raft.snapshot
@@ -127,8 +127,8 @@ def test_snapshot_equals_replay_where_it_becomes_state() -> None:
             own.special(node, it.before(), Tick(0), Effects(take_snapshot=at_end._replace(last_index=2)))
 
 
-def test_restored_states_are_looked_at() -> None:
-    """The whole way: a follower that was away gets a snapshot, and is compared when it has restored it."""
+def test_installed_snapshot_is_checked() -> None:
+    """End to end: a follower that was down receives a snapshot, and the property sees it restored."""
     with scene(options=Options(snapshot_entries=10, retained_entries=0)) as it:
         own, away = it.of(SnapshotEqualsReplay), it.follower.name
         it.world.kill(away)
@@ -159,7 +159,7 @@ def test_equal_state() -> None:
             own.look(it.leader, index)
 
 
-def test_the_reference_goes_back_where_it_is_asked_to() -> None:
+def test_reference_replay_serves_earlier_indexes() -> None:
     with scene() as it:
         forward, back = Reference(it.ledger), Reference(it.ledger)
         last = it.ledger.last_index
@@ -176,7 +176,7 @@ def test_the_reference_goes_back_where_it_is_asked_to() -> None:
 # -- reads ----------------------------------------------------------------------------------------------
 
 
-def test_reads_see_what_was_committed_when_they_were_asked_for() -> None:
+def test_read_index_covers_earlier_commits() -> None:
     with scene() as it:
         own, last, node = it.of(Reads), it.ledger.last_index, it.follower
         own.special(node, it.before(), Read(0, [7, 8, 9]), Effects(reads=[ReadReady(7, last)]))
@@ -191,7 +191,7 @@ def test_reads_see_what_was_committed_when_they_were_asked_for() -> None:
             own.special(node, it.before(), Read(0, [10], True), Effects(reads=[ReadReady(10, 0)]))
 
 
-def test_reads_are_answered_from_a_state_that_is_new_enough() -> None:
+def test_read_answered_from_old_state_is_found() -> None:
     with scene() as it:
         job = it.world.client().read("r")
         it.world.run_until(lambda: job.done)
@@ -209,7 +209,7 @@ def test_reads_are_answered_from_a_state_that_is_new_enough() -> None:
 # -- acknowledgements -----------------------------------------------------------------------------------
 
 
-def test_acknowledged_is_committed_with_the_same_bytes() -> None:
+def test_acknowledged_entry_must_be_committed_unchanged() -> None:
     with scene() as it:
         own = it.of(Acknowledged)
         job = it.submit("another")
@@ -230,7 +230,7 @@ def test_acknowledged_is_committed_with_the_same_bytes() -> None:
             own.answered(invocation, answer)
 
 
-def test_acknowledged_says_nothing_of_answers_that_promise_nothing() -> None:
+def test_answers_that_claim_no_commit_are_ignored() -> None:
     with scene() as it:
         own, job = it.of(Acknowledged), it.submit("another")
         answer: Answer = job.final._replace(index=999)
@@ -242,7 +242,7 @@ def test_acknowledged_says_nothing_of_answers_that_promise_nothing() -> None:
         own.answered(job.tries[-1], answer)
 
 
-def test_acknowledged_is_in_every_later_leaders_log_and_on_every_node_in_the_end() -> None:
+def test_acknowledged_entry_must_reach_later_leaders_and_all_nodes() -> None:
     with scene() as it:
         own, later = it.of(Acknowledged), it.ledger.leaderships[1]._replace(term=2, name=it.follower.name)
         own.elected(it.follower, later)
@@ -252,12 +252,13 @@ def test_acknowledged_is_in_every_later_leaders_log_and_on_every_node_in_the_end
         image.entries[index - 1] = image.entries[index - 1]._replace(data=b"")
         with it.breaks(Acknowledged, f"{it.follower} leads term 2 without index {index}: n./1 told c"):
             own.elected(it.follower, later)
-        own.elected(it.follower, later._replace(term=1))  # It owes nothing to its own term.
+        # A leader need not hold entries that were committed in its own term.
+        own.elected(it.follower, later._replace(term=1))
         with it.breaks(Acknowledged, f"{it.follower} does not have index {index} in the end"):
             own.finished()
 
 
-def test_acknowledged_outcomes_are_those_of_the_log() -> None:
+def test_acknowledged_outcome_must_match_log() -> None:
     with scene() as it:
         own = it.of(Acknowledged)
         operation = it.properties.reference.at_end().machine.operations["first at ledger"]
@@ -291,7 +292,7 @@ def test_activation_barrier(kind: str) -> None:
                 it.tell(ActivationBarrier, told)
 
 
-def test_no_effect_leaves_after_its_leader_has_stopped_leading() -> None:
+def test_call_sent_by_deposed_leader_is_found() -> None:
     with scene() as it:
         own, token = it.of(ActivationBarrier), it.call().token
         own.leaving(it.leader, "ledger", token)
@@ -310,7 +311,7 @@ def test_bounded_concurrency() -> None:
             own.leaving(it.leader, "ledger", token)
 
 
-def test_members_that_come_and_go_break_nothing() -> None:
+def test_membership_changes_violate_no_property() -> None:
     with scene() as it:
         it.world.add_node("n4")
         it.world.start("n4")

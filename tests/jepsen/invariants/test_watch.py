@@ -1,4 +1,4 @@
-"""A step that a glance is enough for has changed nothing, and says nothing that had to be looked at."""
+"""The fast path accepts only steps that change nothing and send routine messages."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from .scene import MILLISECOND, SECOND, Scene, persist, scene
 
 
 class Thorough(Observer):
-    """Checks every step, as the glance saves doing."""
+    """Checks every step, without the fast path."""
 
     def __init__(self) -> None:
         self.steps = 0
@@ -33,7 +33,7 @@ class Thorough(Observer):
         check(node.raft)
 
 
-def test_most_steps_of_a_quiet_cluster_need_no_more_than_a_glance() -> None:
+def test_idle_cluster_stays_on_fast_path() -> None:
     thorough = Thorough()
     with scene(observers=[thorough]) as it:
         looked, steps = it.properties.steps_looked_at, thorough.steps
@@ -42,8 +42,8 @@ def test_most_steps_of_a_quiet_cluster_need_no_more_than_a_glance() -> None:
         assert it.properties.steps_looked_at == looked
 
 
-def test_what_is_remembered_of_a_core_is_what_it_is_like() -> None:
-    """Under load and faults too: the summary of the last look is as good as a new one."""
+def test_cached_core_summary_stays_current() -> None:
+    """Under load and faults, the cached summary of each core equals a fresh one."""
     with scene() as it:
         load = Load(it.world, LoadSettings(clients=3, think_ns=100 * MILLISECOND))
         load.start()
@@ -61,7 +61,7 @@ def test_what_is_remembered_of_a_core_is_what_it_is_like() -> None:
 
 
 class Lookout:
-    """Has ``node`` make one step that gives ``effects``, and tells whether that needed more than a glance."""
+    """Fakes one step of ``node`` with the given effects, and returns whether it needed the full check."""
 
     def __init__(self, node: ObservedNode) -> None:
         self.node = node
@@ -97,7 +97,7 @@ def answer(it: Scene, **parts: Any) -> Send:
     return Send(it.leader.name, message._replace(**parts), after)
 
 
-def test_what_a_leader_sends() -> None:
+def test_only_routine_heartbeats_take_fast_path() -> None:
     with scene() as it:
         out = Lookout(it.leader)
         last = it.leader.raft.log.last_index
@@ -121,7 +121,7 @@ def test_what_a_leader_sends() -> None:
         assert out.step(received, Effects(sends=[heartbeat(it)]))
 
 
-def test_what_a_follower_answers() -> None:
+def test_only_routine_acknowledgements_take_fast_path() -> None:
     with scene() as it:
         out, received = Lookout(it.follower), Receive(0, it.leader.name, heartbeat(it).message)
         assert not out.step(received, Effects(sends=[answer(it)]))
@@ -136,7 +136,7 @@ def test_what_a_follower_answers() -> None:
         assert out.step(received, Effects(sends=[heartbeat(it)]))
 
 
-def test_what_else_a_step_asks_for() -> None:
+def test_other_effects_get_full_check() -> None:
     with scene() as it:
         out = Lookout(it.leader)
         for effects in (
@@ -181,20 +181,21 @@ CHANGES: tuple[tuple[str, object], ...] = (
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_whatever_changes_is_looked_at(role: str) -> None:
+def test_any_state_change_gets_full_check(role: str) -> None:
     with scene() as it:
         node = it.leader if role == "leader" else it.follower
         raft, out = node.raft, Lookout(node)
         for name, value in CHANGES:
             if role == "leader" and name in ("progress", "uncommitted"):
-                continue  # Looked at one by one, and by its bytes.
+                # On a leader, other tests cover ``progress``, and ``uncommitted_bytes`` covers ``uncommitted``.
+                continue
             kept = getattr(raft, name)
             assert out.step(Tick(0), Effects(), set_to(raft, name, value)), name
             setattr(raft, name, kept)
             assert not out.step(Tick(0), Effects()), name
 
 
-def test_a_log_that_changes_without_a_write_is_looked_at() -> None:
+def test_log_change_without_write_gets_full_check() -> None:
     with scene() as it:
         log, last = it.follower.raft.log, it.follower.raft.log.last_index
         other = it.next_entry()._replace(index=last)
@@ -213,21 +214,21 @@ def test_a_log_that_changes_without_a_write_is_looked_at() -> None:
     ("name", "value"),
     [("in_flight", [(1, 1)]), ("in_flight_bytes", 1), ("snapshot", "one"), ("match_index", 99), ("next_index", 99)],
 )
-def test_what_a_leader_knows_of_each_follower_is_looked_at(name: str, value: object) -> None:
+def test_progress_change_gets_full_check(name: str, value: object) -> None:
     with scene() as it:
         out = Lookout(it.leader)
         assert not out.step(Tick(0), Effects())
         assert out.step(Tick(0), Effects(), set_to(it.leader.raft.progress[it.follower.name], name, value))
 
 
-def test_nothing_is_judged_at_a_glance_while_term_or_vote_are_not_durable() -> None:
+def test_unsynced_term_or_vote_gets_full_check() -> None:
     with scene() as it:
         raft = it.follower.raft
         raft.hard_state_sequence = raft.durable_sequence + 1
         assert Lookout(it.follower).step(Tick(0), Effects())
 
 
-def test_a_write_counts_as_durable_when_it_is_synced_and_not_before() -> None:
+def test_write_is_durable_only_after_sync() -> None:
     with scene() as it:
         node, entry = it.follower, it.next_entry()
         write = persist([entry], hard_state=HardState(4, "n1"))
@@ -241,7 +242,7 @@ def test_a_write_counts_as_durable_when_it_is_synced_and_not_before() -> None:
         assert not node.pending
 
 
-def test_messages_that_say_no_more_than_judged_ones_are_not_judged_again() -> None:
+def test_routine_messages_are_not_rechecked() -> None:
     with scene() as it:
         judged: Counter[str] = Counter()
         it.properties._hooks["said"].append(lambda node, to, message: judged.update([type(message).__name__]))

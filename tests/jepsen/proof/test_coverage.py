@@ -1,4 +1,4 @@
-"""A run set that has not reached everything proves nothing, and says so."""
+"""A proof fails, and says why, unless its runs covered every fault and initial state."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ def full() -> Coverage:
     return coverage
 
 
-def test_nothing_is_missing_where_everything_happened() -> None:
+def test_full_coverage_has_nothing_missing() -> None:
     assert full().missing(KINDS, HARD_STATES) == []
 
 
-def test_every_kind_and_every_beginning_is_missed() -> None:
+def test_each_missing_fault_and_initial_state_is_reported() -> None:
     for name in KINDS:
         coverage = full()
         del coverage.faults[name]
@@ -41,7 +41,7 @@ def test_every_kind_and_every_beginning_is_missed() -> None:
         assert coverage.missing(KINDS, HARD_STATES) == [f"no seed began with {name}"]
 
 
-def test_shares_below_their_bounds_are_missed() -> None:
+def test_low_zombie_and_partition_shares_are_reported() -> None:
     coverage = full()
     coverage.zombie_seeds = int(0.29 * coverage.seeds)
     coverage.membership_partition_seeds = int(0.19 * coverage.seeds)
@@ -54,7 +54,7 @@ def result(seed: int = 1, *, nodes: int = 3, failure: Failure | None = None) -> 
     )
 
 
-def test_a_report_is_a_proof_only_if_all_of_it_was_done() -> None:
+def test_proof_needs_enough_seeds_hours_and_caught_mutants() -> None:
     report = Report(full())
     report.add(result())
     report.add(result(nodes=5))
@@ -71,13 +71,13 @@ def test_a_report_is_a_proof_only_if_all_of_it_was_done() -> None:
     assert report.problems(**missed) == []  # type: ignore[arg-type]
 
 
-def test_a_violation_is_no_proof() -> None:
+def test_violation_fails_proof() -> None:
     report = Report(full())
     report.violated(7, "election safety", "fencepost jepsen replay 7", "")
     assert report.problems(seeds_min=0, hours_min=0, mutants=[]) == ["seed 7 violated election safety"]
 
 
-def test_the_keys_of_the_report() -> None:
+def test_report_has_its_json_keys() -> None:
     report = Report(full())
     report.add(result())
     body = report.as_json()

@@ -8,7 +8,7 @@ from fencepost.jepsen.proof.runner import Prover
 
 
 @pytest.mark.endure
-def test_what_no_seed_has_reached_is_reached_by_directed_seeds_once():
+def test_directed_seeds_run_only_for_missing_coverage():
     kinds, states = ["disk.old-copy", "process.kill-in-effect"], ["figure-7f"]
     prover = Prover(processes=1)
     prover.cover(kinds + states)

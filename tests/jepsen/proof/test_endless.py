@@ -8,14 +8,14 @@ from fencepost.jepsen.proof.watchdog import watchdog
 from fencepost.jepsen.sim.agenda import Endless
 
 
-def test_a_run_fails_by_its_count_of_events():
+def test_run_fails_at_event_limit():
     plan = plan_of(1, SHORT)._replace(faults=(), safety_ns=0, quiet_ns=0)
     events = run_plan(plan)[0].events
     assert run_plan(plan, events_max=events)[0].failure is None
     assert run_plan(plan, events_max=events // 2)[0].failure.about == "it does not end"
 
 
-def test_the_watchdog_waits_for_as_long_as_there_is_progress():
+def test_watchdog_fires_only_without_progress():
     progress = [1, 2, 3, 4, 4]
 
     def spin():

@@ -1,4 +1,4 @@
-"""Lives of whole clusters: a few seeds, one of them twice in other processes, and one that is made to fail."""
+"""Whole simulated runs: seeds, initial states, single faults, determinism and shrinking."""
 
 from __future__ import annotations
 
@@ -37,12 +37,12 @@ def digests(hash_seed: str) -> str:
 
 
 @pytest.mark.endure
-def test_a_seed_is_the_same_run_in_another_process_with_other_hashes() -> None:
+def test_seed_gives_same_run_under_any_hash_seed() -> None:
     assert digests("1") == digests("2") != ""
 
 
 @pytest.mark.parametrize("seed", range(1, 4))
-def test_seeds(seed: int) -> None:
+def test_first_seeds_pass(seed: int) -> None:
     result, _ = run_plan(plan_of(seed, SHORT))
     assert result.failure is None, result.failure and result.failure.text
     assert result.histories
@@ -51,7 +51,7 @@ def test_seeds(seed: int) -> None:
 
 @pytest.mark.endure
 @pytest.mark.parametrize("name", sorted(HARD_STATES))
-def test_every_beginning_is_one_that_a_cluster_gets_out_of(name: str) -> None:
+def test_cluster_recovers_from_each_initial_state(name: str) -> None:
     plan = plan_of(11, BRIEF)._replace(hard_state=name, faults=())
     needs = [each for each in HARD_STATES[name].needs if each not in str(plan.settings["resources"])]
     settings = {**plan.settings, "resources": " ".join([str(plan.settings["resources"]), *needs])}
@@ -77,7 +77,7 @@ def test_cluster_continues_after_a_disaster(kind: str) -> None:
 
 
 def one_fault(kind: str) -> Plan:
-    """A plan with a fault of this kind, as some seed has it."""
+    """A plan with a single fault of this kind, whose parameters come from the first seed that has one."""
     for seed in range(1, 2000):
         plan = plan_of(seed, BRIEF)
         places = [place for place, fault in enumerate(plan.faults) if fault.kind == kind]
@@ -89,13 +89,13 @@ def one_fault(kind: str) -> Plan:
 
 @pytest.mark.endure
 @pytest.mark.parametrize("kind", sorted(KINDS))
-def test_every_fault_alone_is_survived(kind: str) -> None:
+def test_cluster_survives_each_fault_alone(kind: str) -> None:
     result, _ = run_plan(one_fault(kind))
     assert result.failure is None, result.failure and result.failure.text
 
 
-def test_leaving_a_fault_out_leaves_the_rest_as_it_was() -> None:
-    """Until it would have happened, a run without it is the same run."""
+def test_removing_fault_keeps_earlier_events() -> None:
+    """Two runs that differ in one fault are identical up to the time of that fault."""
     plan = plan_of(5, BRIEF)
     late = plan.faults[-1].at_ns
     _, whole = run_plan(plan._replace(safety_ns=late - 1, quiet_ns=0))
@@ -104,8 +104,8 @@ def test_leaving_a_fault_out_leaves_the_rest_as_it_was() -> None:
 
 
 @pytest.mark.endure
-def test_a_failing_seed_is_shrunk_to_a_command_that_fails_alike() -> None:
-    """A mutant makes it fail; what is left of the plan is all that is needed for that."""
+def test_failing_seed_shrinks_to_same_failure() -> None:
+    """A mutant causes the failure, so the shrunk plan needs no faults at all."""
     mutant = "resources are not claimed"
     plan = plan_of(4, SHORT)
     result, _ = run_plan(plan, mutant=mutant)

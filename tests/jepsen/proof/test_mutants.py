@@ -1,4 +1,4 @@
-"""The mutants: each names a line that is there, and the checks that see some of them do."""
+"""Every mutant can be planted, and trials detect mutants correctly."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ AREAS = {
 }
 
 
-def test_there_are_enough_of_them_in_every_area() -> None:
+def test_every_area_has_mutants() -> None:
     assert len(MUTANTS) >= 45
     assert {mutant.area for mutant in MUTANTS.values()} == AREAS
 
 
 @pytest.mark.parametrize("mutant", MUTANTS.values(), ids=lambda mutant: mutant.name)
-def test_the_line_is_there_and_the_fault_is_code(mutant: Mutant) -> None:
+def test_mutated_line_is_present_and_compiles(mutant: Mutant) -> None:
     before = mutant.function.__code__
     with mutant.plant():
         assert mutant.function.__code__ is not before
@@ -43,21 +43,21 @@ CHECKED = [mutant for mutant in MUTANTS.values() if mutant.area == "checkers"]
 
 
 @pytest.mark.parametrize("mutant", CHECKED, ids=lambda mutant: mutant.name)
-def test_a_fault_in_a_checker_is_seen(mutant: Mutant) -> None:
+def test_checker_mutant_is_caught(mutant: Mutant) -> None:
     assert mutant.sees is not None
     mutant.sees()
     with mutant.plant(), pytest.raises(AssertionError):
         mutant.sees()
 
 
-def test_a_hunt_ends_with_the_seed_that_catches_it() -> None:
+def test_trial_stops_at_first_failing_seed() -> None:
     trial = hunt(Task(1, SHORT, "answers do not wait for term and vote"))
     assert trial is not None
     assert trial.caught
     assert trial.seeds <= 5
 
 
-def test_planting_needs_exactly_one_place_of_a_function() -> None:
+def test_planting_needs_function_and_existing_line() -> None:
     with pytest.raises(NotPlanted, match="0 times"), planted(quorum.majority_value, "no such line", ""):
         pass
     with pytest.raises(NotPlanted, match="not a function"), planted(Configuration, "voters", ""):

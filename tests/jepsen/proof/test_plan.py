@@ -1,4 +1,4 @@
-"""Plans: made from the seed alone, fit for any number of nodes, with faults of every kind among them."""
+"""Plans depend only on the seed, work for any number of nodes, and together cover every kind of fault."""
 
 from __future__ import annotations
 
@@ -13,34 +13,34 @@ from fencepost.jepsen.sim.streams import stream
 SEEDS = range(1, 400)
 
 
-def test_a_plan_is_made_from_its_seed_alone() -> None:
+def test_plan_depends_only_on_seed() -> None:
     for seed in SEEDS:
         assert plan_of(seed) == plan_of(seed)
     assert plan_of(1) != plan_of(2)
 
 
-def test_another_number_of_nodes_or_another_length_changes_nothing_else() -> None:
+def test_node_count_and_scale_change_nothing_else() -> None:
     for seed in SEEDS:
         plan = plan_of(seed)
         assert plan_of(seed, nodes=7) == plan._replace(nodes=7)
         assert plan_of(seed, SHORT).faults == plan.faults
 
 
-def test_plans_have_everything_between_them_and_none_has_all() -> None:
+def test_plans_cover_all_faults_with_few_kinds_each() -> None:
     plans = [plan_of(seed) for seed in SEEDS]
     assert {fault.kind for plan in plans for fault in plan.faults} == set(KINDS)
     assert {plan.hard_state for plan in plans} == {*HARD_STATES, ""}
     assert {plan.nodes for plan in plans} == {3, 5}
     assert all(len({fault.kind for fault in plan.faults} - {*HOLDER_KINDS, *EXTRAS}) <= 8 for plan in plans)
     for plan in plans:
-        options_of(plan.settings)  # Raises where they cannot work together.
+        options_of(plan.settings)  # Raises if the settings are inconsistent.
         assert [fault.at_ns for fault in plan.faults] == sorted(fault.at_ns for fault in plan.faults)
         needs = HARD_STATES[plan.hard_state].needs if plan.hard_state else ()
         assert set(needs) <= set(str(plan.settings["resources"]).split())
 
 
 @pytest.mark.parametrize("purpose", ["network", "machine n1", "wishes of client1"])
-def test_a_stream_is_the_seeds_and_its_own(purpose: str) -> None:
+def test_random_streams_are_independent(purpose: str) -> None:
     first, again, other = stream(7, purpose), stream(7, purpose), stream(7, "another")
     drawn = [first.random() for _ in range(5)]
     found = []

@@ -1,4 +1,4 @@
-"""S53: failovers under many pending commands make no storm at any endpoint, and the picture of it is the truth."""
+"""Failovers with many pending commands cause no retry storm, and the chart in the README shows that correctly."""
 
 from __future__ import annotations
 
@@ -24,15 +24,16 @@ def of(seen: Storm, endpoint: str) -> list[Operation]:
 
 
 def too_many(seen: Storm) -> dict[str, list[int]]:
-    """By endpoint: what a second got beyond its bound."""
+    """For each endpoint, the counts of calls per second that exceeded its bound."""
     limits = bounds(seen.pending)
     found = {name: [calls for calls in seen.calls_each_second(name) if calls > limits[name]] for name in SHARES}
     return {name: calls for name, calls in found.items() if calls}
 
 
 def hurried(seen: Storm) -> list[int]:
-    """The busiest seconds after later failovers at the endpoint that fails, where they come near the first one's: then
-    the pauses between attempts were forgotten."""
+    """The peaks at the failing endpoint after later failovers that come close to the first peak. Such a peak means that
+    the new leader forgot the backoffs.
+    """
     calls = seen.calls_each_second(FAILING)
     peaks = [max(calls[number * APART_S : number * APART_S + 4]) for number in range(FAILOVERS)]
     return [peak for peak in peaks[1:] if peak > peaks[0] / 8]
@@ -41,10 +42,10 @@ def hurried(seen: Storm) -> list[int]:
 def check(seen: Storm) -> None:
     assert len(seen.failovers) == FAILOVERS
     assert too_many(seen) == {}
-    # Nobody is kept waiting by the others: the live half is done before the second failover.
+    # Bad endpoints do not delay the healthy one, which finishes before the second failover.
     assert {operation.state for operation in of(seen, LIVE)} == {OperationState.SUCCEEDED}
     assert max(arrival.time_ns for arrival in seen.arrivals[LIVE] if arrival.kind == "execute") < APART_S * 10**9
-    # Lost leaders and refused connections are charged to nobody.
+    # Failovers and refused connections do not count as failed attempts.
     assert {(operation.state, operation.failures) for operation in of(seen, DEAD)} == {(OperationState.COMMITTED, 0)}
     assert {operation.failures for operation in of(seen, SLOW)} == {0}
     assert all(operation.failures <= 10 for operation in of(seen, FAILING))
@@ -54,7 +55,7 @@ def check(seen: Storm) -> None:
 @pytest.mark.scenario("S53")
 @pytest.mark.requirement(83)
 @pytest.mark.endure
-def test_failovers_under_pending_commands_make_no_storm() -> None:
+def test_failovers_cause_no_retry_storm() -> None:
     seen = storm(seed=2, pending=SMALL)
     check(seen)
     assert hurried(seen) == []
@@ -62,7 +63,7 @@ def test_failovers_under_pending_commands_make_no_storm() -> None:
 
 @pytest.mark.scenario("S53")
 @pytest.mark.endure
-def test_failovers_under_ten_thousand_pending_commands_make_no_storm() -> None:
+def test_no_retry_storm_with_ten_thousand_commands() -> None:
     check(storm())
 
 
@@ -78,7 +79,7 @@ def without_a_bound_on_calls(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def without_slow_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing is learned from what succeeds: one command a call."""
+    """Batches never grow beyond one command."""
     monkeypatch.setattr(
         queue.DispatchQueue,
         "take",
@@ -87,7 +88,7 @@ def without_slow_start(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def without_a_suspension(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What refuses connections is asked on and on, a command after the other."""
+    """The leader keeps sending commands to an endpoint that refuses connections."""
     monkeypatch.setattr(dispatcher.Dispatcher, "suspend", lambda self: None)
 
 
@@ -102,7 +103,7 @@ def without_a_suspension(monkeypatch: pytest.MonkeyPatch) -> None:
         (without_slow_start, LIVE),
     ],
 )
-def test_a_storm_would_be_seen(
+def test_planted_retry_storm_is_found(
     monkeypatch: pytest.MonkeyPatch, plant: Callable[[pytest.MonkeyPatch], None], endpoint: str
 ) -> None:
     plant(monkeypatch)
@@ -111,15 +112,15 @@ def test_a_storm_would_be_seen(
 
 @pytest.mark.scenario("S53")
 @pytest.mark.endure
-def test_a_new_leader_that_forgets_the_pauses_would_be_seen(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whatever it finds waiting when it takes over is due at once."""
+def test_leader_that_forgets_backoffs_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The planted bug makes every waiting command due as soon as a new leader takes over."""
     offer = queue.DispatchQueue.offer
     known: set[tuple[int, int]] = set()
     queues: list[queue.DispatchQueue] = []
 
     def forgetful(self: queue.DispatchQueue, operation: Operation) -> None:
         if all(each is not self for each in queues):
-            queues.append(self)  # Kept, so that no other one gets its id.
+            queues.append(self)  # Keep it alive, so that its id() is not reused.
         if (id(self), operation.index) in known:
             offer(self, operation)
         elif self.startable(operation):
@@ -134,11 +135,11 @@ def test_a_new_leader_that_forgets_the_pauses_would_be_seen(monkeypatch: pytest.
 
 
 def values(text: str) -> list[int]:
-    """Of every bar, as it is told in the picture."""
+    """The values of all bars in an SVG chart."""
     return [int(value) for value in re.findall(r"<rect[^>]*><title>(\d+)</title>", text)]
 
 
-def test_bars_say_what_they_are_given() -> None:
+def test_chart_shows_values_and_labels() -> None:
     text = bars("A & B", [Row("a <row>", [0, 3, 7], 8)], [Mark(1.5, "killed")], unit="seconds")
     root = ElementTree.fromstring(text)
     assert values(text) == [3, 7]
@@ -148,8 +149,8 @@ def test_bars_say_what_they_are_given() -> None:
     assert heights[0] / heights[1] == pytest.approx(3 / 7, rel=0.01)
 
 
-def test_the_picture_on_the_page_is_of_these_bounds_and_keeps_to_them() -> None:
-    """`python -m fencepost.jepsen.report storm --out jepsen/report/retry-storm.svg` makes it anew."""
+def test_committed_chart_is_within_current_bounds() -> None:
+    """Regenerate it with `python -m fencepost.jepsen.report storm --out jepsen/report/retry-storm.svg`."""
     text = PICTURE.read_text(encoding="utf-8")
     limits = bounds(10_000)
     rows = [text.index(f">{name}: ") for name in SHARES]

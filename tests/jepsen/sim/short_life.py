@@ -1,4 +1,4 @@
-"""A short life of a cluster with load in which every kind of fault has its turn, and which ends well."""
+"""A short scripted run under load, in which the cluster survives every kind of fault."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ RESOURCES = (ResourceSpec("ledger", batch_limit=8), ResourceSpec("keyed", guaran
 class Life(NamedTuple):
     digest: str
     done: int
-    """Jobs whose clients heard that they are done."""
+    """The number of jobs that completed."""
     hashes: dict[str, str]
-    """Of the nodes' states at the end."""
+    """The final state hash of each node."""
     counts: dict[str, int]
-    """What the network did."""
+    """The network's counts of lost, duplicated and damaged messages."""
 
 
 def live(seed: int) -> Life:

@@ -1,4 +1,4 @@
-"""A whole cluster with load: all is done, all agree, and it is quick."""
+"""A simulated cluster with clients and resources completes its work, and its nodes agree."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ RESOURCES = (
 
 @pytest.mark.parametrize("nodes", [1, 3, 5])
 @pytest.mark.endure
-def test_under_load_every_command_is_done_once_and_all_states_are_equal(nodes: int) -> None:
+def test_commands_run_once_and_states_agree_under_load(nodes: int) -> None:
     with World(2, nodes, resources=RESOURCES, observers=[Sound()]) as world:
         world.start_all()
         load = Load(world, LoadSettings(clients=5, think_ns=200 * MILLISECOND))
@@ -40,7 +40,7 @@ def test_under_load_every_command_is_done_once_and_all_states_are_equal(nodes: i
         assert {job.kind for job in load.jobs} == {Kind.SUBMIT, Kind.PROPOSE, Kind.READ}
 
 
-def test_the_history_of_a_job_says_whom_it_asked_and_when_and_what_it_heard() -> None:
+def test_job_records_its_requests_and_answers() -> None:
     with begun() as world:
         leader = world.elect().name
         other = next(name for name in world.names if name != leader)
@@ -58,7 +58,7 @@ def test_the_history_of_a_job_says_whom_it_asked_and_when_and_what_it_heard() ->
         assert (job.client, job.ended_ns, job.resource, job.lane) == ("alice", last.answered_ns, "ledger", "l")
 
 
-def test_a_client_asks_again_with_the_same_id_and_a_proposal_without_an_answer_is_unknown() -> None:
+def test_client_retries_commands_but_not_proposals() -> None:
     with begun() as world:
         leader = world.elect().name
         world.cut_clients(leader)
@@ -73,7 +73,7 @@ def test_a_client_asks_again_with_the_same_id_and_a_proposal_without_an_answer_i
         assert len(proposal.tries) == 1
 
 
-def test_a_resource_that_is_away_delays_its_commands_and_nobody_elses() -> None:
+def test_resource_outage_delays_only_its_commands() -> None:
     with begun(resources=RESOURCES[:2]) as world:
         ledger = world.resources["ledger"]
         ledger.go_down()
@@ -86,7 +86,7 @@ def test_a_resource_that_is_away_delays_its_commands_and_nobody_elses() -> None:
         assert [what for _, what in ledger.events] == ["down", "up"]
 
 
-def test_a_lost_answer_is_asked_for_again_and_the_resource_recognises_it() -> None:
+def test_retry_after_lost_response_is_deduplicated() -> None:
     for told in (True, False):
         with begun() as world:
             ledger = world.resources["ledger"]
@@ -100,7 +100,7 @@ def test_a_lost_answer_is_asked_for_again_and_the_resource_recognises_it() -> No
             assert (job.ended_ns - job.begun_ns > 5 * SECOND) is not told, "untold, patience has to end"
 
 
-def test_a_resource_that_restarts_breaks_its_connections_and_keeps_what_it_decided() -> None:
+def test_command_held_during_resource_restart_runs_once() -> None:
     with begun() as world:
         ledger = world.resources["ledger"]
         ledger.hang()
@@ -112,7 +112,7 @@ def test_a_resource_that_restarts_breaks_its_connections_and_keeps_what_it_decid
         assert len(ledger.store.operations) == 1
 
 
-def test_a_resource_restored_from_its_backup_has_forgotten_fence_and_operations_since() -> None:
+def test_resource_restore_undoes_later_commands() -> None:
     with begun() as world:
         ledger = world.resources["ledger"]
         client = world.client()
@@ -130,7 +130,7 @@ def test_a_resource_restored_from_its_backup_has_forgotten_fence_and_operations_
         assert len(ledger.calls) > 3, "the record of calls is the world's and stays"
 
 
-def test_a_node_cut_off_from_a_resource_hands_on_what_it_cannot_do() -> None:
+def test_leader_cut_off_from_resource_is_replaced() -> None:
     with begun() as world:
         leader = world.elect()
         ledger = world.resources["ledger"]

@@ -1,4 +1,4 @@
-"""One node whose disk is damaged or full, in a cluster whose other nodes serve on (S10, S11)."""
+"""A cluster keeps serving while one node's disk is corrupt or full."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def submit(world: World, *ids: str, payload: bytes = b"{}") -> None:
 
 
 def serve(world: World, ids: list[str]) -> None:
-    """Every one of them was carried out once, and is known to each node that runs."""
+    """Assert that each command was executed once, and has succeeded on every running node."""
     world.run_for(2 * SECOND)
     (resource,) = world.resources.values()
     assert sorted(each.operation_id for each in resource.store.operations) == sorted(ids)
@@ -27,7 +27,7 @@ def serve(world: World, ids: list[str]) -> None:
 
 
 @pytest.mark.scenario("S10")
-def test_a_node_with_damage_in_the_middle_of_its_log_takes_no_part_and_the_others_serve_everything() -> None:
+def test_cluster_serves_while_corrupt_node_refuses_to_start() -> None:
     ids = [f"op{number}" for number in range(20)]
     with begun() as world:
         leader = world.elect().name
@@ -37,7 +37,7 @@ def test_a_node_with_damage_in_the_middle_of_its_log_takes_no_part_and_the_other
         world.kill(name)
         host = world.hosts[name]
         (log,) = [path for path in host.disk.files() if path.suffix == ".log"]
-        # The fifth record: a header of 512 bytes, and at least as many for each record before it.
+        # Find the records, which start on sector boundaries after the header, and damage the fifth.
         places = [at for at in range(512, host.disk.size(log), 512) if host.disk.read_at(log, at, 4) == b"fpR1"]
         host.disk.rot(log, places[4] + 40)
         world.start(name)
@@ -49,7 +49,7 @@ def test_a_node_with_damage_in_the_middle_of_its_log_takes_no_part_and_the_other
         assert f"{places[4]}" in str(refused), "the offset"
         assert "index" in str(refused)
         serve(world, ids)
-        # Nor is it needed, whoever leads; and what is refused once is refused again, with nothing changed.
+        # The cluster survives a failover without the node. A second start is refused too, and changes no file.
         before = host.disk.read(log)
         world.kill(leader)
         world.start(leader)
@@ -64,7 +64,7 @@ def test_a_node_with_damage_in_the_middle_of_its_log_takes_no_part_and_the_other
 
 @pytest.mark.scenario("S11")
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_a_node_whose_disk_is_full_yields_and_comes_back_when_there_is_space_and_nothing_else(role: str) -> None:
+def test_node_with_full_disk_exits_and_rejoins_after_space_is_freed(role: str) -> None:
     with begun() as world:
         leader = world.elect().name
         name = leader if role == "leader" else next(other for other in world.names if other != leader)

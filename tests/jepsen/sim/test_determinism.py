@@ -1,4 +1,4 @@
-"""One seed is one run: in another process, with other hash seeds, whatever ran before."""
+"""A seed gives the same run in any process, whatever Python's hash seed is."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ROOT = Path(__file__).resolve().parents[3]
 
 
 def elsewhere(seed: int, hash_seed: str) -> subprocess.Popen[str]:
-    """The same life in a process of its own, which says its hash."""
+    """Start the same run in a subprocess, which prints its digest."""
     return subprocess.Popen(
         [sys.executable, "-c", f"from tests.jepsen.sim.short_life import live; print(live({seed}).digest)"],
         cwd=ROOT,
@@ -28,19 +28,19 @@ def elsewhere(seed: int, hash_seed: str) -> subprocess.Popen[str]:
     )
 
 
-def test_a_life_with_every_fault_is_the_same_in_every_process() -> None:
+def test_run_with_every_fault_is_same_in_another_process() -> None:
     with elsewhere(5, "2" if os.environ.get("PYTHONHASHSEED") == "1" else "1") as process:
         here = live(5)
         assert process.communicate()[0].strip() == here.digest
     assert process.returncode == 0
-    # Else runs would be compared in which nothing happens.
+    # Make sure that the compared runs were not trivial.
     assert here.done >= 20
     assert len(set(here.hashes.values())) == 1
     for count in ("lost", "copied", "kept", "damaged"):
         assert here.counts[count] > 0, count
 
 
-def test_the_hash_tells_what_differs() -> None:
+def test_digest_depends_on_seed_and_workload() -> None:
     digests = []
     for seed, job in ((1, "a"), (1, "a"), (2, "a"), (1, "b")):
         with begun(seed) as world:

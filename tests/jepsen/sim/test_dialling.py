@@ -1,4 +1,4 @@
-"""Whose connection carries what: giving up one's own, answering on one that came, and ends that are gone."""
+"""Simulated connections: hanging up, replying on incoming connections, and connections to dead processes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ CALM = NetworkSettings(tail=0.0, encoded=0.0)
 
 
 def give_up(world: World, name: str, peer: str) -> None:
-    """The node's list of peers no longer names the peer, which was not removed: it is let in as before."""
+    """Make the node stop dialling the peer, while still accepting its connections."""
     node = world.node(name)
     addresses = {other: "" for other in world.names if other not in (name, peer)}
     node.transport.set_peers(addresses, retired=())
@@ -31,7 +31,7 @@ def pair(world: World) -> tuple[str, str]:
     return leader, next(name for name in world.names if name != leader)
 
 
-def test_who_gives_up_its_own_connection_answers_on_the_one_that_came() -> None:
+def test_node_that_hangs_up_replies_on_incoming_connection() -> None:
     watcher = Watcher()
     with begun(observers=[watcher], network=CALM) as world:
         leader, follower = pair(world)
@@ -50,7 +50,7 @@ def test_who_gives_up_its_own_connection_answers_on_the_one_that_came() -> None:
         assert {node.raft.current_term for node in world.up()} == {term}
 
 
-def test_the_way_back_ends_with_the_connection_that_it_goes_on_and_comes_back_with_it() -> None:
+def test_borrowed_connection_breaks_and_returns_with_original() -> None:
     watcher = Watcher()
     with begun(observers=[watcher], network=CALM, options=Options(check_quorum=False)) as world:
         leader, follower = pair(world)
@@ -68,11 +68,11 @@ def test_the_way_back_ends_with_the_connection_that_it_goes_on_and_comes_back_wi
         assert own.lender is came
 
 
-def test_who_gives_up_its_own_connection_where_none_came_has_none() -> None:
+def test_no_messages_flow_if_neither_side_dials() -> None:
     watcher = Watcher()
     with begun(observers=[watcher], network=CALM, options=Options(check_quorum=False)) as world:
         leader, follower = pair(world)
-        give_up(world, follower, leader)  # The follower does not dial any more, and answers on the leader's.
+        give_up(world, follower, leader)  # The follower stops dialling, and replies on the leader's connection.
         own, back = world.network.link(leader, follower), world.network.link(follower, leader)
         assert back.lender is own
         give_up(world, leader, follower)
@@ -84,7 +84,7 @@ def test_who_gives_up_its_own_connection_where_none_came_has_none() -> None:
         assert watcher.between(leader, follower) == watcher.between(follower, leader) == []
 
 
-def test_who_dials_again_sends_on_its_own_connection() -> None:
+def test_node_that_dials_again_uses_own_connection() -> None:
     watcher = Watcher()
     with begun(observers=[watcher], network=CALM) as world:
         leader, follower = pair(world)
@@ -102,8 +102,8 @@ def test_who_dials_again_sends_on_its_own_connection() -> None:
         assert came.lender is None
 
 
-def test_a_connection_to_a_process_that_is_gone_is_no_way_back_for_its_successor() -> None:
-    """The other end believes in it and hears nothing; the new process has never had it."""
+def test_restarted_node_cannot_reply_on_old_connection() -> None:
+    """The sender still thinks that the connection is up, but the restarted process has never seen it."""
     watcher = Watcher()
     with begun(observers=[watcher], network=CALM._replace(ping_timeout_ns=0)) as world:
         leader, follower = pair(world)
@@ -123,7 +123,7 @@ def test_a_connection_to_a_process_that_is_gone_is_no_way_back_for_its_successor
 
 
 @pytest.mark.scenario("S35")
-def test_a_half_open_connection_to_a_process_that_is_gone_is_reset_once_it_is_heard_again() -> None:
+def test_half_open_link_to_dead_process_resets_when_mended() -> None:
     watcher = Watcher()
     with begun(observers=[watcher], network=CALM._replace(ping_timeout_ns=0)) as world:
         leader, follower = pair(world)
@@ -145,7 +145,7 @@ def test_a_half_open_connection_to_a_process_that_is_gone_is_reset_once_it_is_he
         assert link.reached is world.node(follower).transport
 
 
-def test_a_half_open_connection_whose_other_end_is_there_goes_on_when_it_is_heard_again() -> None:
+def test_half_open_link_to_live_process_resumes_when_mended() -> None:
     watcher = Watcher()
     with begun(observers=[watcher], network=CALM._replace(ping_timeout_ns=0)) as world:
         leader, follower = pair(world)
@@ -158,7 +158,7 @@ def test_a_half_open_connection_whose_other_end_is_there_goes_on_when_it_is_hear
         assert watcher.between(leader, follower)
 
 
-def test_a_connection_that_has_just_broken_is_no_way_back_until_it_is_there_again() -> None:
+def test_broken_connection_is_borrowed_only_after_reconnect() -> None:
     with begun(network=CALM, options=Options(check_quorum=False)) as world:
         leader, follower = pair(world)
         own, came = world.network.link(leader, follower), world.network.link(follower, leader)

@@ -1,4 +1,4 @@
-"""The disk: what a kill, a loss of power and each kind of failure leave of what was written."""
+"""The simulated disk: what survives kills, power losses and I/O errors."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def written(disk: SimDisk, content: bytes, *, synced: bool, path: Path = FILE) -
     return file
 
 
-def test_a_kill_keeps_what_was_written_and_a_loss_of_power_only_what_was_synced() -> None:
+def test_unsynced_data_survives_kill_but_not_power_loss() -> None:
     disk = SimDisk()
     file = written(disk, b"synced", synced=True)
     file.write_at(6, [b" and ", b"not"])
@@ -38,7 +38,7 @@ def test_a_kill_keeps_what_was_written_and_a_loss_of_power_only_what_was_synced(
     assert disk.used_bytes == 6
 
 
-def test_a_name_without_a_sync_of_its_directory_is_lost_with_the_power_and_so_is_a_rename() -> None:
+def test_unsynced_rename_is_lost_with_power() -> None:
     disk = SimDisk()
     written(disk, b"old", synced=True)
     new = written(disk, b"new", synced=False, path=Path("/b"))
@@ -49,7 +49,7 @@ def test_a_name_without_a_sync_of_its_directory_is_lost_with_the_power_and_so_is
     assert disk.read(FILE) == b"old"
 
 
-def test_fdatasync_covers_writes_and_no_cut() -> None:
+def test_fdatasync_covers_writes_but_not_truncation() -> None:
     disk = SimDisk()
     file = written(disk, b"0123456789", synced=True)
     file.truncate(4)
@@ -60,7 +60,7 @@ def test_fdatasync_covers_writes_and_no_cut() -> None:
     assert disk.read(FILE) == b"0123x56789"
 
 
-def test_a_torn_write_leaves_some_sectors_and_every_mixture_occurs() -> None:
+def test_torn_write_leaves_any_subset_of_sectors() -> None:
     seen = set()
     for seed in range(200):
         disk = SimDisk()
@@ -74,7 +74,7 @@ def test_a_torn_write_leaves_some_sectors_and_every_mixture_occurs() -> None:
     assert len(seen) == 8
 
 
-def test_a_torn_write_at_the_end_leaves_a_hole_of_zeros() -> None:
+def test_torn_append_can_leave_hole_of_zeros() -> None:
     for seed in range(50):
         disk = SimDisk()
         file = written(disk, b"", synced=True)
@@ -85,7 +85,7 @@ def test_a_torn_write_at_the_end_leaves_a_hole_of_zeros() -> None:
     raise AssertionError("the second sector never came without the first")
 
 
-def test_a_failed_sync_loses_the_bytes_and_the_next_one_says_that_all_is_well() -> None:
+def test_failed_sync_loses_data_although_next_sync_succeeds() -> None:
     disk = SimDisk()
     file = written(disk, b"first ", synced=True)
     file.write_at(6, [b"second"])
@@ -101,7 +101,7 @@ def test_a_failed_sync_loses_the_bytes_and_the_next_one_says_that_all_is_well() 
     assert disk.read(FILE) == b"first "
 
 
-def test_the_nth_call_of_an_operation_fails_and_a_broken_one_always() -> None:
+def test_disk_operations_fail_once_or_permanently() -> None:
     disk = SimDisk()
     file = written(disk, b"", synced=True)
     disk.fail("write", 2, errno.EIO)
@@ -117,7 +117,7 @@ def test_the_nth_call_of_an_operation_fails_and_a_broken_one_always() -> None:
             disk.read(FILE)
 
 
-def test_a_full_disk_takes_what_fits_and_has_room_again_after_something_is_removed() -> None:
+def test_full_disk_takes_what_fits_until_space_is_freed() -> None:
     disk = SimDisk()
     written(disk, b"x" * 60, synced=True)
     disk.capacity_bytes = 100
@@ -132,7 +132,7 @@ def test_a_full_disk_takes_what_fits_and_has_room_again_after_something_is_remov
     assert other.write_at(40, [b"y" * 10]) == 10
 
 
-def test_short_writes_take_as_much_as_they_are_told() -> None:
+def test_short_write_stops_at_limit() -> None:
     disk = SimDisk()
     disk.write_bytes_max = 4
     file = disk.open(FILE, create=True)
@@ -141,7 +141,7 @@ def test_short_writes_take_as_much_as_they_are_told() -> None:
 
 
 @pytest.mark.parametrize("nth", [1, 2, 3])
-def test_the_process_ends_before_the_nth_operation_does_anything(nth: int) -> None:
+def test_process_ends_before_nth_disk_operation(nth: int) -> None:
     disk = SimDisk()
     file = written(disk, b"", synced=True)
     ended: list[str] = []
@@ -157,21 +157,21 @@ def test_the_process_ends_before_the_nth_operation_does_anything(nth: int) -> No
         file.write_at(0, [b"y"])
 
 
-def test_a_lock_is_held_by_one_and_ends_with_its_process() -> None:
+def test_lock_is_exclusive_and_dies_with_its_process() -> None:
     disk = SimDisk()
     lock = disk.lock(Path("/lock"), "somebody")
     with pytest.raises(BlockingIOError):
         disk.lock(Path("/lock"), "another")
     disk.kill()
     later = disk.lock(Path("/lock"), "another")
-    lock.release()  # Of a process that is gone: it releases nothing of the next one's.
+    lock.release()  # Releasing a dead process's lock must not release its successor's.
     with pytest.raises(BlockingIOError):
         disk.lock(Path("/lock"), "third")
     later.release()
     disk.lock(Path("/lock"), "third")
 
 
-def test_rot_a_wiped_disk_and_an_old_copy() -> None:
+def test_bit_rot_restore_and_wipe() -> None:
     disk = SimDisk()
     file = written(disk, b"abc", synced=True)
     backup = disk.copy()
@@ -189,7 +189,7 @@ def test_rot_a_wiped_disk_and_an_old_copy() -> None:
     assert disk.used_bytes == 0
 
 
-def test_a_part_of_a_file_is_read_and_files_are_listed_in_the_order_of_their_names() -> None:
+def test_partial_reads_and_sorted_file_list() -> None:
     disk = SimDisk()
     written(disk, b"0123456789", synced=True)
     disk.make_directory(Path("/d"))

@@ -1,4 +1,4 @@
-"""A node whose state machine does something else than the others' is found out by its digest, and stops."""
+"""A node whose state machine diverges is detected by its digest, and stops."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ from .watching import MILLISECOND, SECOND, begun
 
 @pytest.fixture
 def ends(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, BaseException]]:
-    """Why nodes end by themselves, instead of the end of the run."""
+    """Record the errors with which nodes exit, instead of failing the run."""
     found: list[tuple[str, BaseException]] = []
     monkeypatch.setattr(World, "judge_end", lambda world, node, error: found.append((node.name, error)))
     return found
 
 
 def go_astray(node: SimNode, at: int) -> None:
-    """From entry ``at`` on the node counts one entry more than it was given."""
+    """Make the node's state machine write an extra register from index ``at`` onwards."""
     apply: Callable[[Entry], Any] = node.registers.apply
 
     def wrong(entry: Entry) -> Any:
@@ -41,11 +41,11 @@ def go_astray(node: SimNode, at: int) -> None:
 
 
 def work(world: World, entries: int) -> None:
-    """So many plain proposals, one after another, at whoever leads."""
+    """Submit this many proposals, one after another."""
     client = world.client()
     for number in range(entries):
         job = client.propose(f"w{number}", b'["write","key",%d]' % number)
-        while job.fate is Fate.OPEN:  # It ends as unknown where a leader ends.
+        while job.fate is Fate.OPEN:  # If the leader exits, the job ends as unknown.
             world.run_for(10 * MILLISECOND)
 
 
@@ -54,7 +54,7 @@ def point_of(node: SimNode) -> dict[str, Any]:
     return {"agreed": ledger.agreed_index, "differences": ledger.differences}
 
 
-def test_healthy_nodes_agree_at_every_point(ends: list[tuple[str, BaseException]]) -> None:
+def test_healthy_nodes_agree_on_every_digest(ends: list[tuple[str, BaseException]]) -> None:
     with begun() as world:
         world.elect()
         work(world, 3 * POINT_ENTRIES)
@@ -69,9 +69,7 @@ def test_healthy_nodes_agree_at_every_point(ends: list[tuple[str, BaseException]
 
 
 @pytest.mark.parametrize("leads", [False, True])
-def test_the_node_that_is_alone_with_its_state_stops_and_the_others_go_on(
-    ends: list[tuple[str, BaseException]], leads: bool
-) -> None:
+def test_diverged_node_stops_and_others_continue(ends: list[tuple[str, BaseException]], leads: bool) -> None:
     with begun() as world:
         leader = world.elect()
         stray = leader if leads else next(node for node in world.up() if node is not leader)
@@ -84,12 +82,12 @@ def test_the_node_that_is_alone_with_its_state_stops_and_the_others_go_on(
         assert f"after entry {POINT_ENTRIES}" in error.message
         assert not stray.leads
         assert stray.process.dead
-        # What it said last may be lost with its process.
+        # Its last digest may have been lost when it exited.
         assert {point_of(node)["differences"] for node in world.up()} <= {0, 1}
         assert all(point_of(node)["agreed"] >= 2 * POINT_ENTRIES for node in world.up())
 
 
-def test_it_stops_again_when_it_is_started_again_and_has_the_same_state(
+def test_diverged_node_stops_again_after_restart(
     ends: list[tuple[str, BaseException]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with begun() as world:
@@ -99,7 +97,7 @@ def test_it_stops_again_when_it_is_started_again_and_has_the_same_state(
         work(world, 2 * POINT_ENTRIES)
         world.run_for(SECOND)
         assert [each for each, _ in ends] == [name]
-        # The defect is in what it computes, so it computes the same from the same log.
+        # The bug is in the state machine, so it is still there after the restart.
         started = world.hooks.node_started
         started.append(lambda node: go_astray(node, at=1) if node.name == name else None)
         world.start(name)
@@ -107,7 +105,7 @@ def test_it_stops_again_when_it_is_started_again_and_has_the_same_state(
         assert [each for each, _ in ends] == [name, name]
 
 
-def test_a_node_that_was_away_hears_of_what_the_others_compared_without_it(
+def test_isolated_diverged_node_stops_after_reconnecting(
     ends: list[tuple[str, BaseException]],
 ) -> None:
     with begun() as world:
@@ -123,7 +121,7 @@ def test_a_node_that_was_away_hears_of_what_the_others_compared_without_it(
         assert [name for name, _ in ends] == [stray.name]
 
 
-def test_one_against_one_is_told_loudly_and_stops_nobody(ends: list[tuple[str, BaseException]]) -> None:
+def test_divergence_between_two_nodes_is_reported_but_stops_neither(ends: list[tuple[str, BaseException]]) -> None:
     with begun(nodes=2) as world:
         leader = world.elect()
         stray = next(node for node in world.up() if node is not leader)
@@ -150,18 +148,18 @@ def test_a_run_in_which_a_node_diverges_fails() -> None:
             DivergenceWatch.before_turn_ends,
             "if newest is not None:",
             "if False:",
-            test_a_node_that_was_away_hears_of_what_the_others_compared_without_it,
+            test_isolated_diverged_node_stops_after_reconnecting,
         ),
         (
             Applier.apply,
             "self._points.append((point, self.digests()))",
             "pass",
-            test_healthy_nodes_agree_at_every_point,
+            test_healthy_nodes_agree_on_every_digest,
         ),
     ],
     ids=["told once", "no points"],
 )
-def test_a_planted_fault_is_seen(
+def test_planted_digest_bug_is_found(
     function: Any, line: str, fault: str, sees: Any, ends: list[tuple[str, BaseException]]
 ) -> None:
     with planted(function, line, fault), pytest.raises((AssertionError, Violation)):

@@ -1,4 +1,4 @@
-"""One node goes on alone by force while the others still have a leader: the resource tells the two apart."""
+"""One node is recovered by force while the old cluster still has a leader. The fence rejects the old leader."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from .watching import SECOND, begun
 CALM = NetworkSettings(tail=0.0, encoded=0.0)
 
 
-def test_the_leader_of_the_old_incarnation_is_refused_and_that_of_the_new_one_is_not() -> None:
+def test_fence_refuses_old_incarnation_and_accepts_new() -> None:
     with begun(network=CALM) as world:
         old = world.elect()
         name = next(other for other in world.names if other != old.name)
@@ -31,7 +31,7 @@ def test_the_leader_of_the_old_incarnation_is_refused_and_that_of_the_new_one_is
         new = world.node(name)
         assert (new.directory.incarnation, old.directory.incarnation) == (2, 1)
         assert old.leads, "two of three of its voters are there, and nobody has told them"
-        # Whoever is asked, the old leader carries out nothing any more.
+        # Whichever node receives a command, the old leader can no longer execute it.
         at = old.raft.current_term
         for number, asked in enumerate(world.names):
             world.client().submit(f"after-{number}", payload=b'{"x":1}', at=asked)
@@ -43,6 +43,6 @@ def test_the_leader_of_the_old_incarnation_is_refused_and_that_of_the_new_one_is
         assert store.fences["ledger"].token == FencingToken(2, new.raft.current_term)
         late = [row for row in store.operations if row.operation_id.startswith("after")]
         assert {row.token.incarnation for row in late} == {2}
-        # Neither follows the other.
+        # The two clusters stay separate.
         assert new.raft.configuration.voters == (name,)
         assert name not in {old.raft.leader, old.name}

@@ -1,4 +1,4 @@
-"""The loop: asyncio's promises on virtual time, and what hinders a thread of a process."""
+"""The simulated event loop: asyncio on virtual time, pauses, blocked threads and drifting clocks."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SECOND = 1_000_000_000
 
 
 class Bench:
-    """One process, and what happened in it with its time in milliseconds."""
+    """One simulated process, and a record of its events with their times in milliseconds."""
 
     def __init__(self, *, rate_ppm: int = 0) -> None:
         self.agenda = Agenda()
@@ -37,7 +37,7 @@ class Bench:
         return task.result()
 
 
-def test_timers_run_in_the_order_of_their_times_and_equal_ones_as_they_were_set() -> None:
+def test_timers_run_by_time_then_by_creation_order() -> None:
     bench = Bench()
     for delay, what in ((0.02, "second"), (0.01, "first"), (0.02, "third")):
         bench.loop.call_later(delay, bench.see, what)
@@ -50,7 +50,7 @@ def test_timers_run_in_the_order_of_their_times_and_equal_ones_as_they_were_set(
     assert bench.agenda.now_ns == SECOND
 
 
-def test_time_stands_still_while_callbacks_run_and_stops_where_it_was_told_to() -> None:
+def test_time_advances_only_between_callbacks_and_up_to_limit() -> None:
     bench = Bench()
 
     def again(left: int) -> None:
@@ -65,7 +65,7 @@ def test_time_stands_still_while_callbacks_run_and_stops_where_it_was_told_to() 
     assert bench.seen == [(0, "2 left"), (0, "1 left"), (0, "0 left"), (5, "at the end")]
 
 
-def test_tasks_futures_events_locks_queues_and_waiting_are_asyncios_own() -> None:
+def test_asyncio_primitives_work_on_virtual_time() -> None:
     bench = Bench()
 
     async def work() -> list[str]:
@@ -96,7 +96,7 @@ def test_tasks_futures_events_locks_queues_and_waiting_are_asyncios_own() -> Non
     assert bench.seen == [(500, "event"), (750, "waited")]
 
 
-def test_a_timeout_ends_what_takes_too_long_and_nothing_else() -> None:
+def test_timeout_cancels_only_overdue_work() -> None:
     bench = Bench()
 
     async def work() -> str:
@@ -112,7 +112,7 @@ def test_a_timeout_ends_what_takes_too_long_and_nothing_else() -> None:
     assert bench.seen == [(1900, "timed out")]
 
 
-def test_what_a_callback_raises_ends_the_run() -> None:
+def test_callback_exception_ends_run() -> None:
     bench = Bench()
 
     def broken() -> None:
@@ -124,14 +124,14 @@ def test_what_a_callback_raises_ends_the_run() -> None:
     assert bench.agenda.now_ns == SECOND
 
 
-def test_a_task_that_dies_unseen_ends_the_run() -> None:
+def test_unretrieved_task_exception_ends_run() -> None:
     bench = Bench()
 
     async def broken() -> None:
         raise ZeroDivisionError("planted")
 
     async def others() -> None:
-        # Tasks that have ended are forgotten when others are made.
+        # Creating more tasks prunes the finished ones, which reports the exception.
         for _ in range(40):
             await bench.loop.create_task(asyncio.sleep(0))
 
@@ -156,7 +156,7 @@ def test_a_busy_loop_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
 # -- signals, and long callbacks ------------------------------------------------------------------------
 
 
-def test_a_stopped_process_does_nothing_and_catches_up_in_the_order_in_which_things_became_due() -> None:
+def test_paused_process_catches_up_in_order() -> None:
     bench = Bench()
     bench.loop.call_later(0.1, bench.see, "before")
     bench.loop.call_later(0.3, bench.see, "late timer")
@@ -171,7 +171,7 @@ def test_a_stopped_process_does_nothing_and_catches_up_in_the_order_in_which_thi
     assert bench.seen[1:] == [(1000, "arrived first"), (1000, "late timer"), (1100, "after")]
 
 
-def test_a_signal_meets_all_threads_and_a_long_callback_only_its_own() -> None:
+def test_pause_stops_all_threads_but_block_only_one() -> None:
     bench = Bench()
     other = bench.process.thread()
     bench.loop.block(50 * MS)
@@ -185,7 +185,7 @@ def test_a_signal_meets_all_threads_and_a_long_callback_only_its_own() -> None:
     assert len(bench.seen) == 2
 
 
-def test_blocks_add_up_and_outlast_a_stop() -> None:
+def test_blocks_add_up_and_outlast_a_pause() -> None:
     bench = Bench()
     bench.loop.block(50 * MS)
     bench.loop.block(50 * MS)
@@ -197,7 +197,7 @@ def test_blocks_add_up_and_outlast_a_stop() -> None:
     assert bench.seen == [(100, "free")]
 
 
-def test_a_slow_thread_takes_its_time_for_each_callback_until_it_is_quick_again() -> None:
+def test_slow_thread_delays_each_callback() -> None:
     bench = Bench()
     bench.loop.slow_down(20 * MS)
     for name in "abc":
@@ -211,7 +211,7 @@ def test_a_slow_thread_takes_its_time_for_each_callback_until_it_is_quick_again(
     assert bench.seen[3:] == [(200, "d"), (200, "e")]
 
 
-def test_of_a_killed_process_nothing_is_heard_again_neither_timers_nor_the_ends_of_tasks() -> None:
+def test_killed_process_runs_no_timers_or_tasks() -> None:
     bench = Bench()
     gone: list[str] = []
     bench.process.at_death(lambda: gone.append("sockets closed"))
@@ -248,7 +248,7 @@ def test_timers_follow_the_clock_of_their_node() -> None:
     assert slow.seen[0][0] == pytest.approx(1000 * 1000 / 0.9995, rel=1e-9)
 
 
-def test_no_timer_is_early_by_the_clock_of_its_node() -> None:
+def test_timers_never_fire_early() -> None:
     for rate_ppm in (-499, -7, 0, 3, 500):
         bench = Bench(rate_ppm=rate_ppm)
         bench.agenda.run_to(123_456_789)
@@ -259,7 +259,7 @@ def test_no_timer_is_early_by_the_clock_of_its_node() -> None:
         assert 0 <= late[0] <= 2
 
 
-def test_a_rate_changes_both_clocks_from_now_on_and_a_jump_only_the_wall() -> None:
+def test_drift_affects_both_clocks_but_jump_only_wall_clock() -> None:
     time = Agenda()
     clock = SimClock(time, offset_ns=77, skew_ns=-5)
     start = clock.time_ns()

@@ -1,4 +1,4 @@
-"""Members that come and go, leadership handed over, snapshots, and reads: with whole nodes, on real formats."""
+"""Membership changes, leadership transfers, snapshots and reads in a simulated cluster."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def wait_for(world: World, *conditions: object) -> None:
 
 
 def put(world: World, client: Client, count: int, key: str = "l") -> None:
-    """Append so many numbers to a list."""
+    """Append ``count`` numbers to a list."""
     for number in range(count):
         job = client.propose(f"{key}{number}", append(key, number))
         world.run_until(lambda: job.fate is not Fate.OPEN)  # noqa: B023
@@ -35,13 +35,13 @@ def put(world: World, client: Client, count: int, key: str = "l") -> None:
 
 
 def agree(world: World, count: int) -> None:
-    """So many members are up, have applied the same log, and have equal states."""
+    """Wait until ``count`` members are running and caught up, and assert that their states are equal."""
     world.run_until(lambda: len(world.members()) == count and world.settled(), what=f"{count} members agree")
     assert len(set(world.state_hashes().values())) == 1
 
 
 def add(world: World, name: str) -> None:
-    """A brand-new node, first a learner, then a voter."""
+    """Add a new node as a learner, and promote it."""
     world.add_node(name)
     world.start(name)
     world.run_until(lambda: name in {node.name for node in world.up()})
@@ -59,7 +59,7 @@ def add(world: World, name: str) -> None:
 # -- members --------------------------------------------------------------------------------------------
 
 
-def test_a_brand_new_node_joins_as_a_learner_and_becomes_a_voter_that_counts() -> None:
+def test_new_node_joins_as_learner_and_becomes_voter() -> None:
     with begun() as world:
         client = world.client()
         put(world, client, 5)
@@ -67,11 +67,11 @@ def test_a_brand_new_node_joins_as_a_learner_and_becomes_a_voter_that_counts() -
         agree(world, 4)
         assert world.configuration().voters == ("n1", "n2", "n3", "n4")
         world.kill(next(name for name in world.names[:3] if name != world.elect().name))
-        put(world, client, 2, key="m")  # Three of four: the new one's copy is needed or another old one's.
+        put(world, client, 2, key="m")  # The quorum is now three of four, so the new voter is needed.
         agree(world, 3)
 
 
-def test_a_removed_node_is_let_in_no_more_and_disturbs_nobody() -> None:
+def test_removed_node_is_rejected_and_causes_no_election() -> None:
     with begun() as world:
         leader = world.elect()
         gone = next(name for name in world.names if name != leader.name)
@@ -88,7 +88,7 @@ def test_a_removed_node_is_let_in_no_more_and_disturbs_nobody() -> None:
         assert "removed" in world.network.link(gone, leader.name).cause
 
 
-def test_a_leader_that_is_removed_leads_to_the_commit_and_no_further() -> None:
+def test_removed_leader_is_replaced() -> None:
     with begun() as world:
         old = world.elect().name
         question = world.change_members(Change(ChangeKind.REMOVE, old))
@@ -117,7 +117,7 @@ def test_several_changes_at_once_go_through_a_joint_configuration() -> None:
         agree(world, 4)
 
 
-def test_a_change_that_is_asked_of_a_follower_or_of_a_process_that_dies_has_an_end() -> None:
+def test_change_is_refused_by_follower_and_unknown_after_kill() -> None:
     with begun() as world:
         leader = world.elect().name
         other = next(name for name in world.names if name != leader)
@@ -131,7 +131,7 @@ def test_a_change_that_is_asked_of_a_follower_or_of_a_process_that_dies_has_an_e
         assert dead.end is End.UNKNOWN
 
 
-def test_leadership_is_handed_to_the_one_that_was_named() -> None:
+def test_leadership_transfers_to_named_node() -> None:
     with begun() as world:
         for target in ("n1", "n2", "n3"):
             if world.elect().name == target:
@@ -145,7 +145,7 @@ def test_leadership_is_handed_to_the_one_that_was_named() -> None:
 # -- snapshots ------------------------------------------------------------------------------------------
 
 
-def test_logs_are_compacted_behind_snapshots_and_nodes_start_from_them() -> None:
+def test_logs_are_compacted_and_nodes_restart_from_snapshots() -> None:
     with begun(options=SNAPSHOTS) as world:
         client = world.client()
         put(world, client, 60)
@@ -163,7 +163,7 @@ def test_logs_are_compacted_behind_snapshots_and_nodes_start_from_them() -> None
         assert world.up()[0].registers.values["l"] == list(range(60))
 
 
-def test_a_node_that_was_away_for_too_long_gets_a_snapshot_in_parts() -> None:
+def test_lagging_node_receives_snapshot_in_chunks() -> None:
     watcher = Watcher()
     with begun(options=SNAPSHOTS, observers=[watcher]) as world:
         name = next(name for name in world.names if name != world.elect().name)
@@ -177,8 +177,8 @@ def test_a_node_that_was_away_for_too_long_gets_a_snapshot_in_parts() -> None:
 
 
 @pytest.mark.parametrize("power", [False, True])
-def test_a_process_that_ends_while_it_writes_or_receives_a_snapshot_starts_again_from_what_it_had(power: bool) -> None:
-    """At every operation of the disk in turn, over a stretch in which snapshots are made and received."""
+def test_node_recovers_from_crash_during_snapshot(power: bool) -> None:
+    """Crash at a range of disk operations, while snapshots are being taken and received."""
     hit = 0
     for nth in range(2, 60, 7):
         with begun(seed=nth, options=SNAPSHOTS) as world:
@@ -199,7 +199,7 @@ def test_a_process_that_ends_while_it_writes_or_receives_a_snapshot_starts_again
     assert hit >= 5
 
 
-def test_a_brand_new_node_is_brought_up_by_a_snapshot() -> None:
+def test_new_node_catches_up_from_snapshot() -> None:
     with begun(options=SNAPSHOTS) as world:
         put(world, world.client(), 60)
         add(world, "n4")
@@ -211,7 +211,7 @@ def test_a_brand_new_node_is_brought_up_by_a_snapshot() -> None:
 # -- reads ----------------------------------------------------------------------------------------------
 
 
-def test_registers_and_lists_do_what_their_entries_say() -> None:
+def test_registers_and_lists_apply_their_entries() -> None:
     with begun() as world:
         client = world.client()
         heard = []
@@ -228,7 +228,7 @@ def test_registers_and_lists_do_what_their_entries_say() -> None:
         assert all(node.registers.entries == 6 for node in world.up() if node.applier.last_applied >= 9)
 
 
-def test_every_node_answers_linearizable_reads_with_what_was_written_before() -> None:
+def test_every_node_serves_linearizable_reads() -> None:
     with begun() as world:
         client = world.client()
         for number, name in enumerate(world.names * 2):
@@ -240,7 +240,7 @@ def test_every_node_answers_linearizable_reads_with_what_was_written_before() ->
             assert [each.node for each in read.tries] == [name]
 
 
-def test_a_leader_that_is_cut_off_answers_stale_reads_only_and_these_are_stale() -> None:
+def test_isolated_leader_serves_only_stale_reads() -> None:
     with begun() as world:
         old = world.elect().name
         client, prober = world.client(), world.client()
@@ -262,7 +262,7 @@ def test_a_leader_that_is_cut_off_answers_stale_reads_only_and_these_are_stale()
         assert asked_at_old.tries[-1].node != old
 
 
-def test_questions_of_operators_are_answered_through_the_same_door() -> None:
+def test_simulated_client_can_call_admin_methods() -> None:
     with begun() as world:
         status = world.client().call("status", at="n2")
         unheard = world.client().call("no such thing", at="n1")

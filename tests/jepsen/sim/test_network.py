@@ -1,4 +1,4 @@
-"""The network: what each fault of a link does to messages and to connections, and who hears of it."""
+"""The simulated network: how each link fault affects messages and connections."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def others(world: World, name: str) -> list[str]:
     return [other for other in world.names if other != name]
 
 
-def test_messages_take_their_time_and_keep_their_order_on_a_link() -> None:
+def test_link_keeps_message_order() -> None:
     watcher = Watcher()
     with begun(observers=[watcher], network=CALM) as world:
         leader = world.elect().name
@@ -38,7 +38,7 @@ def test_messages_take_their_time_and_keep_their_order_on_a_link() -> None:
         assert watcher.between(leader, follower) in (sent, sent[:-1])
 
 
-def test_without_order_messages_overtake_one_another() -> None:
+def test_unordered_link_reorders_messages() -> None:
     watcher = Watcher()
     wild = NetworkSettings(tail=0.3, tail_ns=200 * MILLISECOND, tail_max_ns=SECOND, ordered=False)
     with begun(observers=[watcher]) as world:
@@ -51,7 +51,7 @@ def test_without_order_messages_overtake_one_another() -> None:
         assert came != sorted(came)
         world.network.set(wild._replace(ordered=True))
         world.run_for(2 * SECOND)
-        # Another may have been elected meanwhile.
+        # The leader may have changed.
         leader = world.elect().name
         follower = others(world, leader)[0]
         watcher.clear()
@@ -62,7 +62,7 @@ def test_without_order_messages_overtake_one_another() -> None:
 
 
 @pytest.mark.scenario("S35")
-def test_a_cut_is_of_one_direction_loses_what_is_on_its_way_and_is_found_out_by_pings() -> None:
+def test_cut_drops_one_direction_until_pings_time_out() -> None:
     watcher = Watcher()
     with begun(observers=[watcher], network=CALM) as world:
         leader = world.elect().name
@@ -83,7 +83,7 @@ def test_a_cut_is_of_one_direction_loses_what_is_on_its_way_and_is_found_out_by_
         assert watcher.between(leader, follower) or watcher.between(follower, leader)
 
 
-def test_a_half_open_link_delivers_nothing_and_tells_nobody() -> None:
+def test_half_open_link_drops_messages_silently() -> None:
     watcher = Watcher()
     with begun(observers=[watcher], network=CALM, options=Options(check_quorum=False)) as world:
         leader = world.elect().name
@@ -102,7 +102,7 @@ def test_a_half_open_link_delivers_nothing_and_tells_nobody() -> None:
         assert (leader, follower) in pairs or (follower, leader) in pairs
 
 
-def test_a_broken_link_loses_what_is_on_it_tells_its_sender_at_once_and_is_dialled_again() -> None:
+def test_reset_link_drops_messages_notifies_sender_and_redials() -> None:
     watcher = Watcher()
     with begun(observers=[watcher], network=CALM) as world:
         leader = world.elect()
@@ -120,7 +120,7 @@ def test_a_broken_link_loses_what_is_on_it_tells_its_sender_at_once_and_is_diall
         assert watcher.between(leader.name, follower)
 
 
-def test_a_partition_lets_groups_talk_among_themselves_and_a_bridge_with_both() -> None:
+def test_partition_with_bridge_node() -> None:
     watcher = Watcher()
     with begun(nodes=5, observers=[watcher], network=CALM) as world:
         world.network.partition(["n1", "n2", "n3"], ["n3", "n4", "n5"])
@@ -136,7 +136,7 @@ def test_a_partition_lets_groups_talk_among_themselves_and_a_bridge_with_both() 
         assert all(link.up for link in world.network.links.values())
 
 
-def test_a_partition_holds_before_anybody_has_started_and_for_new_nodes_by_name() -> None:
+def test_partition_can_be_set_before_nodes_start() -> None:
     with World(3, 3) as world:
         world.network.partition(["n1"], ["n2", "n3"])
         world.start_all()
@@ -145,18 +145,18 @@ def test_a_partition_holds_before_anybody_has_started_and_for_new_nodes_by_name(
         assert world.node("n1").raft.leader == ""
 
 
-def test_a_node_that_comes_back_is_dialled_at_once_by_those_who_hear_from_it() -> None:
+def test_restarted_node_is_dialled_without_backoff() -> None:
     with begun(network=CALM) as world:
         name = others(world, world.elect().name)[0]
         world.kill(name)
-        world.run_for(20 * SECOND)  # By now the others wait a second between two tries.
+        world.run_for(20 * SECOND)  # By now the other nodes' redial backoff has reached one second.
         world.start(name)
         world.run_until(lambda: world.hosts[name].node is not None)
         world.run_for(10 * MILLISECOND)
         assert all(link.up for link in world.network.links.values())
 
 
-def test_lost_and_doubled_messages_are_as_many_as_asked_for() -> None:
+def test_loss_and_duplication_match_configured_rates() -> None:
     watcher = Watcher()
     with begun(observers=[watcher], network=CALM._replace(loss=0.2)) as world:
         watcher.clear()
@@ -169,7 +169,7 @@ def test_lost_and_doubled_messages_are_as_many_as_asked_for() -> None:
         assert len(watcher.delivered) / len(watcher.sent) == pytest.approx(1.3, abs=0.05)
 
 
-def test_a_stale_copy_arrives_long_after_at_the_process_that_runs_then() -> None:
+def test_stale_duplicate_reaches_restarted_node() -> None:
     watcher = Watcher()
     stale = CALM._replace(stale=0.05, stale_min_ns=60 * SECOND, stale_max_ns=120 * SECOND)
     with begun(observers=[watcher], network=stale) as world:
@@ -191,7 +191,7 @@ def test_a_stale_copy_arrives_long_after_at_the_process_that_runs_then() -> None
         assert len(old) > 0
 
 
-def test_damaged_bytes_are_refused_the_connection_breaks_and_the_cluster_goes_on() -> None:
+def test_corruption_breaks_connection_and_link_recovers() -> None:
     watcher = Watcher()
     with begun(observers=[watcher], network=CALM._replace(corruption=0.02)) as world:
         world.run_for(60 * SECOND)
@@ -211,7 +211,7 @@ MESSAGES: list[Message] = [
 ]
 
 
-def test_no_damage_ever_makes_another_message() -> None:
+def test_corruption_never_yields_different_message() -> None:
     ends: Counter[str] = Counter()
     for seed in range(600):
         chance, stream = Random(seed), ByteStream()
@@ -230,12 +230,12 @@ def test_no_damage_ever_makes_another_message() -> None:
     assert ends["refused"] > 500
 
 
-def test_a_stream_that_lets_a_wrong_message_through_fails_the_run() -> None:
+def test_wrong_decoded_message_fails_run() -> None:
     with pytest.raises(Violation, match="corruption produced a message"):
         ByteStream().feed(encode_message(MESSAGES[1]), MESSAGES[0])
 
 
-def test_a_share_of_all_messages_passes_through_the_real_codec() -> None:
+def test_some_messages_pass_through_real_codec() -> None:
     with begun(network=CALM._replace(encoded=0.2)) as world:
         client = world.client()
         job = client.submit("a", payload=b'{"x":1}')
@@ -245,8 +245,8 @@ def test_a_share_of_all_messages_passes_through_the_real_codec() -> None:
 
 
 @pytest.mark.scenario("S21")
-def test_a_node_with_a_wiped_disk_is_let_in_by_nobody() -> None:
-    """S21: its name is known with another instance; what it had promised is forgotten, so it may not vote."""
+def test_peers_reject_node_with_wiped_disk() -> None:
+    """Peers know the name under another instance id. The node has forgotten its votes, so it must not take part."""
     with begun() as world:
         name = others(world, world.elect().name)[0]
         world.kill(name)

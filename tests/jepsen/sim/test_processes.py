@@ -1,4 +1,4 @@
-"""Processes: each way to end, stop and delay one, and what is left of it."""
+"""Simulated processes: kills, power cuts, pauses and slow disks, and recovery from them."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ def follower_of(world: World) -> str:
 
 
 def whole(world: World) -> None:
-    """All nodes are up and agree."""
+    """Wait until all nodes are running and caught up, and assert that their states are equal."""
     world.run_until(lambda: len(world.up()) == len(world.names) and world.settled(), what="all nodes agree")
     hashes = world.state_hashes()
     assert len(set(hashes.values())) == 1, hashes
 
 
-def test_a_killed_leader_is_followed_by_another_and_comes_back_with_what_it_had() -> None:
+def test_killed_leader_is_replaced_and_rejoins() -> None:
     with begun() as world:
         client = world.client()
         job = client.submit("a")
@@ -53,14 +53,12 @@ def test_a_killed_leader_is_followed_by_another_and_comes_back_with_what_it_had(
     ("power", "cut_at", "left"),
     [
         (False, 1, 0),  # Before the record is written.
-        (False, 2, 1),  # Before it is synced: the cache outlives the process,
-        (True, 2, 0),  # and not the power.
+        (False, 2, 1),  # Before the sync: the cache survives a kill.
+        (True, 2, 0),  # Before the sync: the cache is lost with the power.
         (True, 3, 1),
     ],
 )
-def test_an_unsynced_write_is_there_after_a_kill_and_gone_after_a_power_cut(
-    power: bool, cut_at: int, left: int
-) -> None:
+def test_unsynced_write_survives_kill_but_not_power_cut(power: bool, cut_at: int, left: int) -> None:
     with begun() as world:
         name = follower_of(world)
         node = world.node(name)
@@ -79,7 +77,7 @@ def test_an_unsynced_write_is_there_after_a_kill_and_gone_after_a_power_cut(
 
 
 @pytest.mark.parametrize("power", [False, True])
-def test_a_process_is_cut_off_at_each_operation_of_a_write_and_recovers(power: bool) -> None:
+def test_node_recovers_from_crash_at_each_step_of_a_write(power: bool) -> None:
     for nth in range(1, 8):
         with begun(seed=nth) as world:
             name = world.elect().name
@@ -98,7 +96,7 @@ def test_a_process_is_cut_off_at_each_operation_of_a_write_and_recovers(power: b
 
 
 @pytest.mark.parametrize("power", [False, True])
-def test_a_start_is_cut_off_at_each_of_its_operations_and_the_next_one_succeeds(power: bool) -> None:
+def test_node_recovers_from_crash_at_each_step_of_startup(power: bool) -> None:
     with begun() as world:
         name = follower_of(world)
         world.kill(name)
@@ -114,7 +112,7 @@ def test_a_start_is_cut_off_at_each_of_its_operations_and_the_next_one_succeeds(
         whole(world)
 
 
-def test_the_very_first_start_is_cut_off_at_each_operation() -> None:
+def test_node_recovers_from_crash_at_each_step_of_first_start() -> None:
     for power in (False, True):
         with World(3, 1) as world:
             cut = 0
@@ -128,7 +126,7 @@ def test_the_very_first_start_is_cut_off_at_each_operation() -> None:
             world.elect()
 
 
-def test_a_failed_sync_ends_the_node_and_the_next_start_takes_no_bytes_on_trust() -> None:
+def test_node_exits_on_failed_sync_and_recovers() -> None:
     with begun() as world:
         name = world.elect().name
         client = world.client()
@@ -141,13 +139,13 @@ def test_a_failed_sync_ends_the_node_and_the_next_start_takes_no_bytes_on_trust(
         whole(world)
 
 
-def test_a_full_disk_ends_the_node_and_it_starts_again_once_there_is_space() -> None:
+def test_node_exits_on_full_disk_and_restarts_with_space() -> None:
     with begun() as world:
         name = follower_of(world)
         disk = world.hosts[name].disk
         disk.capacity_bytes = disk.used_bytes
         client = world.client()
-        for number in range(400):  # Space written in advance has to be used up first.
+        for number in range(400):  # The preallocated space must be used up first.
             job = client.submit(f"a{number}", payload=b'{"x":"%s"}' % (b"y" * 8000))
             world.run_until(lambda: job.done)  # noqa: B023
             if world.hosts[name].node is None:
@@ -160,7 +158,7 @@ def test_a_full_disk_ends_the_node_and_it_starts_again_once_there_is_space() -> 
         whole(world)
 
 
-def test_bit_rot_in_the_middle_of_a_log_is_found_at_the_next_start_which_is_refused() -> None:
+def test_node_refuses_to_start_with_bit_rot_in_log() -> None:
     with begun() as world:
         client = world.client()
         for number in range(5):
@@ -178,7 +176,7 @@ def test_bit_rot_in_the_middle_of_a_log_is_found_at_the_next_start_which_is_refu
         assert "STORAGE_CORRUPT" in world.hosts[name].ends[-1][1]
 
 
-def test_a_hanging_disk_costs_the_leader_its_office_and_nothing_is_lost_when_it_goes_on() -> None:
+def test_leader_with_hanging_disk_is_replaced_and_catches_up() -> None:
     with begun() as world:
         old = world.elect()
         world.hang_syncs(old.name)
@@ -203,7 +201,7 @@ def test_slow_syncs_make_every_commit_slow() -> None:
         assert job.ended_ns - job.begun_ns > 100 * MILLISECOND
 
 
-def test_a_paused_leader_wakes_up_to_another_one_and_gives_way() -> None:
+def test_paused_leader_steps_down_after_resuming() -> None:
     with begun() as world:
         old = world.elect()
         world.pause(old.name, 12 * SECOND)
@@ -226,7 +224,7 @@ def test_a_short_pause_changes_nothing() -> None:
         assert leader.raft.current_term == 1
 
 
-def test_a_blocked_loop_costs_the_office_beyond_its_bound_and_not_below() -> None:
+def test_leader_survives_short_block_but_not_long_one() -> None:
     with begun() as world:
         leader = world.elect()
         world.block(leader.name, 400 * MILLISECOND)
@@ -239,7 +237,7 @@ def test_a_blocked_loop_costs_the_office_beyond_its_bound_and_not_below() -> Non
         whole(world)
 
 
-def test_a_handler_that_holds_up_the_effects_holds_up_nothing_else() -> None:
+def test_blocked_effects_thread_does_not_block_proposals() -> None:
     with begun() as world:
         leader = world.elect()
         world.block_effects(leader.name, 3 * SECOND)
@@ -252,7 +250,7 @@ def test_a_handler_that_holds_up_the_effects_holds_up_nothing_else() -> None:
         assert world.elect() is leader
 
 
-def test_a_slow_loop_still_does_its_work_only_later() -> None:
+def test_slow_loop_delays_commands() -> None:
     with begun() as world:
         name = world.elect().name
         world.slow_down(name, 2 * MILLISECOND)
@@ -266,7 +264,7 @@ def test_a_slow_loop_still_does_its_work_only_later() -> None:
         assert slow_ns > job.ended_ns - job.begun_ns + 4 * MILLISECOND
 
 
-def test_an_effect_of_a_paused_leader_arrives_as_a_zombie_and_the_fence_refuses_it() -> None:
+def test_paused_leaders_call_arrives_as_zombie_and_applies_once() -> None:
     with begun() as world:
         old = world.elect()
         ledger = world.resources["ledger"]
@@ -283,7 +281,7 @@ def test_an_effect_of_a_paused_leader_arrives_as_a_zombie_and_the_fence_refuses_
         assert paused
         newest = world.newest_token
         assert newest.term > 1
-        # What was sent waits in front of the resource, and the next leader's claim behind it.
+        # The resource is holding the old leader's call, followed by the new leader's claim.
         ledger.go_on()
         world.run_for(10 * SECOND)
         zombies = [call for call in ledger.calls if call.zombie]
@@ -298,7 +296,7 @@ def test_an_effect_of_a_paused_leader_arrives_as_a_zombie_and_the_fence_refuses_
 
 
 @pytest.mark.parametrize("power", [False, True])
-def test_clients_hear_of_a_process_that_is_gone_and_not_of_a_machine(power: bool) -> None:
+def test_clients_see_reset_after_kill_but_not_after_power_cut(power: bool) -> None:
     with begun() as world:
         leader = world.elect().name
         world.hang_syncs(leader)
@@ -314,7 +312,7 @@ def test_clients_hear_of_a_process_that_is_gone_and_not_of_a_machine(power: bool
         assert job.tries[0].answer is None
 
 
-def test_a_node_whose_disk_was_put_back_to_an_old_copy_catches_up_under_its_old_name() -> None:
+def test_node_with_restored_disk_catches_up() -> None:
     with begun() as world:
         name = follower_of(world)
         world.kill(name)
@@ -329,7 +327,7 @@ def test_a_node_whose_disk_was_put_back_to_an_old_copy_catches_up_under_its_old_
         assert world.node(name).boot == 2, "it has forgotten that it was started since"
 
 
-def test_a_planned_stop_drains_hands_over_seals_the_log_and_ends() -> None:
+def test_graceful_stop_transfers_leadership_and_exits() -> None:
     with begun() as world:
         node = world.elect()
         job = world.client().submit("a")
@@ -346,7 +344,7 @@ def test_a_planned_stop_drains_hands_over_seals_the_log_and_ends() -> None:
         whole(world)
 
 
-def test_a_node_that_ends_by_a_bug_ends_the_run_with_its_seed_and_story() -> None:
+def test_bug_in_node_fails_run_with_seed_and_trace() -> None:
     class Planted(Observer):
         def on_step(self, node: Any, before: Summary, event: Event, effects: Effects) -> None:
             if isinstance(event, Propose) and node.boot == 1 and world.now_ns > 3 * SECOND:
@@ -366,7 +364,7 @@ def test_a_node_that_ends_by_a_bug_ends_the_run_with_its_seed_and_story() -> Non
 @pytest.mark.parametrize(
     "hook", ["on_sync", "on_applied", "on_sent", "on_delivered", "on_resource", "on_role", "node_started"]
 )
-def test_whatever_any_hook_raises_ends_the_run(hook: str) -> None:
+def test_exception_in_any_hook_ends_run(hook: str) -> None:
     def planted(self: Observer, *arguments: Any) -> None:
         raise ZeroDivisionError(hook)
 
@@ -378,7 +376,7 @@ def test_whatever_any_hook_raises_ends_the_run(hook: str) -> None:
             world.run_for(10 * SECOND)
 
 
-def test_calls_of_resources_are_recorded_with_all_that_a_history_needs() -> None:
+def test_resource_calls_are_recorded_in_full() -> None:
     seen: list[ResourceCall] = []
 
     class Calls(Observer):

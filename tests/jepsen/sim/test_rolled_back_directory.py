@@ -1,4 +1,4 @@
-"""A node whose directory was replaced by an older copy of itself: found out by its leader, told, and stopped (S21)."""
+"""The leader detects a follower whose directory was replaced by an older copy, and makes it stop."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def ends(world: World, name: str) -> list[str]:
 
 
 @pytest.mark.scenario("S21")
-def test_a_follower_without_what_it_had_acknowledged_is_told_and_stops_and_the_others_go_on() -> None:
+def test_rolled_back_follower_is_stopped_and_others_continue() -> None:
     with begun(network=CALM) as world:
         leader = world.elect()
         name = next(other for other in world.names if other != leader.name)
@@ -49,7 +49,7 @@ def test_a_follower_without_what_it_had_acknowledged_is_told_and_stops_and_the_o
         assert failed["code"] == AcknowledgedLost.code
         assert f"acknowledged the entries up to {acknowledged} to {leader.name}" in failed["error"]
         assert leader.raft.progress[name].match_index == 0
-        # The others go on, and the node is told the same whenever it is started like that.
+        # The others keep working, and the node is stopped again on every start.
         submit(world, "e")
         assert world.elect() is leader
         before = len(ends(world, name))
@@ -58,7 +58,7 @@ def test_a_follower_without_what_it_had_acknowledged_is_told_and_stops_and_the_o
         assert "ACKNOWLEDGED_LOST" in ends(world, name)[-1]
 
 
-def test_with_its_directory_as_it_was_it_is_let_in_again() -> None:
+def test_node_rejoins_with_its_original_directory() -> None:
     with begun(network=CALM) as world:
         leader = world.elect()
         name = next(other for other in world.names if other != leader.name)
@@ -84,8 +84,8 @@ def test_with_its_directory_as_it_was_it_is_let_in_again() -> None:
 
 
 @pytest.mark.parametrize("power", [False, True])
-def test_a_follower_that_only_restarts_is_never_suspected(power: bool) -> None:
-    """It may lose what it had not synced, and that it never acknowledged."""
+def test_restarted_follower_is_not_suspected_of_rollback(power: bool) -> None:
+    """A restart may lose unsynced entries, but the follower never acknowledged those."""
     with begun(network=CALM) as world, capture_logs() as lines:
         leader = world.elect()
         name = next(other for other in world.names if other != leader.name)
@@ -103,9 +103,11 @@ def test_a_follower_that_only_restarts_is_never_suspected(power: bool) -> None:
 
 
 @pytest.mark.scenario("S21")
-def test_where_nobody_knows_what_it_had_acknowledged_the_one_that_has_it_ends_instead_of_following() -> None:
-    """S21 as it was: n1 and n2 have an entry, n3 has not, n1 stops, and n2 comes back without it. Nobody who runs
-    can tell, and what was committed is lost: but n1 does not go on with another history as if nothing were."""
+def test_node_stops_on_conflict_after_undetected_rollback() -> None:
+    """Only n1 and n2 hold an entry. Both stop, n2 is rolled back, and n2 and n3 elect a leader without the entry.
+
+    No running node can detect the loss. When n1 returns, it must stop instead of overwriting its committed entry.
+    """
     world = World(5, 3, network=CALM)
     with world:
         world.start_all()

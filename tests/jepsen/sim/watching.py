@@ -1,4 +1,4 @@
-"""What the tests of the simulation look on with, and short ways to a world."""
+"""Observers and fixtures for the tests of the simulator."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ __all__ = ["MILLISECOND", "SECOND", "Sound", "Watcher", "begun"]
 
 
 class Sound(Observer):
-    """Every core keeps its own invariants, step by step."""
+    """Checks each core's invariants after every step."""
 
     def on_step(self, node: Any, before: Summary, event: Event, effects: Effects) -> None:
         check_step(before, node.raft, event, effects)
@@ -25,7 +25,7 @@ class Sound(Observer):
 
 
 class Watcher(Observer):
-    """Remembers messages and what cores heard of broken links."""
+    """Records messages, and the broken links that are reported to cores."""
 
     def __init__(self) -> None:
         self.sent: list[tuple[str, str, Message]] = []
@@ -48,13 +48,13 @@ class Watcher(Observer):
         self.unreachable.clear()
 
     def between(self, source: str, to: str) -> list[Message]:
-        """What arrived on one link."""
+        """The messages delivered on one link."""
         return [message for one, other, message in self.delivered if (one, other) == (source, to)]
 
 
 @contextmanager
 def begun(seed: int = 1, nodes: int = 3, **options: Any) -> Iterator[World]:
-    """A world with an active leader, in which every core is watched."""
+    """A world with an active leader, in which every core's invariants are checked."""
     observers = [Sound(), *options.pop("observers", [])]
     with World(seed, nodes, observers=observers, **options) as world:
         world.start_all()
