@@ -13,8 +13,8 @@ from ..app import FencepostCommand, current_session
 from ..output import Column
 
 if TYPE_CHECKING:
-    from ...jepsen.proof.life import Result
     from ...jepsen.proof.plan import Plan
+    from ...jepsen.proof.run import Result
 
 EXIT_VIOLATED = 8
 SEEDS_MAX = 1_000_000
@@ -128,17 +128,17 @@ def replay(ctx: click.Context, /, seed: int, shrink: bool, mutant: str, save_pla
     plan = _plan(ctx, seed, **asked)
     if save_plan is not None:
         save_plan.write_text(to_json(plan) + "\n", encoding="utf-8")
-    result, life = run_plan(plan, mutant=mutant)
+    result, simulation = run_plan(plan, mutant=mutant)
     if shrink and result.failure is not None:
         plan = shrunk_of(plan, result.failure, mutant=mutant).plan
-        result, life = run_plan(plan, mutant=mutant)
+        result, simulation = run_plan(plan, mutant=mutant)
         session.render.notice(replay_command(plan, mutant=mutant))
     if session.settings.verbose:
         for number, fault in enumerate(plan.faults):
             kept = number if plan.kept is None else plan.kept[number]
             what = " ".join(f"{name}={value}" for name, value in fault.parameters.items())
             session.render.notice(f"{kept:4} {fault.at_ns / SECOND:10.3f} s  {fault.kind:24} {what}")
-        session.render.notice(result.failure.text if result.failure else life.world.trace.story())
+        session.render.notice(result.failure.text if result.failure else simulation.world.trace.story())
     row = _report(plan, result, mutant)
     if session.render.format in ("json", "tsv"):
         session.render.show("SeedResult", row, _COLUMNS)

@@ -65,7 +65,7 @@ def search(operations: Sequence[Operation], model: Model, steps_max: int) -> Fou
 
 
 class _Search:
-    """In the linked list, node ``i`` is the call of operation i, ``n + i`` is its return, and ``2n`` is the sentinel."""
+    """List node ``i`` is the call of operation i, ``n + i`` is its return, and ``2n`` is the sentinel."""
 
     def __init__(self, model: Model, operations: Sequence[Operation], steps_max: int) -> None:
         self._operations = operations

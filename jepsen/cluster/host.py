@@ -18,7 +18,7 @@ class Host:
     """Controls one node's machine. The node must run :attr:`prelude` first; its stderr is then copied to ``log``."""
 
     def __init__(self, log: Path) -> None:
-        self.prelude = f"from {__name__} import move_in\nmove_in({str(log)!r})\n"
+        self.prelude = f"from {__name__} import attach_to_host\nmove_in({str(log)!r})\n"
         self._log = log
         self._pipe = -1
         log.with_suffix(".clock").write_bytes(bytes(8))
@@ -64,7 +64,7 @@ class Host:
                 log.write(os.read(self._pipe, 1 << 16).replace(b"\0", b""))
 
 
-def move_in(log: str) -> None:
+def attach_to_host(log: str) -> None:
     """Runs inside the node: use the clock offset, descriptor limit and stderr pipe of the :class:`Host` for ``log``."""
     resource.setrlimit(resource.RLIMIT_NOFILE, (DESCRIPTORS, DESCRIPTORS))
     with Path(log).with_suffix(".pipe").open("wb") as pipe:

@@ -27,12 +27,12 @@ ONCE = "every command once"
 LOGS = "logs agree"
 AUDIT = "fence tables"
 F5, F7, F8 = (each.name for each in (TokenElected, FirstResult, MarkDurable))
-SENTENCES_MAX = 20
+MESSAGES_MAX = 20
 """Messages kept per check; the rest are only counted."""
 
 
 @dataclass(slots=True)
-class Verdict:
+class CheckResults:
     """Violation messages and counts, by check."""
 
     violations: dict[str, list[str]] = field(default_factory=dict)
@@ -40,22 +40,22 @@ class Verdict:
     figures: dict[str, dict[str, int]] = field(default_factory=dict)
     """Counts of effects, claims, refusals and duplicates, by resource."""
 
-    def found(self, check: str, sentence: str) -> None:
+    def found(self, check: str, message: str) -> None:
         self.counts[check] += 1
-        sentences = self.violations.setdefault(check, [])
-        if len(sentences) < SENTENCES_MAX:
-            sentences.append(sentence)
+        messages = self.violations.setdefault(check, [])
+        if len(messages) < MESSAGES_MAX:
+            messages.append(message)
 
     @property
     def holds(self) -> bool:
         return not self.counts
 
 
-def judge(evidence: Evidence) -> Verdict:
+def judge(evidence: Evidence) -> CheckResults:
     """Run all checks. Every command must have finished."""
-    verdict = Verdict()
-    for sentence in evidence.disagreements:
-        verdict.found(LOGS, sentence)
+    verdict = CheckResults()
+    for message in evidence.disagreements:
+        verdict.found(LOGS, message)
     recorded = Recorded(evidence)
     for term, nodes in evidence.leaders.items():
         if len(set(nodes)) > 1:
@@ -69,15 +69,15 @@ def judge(evidence: Evidence) -> Verdict:
     _once(verdict, evidence, operations)
     for record in evidence.resources.values():
         if record.guarantee is Guarantee.FENCED:
-            for sentence in check_ledger(record.ledger):
-                verdict.found(AUDIT, sentence)
+            for message in check_ledger(record.ledger):
+                verdict.found(AUDIT, message)
         _results(verdict, record, operations)
-    for sentence in _marks_fell(evidence):
-        verdict.found(F8, sentence)
+    for message in _fence_decreases(evidence):
+        verdict.found(F8, message)
     return verdict
 
 
-def _check_calls(verdict: Verdict, recorded: Recorded, name: str, properties: list[Property]) -> None:
+def _check_calls(verdict: CheckResults, recorded: Recorded, name: str, properties: list[Property]) -> None:
     """Check every call of a resource against every property, and count the calls by kind."""
     resource = recorded.resources[name]
     outside = cast("OutsideResource", resource)
@@ -96,7 +96,7 @@ def _check_calls(verdict: Verdict, recorded: Recorded, name: str, properties: li
         highest = max(highest, call.token)
 
 
-def _check(verdict: Verdict, look: Callable[..., None], *arguments: object) -> None:
+def _check(verdict: CheckResults, look: Callable[..., None], *arguments: object) -> None:
     try:
         look(*arguments)
     except PropertyViolated as violated:
@@ -106,7 +106,7 @@ def _check(verdict: Verdict, look: Callable[..., None], *arguments: object) -> N
 # -- checks beyond the shared properties -------------------------------------------------------------
 
 
-def _once(verdict: Verdict, evidence: Evidence, operations: Mapping[str, Operation]) -> None:
+def _once(verdict: CheckResults, evidence: Evidence, operations: Mapping[str, Operation]) -> None:
     """Every submitted command was committed unchanged, succeeded and took effect once. Nothing else took effect."""
     effects: defaultdict[str, Counter[str]] = defaultdict(Counter)
     for record in evidence.resources.values():
@@ -140,7 +140,7 @@ def _effect_ids(record: ResourceRecord) -> Iterator[str]:
         yield from (call.operation_id for call in record.calls if not call.replayed)
 
 
-def _results(verdict: Verdict, record: ResourceRecord, operations: Mapping[str, Operation]) -> None:
+def _results(verdict: CheckResults, record: ResourceRecord, operations: Mapping[str, Operation]) -> None:
     """The result in the log is the first one that the resource returned."""
     first: dict[str, bytes] = {}
     for noted in record.ledger.operations:
@@ -153,7 +153,7 @@ def _results(verdict: Verdict, record: ResourceRecord, operations: Mapping[str, 
             verdict.found(F7, f"{name} has the result {operation.result!r} in the log, and was given {result!r}")
 
 
-def _marks_fell(evidence: Evidence) -> Iterator[str]:
+def _fence_decreases(evidence: Evidence) -> Iterator[str]:
     """Sampled fences never decrease, even across server restarts, nor fall below an accepted token."""
     highest: dict[str, FencingToken] = {}
     for sample in evidence.samples:

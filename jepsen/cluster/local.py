@@ -81,9 +81,9 @@ def end_with_parent(parent: int) -> None:
 
 def _source() -> str:
     """The directory that this package was imported from, so that all nodes run the same source."""
-    front_door = sys.modules[__name__.partition(".")[0]].__file__
-    assert front_door is not None
-    return str(Path(front_door).absolute().parents[1])
+    package_file = sys.modules[__name__.partition(".")[0]].__file__
+    assert package_file is not None
+    return str(Path(package_file).absolute().parents[1])
 
 
 def free_peer_addresses(

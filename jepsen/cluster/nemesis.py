@@ -80,7 +80,7 @@ class Nemesis:
         self._schedule = schedule
 
     async def run(self, ends: asyncio.Event) -> None:
-        """Inject faults until ``ends`` is set and the whole schedule has run at least once. Leaves all nodes running."""
+        """Inject faults until ``ends`` is set and the whole schedule has run at least once. Leaves all nodes up."""
         inject = {
             "kills": self._kill,
             "freezes": self._freeze,

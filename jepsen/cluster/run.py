@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from ...raft.core.entry import EntryKind
 from .evidence import Evidence, gather
 from .host import Host
-from .judge import ONCE, Verdict, judge
+from .judge import ONCE, CheckResults, judge
 from .load import Load
 from .local import LocalCluster, node_command
 from .nemesis import SCHEDULE, Faults, Nemesis
@@ -29,7 +29,7 @@ CLIENT_TIMEOUT_S = 60.0
 STOPS_WITHIN_S = 60.0
 CLUSTER_TIME_AHEAD_MAX_S = 60.0
 REPEATS = 500
-TELLS_EVERY_S = 15.0
+PROGRESS_EVERY_S = 15.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +47,7 @@ class Settings:
 
 class Outcome(NamedTuple):
     evidence: Evidence
-    verdict: Verdict
+    verdict: CheckResults
     report: dict[str, Any]
 
 
@@ -82,7 +82,7 @@ async def run(folder: Path, settings: Settings, out: Callable[[str], None] = pri
         )
         client = await stack.enter_async_context(cluster.client(timeout_s=CLIENT_TIMEOUT_S))
         load = Load(client, rate=settings.rate)
-        await _both(load, nemesis, commands, out)
+        await _load_with_faults(load, nemesis, commands, out)
         loaded_s = time.monotonic() - began
         chance = random.Random(settings.seed)
         repeated = await load.repeat(chance.sample(commands, min(REPEATS, len(commands))))
@@ -98,10 +98,10 @@ async def run(folder: Path, settings: Settings, out: Callable[[str], None] = pri
             calls=api.log_path,
         )
     verdict = judge(evidence)
-    for sentence in repeated:
-        verdict.found(ONCE, sentence)
-    for sentence in nemesis.faults.casualties:
-        verdict.found("nodes survive", sentence)
+    for message in repeated:
+        verdict.found(ONCE, message)
+    for message in nemesis.faults.casualties:
+        verdict.found("nodes survive", message)
     ahead_s = evidence.entries[-1].time_ns / 1e9 - time.time()
     if ahead_s > CLUSTER_TIME_AHEAD_MAX_S:
         verdict.found("cluster time", f"one wrong clock moved it {ahead_s:.0f} s ahead")
@@ -112,14 +112,14 @@ async def run(folder: Path, settings: Settings, out: Callable[[str], None] = pri
     return Outcome(evidence, verdict, report)
 
 
-async def _both(load: Load, nemesis: Nemesis, commands: list[Any], out: Callable[[str], None]) -> None:
+async def _load_with_faults(load: Load, nemesis: Nemesis, commands: list[Any], out: Callable[[str], None]) -> None:
     """Run the load to completion, injecting faults meanwhile."""
     ends = asyncio.Event()
     began = told = time.monotonic()
 
     def tell(done: int) -> None:
         nonlocal told
-        if time.monotonic() - told >= TELLS_EVERY_S:
+        if time.monotonic() - told >= PROGRESS_EVERY_S:
             told = time.monotonic()
             out(f"{told - began:5.0f} s: {done} of {len(commands)} commands, {nemesis.faults.counts.total()} faults")
 
@@ -137,7 +137,7 @@ async def _both(load: Load, nemesis: Nemesis, commands: list[Any], out: Callable
 def report_of(
     settings: Settings,
     evidence: Evidence,
-    verdict: Verdict,
+    verdict: CheckResults,
     load: Load,
     faults: Faults,
     loaded_s: float,

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-from .node import Call, Reply, Status
+from .node import PendingCall, Reply, Status
 
 Script = Callable[[], list[Reply]]
 T = TypeVar("T")
@@ -18,7 +18,7 @@ class FrozenCall:
     """A node frozen in ``call``. With ``if_needed`` it is resumed only if it blocks the others."""
 
     resume: Callable[[], object]
-    call: Call
+    call: PendingCall
     patience_s: float
     bound_s: float
     if_needed: bool = False

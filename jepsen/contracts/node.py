@@ -69,7 +69,7 @@ _SILENCE = structlog.wrap_logger(None, processors=[_drop])
 """Drops the handler's logs, which would repeat the injected faults at every step."""
 
 
-class Call:
+class PendingCall:
     """A call running on a node's thread."""
 
     def __init__(self) -> None:
@@ -118,10 +118,10 @@ class Node:
     def execute(self, token: FencingToken, holder: str, attempt: Attempt) -> Reply:
         return self.start(token, holder, attempt).wait(self._bound_s)
 
-    def start(self, token: FencingToken, holder: str, attempt: Attempt) -> Call:
+    def start(self, token: FencingToken, holder: str, attempt: Attempt) -> PendingCall:
         return self._start(lambda: self._execute(token, holder, attempt))
 
-    def start_and_stop(self, token: FencingToken, holder: str, attempt: Attempt, stop_before: int) -> Call:
+    def start_and_stop(self, token: FencingToken, holder: str, attempt: Attempt, stop_before: int) -> PendingCall:
         """Start an attempt and wait until it freezes before step ``stop_before``, finishes or times out."""
         self.stepper.arm(stop_before)
         return self._start(lambda: self._execute(token, holder, attempt), threads_too=True)
@@ -145,8 +145,8 @@ class Node:
             while (job := self._jobs.get()) is not None:
                 job(runner)
 
-    def _start(self, work: Callable[[], Coroutine[Any, Any, Any]], *, threads_too: bool = False) -> Call:
-        call = Call()
+    def _start(self, work: Callable[[], Coroutine[Any, Any, Any]], *, threads_too: bool = False) -> PendingCall:
+        call = PendingCall()
 
         def job(runner: asyncio.Runner) -> None:
             call.end(_run_call(runner, work))

@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from .node import Call, Node
+from .node import Node, PendingCall
 from .stage import Findings, Setting, Stage, require_done, token
 from .world import NotShown
 
@@ -18,7 +18,7 @@ class Scene(NamedTuple):
     old: Node
     other: Node
     """A second node, opened first because the frozen node's locks might block its opening."""
-    call: Call
+    call: PendingCall
     patience_s: float
     """How long another node may take before it counts as blocked."""
 

@@ -49,7 +49,7 @@ class ActivationBarrier(Property):
                 self._activations.setdefault(key, now_ns)
 
     def called(self, call: ResourceCall, resource: OutsideResource) -> None:
-        if call.only_asks:
+        if call.read_only:
             return
         who, token = f"{call.node}/{call.boot}", call.token
         leadership = self.ledger.leaderships.get(call.token.term)

@@ -10,7 +10,7 @@ from ..sim.resource import AttemptRecord, ResourceCall
 
 def accepted(call: ResourceCall) -> bool:
     """Whether a claim or an execution passed the fence."""
-    return not call.only_asks and call.decision == "accepted"
+    return not call.read_only and call.decision == "accepted"
 
 
 def effects_of(call: ResourceCall) -> Iterator[AttemptRecord]:

@@ -149,7 +149,7 @@ class OutcomeRecorded(Property):
 
     def finished(self) -> None:
         resources = self.ledger.world.resources
-        standing: dict[tuple[str, str], None] = {}
+        blocked_lanes: dict[tuple[str, str], None] = {}
         operations = sorted(self.ledger.reference.at_end().machine.operations.values(), key=_in_its_lane)
         for operation in operations:
             resource, lane = resources.get(operation.resource), (operation.resource, operation.lane)
@@ -157,8 +157,8 @@ class OutcomeRecorded(Property):
                 continue  # No node can execute it, which ``waiting_reason`` reports.
             blocks = resource.spec.dispatch.on_dead is OnDead.BLOCK and operation.state is OperationState.DEAD
             if operation.lane and (operation.state is OperationState.IN_DOUBT or blocks):
-                standing[lane] = None
-            if operation.state in _ENDED or lane not in standing:
+                blocked_lanes[lane] = None
+            if operation.state in _ENDED or lane not in blocked_lanes:
                 self._check(operation, resource)
 
     def _check(self, operation: Operation, resource: OutsideResource) -> None:

@@ -51,7 +51,7 @@ _AGAIN = (Verdict.RETRY, Verdict.NOT_ATTEMPTED, *_UNSURE)
 """Verdicts that lead to another attempt unless the command is cancelled."""
 
 
-class Standing(NamedTuple):
+class CommandState(NamedTuple):
     """A command's state between two entries."""
 
     state: OperationState
@@ -72,8 +72,8 @@ class Standing(NamedTuple):
         return not self.unsure and (settled or not self.lost)
 
 
-def standing(operation: Operation) -> Standing:
-    return Standing(
+def command_state(operation: Operation) -> CommandState:
+    return CommandState(
         operation.state,
         operation.attempt,
         operation.failures,
@@ -101,7 +101,7 @@ class OutboxRules(Property):
 
     def _apply(self, replay: Replay, entry: Entry) -> None:
         made = decode(entry.data) if entry.kind == EntryKind.OUTBOX else None
-        touched = {each.index: (each, standing(each)) for each in _touched(replay, made)}
+        touched = {each.index: (each, command_state(each)) for each in _touched(replay, made)}
         highest = _active_token(replay, getattr(made, "resource", ""))
         forgotten = replay.machine.forgotten
         revived = isinstance(made, Redrive) and any(_may_be_sent_again(each, replay) for each, _ in touched.values())
@@ -136,8 +136,8 @@ class OutboxRules(Property):
             self._expect(entry, known, was, was)
             if known.index != operation.index:
                 raise self.broken(f"{_text(entry)} submits {made.operation_id!r} once more, and it is {operation}")
-        new = Standing(OperationState.COMMITTED, 0, 0, 0, None, b"", entry.index)
-        if not touched and (operation.index, standing(operation)) != (entry.index, new):
+        new = CommandState(OperationState.COMMITTED, 0, 0, 0, None, b"", entry.index)
+        if not touched and (operation.index, command_state(operation)) != (entry.index, new):
             raise self.broken(f"{_text(entry)} submits {made.operation_id!r}, which is {operation}")
 
     def _dispatched(self, entry: Entry, made: Dispatch, touched: Touched, highest: FencingToken) -> None:
@@ -164,10 +164,10 @@ class OutboxRules(Property):
             else:
                 named = was.state is OperationState.DISPATCHED and (row.attempt, made.token) == (was.attempt, was.token)
                 self._failed(entry, operation, was, row, counts=current and named, fenced=_is_fenced(replay, operation))
-            touched[row.index] = (operation, standing(operation))
+            touched[row.index] = (operation, command_state(operation))
 
     def _succeeded(
-        self, entry: Entry, operation: Operation, was: Standing, row: OutcomeRow, token: FencingToken
+        self, entry: Entry, operation: Operation, was: CommandState, row: OutcomeRow, token: FencingToken
     ) -> None:
         """A success counts whichever leader reports it, and however late."""
         higher = token if was.token is None else max(token, was.token)
@@ -177,7 +177,7 @@ class OutboxRules(Property):
         self._expect(entry, operation, was, then)
 
     def _failed(
-        self, entry: Entry, operation: Operation, was: Standing, row: OutcomeRow, *, counts: bool, fenced: bool
+        self, entry: Entry, operation: Operation, was: CommandState, row: OutcomeRow, *, counts: bool, fenced: bool
     ) -> None:
         """A failure counts only from the active leader, for the current attempt."""
         verdict = Verdict(row.verdict)
@@ -265,12 +265,12 @@ class OutboxRules(Property):
                             f"{_text(entry)} forgets {operation.operation_id!r}, which is {operation.state}"
                         )
 
-    def _expect(self, entry: Entry, operation: Operation, was: Standing, then: Standing) -> None:
-        if standing(operation) != then:
+    def _expect(self, entry: Entry, operation: Operation, was: CommandState, then: CommandState) -> None:
+        if command_state(operation) != then:
             raise self.broken(f"{_text(entry)}: {_told(operation, was)}, and should be {then}")
 
 
-Touched = dict[int, tuple[Operation, Standing]]
+Touched = dict[int, tuple[Operation, CommandState]]
 """The commands that an entry refers to, with their previous state, by index."""
 
 
@@ -297,7 +297,7 @@ def _is_over(entry: Entry, operation: Operation) -> bool:
     return 0 < operation.deadline_ns <= entry.time_ns
 
 
-def _after_cancel(entry: Entry, made: Cancel, operation: Operation, was: Standing, *, fenced: bool) -> Standing:
+def _after_cancel(entry: Entry, made: Cancel, operation: Operation, was: CommandState, *, fenced: bool) -> CommandState:
     """A command is cancelled only if no unrecorded attempt has applied it or still can."""
     if was.state is OperationState.DISPATCHED:
         return was._replace(unwanted=True)
@@ -315,13 +315,13 @@ def _after_cancel(entry: Entry, made: Cancel, operation: Operation, was: Standin
     return cancelled if made.absent and behind_the_fence else unwanted
 
 
-def _is_open_to(made: Resolve, was: Standing) -> bool:
+def _is_open_to(made: Resolve, was: CommandState) -> bool:
     """A dead letter can only be resolved as applied, since it already counts as not applied."""
     mistaken = was.state is OperationState.DEAD and made.finding == Finding.DONE
     return mistaken or was.state is OperationState.IN_DOUBT
 
 
-def _after_resolve(made: Resolve, was: Standing, *, over: bool) -> Standing:
+def _after_resolve(made: Resolve, was: CommandState, *, over: bool) -> CommandState:
     if made.token is not None and made.attempt != was.attempt:
         return was
     if made.finding == Finding.DONE:
@@ -356,5 +356,5 @@ def _text(entry: Entry) -> str:
     return f"entry {entry.index} of term {entry.term}"
 
 
-def _told(operation: Operation, was: Standing) -> str:
-    return f"{operation.operation_id!r} (index {operation.index}) was {was} and is {standing(operation)}"
+def _told(operation: Operation, was: CommandState) -> str:
+    return f"{operation.operation_id!r} (index {operation.index}) was {was} and is {command_state(operation)}"

@@ -106,7 +106,7 @@ class Properties(Observer):
         self.all: list[Property] = []
         self.jobs: dict[Job, None] = {}
         """All client jobs, in order."""
-        self.steps_looked_at = 0
+        self.steps_fully_checked = 0
         """Steps that the fast path in ``watch`` could not accept."""
         self._hooks: dict[str, list[Callable[..., None]]] = {hook: [] for hook in HOOKS}
         for kind in (*NODE_PROPERTIES, *RESOURCE_PROPERTIES):
@@ -119,12 +119,12 @@ class Properties(Observer):
                 self.known_before[resource.name] = resource.backup()
                 self._notify("resource_restored", resource)
 
-    def add(self, looks: Property) -> None:
+    def add(self, added: Property) -> None:
         """Register another property."""
-        self.all.append(looks)
+        self.all.append(added)
         for hook, callback in self._hooks.items():
-            if getattr(type(looks), hook) is not getattr(Property, hook):
-                callback.append(getattr(looks, hook))
+            if getattr(type(added), hook) is not getattr(Property, hook):
+                callback.append(getattr(added, hook))
 
     def begin_incarnation(self, kept_index: int, kept_term: int, *, forced: bool) -> None:
         """Start over with a new ledger after the cluster was lost. See :attr:`Property.spans_incarnations`."""
@@ -153,7 +153,7 @@ class Properties(Observer):
         self._notify("started", seen)
         seen.pending.clear()
         seen.settled = is_settled(node.raft)
-        node.raft.step = watched(seen, self._look)  # type: ignore[method-assign, assignment]
+        node.raft.step = watched(seen, self._check_step)  # type: ignore[method-assign, assignment]
 
     def _adopt(self, seen: ObservedNode) -> None:
         """Accept as committed what a pre-populated disk says is committed."""
@@ -188,9 +188,9 @@ class Properties(Observer):
 
     # -- steps --------------------------------------------------------------------------------------
 
-    def _look(self, node: ObservedNode, event: Event, effects: Effects) -> None:
+    def _check_step(self, node: ObservedNode, event: Event, effects: Effects) -> None:
         """Check a step that may have changed the core."""
-        self.steps_looked_at += 1
+        self.steps_fully_checked += 1
         try:
             self._judge(node, event, effects)
         except Exception as error:
@@ -292,7 +292,7 @@ class Properties(Observer):
 
     def on_resource(self, call: ResourceCall) -> None:
         resource = self.world.resources[call.resource]
-        if call.only_asks or call.token.incarnation >= self.ledger.incarnation:
+        if call.read_only or call.token.incarnation >= self.ledger.incarnation:
             self._notify("called", call, resource)
             return
         for each in self.all:

@@ -16,7 +16,7 @@ from .observed import ObservedNode
 if TYPE_CHECKING:
     from ..sim.node import SimRaft
 
-Look = Callable[[ObservedNode, Event, Effects], None]
+FullCheck = Callable[[ObservedNode, Event, Effects], None]
 
 
 def state_of(raft: SimRaft) -> tuple[object, ...]:
@@ -55,14 +55,14 @@ def is_settled(raft: SimRaft) -> bool:
     )
 
 
-def watched(node: ObservedNode, look: Look) -> Callable[[Event], Effects]:
-    """Wrap ``node.raft.step``, calling ``look`` for each step that fails the fast path."""
+def watched(node: ObservedNode, full_check: FullCheck) -> Callable[[Event], Effects]:
+    """Wrap ``node.raft.step``, calling ``full_check`` for each step that fails the fast path."""
     raft = node.raft
     step, log = raft.step, raft.log
     entries = log._entries
     leader = Role.LEADER
 
-    def glance(event: Event) -> Effects:
+    def checked_step(event: Event) -> Effects:
         effects = step(event)
         kind = type(event)
         if (
@@ -75,7 +75,7 @@ def watched(node: ObservedNode, look: Look) -> Callable[[Event], Effects]:
             and not (effects.reads or effects.chunks or raft.pending_reads or raft.departing)
         ):
             if raft.role is leader:
-                if _leads_on(raft, effects):
+                if _leader_is_idle(raft, effects):
                     if kind is Receive:
                         note_contact(node, event)  # type: ignore[arg-type]
                         node.quorum_contact = raft.quorum_contact
@@ -92,13 +92,13 @@ def watched(node: ObservedNode, look: Look) -> Callable[[Event], Effects]:
                         break
                 else:
                     return effects
-        look(node, event, effects)
+        full_check(node, event, effects)
         return effects
 
-    return glance
+    return checked_step
 
 
-def _leads_on(raft: SimRaft, effects: Effects) -> bool:
+def _leader_is_idle(raft: SimRaft, effects: Effects) -> bool:
     """Whether follower progress is valid and idle, and heartbeats match the leader's state."""
     log = raft.log
     last_index = log.last_index

@@ -46,5 +46,5 @@ def clear_faults(disk: SimDisk) -> None:
     """Cancel all pending disk faults without changing the contents."""
     disk.capacity_bytes = disk.write_bytes_max = NO_LIMIT
     disk.broken.clear()
-    disk.never_mind_the_end()
+    disk.cancel_end()
     disk._faults.clear()

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 LEADER_WITHIN_NS = 40 * SECOND
 """Allows for claim retries (2 s), slow calls (5 s) and graceful shutdowns (3 s)."""
 ALIVE_WITHIN_NS = 120 * SECOND
-LOOK_EVERY_NS = 100 * MILLISECOND
+POLL_NS = 100 * MILLISECOND
 
 
 class Liveness:
@@ -39,21 +39,21 @@ class Liveness:
 
     # -- recovery -----------------------------------------------------------------------------------
 
-    def come_alive(self) -> None:
+    def check_recovery(self) -> None:
         """Run until the cluster has recovered. Raises :class:`Violation` on timeout."""
         world = self._world
         began_ns = world.now_ns
         self._until(self._no_leader, LEADER_WITHIN_NS)
         self._load.stop()
-        self._until(self._not_yet)
+        self._until(self._why_not_recovered)
         jobs = [Client(world, f"fresh-{name}").submit(f"fresh-{name}", resource=name) for name in world.resources]
         self._until(lambda: "" if all(job.ended_ns for job in jobs) else f"a fresh command stays open: {jobs}")
         if not all(job.done for job in jobs):
             raise world.violation(f"liveness: a fresh command was not done: {jobs}")
-        self._until(self._not_yet)
+        self._until(self._why_not_recovered)
         self.alive_ns = world.now_ns - began_ns
         self._stage.operator.reduce_to(self._nodes)
-        self._until(self._not_yet)
+        self._until(self._why_not_recovered)
         self._stage.retire()
         world.note("alive")
 
@@ -64,7 +64,7 @@ class Liveness:
         while why := problem():
             if world.now_ns >= end_ns:
                 raise world.violation(f"liveness: {why} {within_ns / SECOND:g} s after healing")
-            world.run_for(LOOK_EVERY_NS)
+            world.run_for(POLL_NS)
 
     def _no_leader(self) -> str:
         leader = self._world.leader()
@@ -74,7 +74,7 @@ class Liveness:
             return f"the leader {leader.name} is not active"
         return ""
 
-    def _not_yet(self) -> str:
+    def _why_not_recovered(self) -> str:
         """Why the cluster has not recovered yet; empty if it has."""
         self._stage.operator.repair()
         why = self._no_leader()
@@ -130,7 +130,7 @@ class Liveness:
 
     # -- stability ----------------------------------------------------------------------------------
 
-    def stay_alive(self, duration_ns: int) -> None:
+    def check_stability(self, duration_ns: int) -> None:
         """Without faults the leader must not change. Returns once the cluster is idle."""
         world = self._world
         leader = world.leader()
@@ -140,7 +140,7 @@ class Liveness:
         world.run_for(duration_ns)
         self._stage.wake_sleepers()
         self._load.stop()
-        self._until(self._not_yet)
+        self._until(self._why_not_recovered)
         now = world.leader()
         if now is not leader or leader.raft.current_term != term:
             raise world.violation(f"liveness: {leader.name} lost term {term} although nothing was wrong")

@@ -31,7 +31,7 @@ class Plan(NamedTuple):
     nodes: int
     clients: int
     hard_state: str
-    """The name of the initial disk state; empty for a new cluster."""
+    """The name of the initial state (not Raft's term and vote); empty for a new cluster."""
     settings: Parameters
     """Node and environment options that differ from the defaults."""
     safety_ns: int

@@ -6,9 +6,9 @@ import gc
 from contextlib import nullcontext
 
 from ..sim.agenda import Endless
-from .life import Life, Result
 from .mutants import MUTANTS
 from .plan import Plan, command
+from .run import Result, Run
 from .schedule import plan_of
 from .shrink import Failure, Shrinker, Shrunk
 from .watchdog import watchdog
@@ -17,8 +17,8 @@ EVENTS_MAX = 2_000_000
 """A run with more events fails as endless. A usual one has about 20,000."""
 
 
-def run_plan(plan: Plan, *, mutant: str = "", events_max: int = EVENTS_MAX) -> tuple[Result, Life]:
-    """Run a plan, optionally with a mutant. Also returns the ``Life`` for inspection."""
+def run_plan(plan: Plan, *, mutant: str = "", events_max: int = EVENTS_MAX) -> tuple[Result, Run]:
+    """Run a plan, optionally with a mutant. Also returns the ``Run`` for inspection."""
     # A world is one large reference cycle: free the previous one now, and skip collections during the run.
     gc.collect()
     gc.disable()
@@ -28,17 +28,17 @@ def run_plan(plan: Plan, *, mutant: str = "", events_max: int = EVENTS_MAX) -> t
         gc.enable()
 
 
-def _run(plan: Plan, mutant: str, events_max: int) -> tuple[Result, Life]:
+def _run(plan: Plan, mutant: str, events_max: int) -> tuple[Result, Run]:
     with MUTANTS[mutant].plant() if mutant else nullcontext():
-        life = Life(plan)
-        agenda = life.world.agenda
+        run = Run(plan)
+        agenda = run.world.agenda
         agenda.events_max = events_max
         try:
             with watchdog(lambda: agenda.last_order):
-                return life.run(), life
+                return run.run(), run
         except Endless as endless:
-            failure = Failure("it does not end", life.world.now_ns, f"seed {plan.seed}: {endless}")
-            return life.result(failure, 0.0), life
+            failure = Failure("it does not end", run.world.now_ns, f"seed {plan.seed}: {endless}")
+            return run.result(failure, 0.0), run
 
 
 def shrink(plan: Plan, failure: Failure, *, mutant: str = "", tries_max: int = 200) -> Shrunk:

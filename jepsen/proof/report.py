@@ -12,9 +12,9 @@ from typing import Any
 from ...raft.core.options import SECOND
 from .coverage import Coverage
 from .faults import KINDS
-from .initial_states import HARD_STATES
-from .life import Result
+from .initial_states import INITIAL_STATES
 from .mutants import MUTANTS, Trial
+from .run import Result
 from .tally import OBSERVED
 
 
@@ -85,7 +85,7 @@ class Report:
             lines.append(f"{self.coverage.seeds} seeds were run, {seeds_min} are required")
         if self.virtual_hours < hours_min:
             lines.append(f"{self.virtual_hours:.1f} hours were simulated, {hours_min:g} are required")
-        lines += self.coverage.missing((*KINDS, *OBSERVED), HARD_STATES)
+        lines += self.coverage.missing((*KINDS, *OBSERVED), INITIAL_STATES)
         lines += [f"the mutant was not caught: {name}" for name in mutants if not self.caught(name)]
         return lines
 

@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
-from .life import Result
 from .mutants import MUTANTS, Mutant, Trial
 from .mutants.mutant import Check
 from .mutants.rare import RARE
 from .plan import Plan
 from .replay import replay_command, run_plan, shrink
 from .report import Report
+from .run import Result
 from .schedule import DIRECTED, NO_FOCUS, SHORT, USUAL, Scale, directed_seeds, plan_of
 from .shrink import Failure
 

@@ -15,7 +15,7 @@ from ...raft.core.options import MILLISECOND, SECOND
 from ..sim.streams import stream
 from .faults import KINDS
 from .faults.kind import log_uniform
-from .initial_states import HARD_STATES
+from .initial_states import INITIAL_STATES
 from .plan import Fault, Parameters, Plan
 
 
@@ -48,7 +48,7 @@ SHORT = Scale(quiet_heartbeats=12)
 
 OFTEN = {"resource.zombie": 0.65, "membership.in-partition": 0.3}
 """The minimum share of runs that include these kinds of fault."""
-HARD_STATE_SHARE = 0.4
+INITIAL_STATE_SHARE = 0.4
 FIVE_SHARE = 0.35
 CLIENTS_MAX = 4
 TIMES_MS = ((100, 1000), (330, 1000), (500, 1500), (500, 1500), (660, 2000), (800, 2400))
@@ -79,7 +79,7 @@ HORIZON_S = 20
 
 DIRECTED = {
     **{name: Focus(name, {"holders": HOLDERS * (name in HOLDER_KINDS), "think_ms": 300}) for name in KINDS},
-    **{name: Focus(hard_state=name) for name in sorted(HARD_STATES)},
+    **{name: Focus(hard_state=name) for name in sorted(INITIAL_STATES)},
     "observed.stale-holder": Focus("holder.pause", {"holders": HOLDERS}),
     "observed.upgrade": Focus("cluster.upgrade", {"level": 1}),
 }
@@ -99,7 +99,7 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
     holders = HOLDERS if focus is NO_FOCUS and seed % HOLDERS_EVERY == 2 else 0
     shape, content = stream(seed, "shape"), stream(seed, "faults")
     drawn = 5 if shape.random() < FIVE_SHARE else 3
-    hard_state = shape.choice(sorted(HARD_STATES)) if shape.random() < HARD_STATE_SHARE else ""
+    hard_state = shape.choice(sorted(INITIAL_STATES)) if shape.random() < INITIAL_STATE_SHARE else ""
     hard_state = focus.hard_state or hard_state
     clients = shape.randint(2, CLIENTS_MAX)
     safety_ns = _around(shape, scale.safety_ns)
@@ -107,7 +107,7 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
     on_end = settings.get("on_end", focus is NO_FOCUS and seed % ON_END_EVERY == 3)
     settings["on_end"] = int(on_end and not hard_state and settings["level"] >= 3)
     quiet_ns = _around(shape, scale.quiet_heartbeats * settings["heartbeat_ms"] * MILLISECOND)
-    for needed in HARD_STATES[hard_state].needs if hard_state else ():
+    for needed in INITIAL_STATES[hard_state].needs if hard_state else ():
         if needed not in settings["resources"].split():
             settings["resources"] += f" {needed}"
     faults = _faults(content, focus.kinds.split() or _subset(content), safety_ns, scale.pace_ns)

@@ -16,7 +16,7 @@ from ..sim.clients import Client
 from ..sim.disk import SimDisk
 from .contenders import Contenders
 from .damage import clear_faults, rot_somewhere
-from .looks import Looks
+from .fault_checks import FaultChecks
 from .operator import Operator
 from .subscribers import Subscribers
 from .tally import Tally
@@ -31,7 +31,7 @@ Links = list[tuple[str, str]]
 SUPERVISOR_EVERY_NS = 700 * MILLISECOND
 REFUSALS_MAX = 3
 """After this many failed starts a node is left to the operator."""
-UNDER_WAY_WITHIN_NS = 5 * SECOND
+IN_FLIGHT_WITHIN_NS = 5 * SECOND
 
 
 def between(one: list[str], other: list[str]) -> Links:
@@ -48,7 +48,7 @@ class Stage:
         self.happened: Counter[str] = previous.happened if previous else Counter()
         self.operator = Operator(self)
         self.contenders = Contenders(world, self.happened)
-        self.looks = Looks(self)
+        self.fault_checks = FaultChecks(self)
         self.over = False
         """True after the fault phase, which cancels delayed actions."""
         self.damaged: dict[str, None] = {}
@@ -57,20 +57,20 @@ class Stage:
         self.tally: Tally = previous.tally if previous else Tally(self.properties.ledger)
         if previous is None:
             self.properties.add(self.tally)
-        world.hooks.add(self.looks)
+        world.hooks.add(self.fault_checks)
         self.subscribers: Subscribers = previous.subscribers if previous else Subscribers(world)
         self.disaster: Disaster | None = None
         self.others: list[Client] = previous.others if previous else []
         """Clients that faults created, each for a single job."""
         self.sleepers: list[Client] = []
         """Clients that missed an answer, and retry only at the end of the run."""
-        self.put_back: dict[str, None] = {}
+        self.rolled_back: dict[str, None] = {}
         """Nodes restored from an old copy. The leader detects the lost entries and stops them on every start, so the
         operator must replace them."""
         self.wiped: dict[str, tuple[str, ...]] = {}
         """Nodes whose directories were wiped, with the peers that knew them."""
         self._base = world.network.settings
-        self._weathers: dict[object, dict[str, Any]] = {}
+        self._network_faults: dict[object, dict[str, Any]] = {}
         self._held: dict[str, None] = {}
         """Nodes that a fault keeps down."""
         self._ids: Counter[str] = previous._ids if previous else Counter()
@@ -134,8 +134,8 @@ class Stage:
         if not self.over:
             action(*arguments)
 
-    def when_effect_under_way(
-        self, kind: str, act: Callable[[str], object], *, within_ns: int = UNDER_WAY_WITHIN_NS
+    def when_effect_in_flight(
+        self, kind: str, act: Callable[[str], object], *, within_ns: int = IN_FLIGHT_WITHIN_NS
     ) -> bool:
         """Call ``act`` on the leader when it next has an effect in flight. The fault is counted then, so this always
         returns False."""
@@ -148,7 +148,7 @@ class Stage:
                 self.happened[kind] += 1
                 act(leader.name)
 
-        self.world.when_effect_under_way(leader.name, found, within_ns=within_ns)
+        self.world.when_effect_in_flight(leader.name, found, within_ns=within_ns)
         return False
 
     def at_elections(self, for_ns: int, act: Callable[[], object]) -> None:
@@ -211,24 +211,24 @@ class Stage:
         self.later(for_ns, self.mend, links)
         return bool(links)
 
-    def weather(self, for_ns: int, **settings: Any) -> None:
+    def degrade_network(self, for_ns: int, **settings: Any) -> None:
         """Change network settings for a while. Where two faults overlap, the later one wins."""
         key = object()
-        self._set_weather(key, settings)
-        self.later(for_ns, self._set_weather, key, {})
+        self._set_network_fault(key, settings)
+        self.later(for_ns, self._set_network_fault, key, {})
 
-    def _set_weather(self, key: object, settings: dict[str, Any]) -> None:
-        self._weathers[key] = settings
-        merged = {name: value for each in self._weathers.values() for name, value in each.items()}
+    def _set_network_fault(self, key: object, settings: dict[str, Any]) -> None:
+        self._network_faults[key] = settings
+        merged = {name: value for each in self._network_faults.values() for name, value in each.items()}
         self.world.network.set(self._base._replace(**merged))
 
     # -- resources ----------------------------------------------------------------------------------
 
-    def slow_ways(self, resource: OutsideResource, for_ns: int, **settings: Any) -> None:
+    def slow_resource(self, resource: OutsideResource, for_ns: int, **settings: Any) -> None:
         resource.settings = resource.spec.settings._replace(**settings)
-        self.later(for_ns, self.usual_ways)
+        self.later(for_ns, self.reset_resource_latency)
 
-    def usual_ways(self) -> None:
+    def reset_resource_latency(self) -> None:
         for resource in self.world.resources.values():
             resource.settings = resource.spec.settings
 
@@ -261,7 +261,7 @@ class Stage:
             self.world.campaign(name)
 
     @staticmethod
-    def fast_again(node: SimNode) -> None:
+    def restore_speed(node: SimNode) -> None:
         if node.up:
             node.process.loop.slow_down(0)
 
@@ -274,7 +274,7 @@ class Stage:
     def _restart_stopped(self) -> None:
         if not self._supervising:
             return
-        self.looks.strangers()
+        self.fault_checks.check_outsiders()
         for host in self.world.hosts.values():
             if host.node is None and host.name not in self._held and not self.is_off(host.name):
                 if host.refused is not None and host.name in self.damaged:
@@ -313,12 +313,12 @@ class Stage:
         done = rot_somewhere(self.world.hosts[name].disk, place, mask)
         if done:
             if name in self.properties.ledger.nodes:
-                self.looks.damaged(name, self.properties.ledger.nodes[name].disk)
+                self.fault_checks.damaged(name, self.properties.ledger.nodes[name].disk)
             self.properties.disk_changed(name, DiskFate.DAMAGED)
             self.damaged[name] = None
         return done
 
-    def all_have_met(self, name: str) -> bool:
+    def known_to_all(self, name: str) -> bool:
         """Whether all other members know this node's instance id, and so would reject a wiped disk."""
         nodes = {node.name: node for node in self.world.up()}
         return all(
@@ -335,21 +335,21 @@ class Stage:
 
     def is_lost(self, name: str) -> bool:
         """Whether the node must be removed, because it is wiped, rolled back, corrupt or absent."""
-        gone = (self.wiped, self.put_back, self.operator.absent)
+        gone = (self.wiped, self.rolled_back, self.operator.absent)
         return any(name in names for names in gone) or self.given_up(name)
 
     def restore_directory(self, name: str, copy: SimDisk, down_ns: int) -> None:
-        if not self.rests_on_others(name):
+        if not self.is_redundant(name):
             return
         self.happened["disk.old-copy"] += 1
         self.end(name, None, self.world.kill)
         self.world.hosts[name].disk.restore(copy)
         self.properties.disk_changed(name, DiskFate.RESTORED)
-        self.put_back[name] = None
+        self.rolled_back[name] = None
         self.wiped.pop(name, None)  # If the disk had been wiped, the copy brings back the identity that its peers know.
         self.later(down_ns, self.start, name)
 
-    def rests_on_others(self, name: str) -> bool:
+    def is_redundant(self, name: str) -> bool:
         """Whether this node's disk is redundant: all others follow one leader and hold every entry durably."""
         leader = self.world.leader()
         others = [other for other in self.members() if other != name]
@@ -379,7 +379,7 @@ class Stage:
             procedure.ended = True
         for client in (*self.others, *self.sleepers):
             client.abandon()
-        world.hooks.remove(self.looks)
+        world.hooks.remove(self.fault_checks)
         world.run_for(disaster.down_ns)
         recovery = disaster.recover(world)
         self.properties.begin_incarnation(recovery.last_index, recovery.last_term, forced=recovery.forced)
@@ -404,7 +404,7 @@ class Stage:
         world.network.heal()
         for name in list(world.clients_cut):
             world.mend_clients(name)
-        self.usual_ways()
+        self.reset_resource_latency()
         for resource in world.resources.values():
             resource.come_up()
             resource.go_on()
@@ -414,9 +414,9 @@ class Stage:
             clear_faults(host.disk)
             host.sync_extra_ns = 0
             host.set_rate(0)
-            world.syncs_go_on(host.name)
+            world.resume_syncs(host.name)
             if host.node is not None:
-                self.fast_again(host.node)
+                self.restore_speed(host.node)
                 if host.node.process.paused:
                     world.resume(host.name)
         self._held.clear()

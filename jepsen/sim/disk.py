@@ -78,7 +78,7 @@ class SimDisk:
         """Before the nth operation from now, call ``on_end`` and raise :class:`ProcessEnded`."""
         self._end_in, self._on_end = nth, on_end
 
-    def never_mind_the_end(self) -> None:
+    def cancel_end(self) -> None:
         """Cancel a pending :meth:`end_at`."""
         self._end_in = 0
 

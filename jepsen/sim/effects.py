@@ -122,8 +122,8 @@ class ResourceClient:
         settings = self._outside.settings
         drawn = self._chance.random()
         if drawn < settings.tail:
-            return settings.way_min_ns + tail_delay_ns(settings, self._chance)
-        return settings.way_min_ns + int(drawn * settings.way_spread_ns)
+            return settings.latency_min_ns + tail_delay_ns(settings, self._chance)
+        return settings.latency_min_ns + int(drawn * settings.latency_spread_ns)
 
 
 class QueryableClient(ResourceClient):

@@ -88,7 +88,7 @@ class ResourceCall(NamedTuple):
     """A leader of a later term had been elected when it arrived."""
 
     @property
-    def only_asks(self) -> bool:
+    def read_only(self) -> bool:
         """Whether it is read-only, and so needs no token."""
         return self.kind in READ_ONLY
 

@@ -50,8 +50,8 @@ class DiskSettings(NamedTuple):
 class ResourceSettings(NamedTuple):
     """``way`` is the one-way network latency, ``service`` the processing time."""
 
-    way_min_ns: int = 200_000
-    way_spread_ns: int = 800_000
+    latency_min_ns: int = 200_000
+    latency_spread_ns: int = 800_000
     tail: float = 0.002
     """The probability of a Pareto-distributed delay, which can outlast the caller's leadership."""
     tail_ns: int = 20 * MILLISECOND

@@ -208,7 +208,7 @@ class World:
             self._failure = error
             self.agenda.ready.appendleft(Handle(self.outside, _raise, (error,)))
 
-    def judge_end(self, node: SimNode, error: BaseException) -> None:
+    def check_exit(self, node: SimNode, error: BaseException) -> None:
         """Fail the run if a node exited with an error that no injected fault explains."""
         cause = error.__cause__
         broken_writer = isinstance(error, StorageError) and cause and not isinstance(cause, OSError | FencepostError)
@@ -248,7 +248,7 @@ class World:
             host.refused = error
             self._ended(host, f"refused to start: {error.code}: {error.message}")
             return
-        host.disk.never_mind_the_end()
+        host.disk.cancel_end()
         host.refused = None
         host.node = node
         raft = node.raft
@@ -311,7 +311,7 @@ class World:
     def _exits(self, node: SimNode, error: BaseException) -> None:
         """Exit after a fatal error, as the real process does."""
         if node.host.node is node:
-            self.judge_end(node, error)
+            self.check_exit(node, error)
             self._shut_down(node, f"exited: {getattr(error, 'code', type(error).__name__)}: {error}")
 
     def _shut_down(self, node: SimNode, why: str) -> None:
@@ -377,7 +377,7 @@ class World:
         self.trace.note(self.now_ns, name, "every callback takes", cost_ns)
         self.node(name).process.loop.slow_down(cost_ns)
 
-    def when_effect_under_way(self, name: str, action: Callable[[], object], *, within_ns: int) -> None:
+    def when_effect_in_flight(self, name: str, action: Callable[[], object], *, within_ns: int) -> None:
         """Run ``action`` as soon as the node has an effect in flight, if that happens within ``within_ns``."""
         node = self.node(name)
         if any(resource.under_way for resource in node.resources.values()):
@@ -398,10 +398,10 @@ class World:
     # -- disks --------------------------------------------------------------------------------------
 
     def hang_syncs(self, name: str) -> None:
-        """Make syncs that start from now on hang until :meth:`syncs_go_on`."""
+        """Make syncs that start from now on hang until :meth:`resume_syncs`."""
         self.hosts[name].syncs_hang = True
 
-    def syncs_go_on(self, name: str) -> None:
+    def resume_syncs(self, name: str) -> None:
         host = self.hosts[name]
         host.syncs_hang = False
         if host.node is not None:

@@ -63,7 +63,7 @@ def kind(name: str, *draws: Draw, weight: float = 1.0) -> Callable[[Act], Act]:
 # -- how parameters are drawn -------------------------------------------------------------------------
 
 
-def whom(*roles: str) -> Draw:
+def target_node(*roles: str) -> Draw:
     """Draw a target node: one of these roles, and a number that selects among the nodes in that role."""
     return lambda random: {"role": random.choice(roles), "pick": random.randrange(1000)}
 

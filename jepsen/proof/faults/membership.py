@@ -4,31 +4,44 @@ from __future__ import annotations
 
 from ....raft.core.options import MILLISECOND
 from ..stage import Stage, between
-from .kind import kind, lasting, number, one_of, whom
+from .kind import kind, lasting, number, one_of, target_node
 
-_FATE = one_of("then", "nothing", "nothing", "kill", "isolate", "pause", "power", "others", "part", "part")
+_INTERRUPTION = one_of("then", "nothing", "nothing", "kill", "isolate", "pause", "power", "others", "part", "part")
 """The fault that interrupts a change: one that hits the leader, a pause of all other nodes ("others"), or a partition
 between a majority of the old voters and the rest ("part").
 """
 
 
-@kind("membership.add", number("after_ms", 5, 500), _FATE, lasting(1000, 8000), weight=2)
+@kind("membership.add", number("after_ms", 5, 500), _INTERRUPTION, lasting(1000, 8000), weight=2)
 def add(stage: Stage, after_ms: int, then: str, for_ns: int) -> bool:
     """Add a learner, and promote it once it has caught up."""
     return stage.operator.add() and _and_then(stage, after_ms, then, for_ns)
 
 
-@kind("membership.remove", whom("leader", "follower", "any"), number("after_ms", 5, 500), _FATE, lasting(1000, 8000))
+@kind(
+    "membership.remove",
+    target_node("leader", "follower", "any"),
+    number("after_ms", 5, 500),
+    _INTERRUPTION,
+    lasting(1000, 8000),
+)
 def remove(stage: Stage, name: str, after_ms: int, then: str, for_ns: int) -> bool:
     """Remove a member, which may be the leader."""
     return stage.operator.remove(name) and _and_then(stage, after_ms, then, for_ns)
 
 
-@kind("membership.replace", number("count", 1, 2), number("after_ms", 5, 500), _FATE, lasting(1000, 8000), weight=2)
+@kind(
+    "membership.replace",
+    number("count", 1, 2),
+    number("after_ms", 5, 500),
+    _INTERRUPTION,
+    lasting(1000, 8000),
+    weight=2,
+)
 def replace(stage: Stage, count: int, after_ms: int, then: str, for_ns: int) -> bool:
     """Replace several members in one change, through a joint configuration."""
     # A joint configuration lasts only about one round trip, so the delay must be short.
-    stage.at_joint(after_ms * MILLISECOND // 50, _meanwhile, stage, then, for_ns)
+    stage.at_joint(after_ms * MILLISECOND // 50, _interrupt, stage, then, for_ns)
     return stage.operator.replace(count)
 
 
@@ -51,7 +64,14 @@ def in_partition(stage: Stage, pick: int, what: str, for_ns: int) -> bool:
     return bool(names) and stage.operator.remove(names[pick % len(names)])
 
 
-@kind("membership.transfer", number("pick", 0, 999), number("after_ms", 0, 300), _FATE, lasting(500, 5000), weight=2)
+@kind(
+    "membership.transfer",
+    number("pick", 0, 999),
+    number("after_ms", 0, 300),
+    _INTERRUPTION,
+    lasting(500, 5000),
+    weight=2,
+)
 def transfer(stage: Stage, pick: int, after_ms: int, then: str, for_ns: int) -> bool:
     """Ask the leader to transfer leadership, to a given node or to one of its choice."""
     return stage.operator.transfer(pick) and _and_then(stage, after_ms, then, for_ns)
@@ -84,11 +104,11 @@ def absent(stage: Stage) -> bool:
 
 
 def _and_then(stage: Stage, after_ms: int, then: str, for_ns: int) -> bool:
-    stage.later(after_ms * MILLISECOND, _meanwhile, stage, then, for_ns)
+    stage.later(after_ms * MILLISECOND, _interrupt, stage, then, for_ns)
     return True
 
 
-def _meanwhile(stage: Stage, then: str, for_ns: int) -> None:
+def _interrupt(stage: Stage, then: str, for_ns: int) -> None:
     """Inject the fault named by ``then``."""
     leader = stage.world.leader()
     if leader is None:

@@ -8,44 +8,44 @@ from ....raft.core.options import MILLISECOND, SECOND
 from ...sim.node import SimNode
 from ...sim.resource import OutsideResource
 from ..stage import Stage, between
-from .kind import kind, lasting, number, share, whom
+from .kind import kind, lasting, number, share, target_node
 
 # -- for all messages ---------------------------------------------------------------------------------
 
 
 @kind("network.loss", share("share", 0.01, 0.3), lasting(500, 15_000))
 def loss(stage: Stage, share: float, for_ns: int) -> None:
-    stage.weather(for_ns, loss=share)
+    stage.degrade_network(for_ns, loss=share)
 
 
 @kind("network.delay", share("share", 0.01, 0.3), number("tail_ms", 5, 800), lasting(500, 15_000))
 def delay(stage: Stage, share: float, tail_ms: int, for_ns: int) -> None:
     """Some messages arrive long after they were sent."""
     tail_ns = tail_ms * MILLISECOND
-    stage.weather(for_ns, tail=share, tail_ns=tail_ns)
+    stage.degrade_network(for_ns, tail=share, tail_ns=tail_ns)
 
 
 @kind("network.duplication", share("share", 0.02, 0.5), lasting(500, 15_000))
 def duplication(stage: Stage, share: float, for_ns: int) -> None:
-    stage.weather(for_ns, duplication=share)
+    stage.degrade_network(for_ns, duplication=share)
 
 
 @kind("network.reordering", number("spread_ms", 5, 200), lasting(500, 15_000))
 def reordering(stage: Stage, spread_ms: int, for_ns: int) -> None:
     """Messages overtake one another."""
     spread_ns = spread_ms * MILLISECOND
-    stage.weather(for_ns, ordered=False, delay_spread_ns=spread_ns)
+    stage.degrade_network(for_ns, ordered=False, delay_spread_ns=spread_ns)
 
 
 @kind("network.stale", share("share", 0.005, 0.05), lasting(1000, 15_000))
 def stale(stage: Stage, share: float, for_ns: int) -> None:
     """Duplicates of messages arrive seconds or minutes later, even after restarts and elections."""
-    stage.weather(for_ns, stale=share, stale_max_ns=120 * SECOND)
+    stage.degrade_network(for_ns, stale=share, stale_max_ns=120 * SECOND)
 
 
 @kind("network.corruption", share("share", 0.002, 0.05), lasting(500, 15_000))
 def corruption(stage: Stage, share: float, for_ns: int) -> None:
-    stage.weather(for_ns, corruption=share)
+    stage.degrade_network(for_ns, corruption=share)
 
 
 # -- for single links ---------------------------------------------------------------------------------
@@ -58,7 +58,7 @@ def partition(stage: Stage, pick: int, for_ns: int) -> bool:
     return stage.cut_for(for_ns, between(one, other))
 
 
-@kind("network.isolation", whom("leader", "leader", "any"), lasting(500, 20_000), weight=2)
+@kind("network.isolation", target_node("leader", "leader", "any"), lasting(500, 20_000), weight=2)
 def isolation(stage: Stage, name: str, for_ns: int) -> bool:
     """Cut all links of one node."""
     return stage.cut_for(for_ns, stage.links_of(name))
@@ -81,7 +81,7 @@ def long_tail(stage: Stage, leader: SimNode, resource: OutsideResource, count: i
     stage.later(for_ns, successor_goes)
 
 
-@kind("network.one-way", whom("leader", "any"), number("to", 0, 999), lasting(500, 20_000))
+@kind("network.one-way", target_node("leader", "any"), number("to", 0, 999), lasting(500, 20_000))
 def one_way(stage: Stage, name: str, to: int, for_ns: int) -> bool:
     """Cut one direction of one link, or all of a node's outgoing links, or all of its incoming links."""
     others = [other for other in stage.world.names if other != name]
@@ -118,7 +118,7 @@ def ring(stage: Stage, pick: int, for_ns: int) -> bool:
     return stage.cut_for(for_ns, links)
 
 
-@kind("network.flapping", whom("leader", "any"), number("period_ms", 50, 1500), number("times", 3, 12))
+@kind("network.flapping", target_node("leader", "any"), number("period_ms", 50, 1500), number("times", 3, 12))
 def flapping(stage: Stage, name: str, period_ms: int, times: int) -> None:
     """Repeatedly isolate a node and reconnect it."""
     links = stage.links_of(name)
@@ -128,7 +128,7 @@ def flapping(stage: Stage, name: str, period_ms: int, times: int) -> None:
         stage.later(turn * period_ns + period_ns // 2, stage.mend, links)
 
 
-@kind("network.half-open", whom("leader", "any"), number("to", 0, 999), lasting(1000, 20_000))
+@kind("network.half-open", target_node("leader", "any"), number("to", 0, 999), lasting(1000, 20_000))
 def half_open(stage: Stage, name: str, to: int, for_ns: int) -> bool:
     """A connection silently drops all messages without closing."""
     others = [other for other in stage.world.names if other != name]
@@ -140,14 +140,14 @@ def half_open(stage: Stage, name: str, to: int, for_ns: int) -> bool:
     return True
 
 
-@kind("network.reset", whom("leader", "any"))
+@kind("network.reset", target_node("leader", "any"))
 def reset(stage: Stage, name: str) -> None:
     """Reset all connections of one node."""
     for source, to in stage.links_of(name):
         stage.world.network.break_link(source, to)
 
 
-@kind("network.clients", whom("leader", "any"), lasting(500, 10_000))
+@kind("network.clients", target_node("leader", "any"), lasting(500, 10_000))
 def clients(stage: Stage, name: str, for_ns: int) -> None:
     """Partition a node from its clients, but not from its peers."""
     stage.world.cut_clients(name)

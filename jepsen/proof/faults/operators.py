@@ -17,7 +17,7 @@ from ...sim.resource import OutsideResource
 from ...sim.world import World
 from ..disaster import Disaster, Recovery, keep_disk, save_backup
 from ..stage import Stage
-from .kind import kind, lasting, number, one_of, whom
+from .kind import kind, lasting, number, one_of, target_node
 
 _BACKLOG = (number("which", 0, 999), number("count", 8, 24), number("pick", 0, 999))
 _DOWN = one_of("down_s", 1, 10, 200)
@@ -26,7 +26,7 @@ _DOWN = one_of("down_s", 1, 10, 200)
 def _build_backlog(stage: Stage, leader: SimNode, resource: OutsideResource, count: int, pick: int) -> None:
     """Slow a resource down and submit more than it can take. Many of the commands miss their deadlines."""
     random, now_ns = Random(pick), leader.loop.cluster_time_ns()
-    stage.slow_ways(resource, 3 * SECOND, way_min_ns=100 * MILLISECOND, way_spread_ns=200 * MILLISECOND)
+    stage.slow_resource(resource, 3 * SECOND, latency_min_ns=100 * MILLISECOND, latency_spread_ns=200 * MILLISECOND)
     for _ in range(count):
         soon_ns = now_ns + random.randint(50, 1000) * MILLISECOND
         not_before_ns, deadline_ns = random.choice(((0, 0), (0, soon_ns), (0, soon_ns), (soon_ns, 0)))
@@ -86,7 +86,7 @@ def backlog(stage: Stage, leader: SimNode, resource: OutsideResource, count: int
     ask_about_commands(stage, for_ns)
 
 
-@kind("operator.lagging-node", *_BACKLOG, whom("follower", "follower", "leader"))
+@kind("operator.lagging-node", *_BACKLOG, target_node("follower", "follower", "leader"))
 def lagging_node(stage: Stage, leader: SimNode, name: str, resource: OutsideResource, count: int, pick: int) -> None:
     """Isolate a node that has dead letters. It keeps answering clients while the rest of the cluster redrives them."""
     for_ns = 3 * SECOND + 2 * stage.world.options.election_timeout
@@ -176,7 +176,7 @@ def many_claims(stage: Stage, leader: SimNode, resource: OutsideResource) -> boo
 
     stage.submit_at(leader.name, resource.name, "", operation_id)
     stage.others.append(client)
-    return stage.when_effect_under_way("operator.many-claims", cut_off, within_ns=SECOND)
+    return stage.when_effect_in_flight("operator.many-claims", cut_off, within_ns=SECOND)
 
 
 @kind("cluster.upgrade")
@@ -206,7 +206,7 @@ def restore(
     return False
 
 
-@kind("cluster.force", *_BACKLOG, number("after_ms", 20, 1000), _DOWN, whom("any"))
+@kind("cluster.force", *_BACKLOG, number("after_ms", 20, 1000), _DOWN, target_node("any"))
 def force(
     stage: Stage,
     leader: SimNode,

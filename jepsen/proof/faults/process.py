@@ -5,10 +5,10 @@ from __future__ import annotations
 from ....raft.core.options import MILLISECOND, SECOND
 from ...sim.node import SimNode
 from ..stage import Stage
-from .kind import kind, lasting, number, one_of, whom
+from .kind import kind, lasting, number, one_of, target_node
 
 
-@kind("process.kill", whom("leader", "follower", "any"), lasting(20, 10_000), weight=2)
+@kind("process.kill", target_node("leader", "follower", "any"), lasting(20, 10_000), weight=2)
 def kill(stage: Stage, name: str, for_ns: int) -> bool:
     return stage.end(name, for_ns, stage.world.kill)
 
@@ -19,21 +19,21 @@ def kill_all(stage: Stage, for_ns: int) -> bool:
     return stage.end_all(for_ns, stage.world.kill)
 
 
-@kind("process.kill-starting", whom("leader", "any"), number("cut_at", 1, 40), lasting(20, 1000))
+@kind("process.kill-starting", target_node("leader", "any"), number("cut_at", 1, 40), lasting(20, 1000))
 def kill_starting(stage: Stage, name: str, cut_at: int, for_ns: int) -> None:
     """Kill a node, and kill it again while it recovers its disk."""
     stage.end(name, None, stage.world.kill)
     stage.later(for_ns, stage.start, name, cut_at, False)
 
 
-@kind("process.stop", whom("leader", "any"), lasting(100, 5000))
+@kind("process.stop", target_node("leader", "any"), lasting(100, 5000))
 def stop(stage: Stage, name: str, for_ns: int) -> bool:
     """Shut a node down gracefully, and restart it later."""
     return stage.end(name, for_ns, stage.world.stop)
 
 
-@kind("process.pause-long", whom("leader", "leader", "any"), lasting(1000, 20_000), weight=2)
-@kind("process.pause-short", whom("leader", "any"), lasting(5, 500))
+@kind("process.pause-long", target_node("leader", "leader", "any"), lasting(1000, 20_000), weight=2)
+@kind("process.pause-short", target_node("leader", "any"), lasting(5, 500))
 def pause(stage: Stage, name: str, for_ns: int) -> None:
     """A long pause outlasts any lease, and the election of a successor."""
     stage.world.pause(name, for_ns)
@@ -42,30 +42,30 @@ def pause(stage: Stage, name: str, for_ns: int) -> None:
 @kind("process.pause-in-effect", lasting(1000, 15_000), weight=2)
 def pause_in_effect(stage: Stage, for_ns: int) -> bool:
     """Pause the leader while it has a call to a resource in flight."""
-    return stage.when_effect_under_way("process.pause-in-effect", lambda name: stage.world.pause(name, for_ns))
+    return stage.when_effect_in_flight("process.pause-in-effect", lambda name: stage.world.pause(name, for_ns))
 
 
 @kind("process.kill-in-effect", lasting(20, 5000))
 def kill_in_effect(stage: Stage, for_ns: int) -> bool:
     """Kill the leader after it starts an effect and before it logs the outcome."""
-    return stage.when_effect_under_way("process.kill-in-effect", lambda name: stage.end(name, for_ns, stage.world.kill))
+    return stage.when_effect_in_flight("process.kill-in-effect", lambda name: stage.end(name, for_ns, stage.world.kill))
 
 
-@kind("process.slow", whom("leader", "any"), number("cost_us", 20, 3000), lasting(500, 8000))
+@kind("process.slow", target_node("leader", "any"), number("cost_us", 20, 3000), lasting(500, 8000))
 def slow(stage: Stage, name: str, cost_us: int, for_ns: int) -> None:
     """Every callback of the node's loop takes a while."""
     node = stage.world.node(name)
     stage.world.slow_down(name, cost_us * 1000)
-    stage.later(for_ns, stage.fast_again, node)
+    stage.later(for_ns, stage.restore_speed, node)
 
 
-@kind("process.block", whom("leader", "leader", "any"), lasting(20, 6000))
+@kind("process.block", target_node("leader", "leader", "any"), lasting(20, 6000))
 def block(stage: Stage, name: str, for_ns: int) -> None:
     """Block the node's event loop with one long callback, like a garbage collection."""
     stage.world.block(name, for_ns)
 
 
-@kind("process.block-effects", whom("leader"), lasting(50, 6000), weight=2)
+@kind("process.block-effects", target_node("leader"), lasting(50, 6000), weight=2)
 def block_effects(stage: Stage, name: str, for_ns: int) -> None:
     """A handler blocks the effects thread, while the node's event loop keeps running."""
     stage.world.block_effects(name, for_ns)
@@ -102,7 +102,7 @@ def contest(stage: Stage, leader: SimNode, spread_ms: int, how: str, late: int, 
     if late:
         # Delay some votes until long after their election has ended.
         timeout_ns = stage.world.options.election_timeout
-        stage.weather(4 * timeout_ns, tail=0.5, tail_ns=timeout_ns // 3, tail_max_ns=3 * timeout_ns)
+        stage.degrade_network(4 * timeout_ns, tail=0.5, tail_ns=timeout_ns // 3, tail_max_ns=3 * timeout_ns)
     others = [node.name for node in stage.world.up() if node is not leader]
     wait_ns = stage.world.options.election_timeout + stage.world.options.heartbeat_interval
     for place, name in enumerate(others):
@@ -110,7 +110,7 @@ def contest(stage: Stage, leader: SimNode, spread_ms: int, how: str, late: int, 
         stage.later(wait_ns + after_ns, stage.campaign, name)
 
 
-@kind("process.campaign", whom("follower", "any"), number("after_ms", 0, 50))
+@kind("process.campaign", target_node("follower", "any"), number("after_ms", 0, 50))
 def campaign(stage: Stage, name: str, after_ms: int) -> None:
     """A node starts an election although the leader is healthy."""
     stage.later(after_ms * MILLISECOND, stage.campaign, name)

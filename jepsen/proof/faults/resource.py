@@ -5,7 +5,7 @@ from __future__ import annotations
 from ....raft.core.options import MILLISECOND, SECOND
 from ...sim.resource import OutsideResource
 from ..stage import Stage
-from .kind import kind, lasting, number, one_of, share, whom
+from .kind import kind, lasting, number, one_of, share, target_node
 
 _WHICH = number("which", 0, 999)
 
@@ -32,14 +32,14 @@ def hang(stage: Stage, resource: OutsideResource, for_ns: int) -> None:
 @kind("resource.slow", _WHICH, number("way_ms", 5, 2000), lasting(500, 10_000))
 def slow(stage: Stage, resource: OutsideResource, way_ms: int, for_ns: int) -> None:
     way_ns = way_ms * MILLISECOND
-    stage.slow_ways(resource, for_ns, way_min_ns=way_ns // 4, way_spread_ns=way_ns)
+    stage.slow_resource(resource, for_ns, latency_min_ns=way_ns // 4, latency_spread_ns=way_ns)
 
 
 @kind("resource.late-calls", _WHICH, share("tail", 0.1, 0.6), number("tail_ms", 500, 4000), lasting(1000, 15_000))
 def late_calls(stage: Stage, resource: OutsideResource, tail: float, tail_ms: int, for_ns: int) -> None:
     """Some calls arrive seconds later, and so do some answers."""
     tail_ns = tail_ms * MILLISECOND
-    stage.slow_ways(resource, for_ns, tail=tail, tail_ns=tail_ns)
+    stage.slow_resource(resource, for_ns, tail=tail, tail_ns=tail_ns)
 
 
 @kind("resource.answers-lost", _WHICH, number("count", 1, 5), one_of("told", 0, 1))
@@ -48,7 +48,7 @@ def answers_lost(stage: Stage, resource: OutsideResource, count: int, told: int)
     resource.lose_answers(count, told=bool(told))
 
 
-@kind("resource.unreached", _WHICH, whom("leader", "leader", "any"), lasting(500, 15_000))
+@kind("resource.unreached", _WHICH, target_node("leader", "leader", "any"), lasting(500, 15_000))
 def unreached(stage: Stage, name: str, resource: OutsideResource, for_ns: int) -> None:
     """Partition one node from the resource."""
     resource.unreached[name] = None
@@ -78,10 +78,10 @@ def zombie(stage: Stage, tenths: int, gone: str, for_ns: int) -> bool:
     # The delay is 2.2 to 4.5 election timeouts, which is enough to elect a successor.
     way_ns = tenths * stage.world.options.election_timeout // 10
     for each in stage.world.resources.values():
-        stage.slow_ways(each, SECOND, way_min_ns=way_ns, way_spread_ns=way_ns // 4)
+        stage.slow_resource(each, SECOND, latency_min_ns=way_ns, latency_spread_ns=way_ns // 4)
 
     def act(name: str) -> None:
-        stage.usual_ways()
+        stage.reset_resource_latency()
         if gone == "isolated":
             stage.cut_for(for_ns, stage.links_of(name))
         elif gone == "paused":
@@ -92,4 +92,4 @@ def zombie(stage: Stage, tenths: int, gone: str, for_ns: int) -> bool:
             stage.cut_for(for_ns, [(other, name) for other in stage.world.names if other != name])
 
     stage.submit_at(leader.name, stage.resource(tenths).name, "")  # The load may have nothing to execute just now.
-    return stage.when_effect_under_way("resource.zombie", act, within_ns=SECOND)
+    return stage.when_effect_in_flight("resource.zombie", act, within_ns=SECOND)

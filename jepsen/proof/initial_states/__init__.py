@@ -6,6 +6,6 @@ Each state is the result of a legal history. The real stores write it to the dis
 from __future__ import annotations
 
 from . import commands, logs, members, snapshots
-from .past import HARD_STATES, HardState
+from .past import INITIAL_STATES, InitialState
 
-__all__ = ["HARD_STATES", "HardState", "commands", "logs", "members", "snapshots"]
+__all__ = ["INITIAL_STATES", "InitialState", "commands", "logs", "members", "snapshots"]

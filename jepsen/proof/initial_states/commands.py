@@ -9,10 +9,10 @@ from ....raft.outbox.transitions import Verdict
 from ....raft.ports import Attempt, Guarantee
 from ...sim.clock import WALL_CLOCK_NS
 from ...sim.resource import OutsideResource
-from .past import Disk, Log, Past, hard_state
+from .past import Disk, Log, Past, initial_state
 
 
-def _office(past: Past, log: Log, term: int, node: str) -> FencingToken:
+def _become_leader(past: Past, log: Log, term: int, node: str) -> FencingToken:
     """Append what a new leader writes: its no-op and an activation for each resource."""
     token = past.lead(term, node)
     log.no_op(term)
@@ -47,24 +47,24 @@ def _everywhere(past: Past, log: Log, term: int, leader: str, *, back: int = 0) 
         past.disks[name] = Disk(held, term, leader, commit_index=known)
 
 
-@hard_state("dispatch-without-outcome")
+@initial_state("dispatch-without-outcome")
 def dispatch_without_outcome(past: Past) -> None:
     """The leader committed dispatch entries and died before it called the resources."""
     leader, log = past.names[0], Log()
-    token = _office(past, log, 1, leader)
+    token = _become_leader(past, log, 1, leader)
     for number, resource in enumerate(past.world.resources.values()):
         index, _ = _command(log, 1, number, resource)
         _dispatch(log, token, resource, index)
     _everywhere(past, log, 1, leader, back=1)
 
 
-@hard_state("effect-unrecorded")
+@initial_state("effect-unrecorded")
 def effect_unrecorded(past: Past) -> None:
     """The resources applied commands, but the leader died before logging the outcomes. At a fenced resource the
     dispatch entry is missing too.
     """
     leader, log = past.names[0], Log()
-    token = _office(past, log, 1, leader)
+    token = _become_leader(past, log, 1, leader)
     for number, resource in enumerate(past.world.resources.values()):
         index, command = _command(log, 1, number, resource, "lane1")
         if resource.spec.guarantee is not Guarantee.FENCED:
@@ -74,12 +74,12 @@ def effect_unrecorded(past: Past) -> None:
     _everywhere(past, log, 1, leader)
 
 
-@hard_state("in-doubt", "naked")
+@initial_state("in-doubt", "naked")
 def in_doubt(past: Past) -> None:
     """The leader died during a call to a naked resource, and its successor marked the command as in doubt."""
     first, second = past.names[0], past.names[1]
     log = Log()
-    token = _office(past, log, 1, first)
+    token = _become_leader(past, log, 1, first)
     naked = next(each for each in past.world.resources.values() if each.spec.guarantee is Guarantee.NAKED)
     index, command = _command(log, 1, 1, naked, "lane1")
     _dispatch(log, token, naked, index)
@@ -87,15 +87,15 @@ def in_doubt(past: Past) -> None:
         past.call(naked, "execute", token, first, (_attempt(log, index, command),))
     _command(log, 1, 2, naked, "lane1")
     _command(log, 1, 3, naked)
-    _office(past, log, 2, second)
+    _become_leader(past, log, 2, second)
     _everywhere(past, log, 2, second)
 
 
-@hard_state("retry-waiting")
+@initial_state("retry-waiting")
 def retry_waiting(past: Past) -> None:
     """An attempt has failed, and the log schedules a retry for a later time."""
     leader, log = past.names[0], Log()
-    token = _office(past, log, 1, leader)
+    token = _become_leader(past, log, 1, leader)
     resource = next(iter(past.world.resources.values()))
     index, _ = _command(log, 1, 1, resource, "lane1")
     _dispatch(log, token, resource, index)
@@ -105,11 +105,11 @@ def retry_waiting(past: Past) -> None:
     _everywhere(past, log, 1, leader)
 
 
-@hard_state("dead-lane-head")
+@initial_state("dead-lane-head")
 def dead_lane_head(past: Past) -> None:
     """The first command of a lane is a dead letter, and the following ones have not started."""
     leader, log = past.names[0], Log()
-    token = _office(past, log, 1, leader)
+    token = _become_leader(past, log, 1, leader)
     resource = next(iter(past.world.resources.values()))
     index, _ = _command(log, 1, 1, resource, "lane1")
     for number in (2, 3):

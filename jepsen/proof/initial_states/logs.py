@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import groupby
 
-from .past import Disk, Log, Past, hard_state
+from .past import Disk, Log, Past, initial_state
 
 # The logs of figure 7 of the Raft paper, as terms: the leader of term 8 and the followers (a) to (f).
 _FIGURE_7 = {
@@ -70,10 +70,10 @@ def _may_vote(terms: tuple[int, ...], candidate: tuple[int, ...], term: int) -> 
 
 
 for _letter in "abcdef":
-    hard_state(f"figure-7{_letter}")(lambda past, letter=_letter: _figure_7(past, letter))  # type: ignore[misc]
+    initial_state(f"figure-7{_letter}")(lambda past, letter=_letter: _figure_7(past, letter))  # type: ignore[misc]
 
 
-@hard_state("no-op-uncommitted")
+@initial_state("no-op-uncommitted")
 def no_op_uncommitted(past: Past) -> None:
     """A leader was elected, and only its own disk has its no-op."""
     first, *others = past.names
@@ -85,7 +85,7 @@ def no_op_uncommitted(past: Past) -> None:
         past.disks[name] = Disk(log, 2, first, commit_index=past.random.randint(0, 5))
 
 
-@hard_state("figure-8")
+@initial_state("figure-8")
 def figure_8(past: Past) -> None:
     """An entry of an old term is on a majority and not committed: the next leader may still overwrite it.
 
@@ -107,7 +107,7 @@ def figure_8(past: Past) -> None:
             past.disks[name] = Disk(log, 4, leader, commit_index=1)
 
 
-@hard_state("high-term-isolated")
+@initial_state("high-term-isolated")
 def high_term_isolated(past: Past) -> None:
     """A node was isolated without pre-vote, so it has a very high term and an old log."""
     *others, alone = past.names
@@ -118,7 +118,7 @@ def high_term_isolated(past: Past) -> None:
     past.disks[alone] = Disk(log, 40 + past.random.randint(0, 50), alone, commit_index=2)
 
 
-@hard_state("vote-newer-than-log")
+@initial_state("vote-newer-than-log")
 def vote_newer_than_log(past: Past) -> None:
     """A split vote: all nodes have voted in a term that has no entries."""
     log = Log().extended(1, 6)
@@ -128,7 +128,7 @@ def vote_newer_than_log(past: Past) -> None:
         past.disks[name] = Disk(log.up_to(5 + place % 2 * 2), 5, voted_for, commit_index=5)
 
 
-@hard_state("long-old-suffix")
+@initial_state("long-old-suffix")
 def long_old_suffix(past: Past) -> None:
     """A deposed leader has many uncommitted entries. The other nodes have committed fewer entries of a newer term."""
     *others, alone = past.names

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ....raft.core.configuration import Configuration
-from .past import Disk, Log, Past, hard_state
+from .past import Disk, Log, Past, initial_state
 
 
 def _joint(past: Past) -> Configuration:
@@ -13,7 +13,7 @@ def _joint(past: Past) -> Configuration:
     return Configuration(names[:stay], names, (), names[stay:], auto_leave=True)
 
 
-@hard_state("joint-uncommitted")
+@initial_state("joint-uncommitted")
 def joint_uncommitted(past: Past) -> None:
     """A joint configuration is in the leader's log and nowhere else."""
     first, *others = past.names
@@ -26,7 +26,7 @@ def joint_uncommitted(past: Past) -> None:
         past.disks[name] = Disk(log, 1, first, commit_index=past.random.randint(1, 4))
 
 
-@hard_state("joint-committed")
+@initial_state("joint-committed")
 def joint_committed(past: Past) -> None:
     """A joint configuration is committed, and the leader died before leaving it."""
     log = Log().extended(1, 3)
@@ -36,7 +36,7 @@ def joint_committed(past: Past) -> None:
         past.disks[name] = Disk(log, 1, past.names[0], commit_index=index if name == past.names[0] else index - 1)
 
 
-@hard_state("configuration-on-minority")
+@initial_state("configuration-on-minority")
 def configuration_on_minority(past: Past) -> None:
     """One node has an uncommitted configuration entry, and the others have elected a leader without it."""
     first, *others = past.names

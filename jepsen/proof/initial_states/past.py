@@ -7,8 +7,7 @@ from random import Random
 from typing import NamedTuple
 
 from ....raft.core.configuration import Configuration, encode_configuration
-from ....raft.core.entry import Entry, EntryKind, Snapshot
-from ....raft.core.entry import HardState as TermAndVote
+from ....raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from ....raft.core.events import Persist
 from ....raft.core.options import MILLISECOND, SECOND
 from ....raft.core.token import FencingToken
@@ -82,7 +81,7 @@ class Disk(NamedTuple):
     commit_index: int = 0
     snapshot_at: int = 0
     """The last index covered by a snapshot; 0 if there is none."""
-    begins_behind: int = 0
+    compacted_to: int = 0
     """Entries up to this index have been compacted."""
 
 
@@ -159,17 +158,17 @@ class Past:
         store.start_stepped(lambda sequence: None, _raise)
         snapshot = self._write_snapshot(directory, disk) if disk.snapshot_at else None
         entries = disk.log.entries
-        if snapshot is not None and disk.begins_behind >= disk.snapshot_at:
-            writes = [Persist(1, TermAndVote(disk.term, disk.voted_for), 0, [], 0, reset=snapshot)]
+        if snapshot is not None and disk.compacted_to >= disk.snapshot_at:
+            writes = [Persist(1, HardState(disk.term, disk.voted_for), 0, [], 0, reset=snapshot)]
             entries = entries[disk.snapshot_at :]
         else:
-            writes = [Persist(1, TermAndVote(disk.term, disk.voted_for), 0, [], 0)]
+            writes = [Persist(1, HardState(disk.term, disk.voted_for), 0, [], 0)]
         for start in range(0, len(entries), 4):
             part = entries[start : start + 4]
             known = min(disk.commit_index, part[-1].index)
             writes.append(Persist(len(writes) + 1, None, 0, part, known))
-        if snapshot is not None and disk.begins_behind and disk.begins_behind < disk.snapshot_at:
-            writes.append(Persist(len(writes) + 1, None, 0, [], disk.commit_index, compact_to=disk.begins_behind))
+        if snapshot is not None and disk.compacted_to and disk.compacted_to < disk.snapshot_at:
+            writes.append(Persist(len(writes) + 1, None, 0, [], disk.commit_index, compact_to=disk.compacted_to))
         for write in writes:
             store.append(write)
             store.step()
@@ -189,22 +188,22 @@ def _raise(error: BaseException) -> None:
     raise error
 
 
-class HardState(NamedTuple):
+class InitialState(NamedTuple):
     name: str
     build: Callable[[Past], None]
     needs: tuple[str, ...]
     """The resources that this state requires."""
 
 
-HARD_STATES: dict[str, HardState] = {}
+INITIAL_STATES: dict[str, InitialState] = {}
 """All initial states, by name."""
 
 
-def hard_state(name: str, *needs: str) -> Callable[[Callable[[Past], None]], Callable[[Past], None]]:
+def initial_state(name: str, *needs: str) -> Callable[[Callable[[Past], None]], Callable[[Past], None]]:
     """Register the decorated function as the builder of an initial state."""
 
     def enter(build: Callable[[Past], None]) -> Callable[[Past], None]:
-        HARD_STATES[name] = HardState(name, build, needs)
+        INITIAL_STATES[name] = InitialState(name, build, needs)
         return build
 
     return enter
@@ -213,5 +212,5 @@ def hard_state(name: str, *needs: str) -> Callable[[Callable[[Past], None]], Cal
 def begin(world: World, name: str, random: Random) -> None:
     """Write the named initial state to the disks and resources of a world whose nodes have not started."""
     past = Past(world, random)
-    HARD_STATES[name].build(past)
+    INITIAL_STATES[name].build(past)
     past.write()

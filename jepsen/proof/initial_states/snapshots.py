@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from .past import Disk, Log, Past, hard_state
+from .past import Disk, Log, Past, initial_state
 
 
-@hard_state("snapshot-conflicting-suffix")
+@initial_state("snapshot-conflicting-suffix")
 def snapshot_conflicting_suffix(past: Past) -> None:
     """A follower's log conflicts with the others' logs at an index that they have compacted."""
     *others, behind = past.names
@@ -21,17 +21,17 @@ def snapshot_conflicting_suffix(past: Past) -> None:
             others[0],
             commit_index=good.last_index,
             snapshot_at=good.last_index - 2,
-            begins_behind=good.last_index - 2,
+            compacted_to=good.last_index - 2,
         )
     past.disks[behind] = Disk(conflicting, 1, behind, commit_index=3)
 
 
-@hard_state("behind-compacted-log")
+@initial_state("behind-compacted-log")
 def behind_compacted_log(past: Past) -> None:
     """A follower was down while the others took snapshots and compacted their logs."""
     *others, behind = past.names
     log = Log().extended(1, 40)
     past.lead(1, others[0])
     for name in others:
-        past.disks[name] = Disk(log, 1, others[0], commit_index=41, snapshot_at=38, begins_behind=38)
+        past.disks[name] = Disk(log, 1, others[0], commit_index=41, snapshot_at=38, compacted_to=38)
     past.disks[behind] = Disk(log.up_to(past.random.randint(1, 5)), 1, others[0], commit_index=1)

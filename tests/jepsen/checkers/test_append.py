@@ -12,7 +12,7 @@ from .recorder import record
 
 LEGAL = {
     "nothing happened": (),
-    "null and empty are one": (read(1, None, 1, 2), read(1, "", 3, 4)),
+    "null equals empty": (read(1, None, 1, 2), read(1, "", 3, 4)),
     "in order": (append(1, "a", 1, 2), append(1, "b", 3, 4), read(1, "ab", 5, 6)),
     "concurrent, in either order": (append(1, "a", 1, 9), append(2, "b", 1, 9), read(3, "ba", 10, 11)),
     "a read between two": (append(1, "a", 1, 9), append(2, "b", 1, 9), read(3, "b", 2, 8), read(3, "ba", 10, 11)),
@@ -30,8 +30,13 @@ LEGAL = {
     "written, and appended elsewhere": (
         *(write(1, "xa", 1, 2), read(2, "xa", 3, 4), write(1, "x", 5, 6), write(1, "y", 7, 8), append(1, "a", 9, 10)),
     ),
-    "nobody looks": (append(1, "a", 1, 9), append(2, "b", 1, 9), append(3, "c", 1, 9)),
-    "nobody looks any more": (append(1, "a", 1, 2), read(1, "a", 3, 4), append(2, "b", 5, 9), append(3, "c", 5, 9)),
+    "no reads": (append(1, "a", 1, 9), append(2, "b", 1, 9), append(3, "c", 1, 9)),
+    "appends after the last read": (
+        append(1, "a", 1, 2),
+        read(1, "a", 3, 4),
+        append(2, "b", 5, 9),
+        append(3, "c", 5, 9),
+    ),
 }
 
 ILLEGAL = {

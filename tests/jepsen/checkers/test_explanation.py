@@ -9,7 +9,7 @@ from fencepost.jepsen.checkers import Append, Judgement, Model, Operation, Regis
 from .building import append, apply, done, info, judge, read, write
 from .objects import KINDS
 from .oracle import explains, linearizable
-from .oracle_helpers import small
+from .small_histories import small
 
 
 def test_explanation_has_blocked_operation_order_and_state() -> None:

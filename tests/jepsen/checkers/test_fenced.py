@@ -8,7 +8,7 @@ from fencepost.jepsen.checkers import Fenced, FenceProperty, Operation, Verdict,
 from fencepost.raft.core.token import FencingToken
 
 from .building import apply, done, fail, info, judge
-from .oracle_helpers import small
+from .small_histories import small
 
 LEGAL = {
     "nothing happened": (),
@@ -20,7 +20,10 @@ LEGAL = {
     "the old one may be first while both are under way": (
         *(apply(2, 6, "b", "accepted", 1, 9), apply(1, 5, "a", "accepted", 2, 3)),
     ),
-    "or late": (apply(2, 6, "b", "accepted", 1, 9), apply(1, 5, "a", "stale", 2, 3)),
+    "the old one may be refused while both are under way": (
+        apply(2, 6, "b", "accepted", 1, 9),
+        apply(1, 5, "a", "stale", 2, 3),
+    ),
     "known under another token": (apply(1, 5, "a", "accepted", 1, 2), apply(2, 6, "a", "duplicate", 3, 4)),
     "a duplicate fences as well": (
         *(apply(1, 5, "a", "accepted", 1, 2), apply(2, 6, "a", "duplicate", 3, 4), apply(1, 5, "b", "stale", 5, 6)),

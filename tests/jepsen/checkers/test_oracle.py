@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from .objects import KINDS
-from .oracle_helpers import Make, compare, near, small
+from .small_histories import Make, compare, near, small
 
 HISTORIES = 500
 PROVE_HISTORIES = 8_000

@@ -20,12 +20,12 @@ from ...raft.core.planting import planted
 from . import test_append, test_explanation, test_fenced, test_register, test_settle
 from .building import judge
 from .objects import KINDS
-from .oracle_helpers import compare, near, small
+from .small_histories import compare, near, small
 
 pytestmark = pytest.mark.endure
 
 
-def by_hand() -> None:
+def handwritten_histories() -> None:
     """Check all hand-written histories of registers, strings, lists and fenced resources."""
     for history in test_register.LEGAL.values():
         assert judge(Register(), *history).verdict is Verdict.OK
@@ -42,7 +42,7 @@ def by_hand() -> None:
         assert judge(Fenced(), *history).verdict is Verdict.ILLEGAL
 
 
-def by_definition() -> None:
+def oracle_comparison() -> None:
     for name in KINDS:
         compare(0, 300, name, small)
         compare(0, 300, name, near)
@@ -63,29 +63,35 @@ FAULTS = (
         search._Search._link,
         "events.append((operation.invoke, 0, i))",
         "events.append((-inf, 0, i))",
-        by_hand,
+        handwritten_histories,
     ),
     Fault(
         "nothing is concurrent",
         search._Search._link,
         "events.append((inf if operation.return_ is None else operation.return_, 1, self._n + i))",
         "events.append((operation.invoke, 1, self._n + i))",
-        by_hand,
+        handwritten_histories,
     ),
     Fault(
-        "what touches is in order",
+        "touching intervals count as sequential",
         search._Search._link,
         "events.append((operation.invoke, 0, i))",
         "events.append((operation.invoke, 2, i))",
-        by_hand,
+        handwritten_histories,
     ),
-    Fault("a process has no order of its own", search._own_order, "after[i] = 1 << before", "after[i] = 0", by_hand),
+    Fault(
+        "a process has no order of its own",
+        search._own_order,
+        "after[i] = 1 << before",
+        "after[i] = 0",
+        handwritten_histories,
+    ),
     Fault(
         "the log has no order",
         search._Search._in_log,
         "if operation.position",
         "if False and operation.position",
-        by_definition,
+        oracle_comparison,
     ),
     # -- outcomes
     Fault(
@@ -93,56 +99,68 @@ FAULTS = (
         search._Search.__init__,
         "[operation.status is Status.INFO for operation in operations]",
         "[False for operation in operations]",
-        by_hand,
+        handwritten_histories,
     ),
     Fault(
         "an unknown outcome is a failure",
         search._Search._counts,
         "status is not Status.FAIL and",
         "status is Status.DONE and",
-        by_hand,
+        handwritten_histories,
     ),
-    Fault("a failure is a success", search._Search._counts, "status is not Status.FAIL and", "", by_hand),
+    Fault("a failure is a success", search._Search._counts, "status is not Status.FAIL and", "", handwritten_histories),
     Fault(
         "a settled outcome is still unknown",
         search._Search.__init__,
         "[operation.status is Status.INFO for",
         "[operation.status is not Status.OK for",
-        by_hand,
+        handwritten_histories,
     ),
     Fault(
         "the answer of an unknown cas is believed",
         Register.step,
         "if answered and operation.out is not",
         "if operation.out is not",
-        by_hand,
+        handwritten_histories,
     ),
     # -- the search
-    Fault("the memory forgets the state", search._Search._was_visited, "(done, state)", "(done, None)", by_hand),
     Fault(
-        "the memory takes more unknown outcomes for fewer",
+        "the visited set ignores the state",
+        search._Search._was_visited,
+        "(done, state)",
+        "(done, None)",
+        handwritten_histories,
+    ),
+    Fault(
+        "the visited set compares subsets the wrong way round",
         search._Search._was_visited,
         "not before & ~used",
         "not used & ~before",
-        by_hand,
+        handwritten_histories,
     ),
-    Fault("twins ask for anything", search._twins, "(operation.op, operation.value)", "(operation.op, None)", by_hand),
+    Fault(
+        "unknown operations with different values count as identical",
+        search._twins,
+        "(operation.op, operation.value)",
+        "(operation.op, None)",
+        handwritten_histories,
+    ),
     Fault(
         "a return taken out is never put back",
         search._Search._backtrack,
         "self._relink(self._n + i)",
         "pass",
-        by_hand,
+        handwritten_histories,
     ),
     Fault(
-        "what was forced is tried otherwise, what was chosen is not",
+        "backtracking stops at forced moves instead of choices",
         search._Search._backtrack,
         "if not forced:",
         "if forced:",
-        by_hand,
+        handwritten_histories,
     ),
     Fault(
-        "the bound is a verdict",
+        "reaching the step limit counts as illegal",
         search._Search.run,
         "self._found(Verdict.UNKNOWN)",
         "self._found(Verdict.ILLEGAL)",
@@ -153,37 +171,51 @@ FAULTS = (
         linearizability.check,
         "keys.setdefault(operation.key, [])",
         "keys.setdefault(history[0].key, [])",
-        by_hand,
+        handwritten_histories,
     ),
     # -- the models
-    Fault("true is 1", values.frozen, "if isinstance(value, bool):", "if value is None:", by_hand),
+    Fault("true is 1", values.frozen, "if isinstance(value, bool):", "if value is None:", handwritten_histories),
     Fault(
-        "any cas only looks",
+        "every cas counts as read-only",
         Register.observes,
         "return operation.status is Status.OK and operation.out is Truth.FALSE",
         "return True",
-        by_hand,
+        handwritten_histories,
     ),
-    Fault("what a cas compares with is unseen", Register.narrowed, "seen |= {", "seen & {", by_hand),
-    Fault("a state may not outgrow the reads", Append._bounded, "len(state) <= reads.longest", "True", by_hand),
+    Fault("what a cas compares with is unseen", Register.narrowed, "seen |= {", "seen & {", handwritten_histories),
+    Fault(
+        "a state may not outgrow the reads",
+        Append._bounded,
+        "len(state) <= reads.longest",
+        "True",
+        handwritten_histories,
+    ),
     Fault(
         "a write does not hinder narrowing",
         Append.narrowed,
         "not writes or _first(writes, others)",
         "True",
-        by_hand,
+        handwritten_histories,
     ),
-    Fault("an ambiguous read places its pieces", Reads._split, "ways[end] != 1", "not ways[end]", by_hand),
-    Fault("a repeated piece has one place", Reads.__init__, "self._pieces[piece] == 1", "True", by_hand),
-    Fault("an equal token is stale", Fenced.step, "if token < state.token:", "if token <= state.token:", by_hand),
+    Fault(
+        "an ambiguous read places its pieces", Reads._split, "ways[end] != 1", "not ways[end]", handwritten_histories
+    ),
+    Fault("a repeated piece has one place", Reads.__init__, "self._pieces[piece] == 1", "True", handwritten_histories),
+    Fault(
+        "an equal token is stale",
+        Fenced.step,
+        "if token < state.token:",
+        "if token <= state.token:",
+        handwritten_histories,
+    ),
     Fault(
         "a duplicate does not fence",
         Fenced.step,
         "FenceState(token, applied)",
         "FenceState(state.token if known else token, applied)",
-        by_hand,
+        handwritten_histories,
     ),
-    Fault("two bearers of an id are alone", Fenced.narrowed, "== 1", "<= 2", by_hand),
+    Fault("an id used twice is treated as unique", Fenced.narrowed, "== 1", "<= 2", handwritten_histories),
     Fault(
         "a lower token may follow a duplicate",
         fence_properties._lower_after_higher,
@@ -196,7 +228,7 @@ FAULTS = (
         fence_properties._lower_after_higher,
         "passed[returned].end < each.operation.invoke",
         "passed[returned].end < each.end",
-        by_definition,
+        oracle_comparison,
     ),
     # -- settling and explanations
     Fault(
@@ -207,14 +239,14 @@ FAULTS = (
         test_settle.test_read_of_uncommitted_write_is_found,
     ),
     Fault(
-        "the log bounds no beginning",
+        "the log gives no earliest time",
         settling.settle,
         "start, end = starts[at], ends[at]",
         "start, end = operation.invoke, ends[at]",
         test_settle.test_a_dirty_read_is_found,
     ),
     Fault(
-        "the log bounds no end",
+        "the log gives no latest time",
         settling.settle,
         "start, end = starts[at], ends[at]",
         "start, end = starts[at], None",

@@ -20,7 +20,7 @@ LEGAL = {
     "a cas that holds": (write(1, 1, 1, 2), cas(2, 1, 2, True, 3, 4), read(1, 2, 5, 6)),
     "a cas that does not": (write(1, 1, 1, 2), cas(2, 3, 2, False, 3, 4), read(1, 1, 5, 6)),
     "a cas from null": (cas(1, None, 1, True, 1, 2), read(1, 1, 3, 4)),
-    "of two like cas one holds": (write(1, 1, 1, 2), cas(2, 1, 2, True, 3, 6), cas(3, 1, 3, False, 4, 5)),
+    "one of two competing cas succeeds": (write(1, 1, 1, 2), cas(2, 1, 2, True, 3, 6), cas(3, 1, 3, False, 4, 5)),
     "an unknown write that took effect": (info(write(1, 1, 1, 2)), read(2, 1, 3, 4)),
     "an unknown write that never did": (info(write(1, 1, 1, None)), read(2, None, 3, 4)),
     "an unknown write that did late": (info(write(1, 1, 1, 2)), read(2, None, 3, 4), read(2, 1, 5, 6)),
@@ -62,7 +62,7 @@ ILLEGAL = {
     "a cas that held on another value": (write(1, 1, 1, 2), cas(2, 3, 2, True, 3, 4)),
     "a cas that did not hold and should have": (write(1, 1, 1, 2), cas(2, 1, 2, False, 3, 4)),
     "a cas that held without effect": (write(1, 1, 1, 2), cas(2, 1, 2, True, 3, 4), read(1, 1, 5, 6)),
-    "two like cas that both held": (write(1, 1, 1, 2), cas(2, 1, 2, True, 3, 6), cas(3, 1, 3, True, 4, 5)),
+    "two competing cas both succeed": (write(1, 1, 1, 2), cas(2, 1, 2, True, 3, 6), cas(3, 1, 3, True, 4, 5)),
     "an unknown write seen before it was made": (read(2, 1, 1, 2), info(write(1, 1, 3, 4))),
     "an unknown write that took effect twice": (
         *(info(write(1, 1, 1, None)), read(2, 1, 2, 3), write(2, 2, 4, 5), read(2, 2, 6, 7), read(2, 1, 8, 9)),
@@ -82,7 +82,7 @@ ILLEGAL = {
     "true is not 1": (write(1, 1, 1, 2), read(2, True, 3, 4)),
     "0 is not false": (write(1, False, 1, 2), read(2, 0, 3, 4)),
     "null is not 0": (read(1, 0, 1, 2),),
-    "an empty list is no empty object": (write(1, [], 1, 2), read(2, {}, 3, 4)),
+    "an empty list differs from an empty object": (write(1, [], 1, 2), read(2, {}, 3, 4)),
 }
 
 

@@ -220,7 +220,7 @@ def refused_too_late(ledger: Ledger, context: EffectContext, payload: Any) -> in
     return len(ledger.effects)
 
 
-class KnownToTheNodeAlone(LedgerWorld):
+class PerNodeRecords(LedgerWorld):
     """Each node keeps its own deduplication records instead of sharing them."""
 
     def __init__(self) -> None:

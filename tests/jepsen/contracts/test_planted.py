@@ -17,7 +17,7 @@ from fencepost.resources.python.adapter import PythonEffect
 from fencepost.testing import Report, World, effect_contract
 
 from . import handlers
-from .handlers import KnownToTheNodeAlone, Ledger, LedgerWorld
+from .handlers import Ledger, LedgerWorld, PerNodeRecords
 
 pytestmark = pytest.mark.endure
 
@@ -115,7 +115,7 @@ def test_bug_is_found_by_running_one_cell(handler: Written, declared: str, cell:
 
 
 def test_per_node_deduplication_is_found() -> None:
-    report = effect_contract(KnownToTheNodeAlone, "fenced", only=["same-id-twice", "two-leaders", "lost-outcome"])
+    report = effect_contract(PerNodeRecords, "fenced", only=["same-id-twice", "two-leaders", "lost-outcome"])
     assert violated(report) == {"two-leaders", "lost-outcome"}
 
 

@@ -55,7 +55,7 @@ def test_cell_without_world_support_is_not_shown() -> None:
         report.check(complete=True)
 
 
-class WithMeans(Opaque):
+class WithOwnFaults(Opaque):
     """A world that implements its own crashes and freezes, through hooks around the handler."""
 
     def __init__(self) -> None:
@@ -109,7 +109,7 @@ def _wait(event: threading.Event) -> None:
 
 
 def test_world_may_implement_crashes_and_freezes() -> None:
-    report = effect_contract(WithMeans, "keyed", only=["crash-before", "crash-after", "frozen", "hung-attempt"])
+    report = effect_contract(WithOwnFaults, "keyed", only=["crash-before", "crash-after", "frozen", "hung-attempt"])
     assert {cell.verdict for cell in report.cells} == {Verdict.HELD}
 
 

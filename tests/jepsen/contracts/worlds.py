@@ -91,7 +91,7 @@ class FileWorld(Resources):
         shutil.rmtree(copy)
 
 
-class CutWay:
+class CuttingProxy:
     """A TCP proxy on its own thread, which cuts the connection after a request that contains a given word."""
 
     def __init__(self, port: int) -> None:
@@ -123,7 +123,7 @@ class ServerWorld(Resources):
     word: bytes
 
     def __init__(self, port: int) -> None:
-        self.cutting = CutWay(port)
+        self.cutting = CuttingProxy(port)
 
     def lost_answer(self) -> Any:
         return self.cutting.cut_at(self.word)

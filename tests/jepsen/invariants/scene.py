@@ -95,7 +95,7 @@ def persist(entries: Sequence[Entry] = (), **parts: Any) -> Persist:
     return Persist(entries=list(entries), **filled)
 
 
-def come_to_rest(world: World, load: Load) -> None:
+def run_until_idle(world: World, load: Load) -> None:
     """Stop the load, and run until all commands have finished or are in doubt."""
     load.stop()
     leader = world.elect()

@@ -19,7 +19,7 @@ from fencepost.raft.core.entry import HardState
 from fencepost.raft.core.options import Options
 from fencepost.raft.core.token import FencingToken
 
-from .scene import MILLISECOND, RESOURCES, Scene, come_to_rest, scene
+from .scene import MILLISECOND, RESOURCES, Scene, run_until_idle, scene
 
 
 def test_final_scan_passes_after_faults() -> None:
@@ -35,7 +35,7 @@ def test_final_scan_passes_after_faults() -> None:
             world.run_for(900 * MILLISECOND)
             world.network.heal()
             world.start_all()
-        come_to_rest(world, load)
+        run_until_idle(world, load)
         final_scan(world)
         assert len(it.ledger.leaderships) > 1
         assert any(node.raft.snapshot for node in it.ledger.nodes.values())

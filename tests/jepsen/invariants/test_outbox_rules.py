@@ -31,7 +31,7 @@ from .scene import Scene, scene
 OLD, NEW = FencingToken(1, 2), FencingToken(1, 3)
 
 
-class Tale:
+class Feed:
     """Feeds made-up outbox entries to the property, as if they were committed after the world's log."""
 
     def __init__(self, it: Scene) -> None:
@@ -64,47 +64,47 @@ class Tale:
 
 
 @contextmanager
-def begun(**options: Any) -> Iterator[Tale]:
+def begun(**options: Any) -> Iterator[Feed]:
     """One command is submitted and the leader of term 2 is active."""
     with scene(**options) as it:
-        tale = Tale(it)
-        tale.submit()
-        tale.activate(OLD)
-        yield tale
+        feed = Feed(it)
+        feed.submit()
+        feed.activate(OLD)
+        yield feed
 
 
-def whole_life(tale: Tale) -> None:
+def exercise_rules(feed: Feed) -> None:
     """Exercise each rule with entries that it must accept and entries that it must ignore."""
-    tale.dispatch(OLD, 2)  # Ignored: attempt 1 was skipped.
-    tale.dispatch(OLD, term=3)  # Ignored: the token is not of the entry's term.
-    tale.end(OLD, Verdict.FAILED)  # Ignored: no attempt is in progress.
-    tale.dispatch(OLD)
-    tale.end(OLD, Verdict.NOT_ATTEMPTED)
-    tale.dispatch(OLD, 2)
-    tale.end(OLD, Verdict.NOT_ATTEMPTED, 2, next_ns=9)
-    tale.dispatch(OLD, 3)
-    tale.end(OLD, Verdict.RETRY, 2)  # Ignored: it names an earlier attempt.
-    tale.end(OLD, Verdict.RETRY, 3, next_ns=9)
-    tale.dispatch(OLD, 4)
-    tale.activate(OLD, term=3)
-    tale.activate(NEW)
-    tale.activate(OLD)
-    tale.end(OLD, Verdict.FAILED, 4)
-    tale.dispatch(OLD, 5)
-    tale.dispatch(NEW, 5)
-    tale.end(NEW, Verdict.IN_DOUBT, 5)
-    tale.dispatch(NEW, 6)
-    tale.end(OLD, Verdict.SUCCEEDED, 4, term=3)
-    tale.end(NEW, Verdict.DEAD, 5)
-    tale.submit()
-    tale.activate(FencingToken(1, 4), resource="naked", guarantee="naked")
+    feed.dispatch(OLD, 2)  # Ignored: attempt 1 was skipped.
+    feed.dispatch(OLD, term=3)  # Ignored: the token is not of the entry's term.
+    feed.end(OLD, Verdict.FAILED)  # Ignored: no attempt is in progress.
+    feed.dispatch(OLD)
+    feed.end(OLD, Verdict.NOT_ATTEMPTED)
+    feed.dispatch(OLD, 2)
+    feed.end(OLD, Verdict.NOT_ATTEMPTED, 2, next_ns=9)
+    feed.dispatch(OLD, 3)
+    feed.end(OLD, Verdict.RETRY, 2)  # Ignored: it names an earlier attempt.
+    feed.end(OLD, Verdict.RETRY, 3, next_ns=9)
+    feed.dispatch(OLD, 4)
+    feed.activate(OLD, term=3)
+    feed.activate(NEW)
+    feed.activate(OLD)
+    feed.end(OLD, Verdict.FAILED, 4)
+    feed.dispatch(OLD, 5)
+    feed.dispatch(NEW, 5)
+    feed.end(NEW, Verdict.IN_DOUBT, 5)
+    feed.dispatch(NEW, 6)
+    feed.end(OLD, Verdict.SUCCEEDED, 4, term=3)
+    feed.end(NEW, Verdict.DEAD, 5)
+    feed.submit()
+    feed.activate(FencingToken(1, 4), resource="naked", guarantee="naked")
 
 
 def test_correct_state_machine_passes() -> None:
-    with begun() as tale:
-        whole_life(tale)
-        assert tale.own._replay is not None
-        operation = tale.own._replay.machine.operations["one"]
+    with begun() as feed:
+        exercise_rules(feed)
+        assert feed.own._replay is not None
+        operation = feed.own._replay.machine.operations["one"]
         assert (operation.state, operation.attempt, operation.lost, operation.failures) == ("succeeded", 5, 1, 1)
 
 
@@ -114,7 +114,7 @@ FAULTS: tuple[tuple[str, Callable[..., Any], str, str, str], ...] = (
         bookkeeping.is_current,
         "if token.term != entry.term:",
         "if False:",
-        "was Standing.*committed.* and is Standing.*dispatched",
+        "was CommandState.*committed.* and is CommandState.*dispatched",
     ),
     (
         "a lower token is active again",
@@ -128,14 +128,14 @@ FAULTS: tuple[tuple[str, Callable[..., Any], str, str, str], ...] = (
         lifecycle.apply_dispatch,
         "operation.attempt + 1 != attempt or ",
         "",
-        "attempt=0.* and is Standing.*attempt=2",
+        "attempt=0.* and is CommandState.*attempt=2",
     ),
     (
         "a failure counts whatever its attempt",
         lifecycle._fail,
         "operation.attempt != row.attempt or ",
         "",
-        "attempt=3.* and is Standing.*retry-wait",
+        "attempt=3.* and is CommandState.*retry-wait",
     ),
     (
         "failures are not counted",
@@ -152,11 +152,11 @@ FAULTS: tuple[tuple[str, Callable[..., Any], str, str, str], ...] = (
         "failures=1",
     ),
     (
-        "a success is an opinion",
+        "a deposed leader's success is ignored",
         lifecycle.apply_outcome,
         "if verdict:",
         "if verdict or not current:",
-        "should be Standing.*succeeded",
+        "should be CommandState.*succeeded",
     ),
     (
         "the first result is lost",
@@ -170,7 +170,7 @@ FAULTS: tuple[tuple[str, Callable[..., Any], str, str, str], ...] = (
         lifecycle.apply_activation,
         "if after is None or operation.token is None or operation.token >= token:",
         "if True:",
-        "was Standing.*dispatched.*should be Standing.*committed",
+        "was CommandState.*dispatched.*should be CommandState.*committed",
     ),
     (
         "lost attempts are not counted",
@@ -193,39 +193,43 @@ FAULTS: tuple[tuple[str, Callable[..., Any], str, str, str], ...] = (
 def test_state_machine_that_breaks_a_rule_is_found(
     name: str, function: Callable[..., Any], line: str, fault: str, says: str
 ) -> None:
-    with begun() as tale, planted(function, line, fault), tale.it.breaks(OutboxRules, says):
-        whole_life(tale)
+    with begun() as feed, planted(function, line, fault), feed.it.breaks(OutboxRules, says):
+        exercise_rules(feed)
 
 
 def test_takeover_that_retries_naked_command_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     with scene() as it:
-        tale = Tale(it)
-        tale.submit("naked")
-        tale.activate(OLD, resource="naked", guarantee="naked")
-        tale.tell(Dispatch("naked", OLD, [DispatchRow(tale.operation, 1)]))
+        feed = Feed(it)
+        feed.submit("naked")
+        feed.activate(OLD, resource="naked", guarantee="naked")
+        feed.tell(Dispatch("naked", OLD, [DispatchRow(feed.operation, 1)]))
         monkeypatch.setitem(TAKE_OVER_BY_GUARANTEE, "naked", Trigger.TAKE_OVER)
-        with it.breaks(OutboxRules, "and is Standing.*committed.*should be Standing.*in-doubt"):
-            tale.activate(NEW, resource="naked", guarantee="naked")
+        with it.breaks(OutboxRules, "and is CommandState.*committed.*should be CommandState.*in-doubt"):
+            feed.activate(NEW, resource="naked", guarantee="naked")
 
 
-def take_over_cancelled_command(tale: Tale) -> None:
+def take_over_cancelled_command(feed: Feed) -> None:
     """An attempt goes unanswered, the command is cancelled, and the leader is lost during the next attempt."""
-    tale.dispatch(OLD)
-    tale.end(OLD, Verdict.UNHEARD)
-    tale.tell(Cancel("one", OLD, False, ""))
-    tale.dispatch(OLD, 2)
-    tale.activate(NEW)
+    feed.dispatch(OLD)
+    feed.end(OLD, Verdict.UNHEARD)
+    feed.tell(Cancel("one", OLD, False, ""))
+    feed.dispatch(OLD, 2)
+    feed.activate(NEW)
 
 
 @pytest.mark.parametrize(("level", "state"), [(2, "in-doubt"), (3, "committed")])
 def test_takeover_repeats_a_cancelled_fenced_command_from_level_3(level: int, state: str) -> None:
-    with begun(level=level) as tale:
-        take_over_cancelled_command(tale)
-        assert tale.own._replay is not None
-        assert tale.own._replay.machine.operations["one"].state == state
+    with begun(level=level) as feed:
+        take_over_cancelled_command(feed)
+        assert feed.own._replay is not None
+        assert feed.own._replay.machine.operations["one"].state == state
 
 
 def test_takeover_that_puts_a_cancelled_fenced_command_in_doubt_is_found() -> None:
     fault = planted(lifecycle.apply_activation, " and not repeats_cancelled", "")
-    with begun() as tale, fault, tale.it.breaks(OutboxRules, "is Standing.*in-doubt.*should be Standing.*committed"):
-        take_over_cancelled_command(tale)
+    with (
+        begun() as feed,
+        fault,
+        feed.it.breaks(OutboxRules, "is CommandState.*in-doubt.*should be CommandState.*committed"),
+    ):
+        take_over_cancelled_command(feed)

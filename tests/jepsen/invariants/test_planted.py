@@ -31,9 +31,9 @@ from fencepost.raft.outbox import snapshot
 from fencepost.resources.common import ledger
 from fencepost.storage.log.segments import ActiveSegment
 
-from .scene import MILLISECOND, SECOND, come_to_rest, scene
+from .scene import MILLISECOND, SECOND, run_until_idle, scene
 
-SLOW = ResourceSettings(way_spread_ns=400 * MILLISECOND)
+SLOW = ResourceSettings(latency_spread_ns=400 * MILLISECOND)
 
 
 def trouble(seed: int) -> None:
@@ -55,7 +55,7 @@ def trouble(seed: int) -> None:
                 if node.process.paused:
                     world.resume(node.name)
             world.start_all()
-        come_to_rest(world, load)
+        run_until_idle(world, load)
         final_scan(world)
 
 
@@ -118,7 +118,7 @@ def a_leader_hands_over_and_does_not_hear_of_it() -> None:
 def a_call_arrives_when_another_leads() -> None:
     with scene() as it:
         world, resource = it.world, it.world.resources["ledger"]
-        usual, resource.settings = resource.settings, SLOW._replace(way_min_ns=5 * SECOND)
+        usual, resource.settings = resource.settings, SLOW._replace(latency_min_ns=5 * SECOND)
         world.client().submit("late", at=it.leader.name)
         world.run_until(lambda: it.leader.node.resources["ledger"].under_way)
         resource.settings = usual
@@ -191,7 +191,7 @@ FAULTS = (
         "authority",
     ),
     Fault(
-        "whoever has heard a leader votes for another",
+        "a node votes although its leader is alive",
         RaftState.has_live_leader,
         "return self.now - self.last_leader_contact < self.options.election_timeout",
         "return False",
@@ -229,7 +229,7 @@ FAULTS = (
         "bounded concurrency",
     ),
     Fault(
-        "an office that has ended is still one",
+        "authority is not revoked",
         Authority.revoke,
         "self._revoked = True",
         "pass",

@@ -21,7 +21,7 @@ from fencepost.raft.core.messages import AppendEntries, AppendEntriesResponse, I
 from .scene import MILLISECOND, SECOND, Scene, persist, scene
 
 
-class Thorough(Observer):
+class CheckEveryStep(Observer):
     """Checks every step, without the fast path."""
 
     def __init__(self) -> None:
@@ -34,12 +34,12 @@ class Thorough(Observer):
 
 
 def test_idle_cluster_stays_on_fast_path() -> None:
-    thorough = Thorough()
+    thorough = CheckEveryStep()
     with scene(observers=[thorough]) as it:
-        looked, steps = it.properties.steps_looked_at, thorough.steps
+        looked, steps = it.properties.steps_fully_checked, thorough.steps
         it.world.run_for(20 * SECOND)
         assert thorough.steps - steps > 900
-        assert it.properties.steps_looked_at == looked
+        assert it.properties.steps_fully_checked == looked
 
 
 def test_cached_core_summary_stays_current() -> None:
@@ -60,7 +60,7 @@ def test_cached_core_summary_stays_current() -> None:
         assert len(it.ledger.leaderships) > 1
 
 
-class Lookout:
+class StepProbe:
     """Fakes one step of ``node`` with the given effects, and returns whether it needed the full check."""
 
     def __init__(self, node: ObservedNode) -> None:
@@ -99,7 +99,7 @@ def answer(it: Scene, **parts: Any) -> Send:
 
 def test_only_routine_heartbeats_take_fast_path() -> None:
     with scene() as it:
-        out = Lookout(it.leader)
+        out = StepProbe(it.leader)
         last = it.leader.raft.log.last_index
         assert not out.step(Tick(0), Effects(sends=[heartbeat(it), heartbeat(it)]))
         assert not out.step(Tick(0), Effects())
@@ -123,7 +123,7 @@ def test_only_routine_heartbeats_take_fast_path() -> None:
 
 def test_only_routine_acknowledgements_take_fast_path() -> None:
     with scene() as it:
-        out, received = Lookout(it.follower), Receive(0, it.leader.name, heartbeat(it).message)
+        out, received = StepProbe(it.follower), Receive(0, it.leader.name, heartbeat(it).message)
         assert not out.step(received, Effects(sends=[answer(it)]))
         assert not out.step(received, Effects(sends=[answer(it, match_index=1)]))
         for parts in (
@@ -138,7 +138,7 @@ def test_only_routine_acknowledgements_take_fast_path() -> None:
 
 def test_other_effects_get_full_check() -> None:
     with scene() as it:
-        out = Lookout(it.leader)
+        out = StepProbe(it.leader)
         for effects in (
             Effects(reads=[ReadReady(1, 1)]),
             Effects(proposed=Refused("BUSY", "")),
@@ -184,7 +184,7 @@ CHANGES: tuple[tuple[str, object], ...] = (
 def test_any_state_change_gets_full_check(role: str) -> None:
     with scene() as it:
         node = it.leader if role == "leader" else it.follower
-        raft, out = node.raft, Lookout(node)
+        raft, out = node.raft, StepProbe(node)
         for name, value in CHANGES:
             if role == "leader" and name in ("progress", "uncommitted"):
                 # On a leader, other tests cover ``progress``, and ``uncommitted_bytes`` covers ``uncommitted``.
@@ -199,7 +199,7 @@ def test_log_change_without_write_gets_full_check() -> None:
     with scene() as it:
         log, last = it.follower.raft.log, it.follower.raft.log.last_index
         other = it.next_entry()._replace(index=last)
-        out = Lookout(it.follower)
+        out = StepProbe(it.follower)
         assert out.step(Tick(0), Effects(), lambda: log.append([it.next_entry()]))
         assert out.step(Tick(0), Effects(), lambda: log.truncate_from(last + 1))
 
@@ -216,7 +216,7 @@ def test_log_change_without_write_gets_full_check() -> None:
 )
 def test_progress_change_gets_full_check(name: str, value: object) -> None:
     with scene() as it:
-        out = Lookout(it.leader)
+        out = StepProbe(it.leader)
         assert not out.step(Tick(0), Effects())
         assert out.step(Tick(0), Effects(), set_to(it.leader.raft.progress[it.follower.name], name, value))
 
@@ -225,7 +225,7 @@ def test_unsynced_term_or_vote_gets_full_check() -> None:
     with scene() as it:
         raft = it.follower.raft
         raft.hard_state_sequence = raft.durable_sequence + 1
-        assert Lookout(it.follower).step(Tick(0), Effects())
+        assert StepProbe(it.follower).step(Tick(0), Effects())
 
 
 def test_write_is_durable_only_after_sync() -> None:
@@ -248,4 +248,4 @@ def test_routine_messages_are_not_rechecked() -> None:
         it.properties._hooks["said"].append(lambda node, to, message: judged.update([type(message).__name__]))
         it.world.run_for(20 * SECOND)
         assert judged["AppendEntriesResponse"] == 0
-        assert 10 < judged["AppendEntries"] < 80, "each second the contact of a quorum is counted anew"
+        assert 10 < judged["AppendEntries"] < 80, "quorum contact is rechecked once a second"

@@ -6,10 +6,10 @@ from collections import Counter
 
 from fencepost.jepsen.proof.coverage import Coverage
 from fencepost.jepsen.proof.faults import KINDS
-from fencepost.jepsen.proof.initial_states import HARD_STATES
-from fencepost.jepsen.proof.life import Result
+from fencepost.jepsen.proof.initial_states import INITIAL_STATES
 from fencepost.jepsen.proof.mutants import Trial
 from fencepost.jepsen.proof.report import Report
+from fencepost.jepsen.proof.run import Result
 from fencepost.jepsen.proof.shrink import Failure
 from fencepost.jepsen.proof.tally import OBSERVED
 from fencepost.raft.core.options import SECOND
@@ -19,7 +19,7 @@ EVERYTHING = dict.fromkeys((*KINDS, *OBSERVED), 1)
 
 def full() -> Coverage:
     coverage = Coverage()
-    names = sorted(HARD_STATES)
+    names = sorted(INITIAL_STATES)
     for place in range(2 * len(names)):
         name = names[place] if place < len(names) else ""
         coverage.add(EVERYTHING, name, zombie=place % 3 == 0, membership_partition=place % 4 == 0)
@@ -27,25 +27,25 @@ def full() -> Coverage:
 
 
 def test_full_coverage_has_nothing_missing() -> None:
-    assert full().missing(KINDS, HARD_STATES) == []
+    assert full().missing(KINDS, INITIAL_STATES) == []
 
 
 def test_each_missing_fault_and_initial_state_is_reported() -> None:
     for name in KINDS:
         coverage = full()
         del coverage.faults[name]
-        assert coverage.missing(KINDS, HARD_STATES) == [f"no seed had the fault {name}"]
-    for name in HARD_STATES:
+        assert coverage.missing(KINDS, INITIAL_STATES) == [f"no seed had the fault {name}"]
+    for name in INITIAL_STATES:
         coverage = full()
         del coverage.hard_states[name]
-        assert coverage.missing(KINDS, HARD_STATES) == [f"no seed began with {name}"]
+        assert coverage.missing(KINDS, INITIAL_STATES) == [f"no seed began with {name}"]
 
 
 def test_low_zombie_and_partition_shares_are_reported() -> None:
     coverage = full()
     coverage.zombie_seeds = int(0.29 * coverage.seeds)
     coverage.membership_partition_seeds = int(0.19 * coverage.seeds)
-    assert len(coverage.missing(KINDS, HARD_STATES)) == 2
+    assert len(coverage.missing(KINDS, INITIAL_STATES)) == 2
 
 
 def result(seed: int = 1, *, nodes: int = 3, failure: Failure | None = None) -> Result:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from fencepost.jepsen.proof.faults import KINDS
-from fencepost.jepsen.proof.initial_states import HARD_STATES
+from fencepost.jepsen.proof.initial_states import INITIAL_STATES
 from fencepost.jepsen.proof.schedule import EXTRAS, HOLDER_KINDS, SHORT, plan_of
-from fencepost.jepsen.proof.surroundings import options_of
+from fencepost.jepsen.proof.world_setup import options_of
 from fencepost.jepsen.sim.streams import stream
 
 SEEDS = range(1, 400)
@@ -29,13 +29,13 @@ def test_node_count_and_scale_change_nothing_else() -> None:
 def test_plans_cover_all_faults_with_few_kinds_each() -> None:
     plans = [plan_of(seed) for seed in SEEDS]
     assert {fault.kind for plan in plans for fault in plan.faults} == set(KINDS)
-    assert {plan.hard_state for plan in plans} == {*HARD_STATES, ""}
+    assert {plan.hard_state for plan in plans} == {*INITIAL_STATES, ""}
     assert {plan.nodes for plan in plans} == {3, 5}
     assert all(len({fault.kind for fault in plan.faults} - {*HOLDER_KINDS, *EXTRAS}) <= 8 for plan in plans)
     for plan in plans:
         options_of(plan.settings)  # Raises if the settings are inconsistent.
         assert [fault.at_ns for fault in plan.faults] == sorted(fault.at_ns for fault in plan.faults)
-        needs = HARD_STATES[plan.hard_state].needs if plan.hard_state else ()
+        needs = INITIAL_STATES[plan.hard_state].needs if plan.hard_state else ()
         assert set(needs) <= set(str(plan.settings["resources"]).split())
 
 

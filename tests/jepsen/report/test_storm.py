@@ -49,7 +49,7 @@ def check(seen: Storm) -> None:
     assert {(operation.state, operation.failures) for operation in of(seen, DEAD)} == {(OperationState.COMMITTED, 0)}
     assert {operation.failures for operation in of(seen, SLOW)} == {0}
     assert all(operation.failures <= 10 for operation in of(seen, FAILING))
-    assert sum(seen.calls_each_second(SLOW)[5:7]) == 4, "it is used as far as it may be"
+    assert sum(seen.calls_each_second(SLOW)[5:7]) == 4, "the slow endpoint runs at its concurrency limit"
 
 
 @pytest.mark.scenario("S53")

@@ -10,7 +10,7 @@ from fencepost.jepsen.sim.resource import ResourceSpec
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.ports import Answer, Guarantee, Wait
 
-from .watching import MILLISECOND, SECOND, Sound, begun
+from .observers import MILLISECOND, SECOND, CoreInvariants, running_world
 
 RESOURCES = (
     ResourceSpec("ledger", batch_limit=4, concurrency=2),
@@ -22,7 +22,7 @@ RESOURCES = (
 @pytest.mark.parametrize("nodes", [1, 3, 5])
 @pytest.mark.endure
 def test_commands_run_once_and_states_agree_under_load(nodes: int) -> None:
-    with World(2, nodes, resources=RESOURCES, observers=[Sound()]) as world:
+    with World(2, nodes, resources=RESOURCES, observers=[CoreInvariants()]) as world:
         world.start_all()
         load = Load(world, LoadSettings(clients=5, think_ns=200 * MILLISECOND))
         load.start()
@@ -41,7 +41,7 @@ def test_commands_run_once_and_states_agree_under_load(nodes: int) -> None:
 
 
 def test_job_records_its_requests_and_answers() -> None:
-    with begun() as world:
+    with running_world() as world:
         leader = world.elect().name
         other = next(name for name in world.names if name != leader)
         begun_ns = world.now_ns
@@ -59,7 +59,7 @@ def test_job_records_its_requests_and_answers() -> None:
 
 
 def test_client_retries_commands_but_not_proposals() -> None:
-    with begun() as world:
+    with running_world() as world:
         leader = world.elect().name
         world.cut_clients(leader)
         command = world.client().submit("a", at=leader)
@@ -74,7 +74,7 @@ def test_client_retries_commands_but_not_proposals() -> None:
 
 
 def test_resource_outage_delays_only_its_commands() -> None:
-    with begun(resources=RESOURCES[:2]) as world:
+    with running_world(resources=RESOURCES[:2]) as world:
         ledger = world.resources["ledger"]
         ledger.go_down()
         away, there = world.client().submit("a", resource="ledger"), world.client().submit("b", resource="keyed")
@@ -88,7 +88,7 @@ def test_resource_outage_delays_only_its_commands() -> None:
 
 def test_retry_after_lost_response_is_deduplicated() -> None:
     for told in (True, False):
-        with begun() as world:
+        with running_world() as world:
             ledger = world.resources["ledger"]
             ledger.lose_answers(1, told=told)
             job = world.client().submit("a")
@@ -97,11 +97,13 @@ def test_retry_after_lost_response_is_deduplicated() -> None:
             outcomes = [attempt.outcome for call in executes for attempt in call.attempts]
             assert [outcome is not None and outcome.replayed for outcome in outcomes] == [False, True]
             assert len(ledger.store.operations) == 1
-            assert (job.ended_ns - job.begun_ns > 5 * SECOND) is not told, "untold, patience has to end"
+            assert (job.ended_ns - job.begun_ns > 5 * SECOND) is not told, (
+                "a silent loss is noticed only by the timeout"
+            )
 
 
 def test_command_held_during_resource_restart_runs_once() -> None:
-    with begun() as world:
+    with running_world() as world:
         ledger = world.resources["ledger"]
         ledger.hang()
         job = world.client().submit("a")
@@ -113,7 +115,7 @@ def test_command_held_during_resource_restart_runs_once() -> None:
 
 
 def test_resource_restore_undoes_later_commands() -> None:
-    with begun() as world:
+    with running_world() as world:
         ledger = world.resources["ledger"]
         client = world.client()
         first = client.submit("a")
@@ -127,11 +129,11 @@ def test_resource_restore_undoes_later_commands() -> None:
         third = client.submit("c")
         world.run_until(lambda: third.done)
         assert [each.operation_id for each in ledger.store.operations] == ["a", "c"]
-        assert len(ledger.calls) > 3, "the record of calls is the world's and stays"
+        assert len(ledger.calls) > 3, "a restore does not erase the record of calls"
 
 
 def test_leader_cut_off_from_resource_is_replaced() -> None:
-    with begun() as world:
+    with running_world() as world:
         leader = world.elect()
         ledger = world.resources["ledger"]
         ledger.unreached[leader.name] = None

@@ -8,7 +8,7 @@ from fencepost.jepsen.sim.disk import NO_LIMIT
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.errors import StorageCorrupt
 
-from .watching import SECOND, begun
+from .observers import SECOND, running_world
 
 
 def submit(world: World, *ids: str, payload: bytes = b"{}") -> None:
@@ -29,7 +29,7 @@ def serve(world: World, ids: list[str]) -> None:
 @pytest.mark.scenario("S10")
 def test_cluster_serves_while_corrupt_node_refuses_to_start() -> None:
     ids = [f"op{number}" for number in range(20)]
-    with begun() as world:
+    with running_world() as world:
         leader = world.elect().name
         name = next(other for other in world.names if other != leader)
         submit(world, *ids)
@@ -65,7 +65,7 @@ def test_cluster_serves_while_corrupt_node_refuses_to_start() -> None:
 @pytest.mark.scenario("S11")
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_node_with_full_disk_exits_and_rejoins_after_space_is_freed(role: str) -> None:
-    with begun() as world:
+    with running_world() as world:
         leader = world.elect().name
         name = leader if role == "leader" else next(other for other in world.names if other != leader)
         submit(world, "before")

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from .short_life import live
-from .watching import SECOND, begun
+from .observers import SECOND, running_world
+from .scripted_run import run_script
 
 pytestmark = pytest.mark.endure
 
@@ -20,7 +20,11 @@ ROOT = Path(__file__).resolve().parents[3]
 def elsewhere(seed: int, hash_seed: str) -> subprocess.Popen[str]:
     """Start the same run in a subprocess, which prints its digest."""
     return subprocess.Popen(
-        [sys.executable, "-c", f"from tests.jepsen.sim.short_life import live; print(live({seed}).digest)"],
+        [
+            sys.executable,
+            "-c",
+            f"from tests.jepsen.sim.scripted_run import run_script; print(run_script({seed}).digest)",
+        ],
         cwd=ROOT,
         env={**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": f"{ROOT / 'src'}{os.pathsep}{ROOT}"},
         stdout=subprocess.PIPE,
@@ -30,7 +34,7 @@ def elsewhere(seed: int, hash_seed: str) -> subprocess.Popen[str]:
 
 def test_run_with_every_fault_is_same_in_another_process() -> None:
     with elsewhere(5, "2" if os.environ.get("PYTHONHASHSEED") == "1" else "1") as process:
-        here = live(5)
+        here = run_script(5)
         assert process.communicate()[0].strip() == here.digest
     assert process.returncode == 0
     # Make sure that the compared runs were not trivial.
@@ -43,7 +47,7 @@ def test_run_with_every_fault_is_same_in_another_process() -> None:
 def test_digest_depends_on_seed_and_workload() -> None:
     digests = []
     for seed, job in ((1, "a"), (1, "a"), (2, "a"), (1, "b")):
-        with begun(seed) as world:
+        with running_world(seed) as world:
             world.client().submit(job)
             world.run_for(SECOND)
             digests.append(world.trace.digest())

@@ -9,19 +9,19 @@ from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.messages import AppendEntries, AppendEntriesResponse
 from fencepost.raft.core.options import Options
 
-from .watching import MILLISECOND, SECOND, Watcher, begun
+from .observers import MILLISECOND, SECOND, Watcher, running_world
 
 CALM = NetworkSettings(tail=0.0, encoded=0.0)
 
 
-def give_up(world: World, name: str, peer: str) -> None:
+def stop_dialling(world: World, name: str, peer: str) -> None:
     """Make the node stop dialling the peer, while still accepting its connections."""
     node = world.node(name)
     addresses = {other: "" for other in world.names if other not in (name, peer)}
     node.transport.set_peers(addresses, retired=())
 
 
-def take_up(world: World, name: str) -> None:
+def resume_dialling(world: World, name: str) -> None:
     world.node(name).transport.set_peers({other: "" for other in world.names if other != name}, retired=())
 
 
@@ -33,15 +33,15 @@ def pair(world: World) -> tuple[str, str]:
 
 def test_node_that_hangs_up_replies_on_incoming_connection() -> None:
     watcher = Watcher()
-    with begun(observers=[watcher], network=CALM) as world:
+    with running_world(observers=[watcher], network=CALM) as world:
         leader, follower = pair(world)
         term = world.node(leader).raft.current_term
         own, came = world.network.link(leader, follower), world.network.link(follower, leader)
         assert (own.lender, came.lender) == (None, None)
-        give_up(world, leader, follower)
+        stop_dialling(world, leader, follower)
         assert (own.up, own.lender, own.dialled_by) == (True, came, None)
         world.run_for(1)
-        assert watcher.unreachable == [(leader, follower)], "what was on its way may be lost, and that is said"
+        assert watcher.unreachable == [(leader, follower)], "the core is told that messages may have been lost"
         watcher.clear()
         world.run_for(10 * SECOND)
         assert len([m for m in watcher.between(leader, follower) if isinstance(m, AppendEntries)]) > 50
@@ -52,9 +52,9 @@ def test_node_that_hangs_up_replies_on_incoming_connection() -> None:
 
 def test_borrowed_connection_breaks_and_returns_with_original() -> None:
     watcher = Watcher()
-    with begun(observers=[watcher], network=CALM, options=Options(check_quorum=False)) as world:
+    with running_world(observers=[watcher], network=CALM, options=Options(check_quorum=False)) as world:
         leader, follower = pair(world)
-        give_up(world, leader, follower)
+        stop_dialling(world, leader, follower)
         own, came = world.network.link(leader, follower), world.network.link(follower, leader)
         world.run_for(1)
         watcher.clear()
@@ -70,12 +70,12 @@ def test_borrowed_connection_breaks_and_returns_with_original() -> None:
 
 def test_no_messages_flow_if_neither_side_dials() -> None:
     watcher = Watcher()
-    with begun(observers=[watcher], network=CALM, options=Options(check_quorum=False)) as world:
+    with running_world(observers=[watcher], network=CALM, options=Options(check_quorum=False)) as world:
         leader, follower = pair(world)
-        give_up(world, follower, leader)  # The follower stops dialling, and replies on the leader's connection.
+        stop_dialling(world, follower, leader)  # The follower stops dialling, and replies on the leader's connection.
         own, back = world.network.link(leader, follower), world.network.link(follower, leader)
         assert back.lender is own
-        give_up(world, leader, follower)
+        stop_dialling(world, leader, follower)
         assert (own.up, own.lender) == (False, None)
         assert (back.up, back.lender) == (False, None)
         world.run_for(10 * MILLISECOND)
@@ -86,18 +86,18 @@ def test_no_messages_flow_if_neither_side_dials() -> None:
 
 def test_node_that_dials_again_uses_own_connection() -> None:
     watcher = Watcher()
-    with begun(observers=[watcher], network=CALM) as world:
+    with running_world(observers=[watcher], network=CALM) as world:
         leader, follower = pair(world)
-        give_up(world, leader, follower)
+        stop_dialling(world, leader, follower)
         own, came = world.network.link(leader, follower), world.network.link(follower, leader)
-        take_up(world, leader)
+        resume_dialling(world, leader)
         world.run_until(lambda: own.up)
         assert own.lender is None
         assert own.dialled_by is world.node(leader).transport
         watcher.clear()
         world.network.break_link(follower, leader)
         world.run_for(20 * MILLISECOND)
-        assert own.up, "it does not go with the other end's connection any more"
+        assert own.up, "it no longer depends on the peer's connection"
         world.run_until(lambda: came.up)
         assert came.lender is None
 
@@ -105,7 +105,7 @@ def test_node_that_dials_again_uses_own_connection() -> None:
 def test_restarted_node_cannot_reply_on_old_connection() -> None:
     """The sender still thinks that the connection is up, but the restarted process has never seen it."""
     watcher = Watcher()
-    with begun(observers=[watcher], network=CALM._replace(ping_timeout_ns=0)) as world:
+    with running_world(observers=[watcher], network=CALM._replace(ping_timeout_ns=0)) as world:
         leader, follower = pair(world)
         world.network.half_open(leader, follower)
         world.kill(follower)
@@ -114,7 +114,7 @@ def test_restarted_node_cannot_reply_on_old_connection() -> None:
         world.run_until(lambda: world.hosts[follower].node is not None and own.up)
         assert came.up
         assert came.reached is not world.node(follower).transport
-        give_up(world, follower, leader)
+        stop_dialling(world, follower, leader)
         world.run_for(10 * MILLISECOND)
         watcher.clear()
         world.run_for(5 * SECOND)
@@ -125,7 +125,7 @@ def test_restarted_node_cannot_reply_on_old_connection() -> None:
 @pytest.mark.scenario("S35")
 def test_half_open_link_to_dead_process_resets_when_mended() -> None:
     watcher = Watcher()
-    with begun(observers=[watcher], network=CALM._replace(ping_timeout_ns=0)) as world:
+    with running_world(observers=[watcher], network=CALM._replace(ping_timeout_ns=0)) as world:
         leader, follower = pair(world)
         world.network.half_open(leader, follower)
         world.kill(follower)
@@ -133,7 +133,7 @@ def test_half_open_link_to_dead_process_resets_when_mended() -> None:
         link = world.network.link(leader, follower)
         world.run_until(lambda: world.hosts[follower].node is not None)
         world.run_for(5 * SECOND)
-        assert link.up, "nobody tells as long as nothing arrives"
+        assert link.up, "no reset comes while the link drops everything"
         assert link.reached is not world.node(follower).transport
         watcher.clear()
         world.network.mend(leader, follower)
@@ -147,7 +147,7 @@ def test_half_open_link_to_dead_process_resets_when_mended() -> None:
 
 def test_half_open_link_to_live_process_resumes_when_mended() -> None:
     watcher = Watcher()
-    with begun(observers=[watcher], network=CALM._replace(ping_timeout_ns=0)) as world:
+    with running_world(observers=[watcher], network=CALM._replace(ping_timeout_ns=0)) as world:
         leader, follower = pair(world)
         world.network.half_open(leader, follower)
         world.run_for(100 * MILLISECOND)
@@ -159,11 +159,11 @@ def test_half_open_link_to_live_process_resumes_when_mended() -> None:
 
 
 def test_broken_connection_is_borrowed_only_after_reconnect() -> None:
-    with begun(network=CALM, options=Options(check_quorum=False)) as world:
+    with running_world(network=CALM, options=Options(check_quorum=False)) as world:
         leader, follower = pair(world)
         own, came = world.network.link(leader, follower), world.network.link(follower, leader)
         world.network.break_link(follower, leader)
-        give_up(world, leader, follower)
+        stop_dialling(world, leader, follower)
         assert (own.up, own.lender) == (False, None)
         world.run_until(lambda: came.up)
         assert (own.up, own.lender) == (True, came)

@@ -183,7 +183,7 @@ def test_bit_rot_restore_and_wipe() -> None:
     disk.restore(backup)
     assert disk.read(FILE) == b"abc"
     disk.open(FILE, create=False).write_at(0, [b"new"])
-    assert backup.read(FILE) == b"abc", "the copy is one"
+    assert backup.read(FILE) == b"abc", "the backup is independent of the disk"
     disk.wipe()
     assert disk.list_directory(Path("/")) == []
     assert disk.used_bytes == 0

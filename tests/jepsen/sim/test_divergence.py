@@ -17,18 +17,18 @@ from fencepost.raft.node.apply.divergence import DivergenceWatch
 from fencepost.raft.node.apply.machines import Applier
 
 from ...raft.core.planting import planted
-from .watching import MILLISECOND, SECOND, begun
+from .observers import MILLISECOND, SECOND, running_world
 
 
 @pytest.fixture
 def ends(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, BaseException]]:
     """Record the errors with which nodes exit, instead of failing the run."""
     found: list[tuple[str, BaseException]] = []
-    monkeypatch.setattr(World, "judge_end", lambda world, node, error: found.append((node.name, error)))
+    monkeypatch.setattr(World, "check_exit", lambda world, node, error: found.append((node.name, error)))
     return found
 
 
-def go_astray(node: SimNode, at: int) -> None:
+def diverge(node: SimNode, at: int) -> None:
     """Make the node's state machine write an extra register from index ``at`` onwards."""
     apply: Callable[[Entry], Any] = node.registers.apply
 
@@ -55,7 +55,7 @@ def point_of(node: SimNode) -> dict[str, Any]:
 
 
 def test_healthy_nodes_agree_on_every_digest(ends: list[tuple[str, BaseException]]) -> None:
-    with begun() as world:
+    with running_world() as world:
         world.elect()
         work(world, 3 * POINT_ENTRIES)
         world.run_for(SECOND)
@@ -70,10 +70,10 @@ def test_healthy_nodes_agree_on_every_digest(ends: list[tuple[str, BaseException
 
 @pytest.mark.parametrize("leads", [False, True])
 def test_diverged_node_stops_and_others_continue(ends: list[tuple[str, BaseException]], leads: bool) -> None:
-    with begun() as world:
+    with running_world() as world:
         leader = world.elect()
         stray = leader if leads else next(node for node in world.up() if node is not leader)
-        go_astray(stray, at=1)
+        diverge(stray, at=1)
         work(world, 2 * POINT_ENTRIES)
         world.run_for(SECOND)
         assert [name for name, _ in ends] == [stray.name]
@@ -90,16 +90,16 @@ def test_diverged_node_stops_and_others_continue(ends: list[tuple[str, BaseExcep
 def test_diverged_node_stops_again_after_restart(
     ends: list[tuple[str, BaseException]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with begun() as world:
+    with running_world() as world:
         leader = world.elect()
         name = next(node.name for node in world.up() if node is not leader)
-        go_astray(world.node(name), at=1)
+        diverge(world.node(name), at=1)
         work(world, 2 * POINT_ENTRIES)
         world.run_for(SECOND)
         assert [each for each, _ in ends] == [name]
         # The bug is in the state machine, so it is still there after the restart.
         started = world.hooks.node_started
-        started.append(lambda node: go_astray(node, at=1) if node.name == name else None)
+        started.append(lambda node: diverge(node, at=1) if node.name == name else None)
         world.start(name)
         world.run_for(20 * SECOND)  # Nothing new is proposed meanwhile.
         assert [each for each, _ in ends] == [name, name]
@@ -108,11 +108,11 @@ def test_diverged_node_stops_again_after_restart(
 def test_isolated_diverged_node_stops_after_reconnecting(
     ends: list[tuple[str, BaseException]],
 ) -> None:
-    with begun() as world:
+    with running_world() as world:
         leader = world.elect()
         stray = next(node for node in world.up() if node is not leader)
         world.network.isolate(stray.name)
-        go_astray(stray, at=1)
+        diverge(stray, at=1)
         work(world, 2 * POINT_ENTRIES)
         world.run_for(10 * SECOND)
         assert ends == []
@@ -122,10 +122,10 @@ def test_isolated_diverged_node_stops_after_reconnecting(
 
 
 def test_divergence_between_two_nodes_is_reported_but_stops_neither(ends: list[tuple[str, BaseException]]) -> None:
-    with begun(nodes=2) as world:
+    with running_world(nodes=2) as world:
         leader = world.elect()
         stray = next(node for node in world.up() if node is not leader)
-        go_astray(stray, at=1)
+        diverge(stray, at=1)
         work(world, 2 * POINT_ENTRIES)
         world.run_for(SECOND)
         assert ends == []
@@ -134,9 +134,9 @@ def test_divergence_between_two_nodes_is_reported_but_stops_neither(ends: list[t
 
 
 def test_a_run_in_which_a_node_diverges_fails() -> None:
-    with begun() as world:
+    with running_world() as world:
         leader = world.elect()
-        go_astray(next(node for node in world.up() if node is not leader), at=1)
+        diverge(next(node for node in world.up() if node is not leader), at=1)
         with pytest.raises(Violation, match="StateDiverged"):
             work(world, 2 * POINT_ENTRIES)
 

@@ -7,13 +7,13 @@ from fencepost.jepsen.sim.settings import NetworkSettings
 from fencepost.raft.core.token import FencingToken
 from fencepost.storage.backup.forced_recovery import force_recovery, recovered_configuration
 
-from .watching import SECOND, begun
+from .observers import SECOND, running_world
 
 CALM = NetworkSettings(tail=0.0, encoded=0.0)
 
 
 def test_fence_refuses_old_incarnation_and_accepts_new() -> None:
-    with begun(network=CALM) as world:
+    with running_world(network=CALM) as world:
         old = world.elect()
         name = next(other for other in world.names if other != old.name)
         world.client().submit("before", payload=b'{"x":1}')
@@ -30,7 +30,7 @@ def test_fence_refuses_old_incarnation_and_accepts_new() -> None:
         world.run_until(lambda: world.hosts[name].node is not None and world.node(name).active)
         new = world.node(name)
         assert (new.directory.incarnation, old.directory.incarnation) == (2, 1)
-        assert old.leads, "two of three of its voters are there, and nobody has told them"
+        assert old.leads, "it still has a majority of the old voters"
         # Whichever node receives a command, the old leader can no longer execute it.
         at = old.raft.current_term
         for number, asked in enumerate(world.names):

@@ -13,7 +13,7 @@ from fencepost.raft.core.configuration import Change, ChangeKind
 from fencepost.raft.core.messages import InstallSnapshot
 from fencepost.raft.core.options import Options
 
-from .watching import MILLISECOND, SECOND, Watcher, begun
+from .observers import MILLISECOND, SECOND, Watcher, running_world
 
 SNAPSHOTS = Options(snapshot_entries=20, retained_entries=5, chunk_bytes=256)
 
@@ -60,7 +60,7 @@ def add(world: World, name: str) -> None:
 
 
 def test_new_node_joins_as_learner_and_becomes_voter() -> None:
-    with begun() as world:
+    with running_world() as world:
         client = world.client()
         put(world, client, 5)
         add(world, "n4")
@@ -72,7 +72,7 @@ def test_new_node_joins_as_learner_and_becomes_voter() -> None:
 
 
 def test_removed_node_is_rejected_and_causes_no_election() -> None:
-    with begun() as world:
+    with running_world() as world:
         leader = world.elect()
         gone = next(name for name in world.names if name != leader.name)
         term = leader.raft.current_term
@@ -89,7 +89,7 @@ def test_removed_node_is_rejected_and_causes_no_election() -> None:
 
 
 def test_removed_leader_is_replaced() -> None:
-    with begun() as world:
+    with running_world() as world:
         old = world.elect().name
         question = world.change_members(Change(ChangeKind.REMOVE, old))
         world.run_for(10 * SECOND)
@@ -100,7 +100,7 @@ def test_removed_leader_is_replaced() -> None:
 
 
 def test_several_changes_at_once_go_through_a_joint_configuration() -> None:
-    with begun(nodes=3) as world:
+    with running_world(nodes=3) as world:
         for name in ("n4", "n5"):
             world.add_node(name)
             world.start(name)
@@ -118,7 +118,7 @@ def test_several_changes_at_once_go_through_a_joint_configuration() -> None:
 
 
 def test_change_is_refused_by_follower_and_unknown_after_kill() -> None:
-    with begun() as world:
+    with running_world() as world:
         leader = world.elect().name
         other = next(name for name in world.names if name != leader)
         refused = world.change_members(Change(ChangeKind.ADD_LEARNER, "n9", "n9:1"), at=other)
@@ -132,7 +132,7 @@ def test_change_is_refused_by_follower_and_unknown_after_kill() -> None:
 
 
 def test_leadership_transfers_to_named_node() -> None:
-    with begun() as world:
+    with running_world() as world:
         for target in ("n1", "n2", "n3"):
             if world.elect().name == target:
                 continue
@@ -146,7 +146,7 @@ def test_leadership_transfers_to_named_node() -> None:
 
 
 def test_logs_are_compacted_and_nodes_restart_from_snapshots() -> None:
-    with begun(options=SNAPSHOTS) as world:
+    with running_world(options=SNAPSHOTS) as world:
         client = world.client()
         put(world, client, 60)
         agree(world, 3)
@@ -165,7 +165,7 @@ def test_logs_are_compacted_and_nodes_restart_from_snapshots() -> None:
 
 def test_lagging_node_receives_snapshot_in_chunks() -> None:
     watcher = Watcher()
-    with begun(options=SNAPSHOTS, observers=[watcher]) as world:
+    with running_world(options=SNAPSHOTS, observers=[watcher]) as world:
         name = next(name for name in world.names if name != world.elect().name)
         world.kill(name)
         put(world, world.client(), 60)
@@ -181,7 +181,7 @@ def test_node_recovers_from_crash_during_snapshot(power: bool) -> None:
     """Crash at a range of disk operations, while snapshots are being taken and received."""
     hit = 0
     for nth in range(2, 60, 7):
-        with begun(seed=nth, options=SNAPSHOTS) as world:
+        with running_world(seed=nth, options=SNAPSHOTS) as world:
             name = next(name for name in world.names if name != world.elect().name)
             client = world.client()
             if nth % 2:
@@ -193,14 +193,14 @@ def test_node_recovers_from_crash_during_snapshot(power: bool) -> None:
             put(world, client, 30, key="m")
             world.run_for(SECOND)
             hit += world.hosts[name].node is None
-            world.hosts[name].disk.never_mind_the_end()
+            world.hosts[name].disk.cancel_end()
             world.start(name)
             agree(world, 3)
     assert hit >= 5
 
 
 def test_new_node_catches_up_from_snapshot() -> None:
-    with begun(options=SNAPSHOTS) as world:
+    with running_world(options=SNAPSHOTS) as world:
         put(world, world.client(), 60)
         add(world, "n4")
         agree(world, 4)
@@ -212,7 +212,7 @@ def test_new_node_catches_up_from_snapshot() -> None:
 
 
 def test_registers_and_lists_apply_their_entries() -> None:
-    with begun() as world:
+    with running_world() as world:
         client = world.client()
         heard = []
         entries = [write("r", 1), cas("r", 1, 2), cas("r", 1, 3), append("l", "a"), append("l", "b"), b"not json"]
@@ -229,7 +229,7 @@ def test_registers_and_lists_apply_their_entries() -> None:
 
 
 def test_every_node_serves_linearizable_reads() -> None:
-    with begun() as world:
+    with running_world() as world:
         client = world.client()
         for number, name in enumerate(world.names * 2):
             written = client.propose(f"w{number}", write("r", number))
@@ -241,7 +241,7 @@ def test_every_node_serves_linearizable_reads() -> None:
 
 
 def test_isolated_leader_serves_only_stale_reads() -> None:
-    with begun() as world:
+    with running_world() as world:
         old = world.elect().name
         client, prober = world.client(), world.client()
         job = client.propose("w1", write("r", 1))
@@ -263,7 +263,7 @@ def test_isolated_leader_serves_only_stale_reads() -> None:
 
 
 def test_simulated_client_can_call_admin_methods() -> None:
-    with begun() as world:
+    with running_world() as world:
         status = world.client().call("status", at="n2")
         unheard = world.client().call("no such thing", at="n1")
         world.run_for(SECOND)

@@ -17,7 +17,7 @@ from fencepost.raft.core.messages import AppendEntries, AppendEntriesResponse, M
 from fencepost.raft.core.options import Options
 from fencepost.transport.wire.codec import encode_message
 
-from .watching import MILLISECOND, SECOND, Watcher, begun
+from .observers import MILLISECOND, SECOND, Watcher, running_world
 
 CALM = NetworkSettings(tail=0.0, encoded=0.0)
 
@@ -28,7 +28,7 @@ def others(world: World, name: str) -> list[str]:
 
 def test_link_keeps_message_order() -> None:
     watcher = Watcher()
-    with begun(observers=[watcher], network=CALM) as world:
+    with running_world(observers=[watcher], network=CALM) as world:
         leader = world.elect().name
         follower = others(world, leader)[0]
         watcher.clear()
@@ -41,7 +41,7 @@ def test_link_keeps_message_order() -> None:
 def test_unordered_link_reorders_messages() -> None:
     watcher = Watcher()
     wild = NetworkSettings(tail=0.3, tail_ns=200 * MILLISECOND, tail_max_ns=SECOND, ordered=False)
-    with begun(observers=[watcher]) as world:
+    with running_world(observers=[watcher]) as world:
         leader = world.elect().name
         follower = others(world, leader)[0]
         world.network.set(wild)
@@ -64,7 +64,7 @@ def test_unordered_link_reorders_messages() -> None:
 @pytest.mark.scenario("S35")
 def test_cut_drops_one_direction_until_pings_time_out() -> None:
     watcher = Watcher()
-    with begun(observers=[watcher], network=CALM) as world:
+    with running_world(observers=[watcher], network=CALM) as world:
         leader = world.elect().name
         follower = others(world, leader)[0]
         world.network.cut(leader, follower)
@@ -85,7 +85,7 @@ def test_cut_drops_one_direction_until_pings_time_out() -> None:
 
 def test_half_open_link_drops_messages_silently() -> None:
     watcher = Watcher()
-    with begun(observers=[watcher], network=CALM, options=Options(check_quorum=False)) as world:
+    with running_world(observers=[watcher], network=CALM, options=Options(check_quorum=False)) as world:
         leader = world.elect().name
         follower = others(world, leader)[0]
         term = world.node(leader).raft.current_term
@@ -104,7 +104,7 @@ def test_half_open_link_drops_messages_silently() -> None:
 
 def test_reset_link_drops_messages_notifies_sender_and_redials() -> None:
     watcher = Watcher()
-    with begun(observers=[watcher], network=CALM) as world:
+    with running_world(observers=[watcher], network=CALM) as world:
         leader = world.elect()
         follower = others(world, leader.name)[0]
         watcher.clear()
@@ -122,7 +122,7 @@ def test_reset_link_drops_messages_notifies_sender_and_redials() -> None:
 
 def test_partition_with_bridge_node() -> None:
     watcher = Watcher()
-    with begun(nodes=5, observers=[watcher], network=CALM) as world:
+    with running_world(nodes=5, observers=[watcher], network=CALM) as world:
         world.network.partition(["n1", "n2", "n3"], ["n3", "n4", "n5"])
         world.run_for(50 * MILLISECOND)
         watcher.clear()
@@ -146,7 +146,7 @@ def test_partition_can_be_set_before_nodes_start() -> None:
 
 
 def test_restarted_node_is_dialled_without_backoff() -> None:
-    with begun(network=CALM) as world:
+    with running_world(network=CALM) as world:
         name = others(world, world.elect().name)[0]
         world.kill(name)
         world.run_for(20 * SECOND)  # By now the other nodes' redial backoff has reached one second.
@@ -158,7 +158,7 @@ def test_restarted_node_is_dialled_without_backoff() -> None:
 
 def test_loss_and_duplication_match_configured_rates() -> None:
     watcher = Watcher()
-    with begun(observers=[watcher], network=CALM._replace(loss=0.2)) as world:
+    with running_world(observers=[watcher], network=CALM._replace(loss=0.2)) as world:
         watcher.clear()
         world.run_for(30 * SECOND)
         assert len(watcher.delivered) / len(watcher.sent) == pytest.approx(0.8, abs=0.05)
@@ -172,7 +172,7 @@ def test_loss_and_duplication_match_configured_rates() -> None:
 def test_stale_duplicate_reaches_restarted_node() -> None:
     watcher = Watcher()
     stale = CALM._replace(stale=0.05, stale_min_ns=60 * SECOND, stale_max_ns=120 * SECOND)
-    with begun(observers=[watcher], network=stale) as world:
+    with running_world(observers=[watcher], network=stale) as world:
         world.run_for(10 * SECOND)
         world.network.set(CALM)
         for name in world.names:
@@ -193,7 +193,7 @@ def test_stale_duplicate_reaches_restarted_node() -> None:
 
 def test_corruption_breaks_connection_and_link_recovers() -> None:
     watcher = Watcher()
-    with begun(observers=[watcher], network=CALM._replace(corruption=0.02)) as world:
+    with running_world(observers=[watcher], network=CALM._replace(corruption=0.02)) as world:
         world.run_for(60 * SECOND)
         counts = world.network.counts
         assert counts["damaged"] >= 10
@@ -236,7 +236,7 @@ def test_wrong_decoded_message_fails_run() -> None:
 
 
 def test_some_messages_pass_through_real_codec() -> None:
-    with begun(network=CALM._replace(encoded=0.2)) as world:
+    with running_world(network=CALM._replace(encoded=0.2)) as world:
         client = world.client()
         job = client.submit("a", payload=b'{"x":1}')
         world.run_until(lambda: job.done)
@@ -247,7 +247,7 @@ def test_some_messages_pass_through_real_codec() -> None:
 @pytest.mark.scenario("S21")
 def test_peers_reject_node_with_wiped_disk() -> None:
     """Peers know the name under another instance id. The node has forgotten its votes, so it must not take part."""
-    with begun() as world:
+    with running_world() as world:
         name = others(world, world.elect().name)[0]
         world.kill(name)
         world.hosts[name].disk.wipe()

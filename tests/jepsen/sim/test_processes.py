@@ -15,7 +15,7 @@ from fencepost.raft.core.events import Effects, Event, Propose
 from fencepost.raft.core.invariants import Summary
 from fencepost.raft.ports import Guarantee
 
-from .watching import MILLISECOND, SECOND, begun
+from .observers import MILLISECOND, SECOND, running_world
 
 
 def follower_of(world: World) -> str:
@@ -23,7 +23,7 @@ def follower_of(world: World) -> str:
     return next(name for name in world.names if name != leader)
 
 
-def whole(world: World) -> None:
+def assert_converged(world: World) -> None:
     """Wait until all nodes are running and caught up, and assert that their states are equal."""
     world.run_until(lambda: len(world.up()) == len(world.names) and world.settled(), what="all nodes agree")
     hashes = world.state_hashes()
@@ -31,7 +31,7 @@ def whole(world: World) -> None:
 
 
 def test_killed_leader_is_replaced_and_rejoins() -> None:
-    with begun() as world:
+    with running_world() as world:
         client = world.client()
         job = client.submit("a")
         world.run_until(lambda: job.done)
@@ -43,7 +43,7 @@ def test_killed_leader_is_replaced_and_rejoins() -> None:
         world.run_until(lambda: again.done)
         assert world.elect().name != old.name
         world.start(old.name)
-        whole(world)
+        assert_converged(world)
         assert world.node(old.name).boot == 2
         assert set(world.node(old.name).machine.operations) == {"a", "b"}
         assert world.hosts[old.name].ends[0][1] == "killed"
@@ -59,7 +59,7 @@ def test_killed_leader_is_replaced_and_rejoins() -> None:
     ],
 )
 def test_unsynced_write_survives_kill_but_not_power_cut(power: bool, cut_at: int, left: int) -> None:
-    with begun() as world:
+    with running_world() as world:
         name = follower_of(world)
         node = world.node(name)
         before = node.raft.log.last_index
@@ -73,13 +73,13 @@ def test_unsynced_write_survives_kill_but_not_power_cut(power: bool, cut_at: int
         world.run_for(0)
         assert world.node(name).raft.log.last_index - before == left
         world.run_until(lambda: job.done)
-        whole(world)
+        assert_converged(world)
 
 
 @pytest.mark.parametrize("power", [False, True])
 def test_node_recovers_from_crash_at_each_step_of_a_write(power: bool) -> None:
     for nth in range(1, 8):
-        with begun(seed=nth) as world:
+        with running_world(seed=nth) as world:
             name = world.elect().name
             ended = len(world.hosts[name].ends)
             world.cut_at_operation(name, nth, power=power)
@@ -92,12 +92,12 @@ def test_node_recovers_from_crash_at_each_step_of_a_write(power: bool) -> None:
             assert len(world.hosts[name].ends) == ended + 1
             assert "in a write" in world.hosts[name].ends[-1][1]
             world.start(name)
-            whole(world)
+            assert_converged(world)
 
 
 @pytest.mark.parametrize("power", [False, True])
 def test_node_recovers_from_crash_at_each_step_of_startup(power: bool) -> None:
-    with begun() as world:
+    with running_world() as world:
         name = follower_of(world)
         world.kill(name)
         cut = 0
@@ -109,7 +109,7 @@ def test_node_recovers_from_crash_at_each_step_of_startup(power: bool) -> None:
             assert world.hosts[name].ends[-1][1] == "cut off while it started"
             cut += 1
         assert cut >= 8
-        whole(world)
+        assert_converged(world)
 
 
 def test_node_recovers_from_crash_at_each_step_of_first_start() -> None:
@@ -127,7 +127,7 @@ def test_node_recovers_from_crash_at_each_step_of_first_start() -> None:
 
 
 def test_node_exits_on_failed_sync_and_recovers() -> None:
-    with begun() as world:
+    with running_world() as world:
         name = world.elect().name
         client = world.client()
         world.hosts[name].disk.fail("sync_data", 1, errno.EIO)
@@ -136,11 +136,11 @@ def test_node_exits_on_failed_sync_and_recovers() -> None:
         assert "STORAGE_FAILED" in world.hosts[name].ends[-1][1]
         world.run_until(lambda: job.done)
         world.start(name)
-        whole(world)
+        assert_converged(world)
 
 
 def test_node_exits_on_full_disk_and_restarts_with_space() -> None:
-    with begun() as world:
+    with running_world() as world:
         name = follower_of(world)
         disk = world.hosts[name].disk
         disk.capacity_bytes = disk.used_bytes
@@ -155,11 +155,11 @@ def test_node_exits_on_full_disk_and_restarts_with_space() -> None:
         world.run_for(2 * SECOND)
         disk.capacity_bytes = 1 << 40
         world.start_all()
-        whole(world)
+        assert_converged(world)
 
 
 def test_node_refuses_to_start_with_bit_rot_in_log() -> None:
-    with begun() as world:
+    with running_world() as world:
         client = world.client()
         for number in range(5):
             job = client.submit(f"a{number}")
@@ -177,21 +177,21 @@ def test_node_refuses_to_start_with_bit_rot_in_log() -> None:
 
 
 def test_leader_with_hanging_disk_is_replaced_and_catches_up() -> None:
-    with begun() as world:
+    with running_world() as world:
         old = world.elect()
         world.hang_syncs(old.name)
         job = world.client().submit("a", at=old.name)
         world.run_until(lambda: job.done)
         assert old.writer.hanging
         assert world.elect().name != old.name
-        world.syncs_go_on(old.name)
+        world.resume_syncs(old.name)
         world.run_for(2 * SECOND)
         assert not old.writer.hanging
-        whole(world)
+        assert_converged(world)
 
 
 def test_slow_syncs_make_every_commit_slow() -> None:
-    with begun() as world:
+    with running_world() as world:
         for name in world.names:
             world.hosts[name].sync_extra_ns = 100 * MILLISECOND
         world.run_for(500 * MILLISECOND)
@@ -202,21 +202,21 @@ def test_slow_syncs_make_every_commit_slow() -> None:
 
 
 def test_paused_leader_steps_down_after_resuming() -> None:
-    with begun() as world:
+    with running_world() as world:
         old = world.elect()
         world.pause(old.name, 12 * SECOND)
         applied = old.applier.last_applied
         job = world.client().submit("a")
         world.run_until(lambda: job.done, within_ns=11 * SECOND)
-        assert old.applier.last_applied == applied, "nothing of it ran"
-        assert old.leads, "it believes so still"
+        assert old.applier.last_applied == applied, "the paused node applied nothing"
+        assert old.leads, "it still believes that it leads"
         world.run_for(13 * SECOND)
         assert not old.leads
-        whole(world)
+        assert_converged(world)
 
 
 def test_a_short_pause_changes_nothing() -> None:
-    with begun() as world:
+    with running_world() as world:
         leader = world.elect()
         world.pause(follower_of(world), 500 * MILLISECOND)
         world.run_for(5 * SECOND)
@@ -225,7 +225,7 @@ def test_a_short_pause_changes_nothing() -> None:
 
 
 def test_leader_survives_short_block_but_not_long_one() -> None:
-    with begun() as world:
+    with running_world() as world:
         leader = world.elect()
         world.block(leader.name, 400 * MILLISECOND)
         world.run_for(3 * SECOND)
@@ -234,11 +234,11 @@ def test_leader_survives_short_block_but_not_long_one() -> None:
         world.block(leader.name, 1500 * MILLISECOND)
         world.run_for(5 * SECOND)
         assert max(world.leaders) > 1
-        whole(world)
+        assert_converged(world)
 
 
 def test_blocked_effects_thread_does_not_block_proposals() -> None:
-    with begun() as world:
+    with running_world() as world:
         leader = world.elect()
         world.block_effects(leader.name, 3 * SECOND)
         effect, plain = world.client().submit("a", at=leader.name), world.client().propose("p", b"p", at=leader.name)
@@ -251,7 +251,7 @@ def test_blocked_effects_thread_does_not_block_proposals() -> None:
 
 
 def test_slow_loop_delays_commands() -> None:
-    with begun() as world:
+    with running_world() as world:
         name = world.elect().name
         world.slow_down(name, 2 * MILLISECOND)
         job = world.client().submit("a", at=name)
@@ -265,7 +265,7 @@ def test_slow_loop_delays_commands() -> None:
 
 
 def test_paused_leaders_call_arrives_as_zombie_and_applies_once() -> None:
-    with begun() as world:
+    with running_world() as world:
         old = world.elect()
         ledger = world.resources["ledger"]
         ledger.hang()
@@ -276,7 +276,7 @@ def test_paused_leaders_call_arrives_as_zombie_and_applies_once() -> None:
             paused.append(world.now_ns)
             world.pause(old.name, 20 * SECOND)
 
-        world.when_effect_under_way(old.name, pause, within_ns=2 * SECOND)
+        world.when_effect_in_flight(old.name, pause, within_ns=2 * SECOND)
         world.run_for(5 * SECOND)
         assert paused
         newest = world.newest_token
@@ -297,7 +297,7 @@ def test_paused_leaders_call_arrives_as_zombie_and_applies_once() -> None:
 
 @pytest.mark.parametrize("power", [False, True])
 def test_clients_see_reset_after_kill_but_not_after_power_cut(power: bool) -> None:
-    with begun() as world:
+    with running_world() as world:
         leader = world.elect().name
         world.hang_syncs(leader)
         job = world.client().submit("a", at=leader)
@@ -313,7 +313,7 @@ def test_clients_see_reset_after_kill_but_not_after_power_cut(power: bool) -> No
 
 
 def test_node_with_restored_disk_catches_up() -> None:
-    with begun() as world:
+    with running_world() as world:
         name = follower_of(world)
         world.kill(name)
         copy = world.hosts[name].disk.copy()
@@ -323,12 +323,12 @@ def test_node_with_restored_disk_catches_up() -> None:
         world.kill(name)
         world.hosts[name].disk.restore(copy)
         world.start(name)
-        whole(world)
-        assert world.node(name).boot == 2, "it has forgotten that it was started since"
+        assert_converged(world)
+        assert world.node(name).boot == 2, "the boot count was rolled back too"
 
 
 def test_graceful_stop_transfers_leadership_and_exits() -> None:
-    with begun() as world:
+    with running_world() as world:
         node = world.elect()
         job = world.client().submit("a")
         world.run_until(lambda: job.done)
@@ -341,7 +341,7 @@ def test_graceful_stop_transfers_leadership_and_exits() -> None:
         assert world.hosts[node.name].ends[-1][1] == "stopped"
         assert node.writer.store.status().failure is None
         world.start(node.name)
-        whole(world)
+        assert_converged(world)
 
 
 def test_bug_in_node_fails_run_with_seed_and_trace() -> None:
@@ -383,7 +383,7 @@ def test_resource_calls_are_recorded_in_full() -> None:
         def on_resource(self, call: ResourceCall) -> None:
             seen.append(call)
 
-    with begun(observers=[Calls()], resources=(ResourceSpec("r", guarantee=Guarantee.KEYED),)) as world:
+    with running_world(observers=[Calls()], resources=(ResourceSpec("r", guarantee=Guarantee.KEYED),)) as world:
         job = world.client().submit("a", payload=b'{"x":1}', lane="l")
         world.run_until(lambda: job.done)
         leader = world.elect()

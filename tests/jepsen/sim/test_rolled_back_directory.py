@@ -10,7 +10,7 @@ from fencepost.jepsen.sim.violation import Violation
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.errors import AcknowledgedLost
 
-from .watching import MILLISECOND, SECOND, begun
+from .observers import MILLISECOND, SECOND, running_world
 
 CALM = NetworkSettings(tail=0.0, encoded=0.0)
 
@@ -29,7 +29,7 @@ def ends(world: World, name: str) -> list[str]:
 
 @pytest.mark.scenario("S21")
 def test_rolled_back_follower_is_stopped_and_others_continue() -> None:
-    with begun(network=CALM) as world:
+    with running_world(network=CALM) as world:
         leader = world.elect()
         name = next(other for other in world.names if other != leader.name)
         submit(world, "a")
@@ -59,7 +59,7 @@ def test_rolled_back_follower_is_stopped_and_others_continue() -> None:
 
 
 def test_node_rejoins_with_its_original_directory() -> None:
-    with begun(network=CALM) as world:
+    with running_world(network=CALM) as world:
         leader = world.elect()
         name = next(other for other in world.names if other != leader.name)
         old = world.hosts[name].disk.copy()
@@ -86,7 +86,7 @@ def test_node_rejoins_with_its_original_directory() -> None:
 @pytest.mark.parametrize("power", [False, True])
 def test_restarted_follower_is_not_suspected_of_rollback(power: bool) -> None:
     """A restart may lose unsynced entries, but the follower never acknowledged those."""
-    with begun(network=CALM) as world, capture_logs() as lines:
+    with running_world(network=CALM) as world, capture_logs() as lines:
         leader = world.elect()
         name = next(other for other in world.names if other != leader.name)
         for number in range(40):

@@ -266,7 +266,7 @@ def test_leader_with_a_hung_disk_is_replaced() -> None:
     assert world.nodes["n1"].applied < stuck.first_index
     world.run_for(20 * TIMEOUT)
     assert world.leader() == leader
-    world.sim.syncs_go_on("n1")
+    world.sim.resume_syncs("n1")
     world.run_for(5 * TIMEOUT)
     assert log_of(world, "n1") == log_of(world, leader)
 
@@ -278,7 +278,7 @@ def test_short_stall_causes_no_election() -> None:
     world.sim.hang_syncs("n1")
     assert isinstance(world.propose("n1", b"x"), Accepted)
     world.run_for(3 * TIMEOUT // 10)
-    world.sim.syncs_go_on("n1")
+    world.sim.resume_syncs("n1")
     world.run_for(5 * TIMEOUT)
     assert (world.leader(), world.raft("n1").current_term) == ("n1", 1)
     assert world.nodes["n1"].applied == 2
@@ -320,7 +320,7 @@ def test_failed_leader_is_replaced_and_its_file_decides() -> None:
     write_to(world, leader, b"y")
     world.crash("n1")
     world.heal()
-    world.sim.syncs_go_on("n1")
+    world.sim.resume_syncs("n1")
     world.start("n1")
     world.run_for(5 * TIMEOUT)
     assert [log_of(world, name) for name in world.nodes] == [[b"y"]] * 3

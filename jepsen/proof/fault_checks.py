@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 _ENDS = frozenset(state.value for state in TERMINAL)
 
 
-class Looks(Observer):
+class FaultChecks(Observer):
     def __init__(self, stage: Stage) -> None:
         self._stage = stage
         self._held: dict[str, LogImage] = {}
@@ -56,10 +56,10 @@ class Looks(Observer):
 
     def node_ended(self, node: SimNode, why: str) -> None:
         """A node is stopped for losing acknowledged entries only if its directory was restored from an old copy."""
-        if AcknowledgedLost.code in why and node.name not in self._stage.put_back:
+        if AcknowledgedLost.code in why and node.name not in self._stage.rolled_back:
             raise PropertyViolated("nothing lost", f"{node.name}, whose directory was not put back: {why}")
 
-    def strangers(self) -> None:
+    def check_outsiders(self) -> None:
         """Periodic check: peers reject a node whose disk was wiped, and a node that never ran is not a voter."""
         world = self._stage.world
         for name in self._stage.operator.absent:

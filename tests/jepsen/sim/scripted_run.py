@@ -10,13 +10,13 @@ from fencepost.jepsen.sim.settings import NetworkSettings
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.ports import Guarantee
 
-from .watching import MILLISECOND, SECOND, Sound
+from .observers import MILLISECOND, SECOND, CoreInvariants
 
 NAMES = ("n1", "n2", "n3")
 RESOURCES = (ResourceSpec("ledger", batch_limit=8), ResourceSpec("keyed", guarantee=Guarantee.KEYED))
 
 
-class Life(NamedTuple):
+class RunResult(NamedTuple):
     digest: str
     done: int
     """The number of jobs that completed."""
@@ -26,8 +26,8 @@ class Life(NamedTuple):
     """The network's counts of lost, duplicated and damaged messages."""
 
 
-def live(seed: int) -> Life:
-    with World(seed, NAMES, resources=RESOURCES, observers=[Sound()]) as world:
+def run_script(seed: int) -> RunResult:
+    with World(seed, NAMES, resources=RESOURCES, observers=[CoreInvariants()]) as world:
         world.start_all()
         load = Load(world, LoadSettings(clients=3, think_ns=300 * MILLISECOND))
         load.start()
@@ -38,7 +38,7 @@ def live(seed: int) -> Life:
         load.stop()
         world.run_until(lambda: load.at_rest and len(world.up()) == 3 and world.settled(), within_ns=90 * SECOND)
         done = sum(job.done for job in load.jobs)
-        return Life(world.trace.digest(), done, world.state_hashes(), dict(world.network.counts))
+        return RunResult(world.trace.digest(), done, world.state_hashes(), dict(world.network.counts))
 
 
 def _links(world: World) -> None:
@@ -122,8 +122,8 @@ def _mend(world: World) -> None:
     world.network.set(NetworkSettings())
     for name in NAMES:
         world.hosts[name].sync_extra_ns = 0
-        world.hosts[name].disk.never_mind_the_end()
-        world.syncs_go_on(name)
+        world.hosts[name].disk.cancel_end()
+        world.resume_syncs(name)
         world.mend_clients(name)
     for node in world.up():
         world.resume(node.name)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from fencepost.jepsen.proof.faults import KINDS
-from fencepost.jepsen.proof.initial_states import HARD_STATES
+from fencepost.jepsen.proof.initial_states import INITIAL_STATES
 from fencepost.jepsen.proof.plan import Fault, Plan, from_json
 from fencepost.jepsen.proof.replay import replay_command, run_plan, shrink
 from fencepost.jepsen.proof.schedule import DISASTERS, SHORT, Focus, Scale, plan_of
@@ -23,7 +23,7 @@ DIGESTS = """
 from fencepost.jepsen.proof.replay import run_plan
 from fencepost.jepsen.proof.schedule import SHORT, plan_of
 for seed in (3, 4):
-    result, life = run_plan(plan_of(seed, SHORT))
+    result, run = run_plan(plan_of(seed, SHORT))
     print(result.digest, result.events, result.virtual_ns, sorted(result.faults.items()), result.failure)
 """
 
@@ -50,10 +50,10 @@ def test_first_seeds_pass(seed: int) -> None:
 
 
 @pytest.mark.endure
-@pytest.mark.parametrize("name", sorted(HARD_STATES))
+@pytest.mark.parametrize("name", sorted(INITIAL_STATES))
 def test_cluster_recovers_from_each_initial_state(name: str) -> None:
     plan = plan_of(11, BRIEF)._replace(hard_state=name, faults=())
-    needs = [each for each in HARD_STATES[name].needs if each not in str(plan.settings["resources"])]
+    needs = [each for each in INITIAL_STATES[name].needs if each not in str(plan.settings["resources"])]
     settings = {**plan.settings, "resources": " ".join([str(plan.settings["resources"]), *needs])}
     result, _ = run_plan(plan._replace(settings=settings))
     assert result.failure is None, result.failure and result.failure.text
@@ -70,10 +70,10 @@ def test_plan_that_once_failed(path: Path) -> None:
 def test_cluster_continues_after_a_disaster(kind: str) -> None:
     focus = Focus(kind, {"resources": "ledger naked", "think_ms": 2000})
     plan = plan_of(1, BRIEF, focus=focus)._replace(hard_state="", safety_ns=8 * SECOND)
-    result, life = run_plan(plan._replace(faults=(plan.faults[0]._replace(at_ns=6 * SECOND),)))
+    result, run = run_plan(plan._replace(faults=(plan.faults[0]._replace(at_ns=6 * SECOND),)))
     assert result.failure is None, result.failure and result.failure.text
     assert result.faults[kind] == 1
-    assert [node.directory.incarnation for node in life.world.members()] == [2, 2, 2]
+    assert [node.directory.incarnation for node in run.world.members()] == [2, 2, 2]
 
 
 def one_fault(kind: str) -> Plan:

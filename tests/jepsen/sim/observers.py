@@ -13,10 +13,10 @@ from fencepost.raft.core.invariants import Summary, check, check_step
 from fencepost.raft.core.messages import Message
 from fencepost.raft.core.options import MILLISECOND, SECOND
 
-__all__ = ["MILLISECOND", "SECOND", "Sound", "Watcher", "begun"]
+__all__ = ["MILLISECOND", "SECOND", "CoreInvariants", "Watcher", "running_world"]
 
 
-class Sound(Observer):
+class CoreInvariants(Observer):
     """Checks each core's invariants after every step."""
 
     def on_step(self, node: Any, before: Summary, event: Event, effects: Effects) -> None:
@@ -53,9 +53,9 @@ class Watcher(Observer):
 
 
 @contextmanager
-def begun(seed: int = 1, nodes: int = 3, **options: Any) -> Iterator[World]:
+def running_world(seed: int = 1, nodes: int = 3, **options: Any) -> Iterator[World]:
     """A world with an active leader, in which every core's invariants are checked."""
-    observers = [Sound(), *options.pop("observers", [])]
+    observers = [CoreInvariants(), *options.pop("observers", [])]
     with World(seed, nodes, observers=observers, **options) as world:
         world.start_all()
         world.elect()

@@ -24,7 +24,7 @@ from .plan import Fault, Plan
 from .schedule import DISASTERS, EXTRAS
 from .shrink import Failure
 from .stage import Stage
-from .surroundings import world_of
+from .world_setup import world_of
 
 QUIET_THINK_NS = 25 * SECOND
 """Mean time between a client's requests after healing."""
@@ -57,7 +57,7 @@ class Result(NamedTuple):
     """Time from healing to full recovery."""
 
 
-class Life:
+class Run:
     """A single run. Call ``run`` only once."""
 
     def __init__(self, plan: Plan) -> None:
@@ -72,10 +72,16 @@ class Life:
             self._failure = failure_of(error, 0)
         self.stage = Stage(self.world)
         think_ns = int(plan.settings["think_ms"]) * MILLISECOND
-        wishes = bool(plan.settings.get("wishes", 0))
+        # Saved plans call this setting "wishes".
+        operator_requests = bool(plan.settings.get("wishes", 0))
         self.load = Load(
             self.world,
-            LOAD._replace(clients=plan.clients, think_ns=think_ns, timed=0.2 if wishes else 0.0, decides=wishes),
+            LOAD._replace(
+                clients=plan.clients,
+                think_ns=think_ns,
+                timed=0.2 if operator_requests else 0.0,
+                decides=operator_requests,
+            ),
         )
         self.liveness = Liveness(self.world, self.stage, self.load, plan.nodes)
         self.histories = 0
@@ -88,12 +94,12 @@ class Life:
         with self.world:
             try:
                 if failure is None:
-                    self._live()
+                    self._run_phases()
             except Exception as error:
                 failure = failure_of(error, self.world.now_ns)
         return self.result(failure, time.process_time() - began)
 
-    def _live(self) -> None:
+    def _run_phases(self) -> None:
         world, plan, stage = self.world, self.plan, self.stage
         world.start_all()
         stage.supervise()
@@ -104,12 +110,12 @@ class Life:
         if stage.disaster is not None:
             stage = self._recover(stage.disaster)
         stage.heal()
-        self.liveness.come_alive()
+        self.liveness.check_recovery()
         stage.subscribers.finish()
         if holders:
             stage.contenders.serve_all()
         self.load.settings = self.load.settings._replace(think_ns=QUIET_THINK_NS)
-        self.liveness.stay_alive(plan.quiet_ns)
+        self.liveness.check_stability(plan.quiet_ns)
         self._final_scan()
         if stage.contenders.restore_after_ns:
             stage.contenders.restore()
@@ -187,13 +193,13 @@ def failure_of(error: BaseException, at_ns: int) -> Failure:
     if named is not None:
         about = str(named.property_name)
     elif isinstance(causes[-1], Violation):
-        about = _without_particulars(str(causes[-1]))
+        about = _masked(str(causes[-1]))
     else:
-        about = f"{type(causes[-1]).__name__}: {_without_particulars(str(causes[-1]))}"
+        about = f"{type(causes[-1]).__name__}: {_masked(str(causes[-1]))}"
     return Failure(about, at_ns, str(error))
 
 
-def _without_particulars(text: str) -> str:
+def _masked(text: str) -> str:
     """The last line of a violation, with numbers and node names masked so that failures can be compared."""
     last = text.strip().rsplit("\n", 1)[-1]
     return re.sub(r"\bn?\d[\d.:]*\b", "#", last.split(" ms: ", 1)[-1])[:200]

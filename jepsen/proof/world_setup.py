@@ -22,7 +22,7 @@ from .plan import Parameters, Plan
 
 POLICY = RetryPolicy(max_attempts=6, backoff_ns=50 * MILLISECOND, backoff_max_ns=2 * SECOND)
 ACTIVATION = ActivationPolicy(required=True, timeout_ns=10 * SECOND)
-WAYS = ResourceSettings(tail=0.004, tail_ns=30 * MILLISECOND, tail_max_ns=30 * SECOND)
+LATENCIES = ResourceSettings(tail=0.004, tail_ns=30 * MILLISECOND, tail_max_ns=30 * SECOND)
 KEY_MARGIN_NS = 100 * SECOND
 """A keyed resource remembers ids for this long beyond the horizon, which is more than any call is delayed."""
 BURST = 15
@@ -52,12 +52,14 @@ def specs(
 ) -> list[ResourceSpec]:
     effects = {"credit": failing(share), "settle": failing(share)}
     known = {
-        "ledger": ResourceSpec("ledger", effects, batch_limit=7, policy=POLICY, activation=ACTIVATION, settings=WAYS),
-        "wide": ResourceSpec(
-            "wide", effects, batch_limit=2, concurrency=3, policy=POLICY, activation=ACTIVATION, settings=WAYS
+        "ledger": ResourceSpec(
+            "ledger", effects, batch_limit=7, policy=POLICY, activation=ACTIVATION, settings=LATENCIES
         ),
-        "keyed": ResourceSpec("keyed", effects, Guarantee.KEYED, 5, 2, POLICY, ACTIVATION, WAYS),
-        "naked": ResourceSpec("naked", effects, Guarantee.NAKED, 3, 1, POLICY, ACTIVATION, WAYS),
+        "wide": ResourceSpec(
+            "wide", effects, batch_limit=2, concurrency=3, policy=POLICY, activation=ACTIVATION, settings=LATENCIES
+        ),
+        "keyed": ResourceSpec("keyed", effects, Guarantee.KEYED, 5, 2, POLICY, ACTIVATION, LATENCIES),
+        "naked": ResourceSpec("naked", effects, Guarantee.NAKED, 3, 1, POLICY, ACTIVATION, LATENCIES),
     }
     dispatch = DispatchPolicy(on_dead=OnDead(on_dead), interval_ns=SECOND // rate if rate else 0, burst=BURST)
     known = {
