@@ -13,10 +13,10 @@ from ...raft.core.errors import FencepostError, StorageError
 from ...raft.core.events import Persist
 from ..sim.disk import Image, SimDisk
 from ..sim.quiet import logging_to
-from .aftermath import aftermaths
+from .crash_states import crash_states
 from .judge import Known, Opened, judge, known_after, leftovers, match, opened, refusal
-from .life import Life, small_preallocation
 from .plan import FIRST_TIME_NS, State, Write, make_plan, written
+from .workload import Workload, small_preallocation
 
 ROOT = Path("/data/n1")
 PROBLEMS_KEPT = 20
@@ -74,7 +74,7 @@ class Explorer:
             self._boundaries += 1
             known = known_after(plan, acknowledged, instance_id)
             place = f"seed {seed}, boundary {boundary} ({operation}), {acknowledged} acknowledged"
-            for kind, image in aftermaths(disk, place):
+            for kind, image in crash_states(disk, place):
                 if self._is_new(image, (seed, acknowledged), kind):
                     self._first += 1
                     if self._first % self._every == 0:
@@ -82,10 +82,10 @@ class Explorer:
 
         disk.after_step = between
         with _quiet(), small_preallocation():
-            Life(plan, disk, ROOT, acknowledge).run()
+            Workload(plan, disk, ROOT, acknowledge).run()
 
     def recover(self, image: Image, known: Known, place: str) -> None:
-        """Recover from one state, and from every state that a crash of that recovery leaves."""
+        """Check recovery from one state, and from every state that a crash during that recovery can leave."""
         with _quiet(), small_preallocation():
             self._recover(image, known, (0, 0), place)
 
@@ -111,7 +111,7 @@ class Explorer:
         def between(operation: str) -> None:
             self._boundaries += 1
             now, phase = expected
-            for kind, left in aftermaths(disk, place):
+            for kind, left in crash_states(disk, place):
                 if self._is_new(left, (*moment, phase), f"again-{kind}"):
                     self._tell(f"{place}, then {operation}: {kind}", judge(SimDisk(left), ROOT, now))
 
@@ -153,7 +153,7 @@ def probed(state: State) -> State:
 
 
 def write_on(found: Opened, after: State, acknowledge: Callable[[], None]) -> None:
-    """Write what leads to the state ``after``. Raises StorageError."""
+    """Write the entry that leads to the state ``after``. Raises StorageError."""
     failures: list[StorageError] = []
     found.store.start_stepped(lambda sequence: acknowledge(), failures.append)
     found.store.append(Persist(1, after.hard_state, 0, [after.entries[-1]], 0))

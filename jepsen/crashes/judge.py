@@ -21,8 +21,8 @@ from ...storage.log.recovery import Recovered
 from ...storage.log.store import FileLogStore
 from ...storage.snapshots.store import FileSnapshotStore, check_log_follows
 from ...storage.statefiles import TEMPORARY
-from .life import NEVER_S, SEGMENT_BYTES, open_directory
 from .plan import Plan, State, contents
+from .workload import NEVER_S, SEGMENT_BYTES, open_directory
 
 
 class Opened(NamedTuple):
@@ -53,7 +53,7 @@ def known_after(plan: Plan, acknowledged: int, instance_id: str = "") -> Known:
 
 @contextmanager
 def opened(disk: Disk, root: Path, entropy: Callable[[int], bytes] | None = None) -> Iterator[Opened]:
-    """Open as a node does, and close again."""
+    """Open the stores as a node does, and close them on exit."""
     directory = open_directory(disk, root, entropy or Random("judge").randbytes)
     store = None
     try:

@@ -24,7 +24,7 @@ CLUSTER_ID, NODE_ID, VOTERS = "crash-states", "n1", ("n1", "n2", "n3")
 RESOURCE, EFFECT = "ledger", "credit"
 FIRST_TIME_NS = 1_700_000_000_000_000_000
 CHUNK_BYTES = 700
-"""A part of a snapshot, as it is written or received."""
+"""The size of the chunks in which a snapshot is written or received."""
 
 
 class State(NamedTuple):
@@ -41,9 +41,9 @@ class State(NamedTuple):
     snapshot: Snapshot | None = None
     instances: tuple[tuple[str, str], ...] = ()
     token: FencingToken = FencingToken(0, 0)
-    """The highest one that has claimed the resource."""
+    """The highest token that has claimed the resource."""
     executed: tuple[str, ...] = ()
-    """The operations that took effect at the resource, in order."""
+    """The ids of the commands that took effect at the resource, in order."""
 
     @property
     def last_index(self) -> int:
@@ -54,7 +54,7 @@ class State(NamedTuple):
 
 
 class Write(NamedTuple):
-    """One write to the log: a ``Persist`` without its number."""
+    """One write to the log: a ``Persist`` without its sequence number."""
 
     entries: tuple[Entry, ...] = ()
     hard_state: HardState | None = None
@@ -65,11 +65,11 @@ class Write(NamedTuple):
 
 
 class Open(NamedTuple):
-    """Open directory, log and snapshots."""
+    """Open the data directory, the log and the snapshot store."""
 
 
 class Close(NamedTuple):
-    """Close them in order. Acknowledges nothing."""
+    """Close the stores cleanly. Acknowledges nothing."""
 
 
 class Seal(NamedTuple):
@@ -89,19 +89,19 @@ class Take(NamedTuple):
 
 
 class Receive(NamedTuple):
-    """Receive a snapshot, part by part."""
+    """Receive a snapshot in chunks."""
 
     label: Snapshot
 
 
 class BreakOff(NamedTuple):
-    """Receive the first part of a snapshot, and no more. Acknowledges nothing."""
+    """Receive only the first chunk of a snapshot. Acknowledges nothing."""
 
     label: Snapshot
 
 
 class Remember(NamedTuple):
-    """Meet a peer for the first time."""
+    """Record a new peer's instance id."""
 
     node_id: str
     instance_id: str
@@ -123,13 +123,13 @@ class Plan(NamedTuple):
     seed: int
     steps: tuple[Step, ...]
     states: tuple[State, ...]
-    """By the number of acknowledgements."""
+    """``states[n]`` is the expected state after n acknowledgements."""
     reach: tuple[int, ...]
-    """By the number of acknowledgements: their number once the current step completes."""
+    """After n acknowledgements, ``reach[n]`` is how many there will be once the step in progress completes."""
 
 
 def contents(label: Snapshot) -> bytes:
-    """The contents of a snapshot: a body longer than two sectors, and mostly a volume that its neighbours share."""
+    """A snapshot's contents: a body longer than two sectors and, usually, a volume shared with nearby snapshots."""
     name, number = b"%d:%d:" % (label.last_index, label.last_term), label.last_index // 8
     data = b"volume %d " % number * 60
     volumes = [Volume(VolumeName(number, len(data), google_crc32c.value(data)), data)] if number else []
@@ -165,7 +165,7 @@ class _Planner:
         self.step(Open(), self.now._replace(opened=1))
         # Every action runs early, in random order, so that short plans cover them all.
         acts: list[Callable[[], None]] = [
-            self.follow, self.lead, self.vote, self.stray, self.take, self.lead, self.receive, self.remember,
+            self.follow, self.lead, self.vote, self.overwrite, self.take, self.lead, self.receive, self.remember,
             self.reopen, self.batch, self.break_off, self.seal,
         ]  # fmt: skip
         self.follow()
@@ -191,8 +191,8 @@ class _Planner:
 
     # -- acts ---------------------------------------------------------------------------------------
 
-    def made(self, count: int, term: int, *, behind: State | None = None) -> tuple[Entry, ...]:
-        last = (behind or self.now).last_index
+    def made(self, count: int, term: int, *, after: State | None = None) -> tuple[Entry, ...]:
+        last = (after or self.now).last_index
         return tuple(self.entry(index, term) for index in range(last + 1, last + 1 + count))
 
     def entry(self, index: int, term: int) -> Entry:
@@ -212,25 +212,25 @@ class _Planner:
     def vote(self) -> None:
         self.write(Write(hard_state=HardState(self.now.hard_state.term + 1, self.chance.choice(VOTERS))))
 
-    def stray(self) -> None:
-        """Another leader deletes entries that were not committed, and puts its own in their place."""
+    def overwrite(self) -> None:
+        """A new leader replaces uncommitted entries with its own."""
         now, term = self.now, self.now.hard_state.term + 1
         first = self.chance.randint(now.commit_index + 1, now.last_index + 1)
         cut = written(now, Write(truncate_from=first))
-        self.write(Write(self.made(self.chance.randint(0, 2), term, behind=cut), HardState(term, ""), first))
+        self.write(Write(self.made(self.chance.randint(0, 2), term, after=cut), HardState(term, ""), first))
 
     def batch(self) -> None:
-        """Several writes before the first is durable: they become one record, or more."""
+        """Queue several writes at once, which the store may merge into one record."""
         writes: list[Write] = []
         state = self.now
         for _ in range(3):
-            write = Write(self.made(1, max(state.hard_state.term, 1), behind=state), commit_index=state.commit_index)
+            write = Write(self.made(1, max(state.hard_state.term, 1), after=state), commit_index=state.commit_index)
             writes.append(write)
             state = written(state, write)
         self.write(*writes)
 
     def lead(self) -> None:
-        """Commit a command, execute it, mark its outcome."""
+        """Commit two commands, execute them, and log their outcomes."""
         now = self.now
         term = now.hard_state.term + 1
         token = FencingToken(1, term)
@@ -290,7 +290,7 @@ class _Planner:
 
 
 _LATER = (
-    (_Planner.follow, _Planner.stray, _Planner.vote, _Planner.batch, _Planner.lead, _Planner.take, _Planner.receive,
+    (_Planner.follow, _Planner.overwrite, _Planner.vote, _Planner.batch, _Planner.lead, _Planner.take, _Planner.receive,
      _Planner.break_off, _Planner.seal, _Planner.reopen),
     (8, 2, 1, 2, 1, 3, 1, 1, 1, 1),
 )  # fmt: skip

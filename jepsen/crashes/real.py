@@ -21,8 +21,8 @@ from ..sim.disk import Image
 from ..sim.quiet import logging_to
 from .explore import Explorer, probed, write_on
 from .judge import Known, judge, judge_resource, known_after, leftovers, match, opened, refusal
-from .life import Life, Resource, small_preallocation
 from .plan import Claim, make_plan
+from .workload import Resource, Workload, small_preallocation
 
 NODE, LEDGER = "n1", "ledger.db"
 
@@ -46,7 +46,7 @@ def live_on(folder: Path, seed: int, steps: int, say: Callable[[str], None], *, 
     say(f"plan seed {seed} steps {steps}")
     folder.mkdir(parents=True, exist_ok=True)
     with logging_to(lambda level, event: None), small_preallocation(), Resource(folder / LEDGER) as resource:
-        life = Life(
+        workload = Workload(
             make_plan(seed, steps),
             RealDisk(),
             folder / NODE,
@@ -54,7 +54,7 @@ def live_on(folder: Path, seed: int, steps: int, say: Callable[[str], None], *, 
             resource=resource,
             threaded=threaded,
         )
-        life.run()
+        workload.run()
 
 
 def read_acks(text: str) -> Acks | None:
@@ -106,7 +106,7 @@ def _known(acks: Acks) -> Known:
 
 
 def image_of(folder: Path) -> Image:
-    """The node's directory as a disk in memory, at the place where :class:`Explorer` looks for it."""
+    """Load the node's directory into a disk image, at the path that :class:`Explorer` expects."""
     found: Image = {"/data": None}
     root = folder / NODE
     for path in [root, *sorted(root.rglob("*"))] if root.exists() else []:

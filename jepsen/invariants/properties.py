@@ -1,4 +1,10 @@
-"""Records the events of a simulated world and dispatches them to the properties."""
+"""Records the events of a simulated world and dispatches them to the properties.
+
+Properties must not trust the code that they check. So this module keeps its own model of each node's log and disk,
+built only from the writes and syncs that it observes (``observed``), and one global record of leaders and committed
+entries (``ledger``). The order of updates matters: a hook that announces a new leader or a first commit runs before the
+ledger is updated, so that a property can compare the news with what was known before.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,9 @@
 """Connection management: dialling with backoff, handshakes and failure detection.
 
 To save events no pings are sent. A fault on a link schedules the moment at which they would time out.
+
+Timers are never cancelled. Each carries the link's ``epoch`` or ``attempt`` counter from when it was set, and does
+nothing if that counter has since changed. Otherwise an old timeout could close a newer connection.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from fencepost.jepsen.crashes import judge, life
+from fencepost.jepsen.crashes import judge, workload
 from fencepost.jepsen.crashes.explore import Explored, Explorer
 from fencepost.jepsen.crashes.plan import make_plan
 from fencepost.jepsen.proof.mutants import MUTANTS, Mutant
@@ -103,7 +103,7 @@ FROM_THE_PROOF = (
     "the checksum of a body is not compared",
     "a new segment is not named in the manifest",
     "a name is not synced",
-    "a segment too many is deleted",
+    "compaction deletes a needed segment",
     "a snapshot is not synced before it gets its name",
 )
 FAULTS = (
@@ -147,7 +147,11 @@ def test_the_exploration_finds(fault: Mutant) -> None:
 @pytest.mark.parametrize(
     ("function", "line", "fault"),
     [
-        (life.Life._on_durable, "while self._acknowledged < sequence:", "while self._acknowledged <= sequence:"),
+        (
+            workload.Workload._on_durable,
+            "while self._acknowledged < sequence:",
+            "while self._acknowledged <= sequence:",
+        ),
         (judge.known_after, "plan.states[acknowledged :", "plan.states[acknowledged + 1 :"),
     ],
 )

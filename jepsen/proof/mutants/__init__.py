@@ -1,4 +1,4 @@
-"""Faults of one line each, for every part of the product and for what looks at it: the proof must see every one."""
+"""One-line bugs for every part of the product and for its checkers. ``make prove`` must catch every one."""
 
 from __future__ import annotations
 
@@ -22,6 +22,6 @@ MUTANTS: dict[str, Mutant] = {
     )
     for mutant in part.MUTANTS
 }
-"""By name."""
+"""All mutants, by name."""
 
 __all__ = ["MUTANTS", "Mutant", "Trial"]

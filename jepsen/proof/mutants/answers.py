@@ -1,6 +1,6 @@
-"""Faults that make the cluster repeat an effect or say something untrue, or that let a client end it.
+"""Bugs that make the cluster repeat an effect or give a false answer, or that let a client crash it.
 
-Each needs an operator, a restore or an unusual client.
+Each is exposed only by an operator, a restore or an unusual client.
 """
 
 from __future__ import annotations
@@ -85,5 +85,5 @@ FOCUSED: dict[Mutant, Focus] = {
         "if data[:4] != _HEAD:\n        assert data[:3] != _HEAD[:3]",
     ): Focus(hard_state="long-old-suffix"),
 }
-"""Each with the conditions that expose it."""
+"""Each mutant, with the conditions that expose it."""
 MUTANTS = list(FOCUSED)

@@ -1,4 +1,4 @@
-"""The checkers of histories: each fault makes one pass a history that is wrong, or refuse one that is right."""
+"""Bugs in the history checkers. Each makes a checker accept an illegal history or reject a legal one."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def _judged(history: list[Operation], model: Model, verdict: Verdict) -> None:
 
 
 def registers() -> None:
-    """A stale read, a cas that cannot have held, and what is concurrent and right."""
+    """Check a stale read, an impossible cas, and legal concurrent histories."""
     stale = [_write(1, 1, 2), _write(2, 3, 4), _read(1, 5, 6)]
     _judged(stale, Register(), Verdict.ILLEGAL)
     failed = Operation(2, "cas", "x", CasValue(7, 8), True, 3, 4)
@@ -62,7 +62,7 @@ def registers() -> None:
 
 
 def lists() -> None:
-    """A list that has lost what was appended, and one that has it in another order than time."""
+    """Check a lost append, reordered appends, and a legal history."""
 
     def append(value: int, invoke: int) -> Operation:
         return Operation(1, "append", "l", value, None, invoke, invoke + 1)
@@ -75,7 +75,7 @@ def lists() -> None:
 
 
 def fences() -> None:
-    """A fence that lets a lower token in after a higher one, twice the same, and one that does as it should."""
+    """Check a lower token after a higher one, an id accepted twice, and a legal history."""
     _judged([_apply(2, "a", "accepted", 1), _apply(1, "b", "accepted", 3)], Fenced(), Verdict.ILLEGAL)
     _judged([_apply(2, "a", "accepted", 1), _apply(2, "a", "accepted", 3)], Fenced(), Verdict.ILLEGAL)
     right = [_apply(2, "a", "accepted", 1), _apply(1, "b", "stale", 3), _apply(3, "a", "duplicate", 5)]
@@ -83,7 +83,7 @@ def fences() -> None:
 
 
 def fence_rules() -> None:
-    """The same without any search, and a refusal for nothing."""
+    """The fence properties must find each kind of violation without a search."""
     wrong = {
         FenceProperty.LOWER_AFTER_HIGHER: [_apply(2, "a", "accepted", 1), _apply(1, "b", "accepted", 3)],
         FenceProperty.ACCEPTED_TWICE: [_apply(2, "a", "accepted", 1), _apply(2, "a", "accepted", 3)],
@@ -96,7 +96,7 @@ def fence_rules() -> None:
 
 
 def settled() -> None:
-    """An unknown outcome excuses nothing once the log has spoken, and the log is held against what was said."""
+    """Settling must resolve unknown outcomes, and contradictions between history and log must be found."""
     unknown = _write(1, 1, None, status=Status.INFO)
     history = [unknown, _write(2, 2, 3, who=2), _read(1, 4, 5, who=3)]
     _judged(settle(history, {(1, "x", 1): 7, (2, "x", 2): 8}), Register(), Verdict.ILLEGAL)
@@ -117,35 +117,35 @@ _mutant = mutants_of("checkers")
 
 MUTANTS = (
     _mutant(
-        "any value may be read of a register",
+        "a register read may return any value",
         Register.step,
         "return IMPOSSIBLE if answered and operation.out != state else state",
         "return state",
         registers,
     ),
     _mutant(
-        "a cas may hold or not",
+        "the result of a cas is not checked",
         Register.step,
         "if answered and operation.out is not (Truth.TRUE if holds else Truth.FALSE):",
         "if False:",
         registers,
     ),
     _mutant(
-        "time does not count",
+        "the search ignores return times",
         _Search._link,
         "inf if operation.return_ is None else operation.return_",
         "inf",
         registers,
     ),
     _mutant(
-        "a choice is never taken back",
+        "the search never backtracks",
         _Search._backtrack,
         "if not forced:",
         "if False:",
         registers,
     ),
     _mutant(
-        "what leads elsewhere is taken for what was met",
+        "the search skips unvisited configurations",
         _Search._was_visited,
         "if any(not before & ~used for before in met):",
         "if len(self._visited) > 3:",
@@ -174,28 +174,28 @@ MUTANTS = (
         fence_rules,
     ),
     _mutant(
-        "what the log denies may have happened all the same",
+        "an uncommitted unknown write stays unknown",
         settling.settle,
         "if operation.status is Status.INFO and name in committed and committed[name] is None:",
         "if False:",
         settled,
     ),
     _mutant(
-        "the places in the log are not kept",
+        "settling drops log positions",
         settling.settle,
         "operation = history[place]._replace(position=position)",
         "operation = history[place]",
         settled,
     ),
     _mutant(
-        "what was acknowledged and is not in the log is overlooked",
+        "a lost acknowledged write is overlooked",
         settling.contradictions,
         "if operation.status is Status.OK and committed[name] is None:",
         "if False:",
         settled,
     ),
     _mutant(
-        "what was refused and is in the log is overlooked",
+        "a committed refused write is overlooked",
         settling.contradictions,
         "elif operation.status is Status.FAIL and committed[name] is not None:",
         "elif False:",

@@ -1,4 +1,4 @@
-"""Activation, dispatch and the answers to clients: who may act when, and who hears what."""
+"""Bugs in activation, dispatch and the answers to clients."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ MUTANTS = (
     ),
     _mutant("authority is never revoked", Authority.revoke, "self._revoked = True", "pass"),
     _mutant(
-        "the queue is not filled from what predecessors left",
+        "a new leader does not queue inherited commands",
         ResourceSession.fill,
         "self.dispatcher.queue.offer(operation)",
         "pass",
@@ -51,19 +51,19 @@ MUTANTS = (
         "if True:",
     ),
     _mutant(
-        "a failed head goes behind its lane",
+        "a failed lane head moves to the end of its lane",
         DispatchQueue.release_lane,
         "self._lanes[name].extendleft(reversed(returned))",
         "self._lanes[name].extend(returned)",
     ),
     _mutant(
-        "a head in doubt is passed by",
+        "a lane skips a command in doubt",
         DispatchQueue._enter_lane,
         "while lane and lane[0].state in TERMINAL:",
         "while lane and not self.startable(lane[0]):",
     ),
     _mutant(
-        "no answer of a naked resource is taken for a failure that may be repeated",
+        "a naked attempt without a response is retried",
         policy.judge,
         "elif status == AttemptStatus.UNKNOWN and guarantee is Guarantee.NAKED:",
         "elif False:",
@@ -87,7 +87,7 @@ MUTANTS = (
         "self._offset = max(self._offset, self._own_offset())",
     ),
     _mutant(
-        "a deadline is looked at by nobody",
+        "deadlines never expire",
         Deadlines._expire,
         "elif operation.state in _FREE and operation.resource not in blocked:",
         "elif False:",
@@ -112,15 +112,15 @@ MUTANTS = (
         "(old and old.executing) or (session and (session.claiming or not session.dispatcher.idle))",
         "False",
     ),
-    _mutant("a retry is woken by nothing", Dispatcher.pump, "queue.wake(cluster_now)", "pass"),
+    _mutant("a retry never becomes due", Dispatcher.pump, "queue.wake(cluster_now)", "pass"),
     _mutant(
-        "whoever waits hears that another's entry was committed as his own",
+        "an overwritten proposal is reported as committed",
         Waiters._decide,
         "ours = sum(1 for entry in entries if entry.term == batch.term)",
         "ours = len(entries)",
     ),
     _mutant(
-        "a command is called done when it is taken in",
+        "a command is reported as done before it has finished",
         ClientService._answer_submission,
         "elif wait != _UNTIL_DONE or operation.state in TERMINAL:",
         "elif True:",

@@ -1,4 +1,4 @@
-"""Follow-ups: one for each ending, in order, and none dropped."""
+"""Bugs that lose, duplicate or reorder follow-ups."""
 
 from __future__ import annotations
 

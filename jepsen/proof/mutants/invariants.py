@@ -1,4 +1,4 @@
-"""The invariants: with a fault in one, a mutant of the product that it is known to catch passes it by."""
+"""Bugs in the invariants. Each makes a property miss a product mutant that it normally catches."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ MUTANTS = (
         LaneOrder.called,
         "if last is not None and attempt.index <= last[0]:",
         "if False:",
-        "a failed head goes behind its lane",
+        "a failed lane head moves to the end of its lane",
     ),
     _mutant(
         MarkDurable,

@@ -1,4 +1,4 @@
-"""The replicated outbox: what an entry does to a command, and what a snapshot keeps of it."""
+"""Bugs in the outbox's state transitions and snapshots."""
 
 from __future__ import annotations
 
@@ -20,49 +20,49 @@ MUTANTS = (
     _mutant("an archived id is taken for new", Archive._find, "if other == hashed:", "if False:"),
     _mutant("a restart changes where blocks end", outbox_snapshot._load_archive, "head.unsealed", "0"),
     _mutant(
-        "a command that is known is taken in once more",
+        "a known command is added again",
         lifecycle.apply_command,
         "if known is not None:",
         "if False:",
     ),
     _mutant(
-        "what the predecessor had under way is not taken over",
+        "a deposed leader's dispatched commands are not taken over",
         lifecycle.apply_activation,
         "if after is None or operation.token is None or operation.token >= token:",
         "if True:",
     ),
     _mutant(
-        "a naked effect that was under way is begun anew",
+        "a dispatched naked command is retried after a failover",
         lifecycle.apply_activation,
         "trigger = TAKE_OVER_BY_GUARANTEE.get(activation.guarantee)",
         "trigger = Trigger.TAKE_OVER",
     ),
     _mutant(
-        "a retry begins its count anew",
+        "a retry resets the failure count",
         lifecycle._fail,
         "operation.failures += trigger in _FAILURES",
         "operation.failures = int(trigger in _FAILURES)",
     ),
     _mutant(
-        "an operation that waits is not in a snapshot's list of what waits",
+        "a waiting command is not pending after a snapshot",
         OutboxState.place_operation,
         "if state not in TERMINAL:",
         "if state is OperationState.COMMITTED:",
     ),
     _mutant(
-        "what is under way is cancelled for certain",
+        "a dispatched command is cancelled at once",
         operator_requests._way_to_cancel,
         "if operation.state is OperationState.DISPATCHED:",
         "if operation.state is OperationState.DISPATCHED and not operation.attempt:",
     ),
     _mutant(
-        "what may have been applied is cancelled for certain",
+        "a possibly applied command is cancelled at once",
         operator_requests._way_to_cancel,
         "heard_of_all = is_certainly_unapplied(state, entry, operation)",
         "heard_of_all = own = True",
     ),
     _mutant(
-        "a redriven letter keeps its old place",
+        "a redriven command keeps its old lane position",
         operator_requests.apply_redrive,
         "operation.place = entry.index",
         "pass",
@@ -86,7 +86,7 @@ MUTANTS = (
         "operation.lost = 0; terms += operation_terms(operation)",
     ),
     _mutant(
-        "what changes while a snapshot is written is written as it has become",
+        "a snapshot includes later changes",
         capture.Captures.keep,
         "capture.kept[index] = record_of(operation)",
         "pass",

@@ -1,4 +1,4 @@
-"""The protocol: elections, logs, commitment, members, snapshots, reads."""
+"""Bugs in the Raft protocol: elections, logs, commitment, membership, snapshots and reads."""
 
 from __future__ import annotations
 
@@ -64,7 +64,9 @@ MUTANTS = (
         "if term > self.current_term:",
         "if term >= self.current_term:",
     ),
-    _mutant("a leader without a quorum leads on", RaftState.lost_quorum, "self.options.check_quorum", "False"),
+    _mutant(
+        "a leader without a quorum does not step down", RaftState.lost_quorum, "self.options.check_quorum", "False"
+    ),
     # -- logs
     _mutant("every append truncates", append_entries._count_known, "return known", "return 0"),
     _mutant(
@@ -92,7 +94,7 @@ MUTANTS = (
         "pass",
     ),
     _mutant(
-        "a heartbeat's answer claims what is not durable",
+        "a heartbeat response acknowledges unsynced entries",
         append_entries.handle_append_entries,
         "min(last_new_index, state.durable_index)",
         "last_new_index",
@@ -154,7 +156,7 @@ MUTANTS = (
         "pass",
     ),
     _mutant(
-        "new voters need not have caught up nor be there",
+        "absent or lagging learners are promoted",
         membership.handle_change_configuration,
         "if not event.unchecked:",
         "if False:",
@@ -190,7 +192,7 @@ MUTANTS = (
         "incoming.offset = event.offset",
         "pass",
     ),
-    # -- what a follower has lost
+    # -- detecting lost entries
     _mutant(
         "a late refusal is taken for a loss",
         Progress.detect_loss,
@@ -205,12 +207,12 @@ MUTANTS = (
         "self.log.shed(self.log.last_index, ",
     ),
     _mutant(
-        "a snapshot is taken on the way to its index",
+        "a snapshot is taken before its index is applied",
         ApplyBacklog._take_due,
         "due.last_index == self._applier.last_applied",
         "due.last_index >= self._applier.last_applied",
     ),
-    # -- reads and handing over
+    # -- reads and leadership transfers
     _mutant(
         "reads are not confirmed by a quorum",
         read_index.confirm_reads,

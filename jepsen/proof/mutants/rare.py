@@ -1,4 +1,4 @@
-"""The conditions that expose mutants which ordinary seeds rarely reach. A hunt tries these first."""
+"""The conditions that expose mutants which ordinary seeds rarely reach. A trial tries these first."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ RARE = {
     "the previous entry's term is not compared": Focus(hard_state="figure-8"),
     "members are changed before the leader has committed in its term": Focus("membership.at-election", _SLOW_DISKS),
     "members are changed while another change is not committed": Focus("membership.add", _SLOW_LINKS),
-    "new voters need not have caught up nor be there": Focus("membership.absent"),
+    "absent or lagging learners are promoted": Focus("membership.absent"),
     "a received snapshot keeps a log that conflicts with it": Focus(hard_state="snapshot-conflicting-suffix"),
     "a snapshot is labelled with the newest configuration": Focus(
         "membership.replace", {"snapshot_entries": 1, **_SLOW_LINKS}
@@ -42,34 +42,34 @@ RARE = {
         "membership.transfer network.loss clients.read-at-old-leader", {"election_timeout_ms": 2400}
     ),
     "a late refusal is taken for a loss": Focus("network.reordering network.duplication", {"in_flight_max": 64}),
-    "a snapshot is taken on the way to its index": Focus(
+    "a snapshot is taken before its index is applied": Focus(
         "process.kill", {"snapshot_entries": 4, "window_entries": 2}, "high-term-isolated"
     ),
     "reads are not confirmed by a quorum": Focus("clients.read-at-old-leader"),
     "reads are answered before the leader has committed in its term": Focus("clients.read-at-election", _SLOW_LINKS),
-    "a failed sync is taken for done": _FAILED_SYNCS,
+    "a failed sync counts as a success": _FAILED_SYNCS,
     "the cache is believed after a failed sync": _FAILED_SYNCS,
     "a failed sync is forgotten": _FAILED_SYNCS,
-    "damage is taken for a torn write": Focus("disk.rot"),
+    "corruption is treated as a torn write": Focus("disk.rot"),
     "the checksum of a body is not compared": Focus("disk.rot"),
     "a record is not synced": _POWER_CUTS,
     "a snapshot is not synced before it gets its name": _POWER_CUTS,
     "a volume is not synced": _POWER_CUTS,
     "a name is not synced": _POWER_CUTS,
-    "what a truncation has deleted is read back": _DIVERGED,
+    "truncated entries are read back": _DIVERGED,
     "the checksum of a frame is not compared": Focus("network.corruption"),
-    "a command that is known is taken in once more": Focus("clients.same-id", _SLOW_LINKS),
-    "a naked effect that was under way is begun anew": _KILLED,
-    "what is under way is cancelled for certain": _CANCELS,
-    "what may have been applied is cancelled for certain": Focus(
+    "a known command is added again": Focus("clients.same-id", _SLOW_LINKS),
+    "a dispatched naked command is retried after a failover": _KILLED,
+    "a dispatched command is cancelled at once": _CANCELS,
+    "a possibly applied command is cancelled at once": Focus(
         "resource.down process.step-down clients.burst", {"resources": "ledger", "wishes": 1}
     ),
     "authority is never revoked": Focus("process.block-effects process.step-down"),
     "an effect that needs a committed dispatch does not wait for it": _KILLED,
-    "a failed head goes behind its lane": _FAILING_LANES,
-    "what has failed in a lane does not hold up the rest of its batch": _FAILING_LANES,
-    "a head in doubt is passed by": Focus("resource.zombie", _KILLED.settings),
-    "no answer of a naked resource is taken for a failure that may be repeated": _LOST_ANSWERS,
+    "a failed lane head moves to the end of its lane": _FAILING_LANES,
+    "a batch continues a lane after a failure": _FAILING_LANES,
+    "a lane skips a command in doubt": Focus("resource.zombie", _KILLED.settings),
+    "a naked attempt without a response is retried": _LOST_ANSWERS,
     "a paused resource is sent more commands": Focus("operator.pause", {"level": 3}),
     "an attempt that waited for its dispatch ignores a pause": Focus(
         "operator.pause", {"level": 3, "resources": "keyed", "think_ms": 3000, **_SLOW_LINKS}
@@ -77,10 +77,10 @@ RARE = {
     "a reloaded resource is replaced while its calls are running": Focus("operator.reload"),
     "attempts do not count against the rate": Focus("clients.burst", _RATED),
     "a new leader starts with a full burst": Focus("clients.burst membership.transfer", _RATED),
-    "a deadline is looked at by nobody": Focus("resource.down", {"wishes": 1, "think_ms": 100}),
-    "whoever waits hears that another's entry was committed as his own": Focus(
+    "deadlines never expire": Focus("resource.down", {"wishes": 1, "think_ms": 100}),
+    "an overwritten proposal is reported as committed": Focus(
         "network.long-tail", {"snapshot_entries": 0, "election_timeout_ms": 2400}
     ),
-    "an operation that is known is carried out once more": _REPEATS,
+    "a resource does not deduplicate": _REPEATS,
     "a resource forgets what it has accepted": _REPEATS,
 }

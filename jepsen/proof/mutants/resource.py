@@ -1,4 +1,4 @@
-"""The fence, and what a resource remembers."""
+"""Bugs in a resource's fence and deduplication."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ MUTANTS = (
         "store.fences.setdefault(self.name, StoredFence(self.name, self._cluster_id, token, holder))",
     ),
     _mutant(
-        "an operation that is known is carried out once more",
+        "a resource does not deduplicate",
         FakeResource._apply,
         "if known is not None and self.guarantee is not Guarantee.NAKED:",
         "if False:",
     ),
     _mutant(
-        "what has failed in a lane does not hold up the rest of its batch",
+        "a batch continues a lane after a failure",
         FakeResource.execute,
         "if attempt.lane and attempt.lane in blocked:",
         "if False:",

@@ -1,4 +1,4 @@
-"""Faults in leases and scopes: in the machine, on the leader, in the holder and in the guard."""
+"""Bugs in leases and scopes: in the state machine, the leader, the holder and the guard."""
 
 from __future__ import annotations
 
@@ -78,5 +78,5 @@ FOCUSED: dict[Mutant, Focus] = {
     ): _focus("holder.pause"),
     _mutant("a guard compares only incarnations", check_scope, "int(row[2])", "0"): _focus("holder.pause"),
 }
-"""Each with the conditions that expose it."""
+"""Each mutant, with the conditions that expose it."""
 MUTANTS = list(FOCUSED)

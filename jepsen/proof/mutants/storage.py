@@ -1,4 +1,4 @@
-"""The disk: what is synced, what is read back, what is believed."""
+"""Bugs in syncing, recovery and corruption detection."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _mutant = mutants_of("storage")
 MUTANTS = (
     _mutant("a record is not synced", ActiveSegment.append, "self._file.sync_data()", "pass"),
     _mutant(
-        "a failed sync is taken for done",
+        "a failed sync counts as a success",
         ActiveSegment.append,
         "raise disk_failure(error, doing, self.path) from error",
         "written = sum(map(len, record))",
@@ -32,7 +32,9 @@ MUTANTS = (
         "self.tracker.hard_state = HardState(term, '')",
     ),
     _mutant("a truncation is not read back", Replay._write, "self._truncate(truncate_from)", "pass"),
-    _mutant("damage is taken for a torn write", recovery._require_torn_tail, "if following is not None:", "if False:"),
+    _mutant(
+        "corruption is treated as a torn write", recovery._require_torn_tail, "if following is not None:", "if False:"
+    ),
     _mutant(
         "the checksum of a body is not compared",
         records.record_at,
@@ -49,14 +51,16 @@ MUTANTS = (
     _mutant("a failed sync is forgotten", FileLogStore._fail, "self._failure = error", "return"),
     _mutant("the cache is believed after a failed sync", log_store._sync_before_recovery, "file.drop_cache()", "pass"),
     _mutant(
-        "a segment too many is deleted",
+        "compaction deletes a needed segment",
         LogTail._trim,
         "first = self._tracker.first_needed()",
         "first = min(self._tracker.first_needed() + 1, self.segment.header.number)",
     ),
-    _mutant("a read-back begins one too early", EntryReader._entries, "index = start", "index = max(start - 1, 1)"),
     _mutant(
-        "what a truncation has deleted is read back",
+        "reading from disk starts one entry early", EntryReader._entries, "index = start", "index = max(start - 1, 1)"
+    ),
+    _mutant(
+        "truncated entries are read back",
         EntryIndex.note,
         "if truncate_from or reset_to:",
         "if reset_to:",

@@ -1,4 +1,4 @@
-"""The network: frames, the bodies in them, and who is let in."""
+"""Bugs in the framing and encoding of messages."""
 
 from __future__ import annotations
 

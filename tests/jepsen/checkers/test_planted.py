@@ -182,7 +182,7 @@ FAULTS = (
         "return True",
         handwritten_histories,
     ),
-    Fault("what a cas compares with is unseen", Register.narrowed, "seen |= {", "seen & {", handwritten_histories),
+    Fault("values that a cas compares are merged", Register.narrowed, "seen |= {", "seen & {", handwritten_histories),
     Fault(
         "a state may not outgrow the reads",
         Append._bounded,
@@ -224,7 +224,7 @@ FAULTS = (
         lambda: test_fenced.test_illegal(*test_fenced.ILLEGAL["a lower token after a duplicate with a higher one"]),
     ),
     Fault(
-        "concurrent is after",
+        "concurrent applies count as ordered",
         fence_properties._lower_after_higher,
         "passed[returned].end < each.operation.invoke",
         "passed[returned].end < each.end",
@@ -232,7 +232,7 @@ FAULTS = (
     ),
     # -- settling and explanations
     Fault(
-        "what the log does not hold stays unknown",
+        "uncommitted operations stay unknown",
         settling.settle,
         "committed[name] is None:",
         "False:",

@@ -145,7 +145,7 @@ FAULTS: tuple[tuple[str, Callable[..., Any], str, str, str], ...] = (
         "failures=0.*should be",
     ),
     (
-        "what was not attempted counts",
+        "a skipped attempt counts as a failure",
         lifecycle._fail,
         "operation.failures += trigger in _FAILURES",
         "operation.failures += 1",
@@ -166,7 +166,7 @@ FAULTS: tuple[tuple[str, Callable[..., Any], str, str, str], ...] = (
         "result=b''",
     ),
     (
-        "what is under way is not taken over",
+        "dispatched commands are not taken over",
         lifecycle.apply_activation,
         "if after is None or operation.token is None or operation.token >= token:",
         "if True:",
@@ -180,7 +180,7 @@ FAULTS: tuple[tuple[str, Callable[..., Any], str, str, str], ...] = (
         "lost=0",
     ),
     (
-        "an id is made twice",
+        "a repeated id creates a second command",
         lifecycle.apply_command,
         "if known is not None:",
         "if False:",

@@ -169,7 +169,7 @@ FAULTS = (
         a_node_left_behind_campaigns,
     ),
     Fault(
-        "what waits for a write is sent at once",
+        "messages do not wait for their write",
         StepExecutor.execute,
         "if send.after > self.durable_sequence:",
         "if False:",
@@ -184,7 +184,7 @@ FAULTS = (
         a_node_loses_power,
     ),
     Fault(
-        "peers count as heard of whatever they say",
+        "silent peers count as contacted",
         RaftState.note_contact,
         "peer: progress.contact_at for peer, progress",
         "peer: self.now for peer, progress",
@@ -237,7 +237,7 @@ FAULTS = (
         effects_are_held_up_while_the_leader_changes,
     ),
     Fault(
-        "a command is called done when it is taken in",
+        "a command is reported as done before it has finished",
         _SubmissionSink.accepted,
         "if wait == _UNTIL_ACCEPTED:",
         "if True:",
@@ -252,7 +252,7 @@ FAULTS = (
         a_call_arrives_when_another_leads,
     ),
     Fault(
-        "an operation that is known is carried out once more",
+        "a resource does not deduplicate",
         FakeResource._apply,
         "if known is not None and self.guarantee is not Guarantee.NAKED:",
         "if False:",

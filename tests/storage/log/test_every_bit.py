@@ -17,8 +17,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from fencepost.jepsen.crashes.judge import log_difference, opened
-from fencepost.jepsen.crashes.life import Life, small_preallocation
 from fencepost.jepsen.crashes.plan import Plan, State, Writes, make_plan
+from fencepost.jepsen.crashes.workload import Workload, small_preallocation
 from fencepost.jepsen.proof.planting import planted
 from fencepost.jepsen.sim.disk import Image, SimDisk
 from fencepost.jepsen.sim.quiet import logging_to
@@ -82,7 +82,7 @@ def live(*, closed: bool) -> Files:
             image, acknowledged = disk.image(), count
 
     with logging_to(lambda level, event: None):
-        Life(plan, disk, ROOT, acknowledge).run()
+        Workload(plan, disk, ROOT, acknowledge).run()
         image = disk.image() if closed else image
         held, _ = find(image)
     last_segment = max(path for path in image if path.endswith(".log"))

@@ -68,7 +68,7 @@ Acknowledge = Callable[[int, str], None]
 """Called with the number of acknowledgements and a description of the last."""
 
 
-class Life:
+class Workload:
     """One run of a plan. ``resource`` is None on a simulated disk.
 
     With ``threaded`` the log has a writer thread, as in a node; otherwise the run is deterministic.
@@ -211,7 +211,7 @@ SCHEMA = "CREATE TABLE IF NOT EXISTS entries(operation TEXT)"
 
 
 class Resource:
-    """A real :class:`SqliteResource`, called from code that has no loop. A context manager."""
+    """A context manager that lets synchronous code use a real :class:`SqliteResource`."""
 
     def __init__(self, path: Path) -> None:
         effects = {EFFECT: SqliteEffect("INSERT INTO entries VALUES (:operation_id)")}

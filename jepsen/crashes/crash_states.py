@@ -19,11 +19,11 @@ from ..sim.disk import Image, SimDisk
 from ..sim.inodes import SECTOR_BYTES, Change, Content, Directory, Inode, Names, patched, rename
 
 MIXED = 2
-"""How many random power losses are tried at each place."""
+"""How many random power losses are tried at each crash point."""
 
 
-def aftermaths(disk: SimDisk, place: str) -> Iterator[tuple[str, Image]]:
-    """Each disk that may be left if everything stops now, with its cause. ``place`` is the seed."""
+def crash_states(disk: SimDisk, place: str) -> Iterator[tuple[str, Image]]:
+    """Each disk state that a crash could leave now, with a label. ``place`` seeds the random ones."""
     yield "kill", disk.image()
     yield "power", disk.after_power_loss().image()
     yield from _torn(disk)
@@ -42,7 +42,7 @@ def aftermaths(disk: SimDisk, place: str) -> Iterator[tuple[str, Image]]:
 def _image(
     top: Directory, files: dict[Inode, Content], names: dict[Directory, Names], *, power: bool = False, above: str = ""
 ) -> Image:
-    """What a kill or a ``power`` loss leaves, with these ``files`` and ``names`` replaced."""
+    """The disk after a kill or, with ``power``, a power loss, with the given ``files`` and ``names`` substituted."""
     found: Image = {}
     for name, node in names.get(top, top.synced if power else top.seen).items():
         path = f"{above}/{name}"
@@ -68,7 +68,7 @@ def _torn(disk: SimDisk) -> Iterator[tuple[str, Image]]:
 
 
 def _without(directory: Directory, missing: int) -> Names | None:
-    """The names without one pending change; None if a later change depends on it."""
+    """The directory's entries if one pending change is lost; None if a later change depends on that one."""
     names = dict(directory.synced)
     for change in directory.pending[:missing] + directory.pending[missing + 1 :]:
         needed = change.gone or (change.name if change.node is None else "")
