@@ -24,12 +24,23 @@ def fence_of(stored: StoredFence | None) -> Fence | None:
 class Adapter(ABC):
     kind: ClassVar[str]
     dedupes_by_position = False
+    refusal_is_definite: bool
     batch_limit = concurrency = 1
 
     def __init__(self, name: str, effects: Iterable[str], cluster_id: str) -> None:
         self.name = name
         self.effects = frozenset(effects)
         self._cluster_id = cluster_id
+
+    @property
+    def dedupes_by_place(self) -> bool:
+        """The older name of ``dedupes_by_position``. ``isinstance`` against the protocols looks for it."""
+        return self.dedupes_by_position
+
+    @property
+    def refusal_tells(self) -> bool:
+        """The older name of ``refusal_is_definite``."""
+        return self.refusal_is_definite
 
     async def execute(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
         """Execute a batch in order, and return one outcome per attempt."""
