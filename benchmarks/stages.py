@@ -34,8 +34,8 @@ from fencepost.raft.outbox.codec import (
     encode,
 )
 from fencepost.raft.outbox.machine import OutboxMachine
-from fencepost.raft.outbox.operation import Operation
-from fencepost.raft.outbox.transitions import Verdict
+from fencepost.raft.outbox.record import CommandRecord
+from fencepost.raft.outbox.transitions import AttemptVerdict
 from fencepost.raft.ports import Answer, Attempt, SubmitRequest, Wait
 from fencepost.resources.sqlite.adapter import SqliteResource
 from fencepost.resources.sqlite.effect import SqliteEffect
@@ -94,7 +94,9 @@ def commit(raft: Raft) -> None:
         raft.step(Receive(1, peer, AppendEntriesResponse(raft.current_term, True, raft.log.last_index, 0, 0, 1)))
 
 
-def commit_through_log(meter: Meter, raft: Raft, machine: OutboxMachine, commands: list[Command]) -> list[Operation]:
+def commit_through_log(
+    meter: Meter, raft: Raft, machine: OutboxMachine, commands: list[Command]
+) -> list[CommandRecord]:
     """From the client's commands to applied operations."""
     data = meter.measure("client: encode commands", lambda: [encode(command) for command in commands])
     numbered = [SubmitRequest(at, Wait.COMMITTED, item) for at, item in enumerate(data)]
@@ -110,7 +112,7 @@ def commit_through_log(meter: Meter, raft: Raft, machine: OutboxMachine, command
     meter.measure("leader: core steps that commit", lambda: commit(raft))
     entries = raft.log.slice(first, raft.log.last_index)
     results = meter.measure("every node: apply commands", lambda: [machine.apply(entry) for entry in entries])
-    operations = [result.operation for result in results]
+    operations = [result.record for result in results]
     answers = [
         Answer(at, 0, each.index, each.term, False, "committed", b"", "", "") for at, each in enumerate(operations)
     ]
@@ -119,7 +121,7 @@ def commit_through_log(meter: Meter, raft: Raft, machine: OutboxMachine, command
 
 
 async def carry_out(
-    meter: Meter, raft: Raft, machine: OutboxMachine, ledger: SqliteResource, operations: list[Operation]
+    meter: Meter, raft: Raft, machine: OutboxMachine, ledger: SqliteResource, operations: list[CommandRecord]
 ) -> None:
     """From applied operations to applied outcomes."""
     attempts = [
@@ -130,7 +132,7 @@ async def carry_out(
     outcomes = await ledger.execute(TOKEN, "n1", attempts)
     meter.add("leader: SQLite transaction", time.process_time() - before)
     rows = [
-        OutcomeRow(operation.index, 1, Verdict.SUCCEEDED, outcome.result, "", 0)
+        OutcomeRow(operation.index, 1, AttemptVerdict.SUCCEEDED, outcome.result, "", 0)
         for operation, outcome in zip(operations, outcomes, strict=True)
     ]
     bodies = (

@@ -28,7 +28,7 @@ from ..raft.outbox.codec import (
     Retention,
     decode,
 )
-from ..raft.outbox.transitions import Finding, Verdict
+from ..raft.outbox.transitions import AttemptVerdict, Finding
 from ..raft.values import json_or_text
 from .output import retention_text, token_text
 
@@ -101,7 +101,7 @@ def _outcome(row: OutcomeRow) -> dict[str, Any]:
     return {
         "index": row.index,
         "attempt": row.attempt,
-        "verdict": _name(Verdict, row.verdict),
+        "verdict": _name(AttemptVerdict, row.verdict),
         "result": json_or_text(row.result),
         "error": row.error or None,
         "next_try_ns": row.next_try_ns or None,

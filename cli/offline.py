@@ -8,13 +8,13 @@ from typing import Any, NamedTuple
 
 from ..raft.api.members import Membership
 from ..raft.api.method import to_wire
+from ..raft.core.command_state import CommandState
 from ..raft.core.configuration import Configuration, decode_configuration
 from ..raft.core.entry import Entry, EntryKind, Snapshot
 from ..raft.core.errors import NotFound, UnknownEntry
 from ..raft.node.apply.machines import Applier
 from ..raft.node.apply.plain_log import PlainLog
 from ..raft.outbox.machine import OutboxMachine
-from ..raft.outbox.operation import OperationState
 from ..runtime.embedding.envelope import decode_envelope
 from ..storage.directory.formatting import SNAPSHOTS, Identity, is_directory
 from ..storage.directory.identity import read_identity
@@ -88,7 +88,7 @@ def read_contents(contents: Iterable[bytes], last_index: int) -> tuple[OutboxMac
 def counts_of(machine: OutboxMachine) -> dict[str, dict[str, int]]:
     """Non-zero command counts, by resource and state."""
     return {
-        resource: {state.value: number for state in OperationState if (number := counts[state])}
+        resource: {state.value: number for state in CommandState if (number := counts[state])}
         for resource, counts in sorted(machine.counts.items())
     }
 

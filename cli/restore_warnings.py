@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from typing import NamedTuple
 
+from ..raft.core.command_state import CommandState
 from ..raft.outbox.machine import OutboxMachine
-from ..raft.outbox.operation import OperationState
 
 _TREATMENT = {
     "fenced": "they are sent again, and the resource skips those that it has applied",
@@ -27,7 +27,7 @@ def restore_warnings(machine: OutboxMachine) -> RestoreWarnings:
     uncertain, lines, expired = {}, [], 0
     for resource, pending in sorted(machine.pending.items()):
         due = [each for each in pending.values() if each.not_before_ns <= now_ns]
-        expired += sum(0 < each.deadline_ns <= now_ns and each.state is not OperationState.IN_DOUBT for each in due)
+        expired += sum(0 < each.deadline_ns <= now_ns and each.state is not CommandState.IN_DOUBT for each in due)
         if due:
             uncertain[resource] = len(due)
             active = machine.tokens.get(resource)

@@ -16,7 +16,7 @@ from typing import Any
 from ...raft.core import errors
 from ...raft.core.errors import CommandFailed, FencepostError, Outcome
 from ...raft.outbox.codec import Command
-from ...raft.outbox.operation import TERMINAL
+from ...raft.outbox.record import TERMINAL
 from ...raft.ports import Wait
 from ..payload import ReplayingRounded
 from .journal import Journal

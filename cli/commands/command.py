@@ -14,9 +14,10 @@ from ...raft.api.commands import CommandDetail, CommandSummary, FollowUpLink, Ge
 from ...raft.api.method import to_wire
 from ...raft.api.sources import FindRows
 from ...raft.api.status import GetStatus
+from ...raft.core.command_state import CommandState
 from ...raft.core.errors import CheckFailed, CommandFailed, FencepostError, NotFound
 from ...raft.core.level import FIRST_VERSIONS, LevelTooLow
-from ...raft.outbox.operation import TERMINAL, OperationState
+from ...raft.outbox.record import TERMINAL
 from ...raft.values import suggested
 from ...transport.client.api import Client
 from ...transport.client.listing import Listing
@@ -92,7 +93,7 @@ async def find_commands(
     client: Client, states: Collection[str], *, limit: int | None, **fields: Any
 ) -> tuple[list[CommandSummary], int | None]:
     """The matching commands, and the index to continue after if ``limit`` ended the search."""
-    wanted = tuple(map(OperationState, states))
+    wanted = tuple(map(CommandState, states))
     given = {key: value for key, value in fields.items() if value is not None}
     # Older nodes know only "state".
     query = ListCommands(state=wanted[0], **given) if len(wanted) == 1 else ListCommands(states=wanted, **given)
@@ -108,7 +109,7 @@ async def find_commands(
     help="List commands in log order, or newest first.",
 )
 @click.option("--newest", "order", flag_value="newest", default=None, help="Newest first.")
-@filter_options(list(OperationState), limit=100)
+@filter_options(list(CommandState), limit=100)
 def list_commands(session: Session, state: str | None, **filters: Any) -> None:
     found, following = session.run(lambda client: find_commands(client, [state] if state else [], **filters))
     render = session.render
@@ -188,7 +189,7 @@ async def watch(session: Session, operation_id: str) -> None:
             f"command {operation_id} is {last} and did not end in time",
             next_step=suggested("command show", operation_id, "--history"),
         ) from None
-    if last in TERMINAL and last != OperationState.SUCCEEDED:
+    if last in TERMINAL and last != CommandState.SUCCEEDED:
         raise CommandFailed(
             f"command {operation_id} was committed and is {last}: {found.error or 'no reason given'}",
             next_step=suggested("command show", operation_id, "--history"),

@@ -10,8 +10,9 @@ import click
 
 from ...raft.api.commands import GetCommand
 from ...raft.api.status import GetStatus
+from ...raft.core.command_state import CommandState
 from ...raft.core.errors import CheckFailed, FencepostError, NotFound, TlsFailed
-from ...raft.outbox.operation import TERMINAL, OperationState
+from ...raft.outbox.record import TERMINAL
 from ...raft.settings import did_you_mean
 from ...transport.client.api import Client
 from ..app import Session, UsageProblem, subcommand
@@ -83,7 +84,7 @@ def parse_condition(text: str) -> Probe:
     if what == "node" and identity and state == "caught-up":
         return CaughtUp(identity)
     if what == "command" and colon and identity and state:
-        states = ("done", *(known.value for known in OperationState))
+        states = ("done", *(known.value for known in CommandState))
         if state not in states:
             raise UsageProblem(
                 f"--for {text}: no state {state!r}{did_you_mean(state, states)}; nothing was sent",

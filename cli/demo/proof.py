@@ -7,9 +7,10 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from ...jepsen.cluster.logs import committed_entries
+from ...raft.core.command_state import CommandState
 from ...raft.core.token import FencingToken
 from ...raft.outbox.machine import OutboxMachine
-from ...raft.outbox.operation import Operation, OperationState
+from ...raft.outbox.record import CommandRecord
 from ...resources.common.audit import check_ledger
 from ...resources.common.ledger import AcceptedOperation
 from .evidence import Evidence, replay
@@ -62,7 +63,7 @@ def _exactly_once(evidence: Evidence) -> Finding:
         elif by_id[payment.operation_id] != payment:
             stored = by_id[payment.operation_id]
             problems.append(f"{payment.operation_id} was submitted as {payment[1:]} but stored as {stored[1:]}")
-        if answer != OperationState.SUCCEEDED:
+        if answer != CommandState.SUCCEEDED:
             problems.append(f"{payment.operation_id}: its client received {answer}")
     problems += [f"{payment!r} is in the ledger but was never submitted" for payment in counts]
     number = len(evidence.submitted)
@@ -77,26 +78,26 @@ def _tokens(evidence: Evidence) -> Finding:
 
 def _log_and_ledger(evidence: Evidence, machine: OutboxMachine) -> Finding:
     accepted = {row.operation_id: row for row in evidence.ledger.operations}
-    problems = [problem for operation in machine.operations.values() for problem in _compare(operation, accepted)]
+    problems = [problem for operation in machine.commands.values() for problem in _compare(operation, accepted)]
     problems += [
         f"the ledger accepted {row.operation_id} under {row.token}, and no such command is committed"
         for row in evidence.ledger.operations
-        if row.operation_id not in machine.operations
+        if row.operation_id not in machine.commands
     ]
-    number = len(machine.operations)
+    number = len(machine.commands)
     return Finding(f"log and ledger agree: {number} commands committed, the same {number} accepted", problems)
 
 
-def _compare(operation: Operation, accepted: dict[str, AcceptedOperation]) -> Iterator[str]:
+def _compare(operation: CommandRecord, accepted: dict[str, AcceptedOperation]) -> Iterator[str]:
     name = operation.operation_id
-    if operation.state is not OperationState.SUCCEEDED:
+    if operation.state is not CommandState.SUCCEEDED:
         yield f"{name} is {operation.state.value} in the log: {operation.error or 'without a reason'}"
     row = accepted.get(name)
     if row is None:
         yield f"{name} is committed at index {operation.index}, and the ledger never accepted it"
     elif (row.digest, row.log_index, row.effect) != (operation.digest, operation.index, operation.effect):
         yield f"{name}: log and ledger hold different commands (index {operation.index} and {row.log_index})"
-    elif operation.state is OperationState.SUCCEEDED and row.result != operation.result:
+    elif operation.state is CommandState.SUCCEEDED and row.result != operation.result:
         yield f"{name}: the result in the log is {operation.result!r}, in the ledger {row.result!r}"
 
 
@@ -127,9 +128,9 @@ def _stopped(evidence: Evidence) -> Finding:
 def _late_write(evidence: Evidence, machine: OutboxMachine, row: dict[str, str]) -> Finding:
     """The frozen leader's write was really attempted after it woke, and really refused."""
     name, node = row["operation_id"], row["node"]
-    operation = machine.operations.get(name)
+    operation = machine.commands.get(name)
     tried_under = {
-        step.token for step in operation.history if step.state == OperationState.DISPATCHED and step.token
+        step.token for step in operation.history if step.state == CommandState.DISPATCHED and step.token
     } if operation is not None else set()  # fmt: skip
     refused = [
         refusal
@@ -163,7 +164,7 @@ def _logged_refusal(evidence: Evidence, node: str, token: FencingToken) -> bool:
 def _recognised(evidence: Evidence, machine: OutboxMachine, row: dict[str, str]) -> Finding:
     """The leader died after the effect but before committing its outcome, and its successor retried."""
     name = row["operation_id"]
-    operation = machine.operations.get(name)
+    operation = machine.commands.get(name)
     accepted = next((each for each in evidence.ledger.operations if each.operation_id == name), None)
     problems = []
     if operation is None or accepted is None:
@@ -180,7 +181,7 @@ def _recognised(evidence: Evidence, machine: OutboxMachine, row: dict[str, str])
 def _tried_again(evidence: Evidence, machine: OutboxMachine, row: dict[str, str]) -> Finding:
     """The leader died before the effect, and its successor executed it."""
     name = row["operation_id"]
-    operation = machine.operations.get(name)
+    operation = machine.commands.get(name)
     accepted = next((each for each in evidence.ledger.operations if each.operation_id == name), None)
     attempts = operation.attempt if operation is not None else 0
     problems = []

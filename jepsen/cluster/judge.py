@@ -7,9 +7,10 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, cast
 
+from ...raft.core.command_state import CommandState
 from ...raft.core.token import FencingToken
 from ...raft.outbox.codec import digest
-from ...raft.outbox.operation import Operation, OperationState
+from ...raft.outbox.record import CommandRecord
 from ...raft.ports import Guarantee
 from ...resources.common.audit import check_ledger
 from ..invariants.calls import effects_of
@@ -65,7 +66,7 @@ def judge(evidence: Evidence) -> CheckResults:
         _check_calls(verdict, recorded, name, properties)
     for each in properties:
         _check(verdict, each.finished)
-    operations = recorded.ledger.reference.at_end().machine.operations
+    operations = recorded.ledger.reference.at_end().machine.commands
     _once(verdict, evidence, operations)
     for record in evidence.resources.values():
         if record.guarantee is Guarantee.FENCED:
@@ -106,7 +107,7 @@ def _check(verdict: CheckResults, look: Callable[..., None], *arguments: object)
 # -- checks beyond the shared properties -------------------------------------------------------------
 
 
-def _once(verdict: CheckResults, evidence: Evidence, operations: Mapping[str, Operation]) -> None:
+def _once(verdict: CheckResults, evidence: Evidence, operations: Mapping[str, CommandRecord]) -> None:
     """Every submitted command was committed unchanged, succeeded and took effect once. Nothing else took effect."""
     effects: defaultdict[str, Counter[str]] = defaultdict(Counter)
     for record in evidence.resources.values():
@@ -118,13 +119,13 @@ def _once(verdict: CheckResults, evidence: Evidence, operations: Mapping[str, Op
             continue
         if operation.digest != digest(command):
             verdict.found(ONCE, f"{name} is committed as another command")
-        if operation.state is not OperationState.SUCCEEDED:
+        if operation.state is not CommandState.SUCCEEDED:
             verdict.found(ONCE, f"{name} is {operation.state.value}: {operation.error}")
         count = effects[command.resource].pop(name, 0)
         if count != 1:
             verdict.found(ONCE, f"{name} took effect {count} times")
         state, result = evidence.answers.get(name, ("", b""))
-        if state != OperationState.SUCCEEDED:
+        if state != CommandState.SUCCEEDED:
             verdict.found(ONCE, f"the client of {name} heard {state or 'nothing'!r}")
         elif result != operation.result:
             verdict.found(F7, f"the client of {name} heard {result!r}, and {operation.result!r} is on record")
@@ -140,7 +141,7 @@ def _effect_ids(record: ResourceRecord) -> Iterator[str]:
         yield from (call.operation_id for call in record.calls if not call.replayed)
 
 
-def _results(verdict: CheckResults, record: ResourceRecord, operations: Mapping[str, Operation]) -> None:
+def _results(verdict: CheckResults, record: ResourceRecord, operations: Mapping[str, CommandRecord]) -> None:
     """The result in the log is the first one that the resource returned."""
     first: dict[str, bytes] = {}
     for noted in record.ledger.operations:
@@ -149,7 +150,7 @@ def _results(verdict: CheckResults, record: ResourceRecord, operations: Mapping[
         first.setdefault(call.operation_id, call.result)
     for name, result in first.items():
         operation = operations.get(name)
-        if operation and operation.state is OperationState.SUCCEEDED and not same_result(operation.result, result):
+        if operation and operation.state is CommandState.SUCCEEDED and not same_result(operation.result, result):
             verdict.found(F7, f"{name} has the result {operation.result!r} in the log, and was given {result!r}")
 
 

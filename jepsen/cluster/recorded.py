@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, cast
 from ...raft.core.entry import EntryKind
 from ...raft.core.token import FencingToken
 from ...raft.outbox.codec import Activation, Command, Outcome, OutcomeRow, decode, digest
-from ...raft.outbox.transitions import Verdict
+from ...raft.outbox.transitions import AttemptVerdict
 from ...raft.ports import AttemptOutcome, AttemptStatus, Guarantee
 from ...resources.common.ledger import AcceptedOperation, ClaimRecord, Refusal
 from ..invariants.ledger import Ledger
@@ -78,7 +78,7 @@ class Recorded:
                 self.holders[made.resource, made.token] = made.holder
             elif isinstance(made, Outcome):
                 for row in made.rows:
-                    if row.verdict == Verdict.SUCCEEDED:
+                    if row.verdict == AttemptVerdict.SUCCEEDED:
                         self.successes[row.index].append((made.token, row))
 
     # -- calls --------------------------------------------------------------------------------------

@@ -5,8 +5,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from ...raft.core.command_state import CommandState
 from ...raft.core.entry import EntryKind
-from ...raft.outbox.operation import FINAL, OperationState
+from ...raft.outbox.record import FINAL
 from ...raft.ports import Answer, AnswerStatus, Wait
 from ..sim.jobs import Invocation, Kind, Reply
 from .ledger import Ledger
@@ -58,7 +59,7 @@ class Acknowledged(Property):
 
     @staticmethod
     def _is_failure(promise: Promise | None) -> bool:
-        return promise is not None and promise.answer.state == OperationState.FAILED
+        return promise is not None and promise.answer.state == CommandState.FAILED
 
     def _check_committed(self, promise: Promise) -> None:
         ledger, answer = self.ledger, promise.answer
@@ -94,7 +95,7 @@ class Acknowledged(Property):
                 if self._lacks(node, promise):
                     raise self.broken(f"{node} does not have index {index} in the end: {_text(promise)}")
         for operation_id, promise in self._outcomes.items():
-            operation = replay.machine.operations.get(operation_id)
+            operation = replay.machine.commands.get(operation_id)
             if operation is None and replay.machine.forgotten:
                 continue  # Another property checks retention.
             if operation_id in self.ledger.redriven and self._is_failure(promise):
@@ -119,7 +120,7 @@ def _claims_committed(invocation: Invocation, answer: Answer) -> bool:
 
 def _text(promise: Promise) -> str:
     answer = promise.answer
-    state = f" as {answer.state}" if answer.state in [state.value for state in OperationState] else ""
+    state = f" as {answer.state}" if answer.state in [state.value for state in CommandState] else ""
     return (
         f"{promise.node} told {promise.client} that {promise.what} is committed at index {answer.index} of term "
         f"{answer.term}{state}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from ...raft.outbox.operation import OperationState
+from ...raft.core.command_state import CommandState
 from ...raft.ports import Answer, AnswerStatus
 from ..sim.jobs import Invocation, Kind, Reply
 from ..sim.resource import OutsideResource, ResourceCall
@@ -13,7 +13,7 @@ from .calls import effects_of, text
 from .ledger import Ledger
 from .property import Property
 
-_NOT_APPLIED = (OperationState.FAILED, OperationState.CANCELLED, OperationState.DEAD)
+_NOT_APPLIED = (CommandState.FAILED, CommandState.CANCELLED, CommandState.DEAD)
 """Only a cancelled command never will be: the others may still be redriven."""
 
 
@@ -89,17 +89,17 @@ class TrueAnswers(Property):
         for statement in _statements(invocation, answer):
             operation_id, state = statement.operation_id, statement.state
             told = f"{invocation.node}/{invocation.boot} told {invocation.job.client} that {operation_id!r} is {state}"
-            if state == OperationState.SUCCEEDED:
+            if state == CommandState.SUCCEEDED:
                 self._check_applied(told, statement)
             elif operation_id in self.ledger.unknowable:
                 continue
             elif state in _NOT_APPLIED and not statement.may_have_been_applied:
                 denial = _Denial(
                     told,
-                    state == OperationState.CANCELLED,
+                    state == CommandState.CANCELLED,
                     asked_at,
                     self.ledger.last_index,
-                    state == OperationState.DEAD,
+                    state == CommandState.DEAD,
                 )
                 self._check_not_applied(denial, operation_id, invocation.sent_ns)
             elif statement.may_have_been_applied is False:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from ...raft.core.command_state import CommandState
 from ...raft.core.entry import EntryKind
 from ...raft.core.on_end import is_follow_up_id
 from ...raft.effects.policy import OnDead
 from ...raft.outbox.codec import Redrive, decode, digest
-from ...raft.outbox.operation import TERMINAL, Operation, OperationState
+from ...raft.outbox.record import TERMINAL, CommandRecord
 from ...raft.ports import AttemptStatus, Guarantee
 from ..sim.resource import AttemptRecord, OutsideResource, ResourceCall, payload_digest
 from .calls import effects_of, text
@@ -107,23 +108,23 @@ class EffectCommitted(Property):
 
     def _check_older(self, what: str, call: ResourceCall, attempt: AttemptRecord) -> None:
         """Check a follow-up, or a command that predates the known log, against the replayed state."""
-        operation = self.ledger.reference.at_end().machine.operations.get(attempt.operation_id)
+        operation = self.ledger.reference.at_end().machine.commands.get(attempt.operation_id)
         if (
             operation is None
-            or operation.place < attempt.index
+            or operation.lane_position < attempt.index
             or (operation.resource, operation.lane) != (call.resource, attempt.lane)
             or (operation.digest, payload_digest(operation.payload)) != (attempt.digest, attempt.payload_digest)
         ):
             raise self.broken(f"{what}, and the state holds {operation}")
 
 
-_ENDED = (*TERMINAL, OperationState.IN_DOUBT)
+_ENDED = (*TERMINAL, CommandState.IN_DOUBT)
 """IN_DOUBT counts as a recorded outcome. It blocks its lane until an operator resolves it."""
 
 
-def _in_its_lane(operation: Operation) -> tuple[bool, int]:
+def _in_its_lane(operation: CommandRecord) -> tuple[bool, int]:
     """Sort dead letters first, because one can block its lane from any position."""
-    return operation.state is not OperationState.DEAD, operation.place
+    return operation.state is not CommandState.DEAD, operation.lane_position
 
 
 class OutcomeRecorded(Property):
@@ -150,18 +151,18 @@ class OutcomeRecorded(Property):
     def finished(self) -> None:
         resources = self.ledger.world.resources
         blocked_lanes: dict[tuple[str, str], None] = {}
-        operations = sorted(self.ledger.reference.at_end().machine.operations.values(), key=_in_its_lane)
+        operations = sorted(self.ledger.reference.at_end().machine.commands.values(), key=_in_its_lane)
         for operation in operations:
             resource, lane = resources.get(operation.resource), (operation.resource, operation.lane)
             if resource is None or operation.effect not in resource.inner.effects:
                 continue  # No node can execute it, which ``waiting_reason`` reports.
-            blocks = resource.spec.dispatch.on_dead is OnDead.BLOCK and operation.state is OperationState.DEAD
-            if operation.lane and (operation.state is OperationState.IN_DOUBT or blocks):
+            blocks = resource.spec.dispatch.on_dead is OnDead.BLOCK and operation.state is CommandState.DEAD
+            if operation.lane and (operation.state is CommandState.IN_DOUBT or blocks):
                 blocked_lanes[lane] = None
             if operation.state in _ENDED or lane not in blocked_lanes:
                 self._check(operation, resource)
 
-    def _check(self, operation: Operation, resource: OutsideResource) -> None:
+    def _check(self, operation: CommandRecord, resource: OutsideResource) -> None:
         count = self._effects.get((resource.name, operation.operation_id), 0)
         restored = any(what.startswith("restored") for _, what in resource.events)
         state, guarantee = operation.state, resource.spec.guarantee
@@ -171,22 +172,22 @@ class OutcomeRecorded(Property):
             f"{operation.operation_id!r} (index {operation.index}, term {operation.term}) {at} is {state.value} after "
             f"{operation.attempt} attempts and took effect {count} times"
         )
-        if state is OperationState.SUCCEEDED:
+        if state is CommandState.SUCCEEDED:
             if not count or (count > 1 and not restored):
                 raise self.broken(what)
         elif state not in _ENDED:
             raise self.broken(f"{what}: it never finished")
         elif not operation.error and not operation.history[-1].note:
             raise self.broken(f"{what}, and no reason is on record")
-        elif state is OperationState.IN_DOUBT and guarantee is Guarantee.FENCED and not stopped:
+        elif state is CommandState.IN_DOUBT and guarantee is Guarantee.FENCED and not stopped:
             raise self.broken(f"{what}: a fenced resource leaves only expired or cancelled commands in doubt")
         elif operation.operation_id in self.ledger.unknowable:
             return
-        elif state is OperationState.DEAD and guarantee is Guarantee.FENCED and count and not restored:
+        elif state is CommandState.DEAD and guarantee is Guarantee.FENCED and count and not restored:
             raise self.broken(f"{what}: a dead letter was certainly not applied")
-        elif state is OperationState.CANCELLED and count and not restored:
+        elif state is CommandState.CANCELLED and count and not restored:
             raise self.broken(f"{what}: it was cancelled for certain")
-        elif state is OperationState.FAILED and count and not restored:
+        elif state is CommandState.FAILED and count and not restored:
             raise self.broken(f"{what}: it was refused for certain ({operation.error})")
 
 

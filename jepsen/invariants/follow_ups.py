@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from ...raft.core.entry import Entry, EntryKind
 from ...raft.core.invariants import Summary
 from ...raft.outbox.codec import ENQUEUE
-from ...raft.outbox.operation import Operation
+from ...raft.outbox.record import CommandRecord
 from ...raft.outbox.state import FollowUp
 from .ledger import Ledger
 from .observed import ObservedNode
@@ -68,7 +68,7 @@ class OneFollowUp(Property):
         if created:
             raise self.broken(f"entry {entry.index} creates follow-ups without an ending: {created}")
 
-    def _check_names(self, operation: Operation, follow_up: FollowUp) -> None:
+    def _check_names(self, operation: CommandRecord, follow_up: FollowUp) -> None:
         if follow_up.id in self._ids:
             raise self.broken(f"{follow_up} has the id of an earlier one, so it would be taken for a repeat")
         self._ids.add(follow_up.id)
@@ -77,7 +77,7 @@ class OneFollowUp(Property):
             raise self.broken(f"{follow_up} may overtake an earlier ending, whose lane is {earlier!r}")
         self._lanes[operation.index] = follow_up.lane
 
-    def _enqueued(self, entry: Entry, oldest: FollowUp, placed: Operation | None) -> None:
+    def _enqueued(self, entry: Entry, oldest: FollowUp, placed: CommandRecord | None) -> None:
         if placed is not None:
             told = json.loads(placed.payload)
             found = (placed.operation_id, placed.resource, placed.lane, told["command_id"], told["state"])

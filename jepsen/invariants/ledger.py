@@ -117,7 +117,7 @@ class Ledger:
         ledger.unknowable |= {each.operation_id for each in lost if isinstance(each, Redrive)}
         # A forced recovery can commit entries that the old cluster had overwritten.
         if self.term_at(kept_index) != kept_term:
-            ledger.unknowable |= {*self.first_index, *self.reference.at_end().machine.operations}
+            ledger.unknowable |= {*self.first_index, *self.reference.at_end().machine.commands}
         return ledger
 
     def members(self) -> list[ObservedNode]:

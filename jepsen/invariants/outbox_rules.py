@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from ...raft.core.command_state import CommandState
 from ...raft.core.entry import Entry, EntryKind
 from ...raft.core.invariants import Summary
 from ...raft.core.token import FencingToken
@@ -26,42 +27,42 @@ from ...raft.outbox.codec import (
     Uncertain,
     decode,
 )
-from ...raft.outbox.operation import FINAL, Operation, OperationState
 from ...raft.outbox.operation_id import time_in_id_ns
-from ...raft.outbox.transitions import Finding, Verdict
+from ...raft.outbox.record import FINAL, CommandRecord
+from ...raft.outbox.transitions import AttemptVerdict, Finding
 from .ledger import Ledger
 from .observed import ObservedNode
 from .property import Property
 from .reference import Replay
 
-_FREE = (OperationState.COMMITTED, OperationState.RETRY_WAIT)
+_FREE = (CommandState.COMMITTED, CommandState.RETRY_WAIT)
 _AFTER = {
-    Verdict.FAILED: (OperationState.FAILED,),
-    Verdict.DEAD: (OperationState.DEAD,),
-    Verdict.RETRY: (OperationState.RETRY_WAIT,),
-    Verdict.NOT_ATTEMPTED: _FREE,
-    Verdict.IN_DOUBT: (OperationState.IN_DOUBT,),
-    Verdict.UNANSWERED: (OperationState.RETRY_WAIT,),
-    Verdict.UNHEARD: _FREE,
+    AttemptVerdict.FAILED: (CommandState.FAILED,),
+    AttemptVerdict.DEAD: (CommandState.DEAD,),
+    AttemptVerdict.RETRY: (CommandState.RETRY_WAIT,),
+    AttemptVerdict.NOT_ATTEMPTED: _FREE,
+    AttemptVerdict.IN_DOUBT: (CommandState.IN_DOUBT,),
+    AttemptVerdict.UNANSWERED: (CommandState.RETRY_WAIT,),
+    AttemptVerdict.UNHEARD: _FREE,
 }
-_COUNTED = (Verdict.FAILED, Verdict.DEAD, Verdict.RETRY, Verdict.UNANSWERED)
+_COUNTED = (AttemptVerdict.FAILED, AttemptVerdict.DEAD, AttemptVerdict.RETRY, AttemptVerdict.UNANSWERED)
 """The verdicts that count towards the limit on failed attempts."""
-_UNSURE = (Verdict.UNANSWERED, Verdict.UNHEARD)
-_AGAIN = (Verdict.RETRY, Verdict.NOT_ATTEMPTED, *_UNSURE)
+_UNSURE = (AttemptVerdict.UNANSWERED, AttemptVerdict.UNHEARD)
+_AGAIN = (AttemptVerdict.RETRY, AttemptVerdict.NOT_ATTEMPTED, *_UNSURE)
 """Verdicts that lead to another attempt unless the command is cancelled."""
 
 
-class CommandState(NamedTuple):
+class RuleState(NamedTuple):
     """A command's state between two entries."""
 
-    state: OperationState
+    state: CommandState
     attempt: int
     failures: int
     lost: int
     token: FencingToken | None
     result: bytes
     place: int
-    unsure: bool = False
+    maybe_applied: bool = False
     unwanted: bool = False
     """Cancellation was requested."""
 
@@ -69,19 +70,19 @@ class CommandState(NamedTuple):
         """Whether every attempt has a definite outcome. At a fenced resource, the current leader's outcome also settles
         earlier lost attempts."""
         settled = fenced and self.token is not None and self.token.term == entry.term
-        return not self.unsure and (settled or not self.lost)
+        return not self.maybe_applied and (settled or not self.lost)
 
 
-def command_state(operation: Operation) -> CommandState:
-    return CommandState(
+def command_state(operation: CommandRecord) -> RuleState:
+    return RuleState(
         operation.state,
         operation.attempt,
         operation.failures,
-        operation.lost,
+        operation.lost_attempts,
         operation.token,
         operation.result,
-        operation.place,
-        operation.unsure,
+        operation.lane_position,
+        operation.maybe_applied,
         operation.cancel_ns > 0,
     )
 
@@ -127,7 +128,7 @@ class OutboxRules(Property):
     # -- the rules ----------------------------------------------------------------------------------
 
     def _submitted(self, entry: Entry, made: Command, touched: Touched, replay: Replay) -> None:
-        operation = replay.machine.operations.get(made.operation_id)
+        operation = replay.machine.commands.get(made.operation_id)
         if operation is None:
             if not touched and 0 < time_in_id_ns(made.operation_id) <= replay.machine.forgotten_ids_ns:
                 return
@@ -136,7 +137,7 @@ class OutboxRules(Property):
             self._expect(entry, known, was, was)
             if known.index != operation.index:
                 raise self.broken(f"{_text(entry)} submits {made.operation_id!r} once more, and it is {operation}")
-        new = CommandState(OperationState.COMMITTED, 0, 0, 0, None, b"", entry.index)
+        new = RuleState(CommandState.COMMITTED, 0, 0, 0, None, b"", entry.index)
         if not touched and (operation.index, command_state(operation)) != (entry.index, new):
             raise self.broken(f"{_text(entry)} submits {made.operation_id!r}, which is {operation}")
 
@@ -148,7 +149,7 @@ class OutboxRules(Property):
                 due = entry.time_ns >= operation.not_before_ns
                 starts = due and not _is_over(entry, operation)
                 starts = starts and current and was.state in _FREE and attempt == was.attempt + 1
-                then = was._replace(state=OperationState.DISPATCHED, attempt=attempt, token=made.token)
+                then = was._replace(state=CommandState.DISPATCHED, attempt=attempt, token=made.token)
                 self._expect(entry, operation, was, then if starts else was)
 
     def _ended(self, entry: Entry, made: Outcome, touched: Touched, highest: FencingToken, replay: Replay) -> None:
@@ -159,42 +160,42 @@ class OutboxRules(Property):
             operation, was = touched[row.index]
             if was.state in FINAL:
                 self._expect(entry, operation, was, was)
-            elif row.verdict == Verdict.SUCCEEDED:
+            elif row.verdict == AttemptVerdict.SUCCEEDED:
                 self._succeeded(entry, operation, was, row, made.token)
             else:
-                named = was.state is OperationState.DISPATCHED and (row.attempt, made.token) == (was.attempt, was.token)
+                named = was.state is CommandState.DISPATCHED and (row.attempt, made.token) == (was.attempt, was.token)
                 self._failed(entry, operation, was, row, counts=current and named, fenced=_is_fenced(replay, operation))
             touched[row.index] = (operation, command_state(operation))
 
     def _succeeded(
-        self, entry: Entry, operation: Operation, was: CommandState, row: OutcomeRow, token: FencingToken
+        self, entry: Entry, operation: CommandRecord, was: RuleState, row: OutcomeRow, token: FencingToken
     ) -> None:
         """A success counts whichever leader reports it, and however late."""
         higher = token if was.token is None else max(token, was.token)
         then = was._replace(
-            state=OperationState.SUCCEEDED, attempt=max(was.attempt, row.attempt), token=higher, result=row.result
+            state=CommandState.SUCCEEDED, attempt=max(was.attempt, row.attempt), token=higher, result=row.result
         )
         self._expect(entry, operation, was, then)
 
     def _failed(
-        self, entry: Entry, operation: Operation, was: CommandState, row: OutcomeRow, *, counts: bool, fenced: bool
+        self, entry: Entry, operation: CommandRecord, was: RuleState, row: OutcomeRow, *, counts: bool, fenced: bool
     ) -> None:
         """A failure counts only from the active leader, for the current attempt."""
-        verdict = Verdict(row.verdict)
-        was_unsure = was.unsure or (counts and verdict in _UNSURE)
-        allowed_states: tuple[OperationState, ...] = _AFTER[verdict]
-        heard = was._replace(unsure=was_unsure).all_attempts_settled(entry, fenced=fenced)
+        verdict = AttemptVerdict(row.verdict)
+        was_unsure = was.maybe_applied or (counts and verdict in _UNSURE)
+        allowed_states: tuple[CommandState, ...] = _AFTER[verdict]
+        heard = was._replace(maybe_applied=was_unsure).all_attempts_settled(entry, fenced=fenced)
         if was.unwanted and verdict in _AGAIN and heard:
-            allowed_states = (OperationState.CANCELLED,)
+            allowed_states = (CommandState.CANCELLED,)
         elif was.unwanted and verdict in _AGAIN and not fenced:
-            allowed_states = (OperationState.IN_DOUBT,)
+            allowed_states = (CommandState.IN_DOUBT,)
         after = operation.state if counts and operation.state in allowed_states else None
         if counts and after is None:
             allowed = " or ".join(allowed_states)
             raise self.broken(f"{_text(entry)} says {verdict.name}: {_told(operation, was)}, and not {allowed}")
         failures = was.failures + (counts and verdict in _COUNTED)
         self._expect(
-            entry, operation, was, was._replace(state=after or was.state, failures=failures, unsure=was_unsure)
+            entry, operation, was, was._replace(state=after or was.state, failures=failures, maybe_applied=was_unsure)
         )
 
     def _activated(
@@ -202,12 +203,14 @@ class OutboxRules(Property):
     ) -> None:
         current = _is_current(entry, made.token, highest)
         for operation, was in touched.values():
-            left = was.state is OperationState.DISPATCHED and was.token is not None and was.token < made.token
+            left = was.state is CommandState.DISPATCHED and was.token is not None and was.token < made.token
             # Below level 3, a cancelled command that may have been applied went in doubt at a fenced resource too.
-            not_repeated = made.guarantee == "keyed" or (was.unsure and replay.applier.cluster.level < 3)
+            not_repeated = made.guarantee == "keyed" or (was.maybe_applied and replay.applier.cluster.level < 3)
             doubtful = made.guarantee == "naked" or (was.unwanted and not_repeated)
-            after = OperationState.IN_DOUBT if doubtful else OperationState.COMMITTED
-            then = was._replace(state=after, lost=was.lost + 1, unsure=was.unsure or made.guarantee != "fenced")
+            after = CommandState.IN_DOUBT if doubtful else CommandState.COMMITTED
+            then = was._replace(
+                state=after, lost=was.lost + 1, maybe_applied=was.maybe_applied or made.guarantee != "fenced"
+            )
             self._expect(entry, operation, was, then if current and left else was)
         stands = _active_token(replay, made.resource)
         if stands != (made.token if current else highest):
@@ -217,7 +220,7 @@ class OutboxRules(Property):
         """A retry ends the backoff after the attempt that it names, and changes nothing else."""
         for index, (operation, was) in touched.items():
             self._expect(entry, operation, was, was)
-            named = was.state is OperationState.RETRY_WAIT and was.attempt == made.attempt
+            named = was.state is CommandState.RETRY_WAIT and was.attempt == made.attempt
             expected = min(due[index], entry.time_ns) if named else due[index]
             if operation.next_try_ns != expected:
                 raise self.broken(
@@ -227,10 +230,10 @@ class OutboxRules(Property):
     def _redriven(self, entry: Entry, touched: Touched, replay: Replay, *, revived: bool) -> None:
         for known, was in touched.values():
             then = was._replace(
-                state=OperationState.COMMITTED, failures=0, lost=0, place=entry.index, unsure=False, unwanted=False
+                state=CommandState.COMMITTED, failures=0, lost=0, place=entry.index, maybe_applied=False, unwanted=False
             )
-            operation = replay.machine.operations.get(known.operation_id) or known  # An archived one is a copy.
-            self._expect(entry, operation, was, then if revived or was.state is OperationState.DEAD else was)
+            operation = replay.machine.commands.get(known.operation_id) or known  # An archived one is a copy.
+            self._expect(entry, operation, was, then if revived or was.state is CommandState.DEAD else was)
 
     def _operator_request(self, entry: Entry, made: object, touched: Touched, replay: Replay) -> None:
         """Check a cancel, discard, resolve or expiry, or the mark after a restore."""
@@ -240,16 +243,16 @@ class OutboxRules(Property):
             then = was
             if isinstance(made, Cancel) and current:
                 then = _after_cancel(entry, made, operation, was, fenced=_is_fenced(replay, operation))
-            elif isinstance(made, Discard) and was.state is OperationState.DEAD:
-                then = was._replace(state=OperationState.FAILED)
+            elif isinstance(made, Discard) and was.state is CommandState.DEAD:
+                then = was._replace(state=CommandState.FAILED)
             elif isinstance(made, Resolve) and current and _is_open_to(made, was):
                 then = _after_resolve(made, was, over=_is_over(entry, operation))
             elif isinstance(made, Expiry) and current and was.state in _FREE and _is_over(entry, operation):
                 heard = was.all_attempts_settled(entry, fenced=_is_fenced(replay, operation))
-                then = was._replace(state=OperationState.DEAD if heard else OperationState.IN_DOUBT)
-            elif isinstance(made, Uncertain) and current and was.state in (*_FREE, OperationState.DEAD):
+                then = was._replace(state=CommandState.DEAD if heard else CommandState.IN_DOUBT)
+            elif isinstance(made, Uncertain) and current and was.state in (*_FREE, CommandState.DEAD):
                 doubtful = made.in_doubt and was.state in _FREE
-                then = was._replace(state=OperationState.IN_DOUBT if doubtful else was.state, unsure=True)
+                then = was._replace(state=CommandState.IN_DOUBT if doubtful else was.state, maybe_applied=True)
             self._expect(entry, operation, was, then)
 
     def _forgotten(self, entry: Entry, replay: Replay) -> None:
@@ -260,17 +263,17 @@ class OutboxRules(Property):
         for tables in (machine.pending, machine.dead):
             for table in tables.values():
                 for operation in table.values():
-                    if machine.operations.get(operation.operation_id) is not operation:
+                    if machine.commands.get(operation.operation_id) is not operation:
                         raise self.broken(
                             f"{_text(entry)} forgets {operation.operation_id!r}, which is {operation.state}"
                         )
 
-    def _expect(self, entry: Entry, operation: Operation, was: CommandState, then: CommandState) -> None:
+    def _expect(self, entry: Entry, operation: CommandRecord, was: RuleState, then: RuleState) -> None:
         if command_state(operation) != then:
             raise self.broken(f"{_text(entry)}: {_told(operation, was)}, and should be {then}")
 
 
-Touched = dict[int, tuple[Operation, CommandState]]
+Touched = dict[int, tuple[CommandRecord, RuleState]]
 """The commands that an entry refers to, with their previous state, by index."""
 
 
@@ -279,34 +282,34 @@ def _active_token(replay: Replay, resource: str) -> FencingToken:
     return FencingToken(0, 0) if active is None else active.token
 
 
-def _is_fenced(replay: Replay, operation: Operation) -> bool:
+def _is_fenced(replay: Replay, operation: CommandRecord) -> bool:
     active = replay.machine.tokens.get(operation.resource)
     return active is not None and active.guarantee == "fenced"
 
 
-def _may_be_sent_again(operation: Operation, replay: Replay) -> bool:
+def _may_be_sent_again(operation: CommandRecord, replay: Replay) -> bool:
     """A failed command may, if every attempt was answered and the last answer did not come from a record."""
-    if operation.state is not OperationState.FAILED or replay.applier.cluster.level < 3:
+    if operation.state is not CommandState.FAILED or replay.applier.cluster.level < 3:
         return False
     recorded = any(each in operation.error for each in ("stored answer", "OPERATION_ID_REUSED", "LANE_SUPERSEDED"))
     discarded = operation.history[-1].note.startswith("discarded")
-    return not (operation.unsure or operation.lost or recorded or discarded)
+    return not (operation.maybe_applied or operation.lost_attempts or recorded or discarded)
 
 
-def _is_over(entry: Entry, operation: Operation) -> bool:
+def _is_over(entry: Entry, operation: CommandRecord) -> bool:
     return 0 < operation.deadline_ns <= entry.time_ns
 
 
-def _after_cancel(entry: Entry, made: Cancel, operation: Operation, was: CommandState, *, fenced: bool) -> CommandState:
+def _after_cancel(entry: Entry, made: Cancel, operation: CommandRecord, was: RuleState, *, fenced: bool) -> RuleState:
     """A command is cancelled only if no unrecorded attempt has applied it or still can."""
-    if was.state is OperationState.DISPATCHED:
+    if was.state is CommandState.DISPATCHED:
         return was._replace(unwanted=True)
     if was.state not in _FREE:
         return was
-    cancelled, unwanted = was._replace(state=OperationState.CANCELLED, unwanted=True), was._replace(unwanted=True)
+    cancelled, unwanted = was._replace(state=CommandState.CANCELLED, unwanted=True), was._replace(unwanted=True)
     heard = was.all_attempts_settled(entry, fenced=fenced)
     if not fenced:  # A simulated resource never stops being fenced.
-        return cancelled if heard else unwanted._replace(state=OperationState.IN_DOUBT)
+        return cancelled if heard else unwanted._replace(state=CommandState.IN_DOUBT)
     timed = operation.not_before_ns > 0 or operation.deadline_ns > 0
     of_this_leader = operation.term == entry.term or (was.token is not None and was.token.term == entry.term)
     if heard and (timed or of_this_leader):
@@ -315,28 +318,28 @@ def _after_cancel(entry: Entry, made: Cancel, operation: Operation, was: Command
     return cancelled if made.absent and behind_the_fence else unwanted
 
 
-def _is_open_to(made: Resolve, was: CommandState) -> bool:
+def _is_open_to(made: Resolve, was: RuleState) -> bool:
     """A dead letter can only be resolved as applied, since it already counts as not applied."""
-    mistaken = was.state is OperationState.DEAD and made.finding == Finding.DONE
-    return mistaken or was.state is OperationState.IN_DOUBT
+    mistaken = was.state is CommandState.DEAD and made.finding == Finding.DONE
+    return mistaken or was.state is CommandState.IN_DOUBT
 
 
-def _after_resolve(made: Resolve, was: CommandState, *, over: bool) -> CommandState:
+def _after_resolve(made: Resolve, was: RuleState, *, over: bool) -> RuleState:
     if made.token is not None and made.attempt != was.attempt:
         return was
     if made.finding == Finding.DONE:
-        return was._replace(state=OperationState.SUCCEEDED, result=made.result, unsure=False)
+        return was._replace(state=CommandState.SUCCEEDED, result=made.result, maybe_applied=False)
     if made.finding == Finding.NOT_DONE:
-        return was._replace(state=OperationState.DEAD, unsure=False)
+        return was._replace(state=CommandState.DEAD, maybe_applied=False)
     if was.unwanted:
-        return was._replace(state=OperationState.CANCELLED, unsure=False)
-    return was._replace(state=OperationState.DEAD if over else OperationState.RETRY_WAIT, unsure=False)
+        return was._replace(state=CommandState.CANCELLED, maybe_applied=False)
+    return was._replace(state=CommandState.DEAD if over else CommandState.RETRY_WAIT, maybe_applied=False)
 
 
-def _touched(replay: Replay, made: object) -> Iterable[Operation]:
+def _touched(replay: Replay, made: object) -> Iterable[CommandRecord]:
     machine = replay.machine
     if isinstance(made, Command | Cancel | Retry | Redrive | Resolve | Discard):
-        known = machine.operations.get(made.operation_id)
+        known = machine.commands.get(made.operation_id)
         return [] if known is None else [known]
     if isinstance(made, Dispatch | Outcome | Expiry | Uncertain):
         indexes = made.indexes if isinstance(made, Expiry | Uncertain) else [row.index for row in made.rows]
@@ -356,5 +359,5 @@ def _text(entry: Entry) -> str:
     return f"entry {entry.index} of term {entry.term}"
 
 
-def _told(operation: Operation, was: CommandState) -> str:
+def _told(operation: CommandRecord, was: RuleState) -> str:
     return f"{operation.operation_id!r} (index {operation.index}) was {was} and is {command_state(operation)}"

@@ -6,7 +6,7 @@ from typing import Any
 
 from ...raft.coordination.codec import Revoke, decode
 from ...raft.coordination.machine import Changed
-from ...raft.coordination.protocol import Standing, lease_key, session_hash
+from ...raft.coordination.protocol import LeaseStatus, lease_key, session_hash
 from ...raft.coordination.state import Lease
 from ...raft.coordination.token import ScopeToken
 from ...raft.core.entry import Entry
@@ -82,7 +82,7 @@ class ScopeProperties(Observer):
     def replied(self, exchange: Exchange, body: Any) -> None:
         if exchange.method not in ("lease.grant", "lease.keep_alive") or self._restored:
             return
-        refused = {report[0] for report in body["leases"] if report[1] not in (Standing.HELD, Standing.WAITING)}
+        refused = {report[0] for report in body["leases"] if report[1] not in (LeaseStatus.HELD, LeaseStatus.WAITING)}
         for number, *_ in exchange.parameters["leases"]:
             if number not in refused:
                 key = lease_key(session_hash(exchange.parameters["session"]), number)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from ...raft.core.errors import AcknowledgedLost
-from ...raft.outbox.operation import TERMINAL
+from ...raft.outbox.record import TERMINAL
 from ...raft.ports import Answer, AnswerStatus, Wait
 from ..invariants import PropertyViolated
 from ..sim.jobs import Invocation, Kind, Reply

@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from ...raft.core.command_state import CommandState
 from ...raft.core.level import SUPPORTED_LEVEL
 from ...raft.core.options import MILLISECOND, SECOND
 from ...raft.effects.policy import OnDead
-from ...raft.outbox.operation import TERMINAL, OperationState
+from ...raft.outbox.record import TERMINAL
 from ..sim.clients import Client
 
 if TYPE_CHECKING:
@@ -122,7 +123,7 @@ class Liveness:
             dead = leader.machine.dead.get(resource, {}).values()
             doubtful = {letter.lane for letter in dead if blocks and letter.lane}
             for operation in pending.values():
-                if operation.state is OperationState.IN_DOUBT:
+                if operation.state is CommandState.IN_DOUBT:
                     doubtful.add(operation.lane)
                 elif operation.state not in TERMINAL and (not operation.lane or operation.lane not in doubtful):
                     return f"{operation.operation_id} of {resource} is {operation.state.value}"

@@ -16,7 +16,7 @@ from ...raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
 from ...raft.effects.resource_session import CLAIM_RETRY_MAX_S, CLAIM_RETRY_MIN_S
 from ...raft.handlers import Retryable
 from ...raft.outbox.codec import Command, encode
-from ...raft.outbox.operation import Operation
+from ...raft.outbox.record import CommandRecord
 from ...raft.ports import Answer, Attempt, Guarantee, SubmitRequest, Wait
 from ..sim.resource import Request, ResourceSpec
 from ..sim.settings import ResourceSettings
@@ -74,7 +74,7 @@ class Storm:
     seconds: int
     arrivals: dict[str, list[Arrival]] = field(default_factory=dict)
     failovers: list[tuple[int, str]] = field(default_factory=list)
-    operations: Mapping[str, Operation] = field(default_factory=dict)
+    operations: Mapping[str, CommandRecord] = field(default_factory=dict)
     """The final state, by operation id."""
 
     def calls_each_second(self, endpoint: str) -> list[int]:
@@ -149,7 +149,7 @@ def storm(seed: int = 1, pending: int = 10_000, policy: RetryPolicy | None = Non
         world.run_for(began_ns + seen.seconds * SECOND - world.now_ns)
         leader = world.leader()
         assert leader is not None
-        seen.operations = leader.machine.operations
+        seen.operations = leader.machine.commands
     return seen
 
 
@@ -171,7 +171,7 @@ def _submit(world: World, pending: int) -> None:
         leader.process.loop.call_soon(leader.service.submit, _NullConnection(), requests)
         world.run_for(20 * MILLISECOND)
     machine = leader.machine
-    world.run_until(lambda: len(machine.operations) == pending and world.settled(), what="all of them committed")
+    world.run_until(lambda: len(machine.commands) == pending and world.settled(), what="all of them committed")
     assert not any(outside.store.operations for outside in world.resources.values())
 
 

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from ...raft.core.command_state import CommandState
 from ...raft.core.errors import FencepostError, NotLeader, OutcomeUnknown
 from ...raft.core.errors import Outcome as OutcomeOf
 from ...raft.core.options import MILLISECOND, SECOND
 from ...raft.outbox.codec import Command, encode
-from ...raft.outbox.operation import OperationState
 from ...raft.ports import Answer, AnswerStatus, ProposeRequest, SubmitRequest, Wait
 from ...transport.client.uncertainty import after_unknown
 from ...transport.wire.codec import ErrorBody, error_of
@@ -232,7 +232,7 @@ class Client:
             self._end(job, Fate.DONE, answer)
         elif status == AnswerStatus.REFUSED:
             self._end(job, _fate_of_refusal(job, answer), answer)
-        elif status == AnswerStatus.UNKNOWN and (job.kind is Kind.PROPOSE or answer.state == OperationState.IN_DOUBT):
+        elif status == AnswerStatus.UNKNOWN and (job.kind is Kind.PROPOSE or answer.state == CommandState.IN_DOUBT):
             self._end(job, Fate.UNKNOWN, answer)
         else:
             self.leader_hint = node_at(answer.detail) if answer.code == "NOT_LEADER" else ""

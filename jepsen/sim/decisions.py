@@ -10,10 +10,11 @@ from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
+from ...raft.core.command_state import CommandState
 from ...raft.core.errors import StorageError
 from ...raft.core.options import SECOND
 from ...raft.outbox.listing import Filter, scan
-from ...raft.outbox.operation import FINAL, Operation, OperationState
+from ...raft.outbox.record import FINAL, CommandRecord
 from .clients import Client
 from .streams import stream
 
@@ -30,11 +31,11 @@ Request = tuple[str, dict[str, Any]]
 """A method, and its parameters besides the id."""
 
 
-def recent_failures(node: SimNode) -> list[Operation]:
+def recent_failures(node: SimNode) -> list[CommandRecord]:
     """The failed ones among its latest commands, resident or archived."""
-    if not any(counts[OperationState.FAILED] for counts in node.machine.counts.values()):
+    if not any(counts[CommandState.FAILED] for counts in node.machine.counts.values()):
         return []
-    latest = islice(scan(node.machine, Filter(states=(OperationState.FAILED,)), 0, newest_first=True), 60)
+    latest = islice(scan(node.machine, Filter(states=(CommandState.FAILED,)), 0, newest_first=True), 60)
     with suppress(StorageError):  # The node stops at the end of its next turn.
         return [operation for _, operation, _ in latest if operation is not None]
     return []
@@ -73,24 +74,24 @@ class Decisions:
             at = leader.name if once else ""
             self.client.call(method, at=at, once=once, id=operation.operation_id, timeout_s=3.0, **parameters)
 
-    def _decide(self, leader: SimNode, operation: Operation, cancels: float) -> Request | None:
+    def _decide(self, leader: SimNode, operation: CommandRecord, cancels: float) -> Request | None:
         drawn = self._random()
         resource = self._world.resources.get(operation.resource)
         applied = resource is not None and (operation.resource, operation.operation_id) in resource.store.effects
-        if applied and (operation.state in (OperationState.DEAD, OperationState.IN_DOUBT) or drawn > 0.9):
+        if applied and (operation.state in (CommandState.DEAD, CommandState.IN_DOUBT) or drawn > 0.9):
             return "command.resolve", {"as": "done", "note": "looked"}
-        if operation.state is OperationState.DEAD:
+        if operation.state is CommandState.DEAD:
             if self._world.incarnation > 1 and resource is not None and resource.expects(operation.operation_id):
                 return None  # The lost cluster redrove it, and that call is still in flight.
             return ("command.discard", {"note": "of no use"}) if drawn < 0.3 else ("command.redrive", {"note": "again"})
-        if operation.state is OperationState.IN_DOUBT:
+        if operation.state is CommandState.IN_DOUBT:
             settled = self._no_attempt_can_arrive(leader, operation)
             return ("command.resolve", {"as": "failed", "note": "looked"}) if settled else None
         if drawn < cancels:
             return "command.cancel", {"note": "no longer wanted"}
-        return ("command.retry", {"note": "now"}) if operation.state is OperationState.RETRY_WAIT else None
+        return ("command.retry", {"note": "now"}) if operation.state is CommandState.RETRY_WAIT else None
 
-    def _no_attempt_can_arrive(self, leader: SimNode, operation: Operation) -> bool:
+    def _no_attempt_can_arrive(self, leader: SimNode, operation: CommandRecord) -> bool:
         resource = self._world.resources.get(operation.resource)
         if resource is None or resource.expects(operation.operation_id):
             return False

@@ -28,7 +28,7 @@ Number = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 TtlMs = Annotated[int, Meta(ge=TTL_MIN_S * 1000, le=TTL_MAX_S * 1000)]
 
 
-class Standing(StrEnum):
+class LeaseStatus(StrEnum):
     """The leader's answer about a lease. Only the first two confirm a renewal."""
 
     WAITING = "waiting"

@@ -12,7 +12,7 @@ from ..core.errors import Outcome as OutcomeOf
 from ..core.token import FencingToken
 from ..logs import get_logger
 from ..outbox.codec import TIME_NS_MAX, OutcomeRow
-from ..outbox.operation import Operation
+from ..outbox.record import CommandRecord
 from ..ports import Answered, Attempt, AttemptOutcome, AttemptStatus, AttemptWithMetadata, Fence, Found
 
 OUTCOME_BYTES_MAX = 1 << 20
@@ -32,10 +32,10 @@ _LOG = get_logger("fencepost.effects")
 class Batch:
     """The attempts of one ``execute`` call."""
 
-    operations: list[Operation]
+    commands: list[CommandRecord]
     attempts: list[Attempt]
     outcomes: list[AttemptOutcome] = field(default_factory=list)
-    beside: bool = False
+    before_commit: bool = False
     """It runs without waiting for its dispatch entry. Stored, because a resource's guarantee can change meanwhile."""
     deferred: bool = False
     """Its entries may wait for the next log write."""
@@ -47,23 +47,23 @@ class Batch:
     """Called once its outcomes are applied."""
     released: bool = False
     """Its lanes were released before its outcomes were committed."""
-    unheard: bool = False
+    no_response: bool = False
     """The resource did not answer, but will recognise a repeat."""
 
 
-def attempt_of(operation: Operation, number: int, age_ns: int = 0) -> Attempt:
+def attempt_of(command: CommandRecord, number: int, age_ns: int = 0) -> Attempt:
     fields = (
-        operation.operation_id,
-        operation.place,
-        operation.term,
-        operation.effect,
-        operation.lane,
-        operation.payload,
-        operation.digest,
+        command.operation_id,
+        command.lane_position,
+        command.term,
+        command.effect,
+        command.lane,
+        command.payload,
+        command.digest,
         number,
         age_ns,
     )
-    return AttemptWithMetadata.of(fields, operation.metadata) if operation.metadata else new_tuple(Attempt, fields)
+    return AttemptWithMetadata.of(fields, command.metadata) if command.metadata else new_tuple(Attempt, fields)
 
 
 def in_parts(rows: list[OutcomeRow]) -> Iterator[list[OutcomeRow]]:

@@ -11,6 +11,7 @@ from ..api import resources as api
 from ..api.health import Pause
 from ..api.method import Reply, Token, serves, to_wire
 from ..core.backlog_limits import Limits
+from ..core.command_state import CommandState
 from ..core.configuration import Configuration
 from ..core.entry import Entry, Snapshot
 from ..core.events import Role, RoleChange, TransferBegun, TransferEnded
@@ -20,7 +21,7 @@ from ..logs import get_logger
 from ..outbox.changes import Changes
 from ..outbox.codec import OutcomeRow, Retention
 from ..outbox.machine import OutboxMachine
-from ..outbox.operation import Operation, OperationState
+from ..outbox.record import CommandRecord
 from ..ports import Clock, Fence, Randomness, Resource
 from ..values import suggested
 from .activation import ActivationState, StageClock
@@ -258,9 +259,9 @@ class EffectsCoordinator:
                 "backlog": to_wire(backlog_status(self._machine, name, self._managed[name].dispatch_policy.limits)),
                 "in_flight": 0,
                 "blocked_lanes": {"count": 0, "lanes": []},
-                "dead": counts.get(OperationState.DEAD, 0),
-                "in_doubt": counts.get(OperationState.IN_DOUBT, 0),
-                "states": {state.value: counts.get(state, 0) for state in OperationState},
+                "dead": counts.get(CommandState.DEAD, 0),
+                "in_doubt": counts.get(CommandState.IN_DOUBT, 0),
+                "states": {state.value: counts.get(state, 0) for state in CommandState},
                 "stale_refusals": self.stale_refusals[name],
                 "fence_mode": seen_json(resource),
                 "last_error": "",
@@ -273,37 +274,37 @@ class EffectsCoordinator:
                     body[name]["missing_effects"] = sorted(missing)
         return body
 
-    def waiting_reason(self, operation: Operation) -> str:
+    def waiting_reason(self, command: CommandRecord) -> str:
         """Why its definition, its time or its resource keeps a command waiting; empty if none of them does."""
-        resource = self._resources.get(operation.resource)
+        resource = self._resources.get(command.resource)
         if resource is None:
-            return f"this node has no resource {operation.resource!r}"
-        if operation.effect not in resource.effects:
-            return f"this node's resource {operation.resource!r} has no effect {operation.effect!r}"
-        name = operation.resource
+            return f"this node has no resource {command.resource!r}"
+        if command.effect not in resource.effects:
+            return f"this node's resource {command.resource!r} has no effect {command.effect!r}"
+        name = command.resource
         if name in self._context.pauses():
             return f"resource {name!r} is paused, until  {suggested('resource resume', name)}"
         if self._tenure is None or (session := self._tenure.session(name)) is None:
             return ""
-        if operation.not_before_ns > self._node_loop.cluster_time_ns():
+        if command.not_before_ns > self._node_loop.cluster_time_ns():
             return "its not-before time has not been reached"
         if session.state is not ActivationState.ACTIVE:
             return f"resource {name!r} is {session.state.value}: {session.last_error}".rstrip(": ")
         return ""
 
-    def explanation(self, operation: Operation) -> str:
+    def explanation(self, command: CommandRecord) -> str:
         """Why an unfinished command has not finished, and when it is tried next. Never empty."""
-        session = self._tenure.session(operation.resource) if self._tenure else None
+        session = self._tenure.session(command.resource) if self._tenure else None
         now_ns = self.now_ns()
         return (
-            own_reason(operation, now_ns)
-            or self.waiting_reason(operation)
-            or (session.queued_reason(operation, now_ns) if session else "only the leader knows what it waits for")
+            own_reason(command, now_ns)
+            or self.waiting_reason(command)
+            or (session.queued_reason(command, now_ns) if session else "only the leader knows what it waits for")
         )
 
-    def earliest_try_ns(self, operation: Operation) -> int | None:
-        session = self._tenure.session(operation.resource) if self._tenure else None
-        return session.earliest_try_ns(operation, self.now_ns()) if session else None
+    def earliest_try_ns(self, command: CommandRecord) -> int | None:
+        session = self._tenure.session(command.resource) if self._tenure else None
+        return session.earliest_try_ns(command, self.now_ns()) if session else None
 
     def now_ns(self) -> int:
         """Cluster time. A follower knows only that of its last applied entry."""

@@ -8,15 +8,16 @@ from __future__ import annotations
 import heapq
 from collections.abc import Collection, Iterable
 
+from ..core.command_state import CommandState
 from ..core.token import FencingToken
 from ..logs import get_logger
 from ..outbox.codec import SUSPENDED, TIME_NS_MAX, Expiry, OutboxEntry, Retention, Tick
 from ..outbox.machine import OutboxMachine
-from ..outbox.operation import AT_REST, Operation, OperationState
+from ..outbox.record import AT_REST, CommandRecord
 from .proposing import NodeLoop, propose
 
 _LOG = get_logger("fencepost.effects")
-_FREE = (OperationState.COMMITTED, OperationState.RETRY_WAIT)
+_FREE = (CommandState.COMMITTED, CommandState.RETRY_WAIT)
 
 EXPIRED_AT_ONCE = 256
 """Operations in one entry."""
@@ -33,17 +34,17 @@ class Deadlines:
         self._node_loop = node_loop
         self._deadlines: list[tuple[int, int]] = []
         """Heap of (deadline, index)."""
-        self._overdue: dict[int, Operation] = {}
+        self._overdue: dict[int, CommandRecord] = {}
         """Commands past their deadline whose attempt is running or whose expiry is not yet applied."""
         self._retention: Retention | None = None
         """What this leader last decided the cluster's retention should be."""
         self._proposed = False
         """An entry is pending, and the next one waits for it."""
 
-    def watch(self, operations: Iterable[Operation]) -> None:
-        for operation in operations:
-            if operation.deadline_ns:
-                heapq.heappush(self._deadlines, (operation.deadline_ns, operation.index))
+    def watch(self, commands: Iterable[CommandRecord]) -> None:
+        for command in commands:
+            if command.deadline_ns:
+                heapq.heappush(self._deadlines, (command.deadline_ns, command.index))
 
     def settle(self, configured: Retention) -> None:
         """Propose this node's configured retention, unless expiry by age has to be suspended.
@@ -78,9 +79,9 @@ class Deadlines:
             if not self._deadlines or self._deadlines[0][0] > cluster_time_ns:
                 break
             _, index = heapq.heappop(self._deadlines)
-            operation = self._machine.by_index.get(index)
-            if operation is not None:
-                self._overdue[index] = operation
+            command = self._machine.by_index.get(index)
+            if command is not None:
+                self._overdue[index] = command
         next_ns = self._deadlines[0][0] if self._deadlines else 0
         if self._overdue:
             self._expire(blocked)
@@ -96,12 +97,12 @@ class Deadlines:
 
     def _expire(self, blocked: Collection[str]) -> None:
         by_resource: dict[str, list[int]] = {}
-        for index, operation in list(self._overdue.items()):
+        for index, command in list(self._overdue.items()):
             # A redrive clears the deadline.
-            if operation.state in AT_REST or not operation.deadline_ns:
+            if command.state in AT_REST or not command.deadline_ns:
                 del self._overdue[index]
-            elif operation.state in _FREE and operation.resource not in blocked:
-                by_resource.setdefault(operation.resource, []).append(index)
+            elif command.state in _FREE and command.resource not in blocked:
+                by_resource.setdefault(command.resource, []).append(index)
         for resource, indexes in by_resource.items():
             self._propose(Expiry(resource, self._token, indexes[:EXPIRED_AT_ONCE]))
 

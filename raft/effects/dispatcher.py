@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from ..core.command_state import CommandState
 from ..core.entry import new_tuple
 from ..core.errors import DuplicateGeneration, FenceError, ResourceUnavailable, StaleLeader
 from ..logs import get_logger
 from ..outbox.codec import Dispatch, DispatchRow, Outcome, OutcomeRow
-from ..outbox.operation import TERMINAL, Operation, OperationState
 from ..outbox.operator_requests import waits_for_its_dispatch
-from ..outbox.transitions import Verdict
+from ..outbox.record import TERMINAL, CommandRecord
+from ..outbox.transitions import AttemptVerdict
 from ..ports import AttemptOutcome, AttemptStatus, Guarantee, dedupes_by_position, refusal_is_definite
 from ..tracing import has_opentelemetry
 from .authority import Authority
@@ -32,7 +33,7 @@ PACE_NS = 10_000_000
 """A busy fenced resource gets one partial batch in this time, unless a client waits for an outcome."""
 
 _LOG = get_logger("fencepost.effects")
-_SUCCEEDED, _SUCCESS = AttemptStatus.SUCCEEDED, int(Verdict.SUCCEEDED)
+_SUCCEEDED, _SUCCESS = AttemptStatus.SUCCEEDED, int(AttemptVerdict.SUCCEEDED)
 _SKIPPED = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)
 
 
@@ -92,10 +93,10 @@ class Dispatcher:
 
     @property
     def in_flight(self) -> int:
-        return sum(len(batch.operations) for batch in self._batches)
+        return sum(len(batch.commands) for batch in self._batches)
 
     def ids_in_flight(self) -> list[str]:
-        return sorted(each.operation_id for batch in self._batches for each in batch.operations)
+        return sorted(each.operation_id for batch in self._batches for each in batch.commands)
 
     @property
     def paused(self) -> bool:
@@ -161,10 +162,10 @@ class Dispatcher:
                 break
             if self.throttle.backing_off:
                 queue.prefer_untried(newest=self.throttle.probes % 2 == 1)
-            operations = queue.take(min(self._batch_max, self._resource.batch_limit, allowed), self._suspects.isolated)
-            if operations:  # Empty if everything that was ready has finished meanwhile.
-                self.throttle.started(len(operations), cluster_now)
-                batch = self._start(operations)
+            commands = queue.take(min(self._batch_max, self._resource.batch_limit, allowed), self._suspects.isolated)
+            if commands:  # Empty if everything that was ready has finished meanwhile.
+                self.throttle.started(len(commands), cluster_now)
+                batch = self._start(commands)
                 self._paced_until_ns = now + PACE_NS if batch.deferred else 0
             elif queue.has_ready:
                 due_ns = cluster_now  # It has skipped enough for one turn.
@@ -176,32 +177,32 @@ class Dispatcher:
         most = self._dispatch_policy.concurrency
         return min(most, self._resource.concurrency) if most else self._resource.concurrency
 
-    def _may_run_beside(self, operations: list[Operation]) -> bool:
-        if self._held and any(each.index in self._held for each in operations):
+    def _may_run_before_commit(self, commands: list[CommandRecord]) -> bool:
+        if self._held and any(each.index in self._held for each in commands):
             return False
-        return not any(map(waits_for_its_dispatch, operations))
+        return not any(map(waits_for_its_dispatch, commands))
 
-    def _may_defer(self, operations: list[Operation]) -> bool:
+    def _may_defer(self, commands: list[CommandRecord]) -> bool:
         """Whether the batch's entries may wait for the next write, which makes a crash more likely to lose them."""
         if self._cluster_time_ns() >= self._busy_until_ns:
             return False
         # A redrive at a new place relies on the count of lost attempts, as does giving up a command that kills leaders.
         term = self._authority.token.term
-        return not dedupes_by_position(self._resource) and all(each.term == term for each in operations)
+        return not dedupes_by_position(self._resource) and all(each.term == term for each in commands)
 
-    def _start(self, operations: list[Operation]) -> Batch:
+    def _start(self, commands: list[CommandRecord]) -> Batch:
         attempts = [
-            attempt_of(each, each.attempt + 1, self._age_ns(each) if each.lost or each.unsure else 0)
-            for each in operations
+            attempt_of(each, each.attempt + 1, self._age_ns(each) if each.lost_attempts or each.maybe_applied else 0)
+            for each in commands
         ]
-        batch = Batch(operations, attempts)
+        batch = Batch(commands, attempts)
         # A fenced resource checks token and id atomically with the effect, so it need not wait for the commit.
-        batch.beside = self._resource.guarantee is Guarantee.FENCED and self._may_run_beside(operations)
-        batch.deferred = batch.beside and self._may_defer(operations)
+        batch.before_commit = self._resource.guarantee is Guarantee.FENCED and self._may_run_before_commit(commands)
+        batch.deferred = batch.before_commit and self._may_defer(commands)
         self._running += 1
         self._batches.add(batch)
-        rows = [new_tuple(DispatchRow, (each.index, each.attempt + 1)) for each in operations]
-        if batch.beside:
+        rows = [new_tuple(DispatchRow, (each.index, each.attempt + 1)) for each in commands]
+        if batch.before_commit:
             self._dispatches.propose_now(batch, rows, deferred=batch.deferred)
             self._execute(batch)
         else:
@@ -213,7 +214,7 @@ class Dispatcher:
             # The lease has lapsed. It may come back, so the batch must return to the queue.
             self._give_back(batch, "the leader had not heard a quorum when it was due")
             return
-        given_up = [self._why_not(each) if each.lost or each.unsure else "" for each in batch.operations]
+        given_up = [self._why_not(each) if each.lost_attempts or each.maybe_applied else "" for each in batch.commands]
         if any(given_up):
             doubts = [AttemptOutcome(AttemptStatus.DOUBT, b"", why, False) if why else _SKIPPED for why in given_up]
             self._executed(batch, doubts, None)
@@ -251,22 +252,22 @@ class Dispatcher:
         begun_ns = self._managed.measures.begun(batch.attempts)
         self._context.runtime.run(execute, completed)
 
-    def _age_ns(self, operation: Operation) -> int:
-        return age_ns(operation, self._latest_time_ns(operation))
+    def _age_ns(self, command: CommandRecord) -> int:
+        return age_ns(command, self._latest_time_ns(command))
 
-    def _latest_time_ns(self, operation: Operation) -> int:
+    def _latest_time_ns(self, command: CommandRecord) -> int:
         """The time to check a horizon against: while clocks disagree, the later one is the safe one."""
-        inherited = operation.term != self._authority.token.term
+        inherited = command.term != self._authority.token.term
         return self._cluster_time_ns() + (self._context.node_loop.time_uncertainty_ns() if inherited else 0)
 
-    def _why_not(self, operation: Operation) -> str:
+    def _why_not(self, command: CommandRecord) -> str:
         """Why an operation that may have been applied is not repeated; empty if it may be."""
-        if operation.lost >= self._policy.of(operation.effect).lost_max:
+        if command.lost_attempts >= self._policy.of(command.effect).lost_max:
             # A command whose leaders keep dying may be what kills them.
             return "too many attempts were lost with their leader; it may have been applied"
-        if operation.unsure and self._resource.guarantee is Guarantee.NAKED:
+        if command.maybe_applied and self._resource.guarantee is Guarantee.NAKED:
             return "an attempt may have been applied, and the resource would not recognise a repeat"
-        if operation.unsure and self._dispatch_policy.is_past_horizon(operation, self._latest_time_ns(operation)):
+        if command.maybe_applied and self._dispatch_policy.is_past_horizon(command, self._latest_time_ns(command)):
             return "an attempt may have been applied, and its idempotency key may have expired"
         return ""
 
@@ -296,9 +297,9 @@ class Dispatcher:
 
     def _observe(self, batch: Batch, error: BaseException | None) -> None:
         now = self._cluster_time_ns()
-        if self.throttle.ended(batch.operations, batch.outcomes, now):
+        if self.throttle.ended(batch.commands, batch.outcomes, now):
             self._batch_max = self._dispatch_policy.slow_start
-        if text := self.health.record(batch.operations, batch.outcomes, now):
+        if text := self.health.record(batch.commands, batch.outcomes, now):
             remedy = getattr(error, "next_step", "") or getattr(self._resource, "remedy", lambda _: "")(text)
             if remedy:
                 self.health.note_error(text, storable(str(remedy)), now)
@@ -315,7 +316,7 @@ class Dispatcher:
             status = AttemptStatus.UNKNOWN
         else:
             # The resource recognises a repeat, so no attempt need be spent.
-            status, batch.unheard = AttemptStatus.NOT_ATTEMPTED, True
+            status, batch.no_response = AttemptStatus.NOT_ATTEMPTED, True
         batch.raised = True
         return AttemptOutcome(status, b"", text, False)
 
@@ -333,22 +334,22 @@ class Dispatcher:
         now = self._cluster_time_ns()
         refusal_tells = refusal_is_definite(self._resource) and not batch.raised
         rows = [
-            new_tuple(OutcomeRow, (operation.index, attempt.number, _SUCCESS, outcome.result, "", 0))
+            new_tuple(OutcomeRow, (command.index, attempt.number, _SUCCESS, outcome.result, "", 0))
             if outcome.status == _SUCCEEDED
             else judge(
-                operation,
+                command,
                 attempt.number,
                 outcome,
                 guarantee=self._resource.guarantee,
-                policy=self._policy.of(operation.effect),
+                policy=self._policy.of(command.effect),
                 cluster_time_ns=now,
                 randomness=self._context.randomness,
                 suspended=self._suspended,
-                unheard=batch.unheard or self._may_be_missing(operation, outcome, refusal_tells),
+                no_response=batch.no_response or self._may_be_missing(command, outcome, refusal_tells),
                 refusal_tells=refusal_tells,
                 horizon_ns=0 if batch.crashed else self.retry_horizon_ns,
             )
-            for operation, attempt, outcome in zip(batch.operations, batch.attempts, batch.outcomes, strict=True)
+            for command, attempt, outcome in zip(batch.commands, batch.attempts, batch.outcomes, strict=True)
         ]
         succeeded = [outcome.status for outcome in batch.outcomes].count(_SUCCEEDED)
         if succeeded:
@@ -367,55 +368,57 @@ class Dispatcher:
             self._release_lanes(batch)
             self._busy_until_ns = now + BUSY_NS
 
-    def _may_be_missing(self, operation: Operation, outcome: AttemptOutcome, refusal_tells: bool) -> bool:
+    def _may_be_missing(self, command: CommandRecord, outcome: AttemptOutcome, refusal_tells: bool) -> bool:
         """Whether an earlier leader's unrecorded attempt may have been applied, despite this outcome.
 
         Fenced effects do not wait for their dispatch entry, which may be lost. One definite refusal after this leader's
         claim rules that out.
         """
-        if operation.term == self._authority.token.term or self._resource.guarantee is not Guarantee.FENCED:
+        if command.term == self._authority.token.term or self._resource.guarantee is not Guarantee.FENCED:
             return False
         if outcome.status == AttemptStatus.RETRY and refusal_tells:
-            self._refused.add(operation.index)
-        on_record = waits_for_its_dispatch(operation) and not operation.lost
-        return not on_record and operation.index not in self._refused
+            self._refused.add(command.index)
+        on_record = waits_for_its_dispatch(command) and not command.lost_attempts
+        return not on_record and command.index not in self._refused
 
     def late(self, batch: Batch) -> None:
         """Keep the successes of a batch whose outcomes could not be committed."""
         self._batches.discard(batch)
         rows = [
-            OutcomeRow(operation.index, attempt.number, Verdict.SUCCEEDED, outcome.result, "", 0)
-            for operation, attempt, outcome in zip(batch.operations, batch.attempts, batch.outcomes, strict=True)
+            OutcomeRow(command.index, attempt.number, AttemptVerdict.SUCCEEDED, outcome.result, "", 0)
+            for command, attempt, outcome in zip(batch.commands, batch.attempts, batch.outcomes, strict=True)
             if outcome.status == AttemptStatus.SUCCEEDED
         ]
         if rows:
             self._context.on_late(self._resource.name, self._authority.token, rows)
 
-    def changed(self, operation: Operation) -> None:
+    def changed(self, command: CommandRecord) -> None:
         """A command finished or became startable through an entry that this dispatcher did not propose."""
-        if operation.state in TERMINAL:
-            self._forget((operation,))
-        self.queue.changed(operation)
+        if command.state in TERMINAL:
+            self._forget((command,))
+        self.queue.changed(command)
 
-    def hold(self, operation: Operation) -> None:
+    def hold(self, command: CommandRecord) -> None:
         """Prepare a cancellation: the command's effects now wait for their dispatch to be committed."""
-        self._held.add(operation.index)
+        self._held.add(command.index)
 
-    def withdraw(self, operation: Operation, then: Callable[[], None]) -> None:
+    def withdraw(self, command: CommandRecord, then: Callable[[], None]) -> None:
         """Stop retrying a command and put it in doubt, after its running attempt, if any, has ended.
 
         Whatever ``then`` proposes is applied after that.
         """
-        self.hold(operation)
+        self.hold(command)
         for batch in self._batches:
-            if operation in batch.operations:
-                batch.afterwards.append(partial(self.withdraw, operation, then))
+            if command in batch.commands:
+                batch.afterwards.append(partial(self.withdraw, command, then))
                 return
         # The log leads into doubt only through an attempt, so one is recorded that is never executed.
-        name, token, attempt = self._resource.name, self._authority.token, operation.attempt + 1
-        row = OutcomeRow(operation.index, attempt, Verdict.IN_DOUBT, b"", "not executed: withdrawn by an operator", 0)
+        name, token, attempt = self._resource.name, self._authority.token, command.attempt + 1
+        row = OutcomeRow(
+            command.index, attempt, AttemptVerdict.IN_DOUBT, b"", "not executed: withdrawn by an operator", 0
+        )
         propose(
-            self._proposer, Dispatch(name, token, [DispatchRow(operation.index, attempt)]), Outcome(name, token, [row])
+            self._proposer, Dispatch(name, token, [DispatchRow(command.index, attempt)]), Outcome(name, token, [row])
         )
         then()
 
@@ -424,7 +427,7 @@ class Dispatcher:
         self._batches.discard(batch)
 
     def _release_lanes(self, batch: Batch) -> None:
-        for lane in dict.fromkeys(operation.lane for operation in batch.operations if operation.lane):
+        for lane in dict.fromkeys(command.lane for command in batch.commands if command.lane):
             self.queue.release_lane(lane, [])
         batch.released = True
 
@@ -432,12 +435,12 @@ class Dispatcher:
 
     def dispatched(self, batch: Batch) -> None:
         """The dispatch entry is applied: an effect that had to wait for it may run."""
-        if not batch.beside:
+        if not batch.before_commit:
             live = all(
-                operation.state is OperationState.DISPATCHED
-                and operation.attempt == attempt.number
-                and operation.token == self._authority.token
-                for operation, attempt in zip(batch.operations, batch.attempts, strict=True)
+                command.state is CommandState.DISPATCHED
+                and command.attempt == attempt.number
+                and command.token == self._authority.token
+                for command, attempt in zip(batch.commands, batch.attempts, strict=True)
             )
             if live and self.paused:
                 self._give_back(batch, "")
@@ -452,15 +455,15 @@ class Dispatcher:
         for callback in batch.afterwards:
             callback()
         if self._held or self._refused or self._suspects:
-            self._forget([operation for operation in batch.operations if operation.state in TERMINAL])
-        self.queue.release(batch.operations, lanes_released=batch.released)
+            self._forget([command for command in batch.commands if command.state in TERMINAL])
+        self.queue.release(batch.commands, lanes_released=batch.released)
 
-    def _forget(self, ended: Sequence[Operation]) -> None:
-        for operation in ended:
-            self._held.discard(operation.index)
-            self._refused.discard(operation.index)
-            self._suspects.forget(operation.operation_id)
+    def _forget(self, ended: Sequence[CommandRecord]) -> None:
+        for command in ended:
+            self._held.discard(command.index)
+            self._refused.discard(command.index)
+            self._suspects.forget(command.operation_id)
 
     def _dispatch_lost(self, batch: Batch) -> None:
-        if not batch.beside:  # Otherwise the batch ends when the resource answers.
+        if not batch.before_commit:  # Otherwise the batch ends when the resource answers.
             self._end(batch)

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import islice
 
+from ..core.command_state import CommandState
 from ..core.options import SECOND
-from ..outbox.operation import Operation, OperationState
+from ..outbox.record import CommandRecord
 from .policy import began_ns
 
 SCANNED_MAX = 20_000
@@ -20,26 +21,26 @@ def in_words(duration_ns: int) -> str:
     return f"{seconds:.1f} s"
 
 
-def own_reason(operation: Operation, now_ns: int) -> str:
+def own_reason(command: CommandRecord, now_ns: int) -> str:
     """Why a command is not in its resource's queue; empty if it is."""
-    if operation.state is OperationState.IN_DOUBT:
+    if command.state is CommandState.IN_DOUBT:
         return "it is in doubt, and is not tried again until it is resolved"
-    if operation.state is OperationState.DISPATCHED:
-        return f"attempt {operation.attempt} is running"
-    if 0 < operation.deadline_ns <= now_ns:
+    if command.state is CommandState.DISPATCHED:
+        return f"attempt {command.attempt} is running"
+    if 0 < command.deadline_ns <= now_ns:
         return "its deadline has passed, so it is not tried again"
     return ""
 
 
-def oldest_due(pending: Iterable[Operation], now_ns: int) -> Operation | None:
+def oldest_due(pending: Iterable[CommandRecord], now_ns: int) -> CommandRecord | None:
     return next((each for each in islice(pending, SCANNED_MAX) if each.not_before_ns <= now_ns), None)
 
 
-def pause_warnings(pending: Iterable[Operation], horizon_ns: int, now_ns: int) -> list[str]:
+def pause_warnings(pending: Iterable[CommandRecord], horizon_ns: int, now_ns: int) -> list[str]:
     """The first deadline and the first horizon that a pause would cross. Both keep running."""
-    operations = [each for each in islice(pending, SCANNED_MAX) if each.state is not OperationState.IN_DOUBT]
-    deadlines = [(each.deadline_ns, each.operation_id) for each in operations if each.deadline_ns]
-    attempted = (each for each in operations if each.attempt or each.unsure)
+    commands = [each for each in islice(pending, SCANNED_MAX) if each.state is not CommandState.IN_DOUBT]
+    deadlines = [(each.deadline_ns, each.operation_id) for each in commands if each.deadline_ns]
+    attempted = (each for each in commands if each.attempt or each.maybe_applied)
     horizons = [(began_ns(each) + horizon_ns, each.operation_id) for each in attempted] if horizon_ns else []
     warnings = []
     for what, times, consequence in (

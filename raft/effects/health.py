@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from ..api.health import Health, HealthState
 from ..core.options import SECOND
 from ..logs import get_logger
-from ..outbox.operation import Operation
+from ..outbox.record import CommandRecord
 from ..ports import AttemptOutcome, AttemptStatus
 from ..values import suggested
 from .throttle import is_transient_failure
@@ -47,13 +47,13 @@ class HealthTracker:
         self.last_error = self._remedy = ""
         self._error_ns: int | None = None
 
-    def record(self, operations: Sequence[Operation], outcomes: Sequence[AttemptOutcome], now_ns: int) -> str:
+    def record(self, commands: Sequence[CommandRecord], outcomes: Sequence[AttemptOutcome], now_ns: int) -> str:
         """Count the outcomes of a call. Returns the last error among them, if any."""
         succeeded = [outcome.status for outcome in outcomes].count(AttemptStatus.SUCCEEDED)
         self.count(succeeded, 0, now_ns)
         second, error = self._seconds[-1], ""
         self._last_call_failed = False
-        for operation, outcome in zip(operations, outcomes, strict=True) if succeeded < len(outcomes) else ():
+        for command, outcome in zip(commands, outcomes, strict=True) if succeeded < len(outcomes) else ():
             if outcome.error:
                 transient, error = is_transient_failure(outcome), outcome.error
                 second.attempts += 1
@@ -61,7 +61,7 @@ class HealthTracker:
                 second.transient += transient
                 self._rejections += not transient
                 self._last_call_failed = transient and not succeeded
-                self.note_error(error, suggested("command show", operation.operation_id), now_ns)
+                self.note_error(error, suggested("command show", command.operation_id), now_ns)
         if succeeded:
             self._rejections = 0
         return error

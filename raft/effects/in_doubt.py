@@ -6,10 +6,11 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 
+from ..core.command_state import CommandState
 from ..core.errors import FenceError
 from ..logs import get_logger
 from ..outbox.codec import Resolve
-from ..outbox.operation import Operation, OperationState
+from ..outbox.record import CommandRecord
 from ..outbox.transitions import Finding
 from ..ports import Answered, Found, QueryableResource, is_queryable
 from .authority import Authority
@@ -19,7 +20,7 @@ from .proposing import propose
 from .timeouts import ANSWER_TIMEOUT_S, bounded
 
 _LOG = get_logger("fencepost.effects")
-_IN_DOUBT = OperationState.IN_DOUBT
+_IN_DOUBT = CommandState.IN_DOUBT
 
 
 @dataclass
@@ -36,26 +37,26 @@ class InDoubtResolver:
     def __post_init__(self) -> None:
         resource = self._managed.resource
         self._resource: QueryableResource | None = resource if is_queryable(resource) else None
-        self._to_ask: dict[int, Operation] = {}
-        self._asked: Operation | None = None
+        self._to_ask: dict[int, CommandRecord] = {}
+        self._asked: CommandRecord | None = None
         """The command being queried."""
 
     @property
     def can_ask(self) -> bool:
         return self._resource is not None and not self._authority.revoked and self._is_active()
 
-    def consider(self, operations: Iterable[Operation]) -> None:
+    def consider(self, commands: Iterable[CommandRecord]) -> None:
         """Queue a query for each operation that is in doubt."""
         if self._resource is not None:
-            doubtful = (each for each in operations if each.state is _IN_DOUBT and each is not self._asked)
+            doubtful = (each for each in commands if each.state is _IN_DOUBT and each is not self._asked)
             self._to_ask.update((each.index, each) for each in doubtful)
             self._next()
 
     def ask(
-        self, operation: Operation, heard: Callable[[Answered | None], None], within_s: float = ANSWER_TIMEOUT_S
+        self, command: CommandRecord, heard: Callable[[Answered | None], None], within_s: float = ANSWER_TIMEOUT_S
     ) -> None:
         """Query one command; requires ``can_ask``. None if there is no answer in time, UNKNOWN if it is not final."""
-        resource, attempt = self._resource, attempt_of(operation, operation.attempt)
+        resource, attempt = self._resource, attempt_of(command, command.attempt)
         assert resource is not None
 
         def answered(answer: Answered | None, error: BaseException | None) -> None:
@@ -78,25 +79,25 @@ class InDoubtResolver:
 
     def _next(self) -> None:
         while self._to_ask and self._asked is None and self.can_ask:
-            operation = self._to_ask.pop(next(iter(self._to_ask)))
-            if operation.state is _IN_DOUBT:
-                self._asked = operation
-                self.ask(operation, partial(self._heard, operation, operation.attempt))
+            command = self._to_ask.pop(next(iter(self._to_ask)))
+            if command.state is _IN_DOUBT:
+                self._asked = command
+                self.ask(command, partial(self._heard, command, command.attempt))
 
-    def _heard(self, operation: Operation, attempt: int, answer: Answered | None) -> None:
+    def _heard(self, command: CommandRecord, attempt: int, answer: Answered | None) -> None:
         self._asked = None
-        finding = None if answer is None or operation.state is not _IN_DOUBT else self._finding(operation, answer)
+        finding = None if answer is None or command.state is not _IN_DOUBT else self._finding(command, answer)
         if answer is not None and finding is not None:
             entry = Resolve(
-                operation.operation_id, finding, attempt, self._authority.token, answer.result, "asked by its leader"
+                command.operation_id, finding, attempt, self._authority.token, answer.result, "asked by its leader"
             )
             propose(self._context.node_loop, entry)
         self._next()
 
-    def _finding(self, operation: Operation, answer: Answered) -> Finding | None:
+    def _finding(self, command: CommandRecord, answer: Answered) -> Finding | None:
         if answer.found is not Found.NOT_APPLIED:
             return Finding.DONE if answer.found is Found.APPLIED else None
-        if operation.lost >= self._managed.retry_policy.of(operation.effect).lost_max:
+        if command.lost_attempts >= self._managed.retry_policy.of(command.effect).lost_max:
             return Finding.NOT_DONE  # It may be what kills its leaders, so do not retry it.
         # This leader's own attempt may still be in flight, and its fence would let it through.
-        return None if operation.token == self._authority.token else Finding.ABSENT
+        return None if command.token == self._authority.token else Finding.ABSENT

@@ -7,16 +7,17 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from ..core.backlog_limits import Limits
+from ..core.command_state import CommandState
 from ..outbox.codec import OutcomeRow
-from ..outbox.operation import Operation, OperationState
+from ..outbox.record import CommandRecord
 from ..outbox.revival import STORED_ANSWER
-from ..outbox.transitions import Verdict
+from ..outbox.transitions import AttemptVerdict
 from ..outbox.uncertainty import UNRECORDED
 from ..ports import AttemptOutcome, AttemptStatus, Guarantee, Randomness
 from .batch import storable
 
 DEFAULT_ATTEMPTS = 10
-_ENDINGS = (Verdict.FAILED, Verdict.DEAD, Verdict.IN_DOUBT)
+_ENDINGS = (AttemptVerdict.FAILED, AttemptVerdict.DEAD, AttemptVerdict.IN_DOUBT)
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,14 +37,14 @@ class RetryPolicy:
     def of(self, effect: str) -> RetryPolicy:
         return self.by_effect.get(effect, self)
 
-    def exhausted(self, operation: Operation, cluster_time_ns: int, horizon_ns: int) -> str:
+    def exhausted(self, command: CommandRecord, cluster_time_ns: int, horizon_ns: int) -> str:
         """The limit that one more failure reaches; empty if the command may be retried."""
         limit = DEFAULT_ATTEMPTS if self.max_attempts is None else self.max_attempts
-        if operation.failures + 1 < limit:
+        if command.failures + 1 < limit:
             return ""
         if self.max_attempts is not None or not horizon_ns:
             return f"the limit is {limit} failed attempts"
-        passed = cluster_time_ns - began_ns(operation) >= horizon_ns
+        passed = cluster_time_ns - began_ns(command) >= horizon_ns
         return f"the horizon of {horizon_ns / 1e9:g} s has passed" if passed else ""
 
     def pause_ns(self, failures: int, randomness: Randomness) -> int:
@@ -77,9 +78,9 @@ class DispatchPolicy:
     """How many attempts the rate limit lets start at once after a quiet time."""
     limits: Limits = field(default_factory=Limits)
 
-    def is_past_horizon(self, operation: Operation, cluster_time_ns: int) -> bool:
+    def is_past_horizon(self, command: CommandRecord, cluster_time_ns: int) -> bool:
         """Whether the resource could mistake another attempt for a new operation."""
-        return self.horizon_ns > 0 and age_ns(operation, cluster_time_ns) > self.horizon_ns
+        return self.horizon_ns > 0 and age_ns(command, cluster_time_ns) > self.horizon_ns
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,29 +95,29 @@ class ActivationPolicy:
     """Must succeed once per term before the claim. Takes environment variables and whether this node still leads."""
 
 
-def began_ns(operation: Operation) -> int:
+def began_ns(command: CommandRecord) -> int:
     """A lower bound on the time of the first attempt since the last redrive. Earlier attempts were not applied."""
-    rows = operation.history
-    if any(row.note == UNRECORDED and row.index > operation.place for row in rows):
-        redriven_ns = max((row.time_ns for row in rows if row.index == operation.place), default=0)
-        return max(operation.submitted_ns, operation.not_before_ns, redriven_ns)
-    if operation.place != operation.index:
-        rows = [row for row in rows if row.index >= operation.place]
+    rows = command.history
+    if any(row.note == UNRECORDED and row.index > command.lane_position for row in rows):
+        redriven_ns = max((row.time_ns for row in rows if row.index == command.lane_position), default=0)
+        return max(command.submitted_ns, command.not_before_ns, redriven_ns)
+    if command.lane_position != command.index:
+        rows = [row for row in rows if row.index >= command.lane_position]
         # Trimming a long history may have removed those attempts.
-        if not rows or rows[0].index != operation.place:
-            return operation.submitted_ns
-        begun = (row.time_ns for row in rows if row.state == OperationState.DISPATCHED)
+        if not rows or rows[0].index != command.lane_position:
+            return command.submitted_ns
+        begun = (row.time_ns for row in rows if row.state == CommandState.DISPATCHED)
         return min(begun, default=rows[0].time_ns)
     # The first dispatch may have been trimmed, and a later one would be no lower bound.
-    begun = (row.time_ns for row in rows if row.state == OperationState.DISPATCHED and row.attempt == 1)
-    return min(begun, default=max(operation.submitted_ns, operation.not_before_ns))
+    begun = (row.time_ns for row in rows if row.state == CommandState.DISPATCHED and row.attempt == 1)
+    return min(begun, default=max(command.submitted_ns, command.not_before_ns))
 
 
-def age_ns(operation: Operation, cluster_time_ns: int) -> int:
+def age_ns(command: CommandRecord, cluster_time_ns: int) -> int:
     """Time since the resource may first have seen the idempotency key; 0 if no attempt can have been applied."""
-    if not (operation.unsure or operation.lost):
+    if not (command.maybe_applied or command.lost_attempts):
         return 0
-    return cluster_time_ns - began_ns(operation)
+    return cluster_time_ns - began_ns(command)
 
 
 STEP_DOWNS_MAX = 2
@@ -124,7 +125,7 @@ STEP_DOWNS_MAX = 2
 
 
 def judge(
-    operation: Operation,
+    command: CommandRecord,
     attempt: int,
     outcome: AttemptOutcome,
     *,
@@ -133,7 +134,7 @@ def judge(
     cluster_time_ns: int,
     randomness: Randomness,
     suspended: bool = False,
-    unheard: bool = False,
+    no_response: bool = False,
     refusal_tells: bool = True,
     horizon_ns: int = 0,
 ) -> OutcomeRow:
@@ -146,37 +147,37 @@ def judge(
     """
     status, result, error, replayed, pause_ns = outcome
     if status == AttemptStatus.SUCCEEDED:
-        return OutcomeRow(operation.index, attempt, Verdict.SUCCEEDED, result, "", 0)
+        return OutcomeRow(command.index, attempt, AttemptVerdict.SUCCEEDED, result, "", 0)
     error = storable(error)
-    verdict = Verdict.RETRY
+    verdict = AttemptVerdict.RETRY
     # A keyed resource's refusal says nothing about an earlier unanswered attempt, unless it replays its result.
     tells = replayed or (refusal_tells and guarantee is Guarantee.FENCED)
-    doubtful = (operation.unsure or unheard) and not tells
+    doubtful = (command.maybe_applied or no_response) and not tells
     if status == AttemptStatus.NOT_ATTEMPTED:
-        verdict = Verdict.UNHEARD if unheard else Verdict.NOT_ATTEMPTED
+        verdict = AttemptVerdict.UNHEARD if no_response else AttemptVerdict.NOT_ATTEMPTED
     elif status == AttemptStatus.FAILED:
-        verdict = Verdict.IN_DOUBT if doubtful else Verdict.FAILED
+        verdict = AttemptVerdict.IN_DOUBT if doubtful else AttemptVerdict.FAILED
         error += STORED_ANSWER if replayed else ""
     elif status == AttemptStatus.DOUBT:
-        verdict = Verdict.IN_DOUBT
+        verdict = AttemptVerdict.IN_DOUBT
     elif status == AttemptStatus.UNKNOWN and guarantee is Guarantee.NAKED:
         # The resource does not deduplicate, so a retry could apply it twice.
-        verdict = Verdict.IN_DOUBT
-    elif limit := policy.exhausted(operation, cluster_time_ns, horizon_ns):
+        verdict = AttemptVerdict.IN_DOUBT
+    elif limit := policy.exhausted(command, cluster_time_ns, horizon_ns):
         # An unanswered attempt may have been applied. Reporting failure would invite a repeat under a new id.
-        verdict = Verdict.IN_DOUBT if status == AttemptStatus.UNKNOWN or doubtful else Verdict.DEAD
+        verdict = AttemptVerdict.IN_DOUBT if status == AttemptStatus.UNKNOWN or doubtful else AttemptVerdict.DEAD
         error = f"{error} (attempt {attempt}, {limit})"
-    elif status == AttemptStatus.UNKNOWN or unheard:
-        verdict = Verdict.UNANSWERED
-    if operation.cancel_ns and operation.unsure and error and verdict not in _ENDINGS:
+    elif status == AttemptStatus.UNKNOWN or no_response:
+        verdict = AttemptVerdict.UNANSWERED
+    if command.cancel_ns and command.maybe_applied and error and verdict not in _ENDINGS:
         # A cancelled command is repeated only to learn what became of an unanswered attempt, and only once.
-        verdict = Verdict.DEAD if verdict is Verdict.RETRY and tells else Verdict.IN_DOUBT
+        verdict = AttemptVerdict.DEAD if verdict is AttemptVerdict.RETRY and tells else AttemptVerdict.IN_DOUBT
         error = f"cancelled: {error}"
     next_try_ns = 0
-    if verdict is Verdict.RETRY or verdict is Verdict.UNANSWERED:
-        next_try_ns = cluster_time_ns + max(pause_ns, policy.pause_ns(operation.failures, randomness))
+    if verdict is AttemptVerdict.RETRY or verdict is AttemptVerdict.UNANSWERED:
+        next_try_ns = cluster_time_ns + max(pause_ns, policy.pause_ns(command.failures, randomness))
     elif status == AttemptStatus.NOT_ATTEMPTED and error and not suspended:
         # The resource was not ready: back off, but count no failure. Without an error, the command was only waiting
         # behind another in its lane.
         next_try_ns = cluster_time_ns + policy.pause_ns(attempt - 1, randomness)
-    return OutcomeRow(operation.index, attempt, verdict, b"", error, next_try_ns)
+    return OutcomeRow(command.index, attempt, verdict, b"", error, next_try_ns)

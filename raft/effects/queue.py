@@ -15,11 +15,12 @@ from collections.abc import Collection
 from itertools import chain, islice
 from typing import Any
 
-from ..outbox.operation import TERMINAL, Operation, OperationState
+from ..core.command_state import CommandState
+from ..outbox.record import TERMINAL, CommandRecord
 
-_COMMITTED = OperationState.COMMITTED
-_RETRY_WAIT = OperationState.RETRY_WAIT
-_DEAD = OperationState.DEAD
+_COMMITTED = CommandState.COMMITTED
+_RETRY_WAIT = CommandState.RETRY_WAIT
+_DEAD = CommandState.DEAD
 
 BLOCKED_LANES_SHOWN = 10
 PROBE_SEARCH_MAX = 1000
@@ -42,53 +43,53 @@ class DispatchQueue:
         self._dead_blocks = dead_blocks
         self._now_ns = 0
         """The latest cluster time passed to :meth:`wake`."""
-        self._ready: OrderedDict[Operation | str, None] = OrderedDict()
+        self._ready: OrderedDict[CommandRecord | str, None] = OrderedDict()
         """Operations without a lane, and the names of lanes that are ready."""
-        self._taken: set[Operation] = set()
+        self._taken: set[CommandRecord] = set()
         """The operations of batches that have not been released."""
-        self._lanes: dict[str, deque[Operation]] = {}
+        self._lanes: dict[str, deque[CommandRecord]] = {}
         self._busy: set[str] = set()
-        self._waiting: list[tuple[int, int, int, Operation | str]] = []
+        self._waiting: list[tuple[int, int, int, CommandRecord | str]] = []
         """Heap of (due time, place, tie-breaker, operation or lane). Items are checked again when they are due."""
         self._waited = 0
-        self._next_probe: Operation | str | None = None
+        self._next_probe: CommandRecord | str | None = None
         self.may_collect = 0
         """How many more commands the next batch may wait for; 0 after a backlog, a retry or a deadline."""
-        self._standing: set[str] = set()
+        self._blocked_lanes: set[str] = set()
         """Blocked lanes."""
-        self._retrying: dict[str, Operation] = {}
+        self._retrying: dict[str, CommandRecord] = {}
         """The heads of lanes that wait for a retry, or are in one."""
-        self._dead: dict[str, dict[int, Operation]] = {}
+        self._dead: dict[str, dict[int, CommandRecord]] = {}
         """Dead letters by lane and index. Empty unless they block it."""
 
-    def startable(self, operation: Operation) -> bool:
-        state = operation.state
-        if not (state is _COMMITTED or state is _RETRY_WAIT) or operation.effect not in self._known_effects:
+    def startable(self, command: CommandRecord) -> bool:
+        state = command.state
+        if not (state is _COMMITTED or state is _RETRY_WAIT) or command.effect not in self._known_effects:
             return False
-        return not operation.deadline_ns or operation.deadline_ns > self._now_ns
+        return not command.deadline_ns or command.deadline_ns > self._now_ns
 
-    def offer(self, operation: Operation) -> None:
+    def offer(self, command: CommandRecord) -> None:
         """Add an unfinished operation. Those of one lane must arrive in place order."""
-        self.may_collect = 0 if operation.deadline_ns else self.may_collect - 1
-        if operation in self._taken:
+        self.may_collect = 0 if command.deadline_ns else self.may_collect - 1
+        if command in self._taken:
             return
-        name = operation.lane
+        name = command.lane
         if not name:
-            if self.startable(operation):
-                self._enter(operation, operation)
+            if self.startable(command):
+                self._enter(command, command)
             return
         lane = self._lanes.get(name)
         if lane is None:
             lane = self._lanes[name] = deque()
-        lane.append(operation)
+        lane.append(command)
         if len(lane) == 1 and name not in self._busy:
             self._enter_lane(name)
 
-    def _enter(self, operation: Operation, item: Operation | str) -> None:
-        due_ns = due_of(operation)
+    def _enter(self, command: CommandRecord, item: CommandRecord | str) -> None:
+        due_ns = due_of(command)
         if due_ns:
             self._waited += 1
-            heapq.heappush(self._waiting, (due_ns, operation.place, self._waited, item))
+            heapq.heappush(self._waiting, (due_ns, command.lane_position, self._waited, item))
         else:
             self._ready[item] = None
 
@@ -107,70 +108,70 @@ class DispatchQueue:
             if lane[0].error:
                 self._retrying[name] = lane[0]
         else:
-            self._standing.add(name)
+            self._blocked_lanes.add(name)
 
     # -- external changes --------------------------------------------------------------------------
 
-    def changed(self, operation: Operation) -> None:
+    def changed(self, command: CommandRecord) -> None:
         """An operation that was not running here finished or became startable: check its lane again."""
-        name = operation.lane
+        name = command.lane
         if not name:
-            if self.startable(operation):  # Its due time may have changed, which makes its heap item invalid.
-                self.offer(operation)
+            if self.startable(command):  # Its due time may have changed, which makes its heap item invalid.
+                self.offer(command)
             return
-        if operation.state is _DEAD:
-            self.died(operation)
+        if command.state is _DEAD:
+            self.died(command)
         elif name in self._dead:
-            self._unblock(operation)
+            self._unblock(command)
         waits = name in self._lanes and name not in self._busy
-        if waits and (name in self._standing or self._lanes[name][0].state in TERMINAL):
-            self._standing.discard(name)
+        if waits and (name in self._blocked_lanes or self._lanes[name][0].state in TERMINAL):
+            self._blocked_lanes.discard(name)
             self._enter_lane(name)
 
-    def died(self, operation: Operation) -> None:
+    def died(self, command: CommandRecord) -> None:
         """Register a dead letter."""
-        if self._dead_blocks and operation.lane:
-            self._dead.setdefault(operation.lane, {})[operation.index] = operation
+        if self._dead_blocks and command.lane:
+            self._dead.setdefault(command.lane, {})[command.index] = command
 
-    def redriven(self, operation: Operation, *, offer: bool = True) -> None:
+    def redriven(self, command: CommandRecord, *, offer: bool = True) -> None:
         """Move a redriven command to the end of its lane. Without ``offer`` it only leaves its old place."""
-        if operation.lane in self._dead:
-            self._unblock(operation)
-        lane = self._lanes.get(operation.lane)
-        if lane is not None and any(each is operation for each in lane):
+        if command.lane in self._dead:
+            self._unblock(command)
+        lane = self._lanes.get(command.lane)
+        if lane is not None and any(each is command for each in lane):
             # It died behind a blocked head, so it is still at its old place.
-            self._lanes[operation.lane] = deque(each for each in lane if each is not operation)
-        if operation.lane in self._standing:
-            self._standing.discard(operation.lane)
-            self._enter_lane(operation.lane)
+            self._lanes[command.lane] = deque(each for each in lane if each is not command)
+        if command.lane in self._blocked_lanes:
+            self._blocked_lanes.discard(command.lane)
+            self._enter_lane(command.lane)
         if offer:
-            self.offer(operation)
+            self.offer(command)
 
-    def retried(self, operation: Operation) -> None:
+    def retried(self, command: CommandRecord) -> None:
         """An operator wants it tried now, and its time may have moved. Its earlier heap item stays, and is harmless."""
-        name = operation.lane
-        self._next_probe = name or operation
+        name = command.lane
+        self._next_probe = name or command
         if not name:
-            self.offer(operation)
-        elif name not in self._busy and name not in self._standing and self._head(name) is operation:
+            self.offer(command)
+        elif name not in self._busy and name not in self._blocked_lanes and self._head(name) is command:
             self._enter_lane(name)
 
-    def _unblock(self, operation: Operation) -> None:
-        letters = self._dead[operation.lane]
-        letters.pop(operation.index, None)
+    def _unblock(self, command: CommandRecord) -> None:
+        letters = self._dead[command.lane]
+        letters.pop(command.index, None)
         if not letters:
-            del self._dead[operation.lane]
+            del self._dead[command.lane]
 
     @property
-    def has_standing(self) -> bool:
+    def has_blocked_lanes(self) -> bool:
         """Whether any lane is blocked, including empty lanes with a dead letter."""
-        return bool(self._standing or self._dead)
+        return bool(self._blocked_lanes or self._dead)
 
     def blocked_lanes(self) -> dict[str, Any]:
         """The number of blocked lanes and a few of them, those that need an operator first. Constant time."""
-        names = chain(sorted(islice(self._standing, BLOCKED_LANES_SHOWN)), self._retrying)
+        names = chain(sorted(islice(self._blocked_lanes, BLOCKED_LANES_SHOWN)), self._retrying)
         return {
-            "count": len(self._standing) + len(self._retrying),
+            "count": len(self._blocked_lanes) + len(self._retrying),
             "lanes": [self._describe(name) for name in islice(names, BLOCKED_LANES_SHOWN)],
         }
 
@@ -180,7 +181,7 @@ class DispatchQueue:
             head, reason = next(iter(self._dead[name].values())), "dead"
         elif name in self._retrying:
             head = self._retrying[name]  # A cancellation can put it in doubt while it waits.
-            reason = head.state.value if head.state is OperationState.IN_DOUBT else "retrying"
+            reason = head.state.value if head.state is CommandState.IN_DOUBT else "retrying"
         elif lane[0].effect not in self._known_effects:
             head, reason = lane[0], "unknown-effect"
         else:
@@ -198,12 +199,12 @@ class DispatchQueue:
 
     # -- taking -----------------------------------------------------------------------------------
 
-    def take(self, limit: int, isolated: Collection[str] = ()) -> list[Operation]:
+    def take(self, limit: int, isolated: Collection[str] = ()) -> list[CommandRecord]:
         """Up to ``limit`` operations to dispatch now. Their lanes are busy until released.
 
         An operation whose id is in ``isolated`` is taken alone.
         """
-        batch: list[Operation] = []
+        batch: list[CommandRecord] = []
         ready, room = self._ready, BATCH_BYTES_MAX
         for _ in range(limit + EXAMINED_MAX):
             if not ready or len(batch) >= limit or room <= 0:
@@ -219,7 +220,7 @@ class DispatchQueue:
                     room -= len(item.payload)
                 continue
             lane = self._lanes.get(item)
-            if lane is None or item in self._busy or item in self._standing:
+            if lane is None or item in self._busy or item in self._blocked_lanes:
                 continue  # The lane has changed since it was queued.
             if not self._may_start(lane[0]) or item in self._dead:
                 self._enter_lane(item)  # Its head has changed since it was queued.
@@ -237,11 +238,11 @@ class DispatchQueue:
         self.may_collect = 0 if backlog else limit
         return batch
 
-    def _head(self, item: Operation | str) -> Operation | None:
+    def _head(self, item: CommandRecord | str) -> CommandRecord | None:
         waiting = self._lanes.get(item) if isinstance(item, str) else (item,)
         return waiting[0] if waiting else None
 
-    def _head_id(self, item: Operation | str) -> str:
+    def _head_id(self, item: CommandRecord | str) -> str:
         return head.operation_id if (head := self._head(item)) else ""
 
     def prefer_untried(self, *, newest: bool) -> None:
@@ -258,42 +259,44 @@ class DispatchQueue:
                 self._ready.move_to_end(item, last=False)
                 return
 
-    def behind(self, operation: Operation) -> str:
+    def behind(self, command: CommandRecord) -> str:
         """What the operation waits for in its lane; empty if nothing is ahead of it."""
-        name = operation.lane
-        if not name or operation in self._taken:
+        name = command.lane
+        if not name or command in self._taken:
             return ""
         if name in self._dead:
             return f"the dead letter {next(iter(self._dead[name].values())).operation_id!r}"
         if name in self._busy:
             return "a running attempt"
         head = self._head(name)
-        return "" if head is None or head is operation else f"{head.operation_id!r} ({head.state})"
+        return "" if head is None or head is command else f"{head.operation_id!r} ({head.state})"
 
-    def _may_start(self, operation: Operation) -> bool:
-        return due_of(operation) <= self._now_ns and self.startable(operation)
+    def _may_start(self, command: CommandRecord) -> bool:
+        return due_of(command) <= self._now_ns and self.startable(command)
 
-    def release(self, batch: list[Operation], *, lanes_released: bool = False) -> None:
+    def release(self, batch: list[CommandRecord], *, lanes_released: bool = False) -> None:
         """A batch has ended: queue its unfinished operations again. With ``lanes_released``, all have succeeded."""
         self._taken.difference_update(batch)
-        lanes: dict[str, list[Operation]] = {}
-        for operation in () if lanes_released else batch:
-            if operation.state is _DEAD:
-                self.died(operation)
-            unfinished = [] if operation.state in TERMINAL else [operation]
-            if operation.lane:
-                lanes.setdefault(operation.lane, []).extend(unfinished)
+        lanes: dict[str, list[CommandRecord]] = {}
+        for command in () if lanes_released else batch:
+            if command.state is _DEAD:
+                self.died(command)
+            unfinished = [] if command.state in TERMINAL else [command]
+            if command.lane:
+                lanes.setdefault(command.lane, []).extend(unfinished)
             elif unfinished:
-                self.offer(operation)
+                self.offer(command)
         for name, returned in lanes.items():
             self.release_lane(name, returned)
 
-    def release_lane(self, name: str, returned: list[Operation]) -> None:
+    def release_lane(self, name: str, returned: list[CommandRecord]) -> None:
         """Release a busy lane. ``returned`` are its unfinished operations, in order, which go back to the front."""
         self._busy.discard(name)
         self._lanes[name].extendleft(reversed(returned))
-        if any(each.place != each.index for each in returned):  # It may have been redriven while it was in the batch.
-            self._lanes[name] = deque(sorted(self._lanes[name], key=lambda each: each.place))
+        if any(
+            each.lane_position != each.index for each in returned
+        ):  # It may have been redriven while it was in the batch.
+            self._lanes[name] = deque(sorted(self._lanes[name], key=lambda each: each.lane_position))
         self._enter_lane(name)
 
     def wake(self, cluster_time_ns: int) -> None:
@@ -304,7 +307,9 @@ class DispatchQueue:
             if not self._waiting or self._waiting[0][0] > cluster_time_ns:
                 break
             due_ns, place, _, item = heapq.heappop(self._waiting)
-            if isinstance(item, str) or ((item.place, due_of(item)) == (place, due_ns) and item not in self._taken):
+            if isinstance(item, str) or (
+                (item.lane_position, due_of(item)) == (place, due_ns) and item not in self._taken
+            ):
                 self._ready[item] = None
                 self.may_collect = 0
 
@@ -321,6 +326,6 @@ class DispatchQueue:
         return bool(self._ready)
 
 
-def due_of(operation: Operation) -> int:
+def due_of(command: CommandRecord) -> int:
     """The earliest cluster time at which the operation may start, or 0."""
-    return operation.next_try_ns if operation.next_try_ns > operation.not_before_ns else operation.not_before_ns
+    return command.next_try_ns if command.next_try_ns > command.not_before_ns else command.not_before_ns

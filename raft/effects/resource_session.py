@@ -9,10 +9,11 @@ from itertools import takewhile
 from typing import Any
 
 from ..api.health import Health
+from ..core.command_state import CommandState
 from ..core.errors import DuplicateGeneration, FencepostError, StaleLeader, WrongCluster
 from ..logs import get_logger
 from ..outbox.codec import Activation
-from ..outbox.operation import TERMINAL, Operation, OperationState
+from ..outbox.record import TERMINAL, CommandRecord
 from ..ports import Fence
 from .activation import ActivationState
 from .authority import Authority
@@ -92,18 +93,18 @@ class ResourceSession:
         self.filling, machine = True, self._context.machine
         blocks = self._managed.dispatch_policy.on_dead is OnDead.BLOCK
         for part in in_slices(machine.dead.get(self.name, {}).values() if blocks else ()):
-            for operation in part:
-                if operation.state is OperationState.DEAD:
-                    self.dispatcher.queue.died(operation)
+            for command in part:
+                if command.state is CommandState.DEAD:
+                    self.dispatcher.queue.died(command)
             yield len(part)
-        unread: Collection[Operation] = machine.pending.get(self.name, {}).values()
+        unread: Collection[CommandRecord] = machine.pending.get(self.name, {}).values()
         while unread:
             last_place = machine.last_applied
             for part in in_slices(unread):
-                for operation in part:
-                    if operation.place <= last_place and operation.state not in TERMINAL:
-                        self.dispatcher.queue.offer(operation)
-                    if operation.error:  # The resource may still be in the trouble that the previous leader had.
+                for command in part:
+                    if command.lane_position <= last_place and command.state not in TERMINAL:
+                        self.dispatcher.queue.offer(command)
+                    if command.error:  # The resource may still be in the trouble that the previous leader had.
                         self.dispatcher.throttle.start_slowly()
                 yield len(part)
             unread = _placed_after(machine.pending[self.name], last_place)
@@ -120,7 +121,7 @@ class ResourceSession:
         self._managed.step_downs = self._assess_at_ns = 0
         self._cancel_timers()
         backlog = self._context.machine.backlogs.get(self.name)
-        self.resolver.consider(backlog.in_state(OperationState.IN_DOUBT) if backlog else ())
+        self.resolver.consider(backlog.in_state(CommandState.IN_DOUBT) if backlog else ())
         _LOG.info("resource active", **self._log_fields)
         return True
 
@@ -208,28 +209,28 @@ class ResourceSession:
                 health.next_try_ns = max(throttle.ready_at_ns(), now_ns)
         return health
 
-    def retry_now(self, operation: Operation) -> None:
+    def retry_now(self, command: CommandRecord) -> None:
         if self.filled or self.filling:
-            self.dispatcher.queue.retried(operation)
+            self.dispatcher.queue.retried(command)
         self.dispatcher.throttle.probe_now()
 
-    def earliest_try_ns(self, operation: Operation, now_ns: int) -> int | None:
+    def earliest_try_ns(self, command: CommandRecord, now_ns: int) -> int | None:
         """None if it waits for something other than time."""
         queue = self.dispatcher.queue
         if self.state is not ActivationState.ACTIVE or self.dispatcher.paused:
             return None
-        at_ns = max(due_of(operation), self.dispatcher.throttle.ready_at_ns(), now_ns)
-        expired = 0 < operation.deadline_ns <= at_ns
-        return None if expired or not queue.startable(operation) or queue.behind(operation) else at_ns
+        at_ns = max(due_of(command), self.dispatcher.throttle.ready_at_ns(), now_ns)
+        expired = 0 < command.deadline_ns <= at_ns
+        return None if expired or not queue.startable(command) or queue.behind(command) else at_ns
 
-    def queued_reason(self, operation: Operation, now_ns: int) -> str:
+    def queued_reason(self, command: CommandRecord, now_ns: int) -> str:
         """Why a command of this active resource is not running, and when it is tried next."""
         name, throttle = f"resource {self.name!r}", self.dispatcher.throttle
         until = in_words(throttle.ready_at_ns() - now_ns)
-        if ahead := self.dispatcher.queue.behind(operation):
-            return f"it is behind {ahead} in lane {operation.lane!r}"
-        if operation.next_try_ns > max(now_ns, throttle.ready_at_ns()):
-            return f"its last attempt did not succeed; the next is in {in_words(operation.next_try_ns - now_ns)}"
+        if ahead := self.dispatcher.queue.behind(command):
+            return f"it is behind {ahead} in lane {command.lane!r}"
+        if command.next_try_ns > max(now_ns, throttle.ready_at_ns()):
+            return f"its last attempt did not succeed; the next is in {in_words(command.next_try_ns - now_ns)}"
         if now_ns < throttle.held_until_ns:
             return f"{name} has asked for a pause, which ends in {until}"
         if throttle.backing_off:
@@ -340,5 +341,5 @@ class ResourceSession:
             self._context.node_loop.step_down(f"required resource {self.name} is not active: {self.last_error}")
 
 
-def _placed_after(pending: dict[int, Operation], place: int) -> list[Operation]:
-    return list(takewhile(lambda each: each.place > place, reversed(pending.values())))[::-1]
+def _placed_after(pending: dict[int, CommandRecord], place: int) -> list[CommandRecord]:
+    return list(takewhile(lambda each: each.lane_position > place, reversed(pending.values())))[::-1]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator
 
-from ..outbox.operation import Operation
+from ..outbox.record import CommandRecord
 
 SLICE = 1000
 VISITED_PER_TURN = 10_000
@@ -14,10 +14,10 @@ Scan = Iterator[int]
 """A generator that yields, after each step, how many commands it has visited."""
 
 
-def in_slices(operations: Iterable[Operation]) -> Iterator[list[Operation]]:
+def in_slices(commands: Iterable[CommandRecord]) -> Iterator[list[CommandRecord]]:
     """The operations as of the first step, in order. Only references are copied, which is a hundred times cheaper than
     a visit. The operations themselves may change between steps."""
-    left = list(operations)
+    left = list(commands)
     left.reverse()
     while left:
         part = left[: -SLICE - 1 : -1]

@@ -6,12 +6,13 @@ from collections.abc import Callable
 from typing import Any
 
 from ..api.method import to_wire
+from ..core.command_state import CommandState
 from ..core.entry import Entry
 from ..core.level import LevelTooLow
 from ..core.token import token_json
 from ..outbox.codec import CANCEL, DISPATCH, INTERVENTIONS, REDRIVE, RESOLVE, RETRY, Election
 from ..outbox.machine import SubmitResult
-from ..outbox.operation import TERMINAL, Operation, OperationState
+from ..outbox.record import TERMINAL, CommandRecord
 from ..ports import Answered, dedupes_by_position
 from .activation import ActivationState, StageClock
 from .authority import Authority
@@ -24,7 +25,7 @@ from .scans import Scan, Scans
 from .timeouts import ASK_TIMEOUT_S
 from .unrecorded import UnrecordedAttempts
 
-_IN_DOUBT = OperationState.IN_DOUBT
+_IN_DOUBT = CommandState.IN_DOUBT
 
 
 class Tenure:
@@ -137,73 +138,75 @@ class Tenure:
             return
         for entry, result in zip(entries, results, strict=True):
             if type(result) is SubmitResult and not result.replayed and not result.reused:
-                operation = result.operation
-                if operation.deadline_ns:
-                    self._deadlines.watch((operation,))
-                session = self._sessions.get(operation.resource)
+                command = result.record
+                if command.deadline_ns:
+                    self._deadlines.watch((command,))
+                session = self._sessions.get(command.resource)
                 if session is not None and session.filled:
                     if self._nothing_waited:
                         self._nothing_waited = False
                         self._stages.begun("first-effect", self._context.clock.monotonic_ns())
-                    session.dispatcher.queue.offer(operation)
+                    session.dispatcher.queue.offer(command)
             elif type(result) is list and result and entry.data[1] != DISPATCH:
                 self._changed(entry.data[1], result)
 
-    def _changed(self, kind: int, operations: list[Operation]) -> None:
+    def _changed(self, kind: int, commands: list[CommandRecord]) -> None:
         """An entry changed these operations, all of one resource. A dispatcher tracks its own entries itself."""
         if kind == RESOLVE:
-            self._deadlines.watch(operations)  # A deadline is dropped if it passes while its command is in doubt.
-        session = self._sessions.get(operations[0].resource)
+            self._deadlines.watch(commands)  # A deadline is dropped if it passes while its command is in doubt.
+        session = self._sessions.get(commands[0].resource)
         if session is None:
             return
         has_queue = session.filled or session.filling
-        standing = kind in INTERVENTIONS or any(each.dispatcher.queue.has_standing for each in self._sessions.values())
-        for operation in operations if standing else [each for each in operations if each.state is _IN_DOUBT]:
+        standing = kind in INTERVENTIONS or any(
+            each.dispatcher.queue.has_blocked_lanes for each in self._sessions.values()
+        )
+        for command in commands if standing else [each for each in commands if each.state is _IN_DOUBT]:
             if has_queue and kind == REDRIVE:
-                session.dispatcher.queue.redriven(operation, offer=session.filled)
+                session.dispatcher.queue.redriven(command, offer=session.filled)
             elif kind == RETRY:
-                session.retry_now(operation)
-            elif has_queue and standing and (operation.state in TERMINAL or kind in (RESOLVE, CANCEL)):
-                session.dispatcher.changed(operation)  # Other changes leave it where it is in the queue.
-            if operation.state is _IN_DOUBT:
-                session.resolver.consider((operation,))
+                session.retry_now(command)
+            elif has_queue and standing and (command.state in TERMINAL or kind in (RESOLVE, CANCEL)):
+                session.dispatcher.changed(command)  # Other changes leave it where it is in the queue.
+            if command.state is _IN_DOUBT:
+                session.resolver.consider((command,))
 
     # -- operator requests ------------------------------------------------------------------------
 
-    def check_may_end(self, operation: Operation) -> None:
+    def check_may_end(self, command: CommandRecord) -> None:
         """Raises :class:`LevelTooLow` if an ending of the command could not have its follow-up."""
-        if operation.resource in self._follow_ups.blocked:
+        if command.resource in self._follow_ups.blocked:
             raise LevelTooLow(
-                f"resource {operation.resource!r} has an effect with on_end, which needs feature level 3",
+                f"resource {command.resource!r} has an effect with on_end, which needs feature level 3",
                 next_step=UPGRADE,
             )
 
-    def hold(self, operation: Operation) -> None:
+    def hold(self, command: CommandRecord) -> None:
         """Prepare a cancellation. See :meth:`Dispatcher.hold`."""
         if self._unrecorded is not None:
-            self._unrecorded.before_cancel(operation)
-        session = self._sessions.get(operation.resource)
+            self._unrecorded.before_cancel(command)
+        session = self._sessions.get(command.resource)
         if session is not None:
-            session.dispatcher.hold(operation)
+            session.dispatcher.hold(command)
 
-    def retry_now(self, operation: Operation) -> bool:
+    def retry_now(self, command: CommandRecord) -> bool:
         """Let a command that is due pass its resource's backoff. Returns whether there is one."""
-        session = self._sessions.get(operation.resource)
+        session = self._sessions.get(command.resource)
         if session is None or not session.dispatcher.throttle.is_holding(self._context.node_loop.cluster_time_ns()):
             return False
-        session.retry_now(operation)
+        session.retry_now(command)
         self._context.node_loop.wake()
         return True
 
-    def withdraw(self, operation: Operation, then: Callable[[], None]) -> None:
+    def withdraw(self, command: CommandRecord, then: Callable[[], None]) -> None:
         """See :meth:`Dispatcher.withdraw`. This node must have the resource."""
-        self._sessions[operation.resource].dispatcher.withdraw(operation, then)
+        self._sessions[command.resource].dispatcher.withdraw(command, then)
 
-    def ask(self, operation: Operation, heard: Callable[[Answered | None], None]) -> None:
+    def ask(self, command: CommandRecord, heard: Callable[[Answered | None], None]) -> None:
         """Ask the resource whether the command was applied. None if it cannot answer quickly."""
-        session = self._sessions.get(operation.resource)
+        session = self._sessions.get(command.resource)
         if session is not None and session.resolver.can_ask:
-            session.resolver.ask(operation, heard, ASK_TIMEOUT_S)
+            session.resolver.ask(command, heard, ASK_TIMEOUT_S)
         else:
             heard(None)
 

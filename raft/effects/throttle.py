@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ..core.options import SECOND
-from ..outbox.operation import Operation
+from ..outbox.record import CommandRecord
 from ..ports import AttemptOutcome, AttemptStatus
 from .policy import DispatchPolicy
 
@@ -103,7 +103,7 @@ class Throttle:
         """Whether the target's failures keep commands waiting."""
         return self.backing_off or now_ns < self.held_until_ns
 
-    def ended(self, operations: Sequence[Operation], outcomes: Sequence[AttemptOutcome], now_ns: int) -> bool:
+    def ended(self, commands: Sequence[CommandRecord], outcomes: Sequence[AttemptOutcome], now_ns: int) -> bool:
         """Record a call. Returns whether it ended a backoff."""
         if any(outcome.status in _ANSWERED for outcome in outcomes):
             recovered, self.backing_off = self.backing_off, False
@@ -111,22 +111,22 @@ class Throttle:
             self._good_calls += 1
             self.failing.clear()
             return recovered
-        for operation, outcome in zip(operations, outcomes, strict=True):
+        for command, outcome in zip(commands, outcomes, strict=True):
             if is_transient_failure(outcome):
-                self._count_failure(operation, outcome.pause_ns, now_ns)
+                self._count_failure(command, outcome.pause_ns, now_ns)
                 break  # A call counts once, however many commands it had.
         return False
 
-    def _count_failure(self, operation: Operation, pause_ns: int, now_ns: int) -> None:
-        if self._failed.setdefault(operation.index, self._good_calls) < self._good_calls:
+    def _count_failure(self, command: CommandRecord, pause_ns: int, now_ns: int) -> None:
+        if self._failed.setdefault(command.index, self._good_calls) < self._good_calls:
             # It is singled out. If it fails again with no good call in between, that counts against the resource.
-            self._failed[operation.index] = self._good_calls
+            self._failed[command.index] = self._good_calls
             return
         if len(self._failed) > FAILED_KEPT:
             del self._failed[next(iter(self._failed))]
         if len(self.failing) < FAILING_LANES:
-            self.failing.add(operation.lane or operation.index)
-        if pause_ns and len(self.failing) >= min(operation.failures + 1, 2):
+            self.failing.add(command.lane or command.index)
+        if pause_ns and len(self.failing) >= min(command.failures + 1, 2):
             # A command that keeps asking for a pause while no other fails would otherwise stop them all for good.
             self.held_until_ns = max(self.held_until_ns, now_ns + min(pause_ns, HOLD_MAX_NS))
             self.start_slowly()

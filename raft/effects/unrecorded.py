@@ -15,14 +15,15 @@ from functools import partial
 from itertools import chain, groupby
 from operator import attrgetter
 
+from ..core.command_state import CommandState
 from ..core.level import LevelTooLow
 from ..core.token import FencingToken
 from ..logs import get_logger
 from ..outbox.bookkeeping import is_fenced
 from ..outbox.codec import Dispatch, DispatchRow, OutboxEntry, Outcome, OutcomeRow, Uncertain
-from ..outbox.operation import Operation, OperationState
 from ..outbox.operator_requests import waits_for_its_dispatch, was_fenced
-from ..outbox.transitions import Verdict
+from ..outbox.record import CommandRecord
+from ..outbox.transitions import AttemptVerdict
 from ..outbox.uncertainty import UNRECORDED, incarnation_start
 from ..ports import Guarantee
 from .context import EffectsContext
@@ -31,7 +32,7 @@ from .scans import Scan, in_slices
 
 _LOG = get_logger("fencepost.effects")
 _UPGRADE = "fencepost cluster upgrade"
-_DEAD = OperationState.DEAD
+_DEAD = CommandState.DEAD
 _resource = attrgetter("resource")
 
 MARKED_AT_ONCE = 256
@@ -42,12 +43,12 @@ class UnrecordedAttempts:
     """Created once a leader has caught up. ``released`` receives the commands that may expire."""
 
     def __init__(
-        self, context: EffectsContext, token: FencingToken, released: Callable[[list[Operation]], None]
+        self, context: EffectsContext, token: FencingToken, released: Callable[[list[CommandRecord]], None]
     ) -> None:
         self._context = context
         self._token = token
         self._released = released
-        self._held: dict[int, Operation] = {}
+        self._held: dict[int, CommandRecord] = {}
         """Inherited commands that wait for feature level 3, by index."""
         loop = context.node_loop
         self._start = incarnation_start(context.machine, *token, loop.cluster_time_ns() + loop.time_uncertainty_ns())
@@ -77,46 +78,46 @@ class UnrecordedAttempts:
                     [each for each in held.values() if each.resource == resource and self._start.inherited(each)]
                 )
 
-    def before_cancel(self, operation: Operation) -> None:
+    def before_cancel(self, command: CommandRecord) -> None:
         """Below feature level 3, keep a cancellation from being definite without proof. Raises :class:`LevelTooLow`."""
         machine, token = self._context.machine, self._token
         if machine.level >= 3:
             return
-        if self._start.inherited(operation) and operation.deadline_ns:
+        if self._start.inherited(command) and command.deadline_ns:
             raise LevelTooLow(
-                f"command {operation.operation_id!r} may have been executed before the restore, "
+                f"command {command.operation_id!r} may have been executed before the restore, "
                 "and recording that needs feature level 3; nothing was changed",
                 next_step=_UPGRADE,
             )
-        earlier = operation.term < token.term and (operation.token is None or operation.token < token)
-        forgotten = is_fenced(machine, operation.resource) and not was_fenced(machine, operation)
-        if earlier and forgotten and not waits_for_its_dispatch(operation):
-            self._mark([operation])
+        earlier = command.term < token.term and (command.token is None or command.token < token)
+        forgotten = is_fenced(machine, command.resource) and not was_fenced(machine, command)
+        if earlier and forgotten and not waits_for_its_dispatch(command):
+            self._mark([command])
 
-    def _mark(self, operations: list[Operation]) -> None:
+    def _mark(self, commands: list[CommandRecord]) -> None:
         """The operations are all of one resource."""
-        for first in range(0, len(operations), MARKED_AT_ONCE):
-            part = operations[first : first + MARKED_AT_ONCE]
+        for first in range(0, len(commands), MARKED_AT_ONCE):
+            part = commands[first : first + MARKED_AT_ONCE]
             propose(self._context.node_loop, *self._entries(part), applied=partial(self._marked, part))
 
-    def _entries(self, operations: list[Operation]) -> list[OutboxEntry]:
-        name, token = operations[0].resource, self._token
+    def _entries(self, commands: list[CommandRecord]) -> list[OutboxEntry]:
+        name, token = commands[0].resource, self._token
         active, managed = self._context.machine.tokens.get(name), self._context.resources.get(name)
         # An unknown or changed guarantee is safe here, because the dispatcher never repeats at a naked resource.
         guarantee = active.guarantee if active else managed.resource.guarantee if managed else None
         naked = guarantee == Guarantee.NAKED
         if self._context.machine.level >= 3:
-            return [Uncertain(name, token, [each.index for each in operations], naked)]
-        verdict = Verdict.IN_DOUBT if naked else Verdict.UNHEARD
-        attempts = [DispatchRow(each.index, each.attempt + 1) for each in operations]
+            return [Uncertain(name, token, [each.index for each in commands], naked)]
+        verdict = AttemptVerdict.IN_DOUBT if naked else AttemptVerdict.UNHEARD
+        attempts = [DispatchRow(each.index, each.attempt + 1) for each in commands]
         outcomes = [OutcomeRow(*attempt, verdict, b"", UNRECORDED, 0) for attempt in attempts]
         return [Dispatch(name, token, attempts), Outcome(name, token, outcomes)]
 
-    def _marked(self, operations: list[Operation]) -> None:
-        held = {each.index: each for each in operations if each.deadline_ns and self._start.inherited(each)}
-        self._released([each for each in operations if each.index not in held])
+    def _marked(self, commands: list[CommandRecord]) -> None:
+        held = {each.index: each for each in commands if each.deadline_ns and self._start.inherited(each)}
+        self._released([each for each in commands if each.index not in held])
         if held:
             self._held |= held
             _LOG.error(
-                "commands_wait_for_upgrade", resource=operations[0].resource, commands=len(held), next_step=_UPGRADE
+                "commands_wait_for_upgrade", resource=commands[0].resource, commands=len(held), next_step=_UPGRADE
             )

@@ -9,9 +9,10 @@ from collections import deque
 from enum import StrEnum
 from typing import Any
 
+from ..core.command_state import CommandState
 from ..logs import get_logger
 from ..outbox.changes import Changes
-from ..outbox.operation import TERMINAL, Operation, OperationState
+from ..outbox.record import TERMINAL, CommandRecord
 from .loop import RaftLoop
 from .observers import LoopObserver
 
@@ -58,10 +59,10 @@ class CommandLog(LoopObserver):
         now = self._loop.now()
         self._allowed = min(self._allowed + (now - self._allowed_at) / 1e9 * LINES_A_SECOND, LINES_AT_ONCE)
         self._allowed_at = now
-        limited, unwanted, succeeded = lines is Lines.SOME, lines is Lines.UNSUCCESSFUL, OperationState.SUCCEEDED
-        for operation in changes.settled:
-            success = operation.state is succeeded
-            if unwanted if success else operation.state not in TERMINAL:
+        limited, unwanted, succeeded = lines is Lines.SOME, lines is Lines.UNSUCCESSFUL, CommandState.SUCCEEDED
+        for command in changes.settled:
+            success = command.state is succeeded
+            if unwanted if success else command.state not in TERMINAL:
                 continue
             if (success and limited and self._allowed < 1) or len(self._waiting) >= WAITING_MAX:
                 self._left_out += 1
@@ -69,12 +70,12 @@ class CommandLog(LoopObserver):
                     self._report_skipped(now)
             else:
                 self._allowed -= success and limited
-                self._keep(operation)
+                self._keep(command)
         self._report_skipped(now)
 
-    def _keep(self, operation: Operation) -> None:
+    def _keep(self, command: CommandRecord) -> None:
         """Format the line now, because the command may be redriven before it is written."""
-        self._waiting.append(line_of(operation))
+        self._waiting.append(line_of(command))
         if len(self._waiting) == 1:
             # Later, so that this turn's replies go out first.
             self._loop.soon(self._write)
@@ -96,38 +97,38 @@ class CommandLog(LoopObserver):
         self._report_skipped(self._reported_at + REPORT_INTERVAL_NS)
 
 
-def line_of(operation: Operation) -> dict[str, Any]:
+def line_of(command: CommandRecord) -> dict[str, Any]:
     """The fields of the line. ``…_s`` are the seconds, of cluster time, that it spent in each state."""
-    spent = seconds_by_state(operation)
+    spent = seconds_by_state(command)
     return {
-        "id": operation.operation_id,
-        "resource": operation.resource,
-        "effect": operation.effect,
-        "lane": operation.lane,
-        "state": operation.state.value,
-        "index": operation.index,
-        "attempts": operation.attempt,
-        "failures": operation.failures,
-        "token": "" if operation.token is None else str(operation.token),
-        "error": operation.error,
+        "id": command.operation_id,
+        "resource": command.resource,
+        "effect": command.effect,
+        "lane": command.lane,
+        "state": command.state.value,
+        "index": command.index,
+        "attempts": command.attempt,
+        "failures": command.failures,
+        "token": "" if command.token is None else str(command.token),
+        "error": command.error,
         **{f"{state.value.replace('-', '_')}_s": round(seconds, 6) for state, seconds in spent.items()},
-        "total_s": round(max(operation.finished_ns - operation.submitted_ns, 0) / 1e9, 6),
+        "total_s": round(max(command.finished_ns - command.submitted_ns, 0) / 1e9, 6),
     }
 
 
-def seconds_by_state(operation: Operation) -> dict[OperationState, float]:
+def seconds_by_state(command: CommandRecord) -> dict[CommandState, float]:
     """Time spent in each earlier state. Rows trimmed from a long history count for the state before the gap."""
-    spent: dict[OperationState, float] = {}
-    rows = operation.history
+    spent: dict[CommandState, float] = {}
+    rows = command.history
     for position in range(len(rows) - 1):
-        state = OperationState(rows[position].state)
+        state = CommandState(rows[position].state)
         seconds = max(rows[position + 1].time_ns - rows[position].time_ns, 0) / 1e9
         spent[state] = spent.get(state, 0.0) + seconds
     return spent
 
 
 def _write(line: dict[str, Any]) -> None:
-    if line["state"] == OperationState.SUCCEEDED.value:
+    if line["state"] == CommandState.SUCCEEDED.value:
         _LOG.info("command finished", **line)
     else:
         _LOG.warning("command finished", **line)

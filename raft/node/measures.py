@@ -5,11 +5,11 @@ from __future__ import annotations
 from itertools import groupby
 from operator import attrgetter
 
+from ..core.command_state import CommandState
 from ..core.events import Role, RoleChange, TransferBegun
 from ..measures import LEADERSHIP_BOUNDS_S, Seconds
 from ..outbox.changes import Changes
 from ..outbox.codec import INTERVENTIONS
-from ..outbox.operation import OperationState
 from .loop import RaftLoop
 from .observers import LoopObserver
 
@@ -35,7 +35,7 @@ class NodeMeasures(LoopObserver):
         """Entries not yet applied when this node was last elected."""
         self.submitted = 0
         """New commands applied, counted on every node."""
-        self.ended: dict[str, dict[OperationState, int]] = {}
+        self.ended: dict[str, dict[CommandState, int]] = {}
         """Commands that finished or went in doubt, by resource and state. A redriven command may count twice."""
         self.decisions: dict[tuple[str, str], int] = {}
         """Commands changed by :data:`INTERVENTIONS`, by resource and intervention."""
@@ -69,10 +69,10 @@ class NodeMeasures(LoopObserver):
 
     def commands_changed(self, changes: Changes) -> None:
         self.submitted += changes.submitted
-        for kind, operations in changes.changed:
+        for kind, commands in changes.changed:
             if kind in INTERVENTIONS:
-                key = (operations[0].resource, INTERVENTIONS[kind])
-                self.decisions[key] = self.decisions.get(key, 0) + len(operations)
+                key = (commands[0].resource, INTERVENTIONS[kind])
+                self.decisions[key] = self.decisions.get(key, 0) + len(commands)
         for (resource, state), run in groupby(changes.settled, _resource_and_state):
             ended = self.ended.setdefault(resource, {})
             ended[state] = ended.get(state, 0) + len(list(run))

@@ -16,6 +16,7 @@ from weakref import WeakSet
 from msgspec.structs import replace
 
 from ..core.backlog_limits import Limits
+from ..core.command_state import CommandState
 from ..core.entry import Entry, EntryKind, Snapshot, new_tuple
 from ..core.errors import CommandInvalid, FencepostError, NotLeader, OperationIdExpired, OperationIdReused, StorageError
 from ..core.events import Role, RoleChange
@@ -23,9 +24,9 @@ from ..core.level import LevelTooLow
 from ..metadata import METADATA_LEVEL, without_trace
 from ..outbox.changes import Changes
 from ..outbox.codec import PAYLOAD_BYTES_MAX, Command, decode_submission, encode, with_metadata
-from ..outbox.listing import operations_at
+from ..outbox.listing import records_at
 from ..outbox.machine import Expired, OutboxMachine, SubmitResult
-from ..outbox.operation import AT_REST, TERMINAL, Operation, OperationState
+from ..outbox.record import AT_REST, TERMINAL, CommandRecord
 from ..outbox.retention import is_expired
 from ..outbox.revival import may_be_revived
 from ..outbox.uncertainty import is_uncertain_dead_letter
@@ -41,9 +42,9 @@ from .waiters.proposals import ProposalSink
 
 _DONE = int(AnswerStatus.DONE)
 _UNTIL_ACCEPTED, _UNTIL_DONE = int(Wait.ACCEPTED), int(Wait.DONE)
-_IN_DOUBT, _DEAD, _LEADER = OperationState.IN_DOUBT, OperationState.DEAD, Role.LEADER
-_UNSUCCESSFUL = TERMINAL - {OperationState.SUCCEEDED}
-_STATE_NAMES = {state: state.value for state in OperationState}
+_IN_DOUBT, _DEAD, _LEADER = CommandState.IN_DOUBT, CommandState.DEAD, Role.LEADER
+_UNSUCCESSFUL = TERMINAL - {CommandState.SUCCEEDED}
+_STATE_NAMES = {state: state.value for state in CommandState}
 _LAGGING = "but this node is not up to date"
 _REDRIVEN_BEFORE_RESTORE = "it is a dead letter, but may have been redriven before the cluster was restored"
 _UNCOMMITTED = "leadership was lost before it committed"
@@ -131,25 +132,25 @@ class ClientService(LoopObserver):
         low_level, level_unknown = self._machine.level < METADATA_LEVEL, False
         for request_id, wait, body in requests:
             key = (connection, request_id, wait)
-            operation = None
+            record = None
             try:
                 command = decode_submission(body)
                 if authorize is not None:
                     authorize(command)
-                operation = resident(command.operation_id)
-                if operation is None and archive.may_hold(command.operation_id):
+                record = resident(command.operation_id)
+                if record is None and archive.may_hold(command.operation_id):
                     if not may_read:
                         self._repeat(connection, SubmitRequest(request_id, wait, body))
                         continue
-                    operation = archive.get(command.operation_id)
-                if operation is not None and not confirmed and may_be_revived(operation):
+                    record = archive.get(command.operation_id)
+                if record is not None and not confirmed and may_be_revived(record):
                     self._repeat_when_current(connection, SubmitRequest(request_id, wait, body))
                     continue
-                if operation is not None and operation.state is not _DEAD:
+                if record is not None and record.state is not _DEAD:
                     # A shortcut that is correct on any node, since applied state is committed. Apply checks again.
                     # "Dead" means not applied, yet a redrive can change it. So only the log may give that answer.
-                    same = operation.is_command(command)
-                    self._answer_submission(key, SubmitResult(operation, same, not same))
+                    same = record.is_command(command)
+                    self._answer_submission(key, SubmitResult(record, same, not same))
                     continue
                 if (low_level or len(body) > entry_bytes_max) and command.metadata:
                     if low_level and not self._check_level(command):
@@ -160,11 +161,11 @@ class ClientService(LoopObserver):
                 else:
                     keys.append(key)
                     data.append(body)
-                    commands.append(command if operation is None else None)
+                    commands.append(command if record is None else None)
             except StorageError:  # The id may be known. This node stops at the end of the turn; another can tell.
                 self.answer_all([key], AnswerStatus.RETRY, "NOT_LEADER", "")
             except Exception as error:
-                self._failed(key, error, committed=operation is not None)
+                self._failed(key, error, committed=record is not None)
         if keys and (self.draining or level_unknown):  # The whole frame is retried, so that lanes keep their order.
             self.answer_all(keys, AnswerStatus.RETRY, "NOT_LEADER", "")
         elif keys:
@@ -265,7 +266,7 @@ class ClientService(LoopObserver):
 
     def refusal(self, command: Command) -> FencepostError | None:
         """The error with which the applied state would refuse this command."""
-        known = self._machine.operations.get(command.operation_id)
+        known = self._machine.commands.get(command.operation_id)
         if known is None:
             if self._machine.level < METADATA_LEVEL and command.metadata:
                 try:
@@ -283,7 +284,7 @@ class ClientService(LoopObserver):
         """Whether :meth:`refusal` has to read the disk."""
         return self._machine.archive.may_hold(operation_id)
 
-    def pending(self, resource: str) -> list[Operation]:
+    def pending(self, resource: str) -> list[CommandRecord]:
         """A resource's unfinished commands, oldest first."""
         return list(self._machine.pending.get(resource, {}).values())
 
@@ -306,7 +307,7 @@ class ClientService(LoopObserver):
 
     def restored(self, snapshot: Snapshot) -> None:
         """Commands may have finished within the snapshot, so check all that are awaited."""
-        awaited = operations_at(self._machine, sorted(self._done_waiters))
+        awaited = records_at(self._machine, sorted(self._done_waiters))
         self._answer_waiters([each for each in awaited if each.state in AT_REST])
 
     def before_turn_ends(self, now: int) -> None:
@@ -381,44 +382,44 @@ class ClientService(LoopObserver):
         if isinstance(result, Expired):
             self._refuse(connection, request_id, _expired(result.operation_id))
             return
-        operation, replayed, reused = result
+        command, replayed, reused = result
         self.replayed += replayed
         self.reused += reused
-        if operation.state is _DEAD and self._is_uncertain(operation):
+        if command.state is _DEAD and self._is_uncertain(command):
             # Clients take "dead" to mean "not applied", so they are answered as for a command in doubt.
-            operation = replace(operation, state=_IN_DOUBT, error=_REDRIVEN_BEFORE_RESTORE)
+            command = replace(command, state=_IN_DOUBT, error=_REDRIVEN_BEFORE_RESTORE)
         if reused:
             status = int(AnswerStatus.REFUSED)
-            detail = f"operation id {operation.operation_id!r} belongs to another command, at index {operation.index}"
-            self.queue(connection, _error_answer(request_id, operation, False, status, "OPERATION_ID_REUSED", detail))
-        elif wait != _UNTIL_DONE or operation.state in TERMINAL:
-            self._answers[connection].append(_done_answer(request_id, operation, replayed))
-        elif operation.state is _IN_DOUBT:
-            self.queue(connection, _unknown_answer(request_id, operation, replayed, _doubt(operation)))
+            detail = f"operation id {command.operation_id!r} belongs to another command, at index {command.index}"
+            self.queue(connection, _error_answer(request_id, command, False, status, "OPERATION_ID_REUSED", detail))
+        elif wait != _UNTIL_DONE or command.state in TERMINAL:
+            self._answers[connection].append(_done_answer(request_id, command, replayed))
+        elif command.state is _IN_DOUBT:
+            self.queue(connection, _unknown_answer(request_id, command, replayed, _doubt(command)))
         elif self._loop.raft.role is not _LEADER:
             # A follower may be partitioned and never learn the outcome.
-            self.queue(connection, _unknown_answer(request_id, operation, replayed, "but this node is not the leader"))
+            self.queue(connection, _unknown_answer(request_id, command, replayed, "but this node is not the leader"))
         elif connection not in self._gone:
-            self._done_waiters.setdefault(operation.index, []).append((connection, request_id, replayed))
+            self._done_waiters.setdefault(command.index, []).append((connection, request_id, replayed))
 
-    def _is_uncertain(self, operation: Operation) -> bool:
+    def _is_uncertain(self, command: CommandRecord) -> bool:
         term, now_ns = self._loop.raft.current_term, self._loop.cluster_time_ns()
-        return is_uncertain_dead_letter(self._machine, operation, self._incarnation, term, now_ns)
+        return is_uncertain_dead_letter(self._machine, command, self._incarnation, term, now_ns)
 
-    def _answer_waiters(self, settled: list[Operation]) -> None:
+    def _answer_waiters(self, settled: list[CommandRecord]) -> None:
         """Answer the clients that wait for these commands, which finished or went in doubt."""
         waiters_of, answers = self._done_waiters.pop, self._answers
         raft = self._loop.raft
         # A node that is catching up may pass through an ending that had been redriven before the client asked.
         current = raft.role is _LEADER and self._machine.last_applied >= raft.term_start_index
-        for operation in settled:
-            for connection, request_id, replayed in waiters_of(operation.index, ()):
-                if not current and (operation.state is _DEAD or may_be_revived(operation)):
-                    answers[connection].append(_unknown_answer(request_id, operation, replayed, _LAGGING))
-                elif operation.state in TERMINAL:
-                    answers[connection].append(_done_answer(request_id, operation, replayed))
+        for command in settled:
+            for connection, request_id, replayed in waiters_of(command.index, ()):
+                if not current and (command.state is _DEAD or may_be_revived(command)):
+                    answers[connection].append(_unknown_answer(request_id, command, replayed, _LAGGING))
+                elif command.state in TERMINAL:
+                    answers[connection].append(_done_answer(request_id, command, replayed))
                 else:
-                    answers[connection].append(_unknown_answer(request_id, operation, replayed, _doubt(operation)))
+                    answers[connection].append(_unknown_answer(request_id, command, replayed, _doubt(command)))
 
     def _end_done_waiters(self, detail: str) -> None:
         self._done_expire_at = 0
@@ -438,32 +439,34 @@ def _expired(operation_id: str) -> OperationIdExpired:
     )
 
 
-def _doubt(operation: Operation) -> str:
-    return f"and in doubt: {operation.error or 'its leader was lost during the attempt'}"
+def _doubt(command: CommandRecord) -> str:
+    return f"and in doubt: {command.error or 'its leader was lost during the attempt'}"
 
 
-def _error_answer(request_id: int, operation: Operation, replayed: bool, status: int, code: str, detail: str) -> Answer:
-    index, term, state = operation.index, operation.term, operation.state.value
+def _error_answer(
+    request_id: int, command: CommandRecord, replayed: bool, status: int, code: str, detail: str
+) -> Answer:
+    index, term, state = command.index, command.term, command.state.value
     return Answer(request_id, int(status), index, term, replayed, state, b"", code, detail)
 
 
-def _unknown_answer(request_id: int, operation: Operation, replayed: bool, why: str) -> Answer:
-    detail = f"committed at index {operation.index}, {why}"
-    return _error_answer(request_id, operation, replayed, AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", detail)
+def _unknown_answer(request_id: int, command: CommandRecord, replayed: bool, why: str) -> Answer:
+    detail = f"committed at index {command.index}, {why}"
+    return _error_answer(request_id, command, replayed, AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", detail)
 
 
-def _done_answer(request_id: int, operation: Operation, replayed: bool) -> Answer:
-    failed = operation.state in _UNSUCCESSFUL
+def _done_answer(request_id: int, command: CommandRecord, replayed: bool) -> Answer:
+    failed = command.state in _UNSUCCESSFUL
     fields = (
         request_id,
         _DONE,
-        operation.index,
-        operation.term,
+        command.index,
+        command.term,
         replayed,
-        _STATE_NAMES[operation.state],
-        operation.result,
+        _STATE_NAMES[command.state],
+        command.result,
         "COMMAND_FAILED" if failed else "",
-        operation.error if failed else "",
+        command.error if failed else "",
     )
     return new_tuple(Answer, fields)
 

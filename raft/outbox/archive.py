@@ -16,8 +16,8 @@ from msgspec import Raw
 
 from ..core.contents import Volume, VolumeName
 from ..core.errors import StorageError
-from .blocks import Block, Head, Run, decode_operation, encode_block, encode_rest
-from .operation import Operation
+from .blocks import Block, Head, Run, decode_record, encode_block, encode_rest
+from .record import CommandRecord
 
 VOLUME_BYTES = 8 << 20
 CACHED_BLOCKS = 16
@@ -66,8 +66,8 @@ class Archive:
 
     # -- adding ------------------------------------------------------------------------------------
 
-    def append(self, operations: list[Operation]) -> Block:
-        head, data = encode_block(operations)
+    def append(self, commands: list[CommandRecord]) -> Block:
+        head, data = encode_block(commands)
         block = self.loose_block(data)
         self.register(block, head)
         number = self.next_number - len(self.loose)
@@ -109,10 +109,10 @@ class Archive:
 
     # -- reading -----------------------------------------------------------------------------------
 
-    def get(self, operation_id: str) -> Operation | None:
+    def get(self, operation_id: str) -> CommandRecord | None:
         """A copy of the operation with that id."""
         found = self._find(operation_id) if self.may_hold(operation_id) else None
-        return None if found is None else self.operation(*found)
+        return None if found is None else self.record(*found)
 
     def _find(self, operation_id: str) -> tuple[int, int] | None:
         """The number of its block, and its position there."""
@@ -126,12 +126,12 @@ class Archive:
                         return number, position
         return None
 
-    def hide(self, operation: Operation) -> tuple[int, int]:
+    def hide(self, command: CommandRecord) -> tuple[int, int]:
         """Treat this archived operation as absent from now on. Returns its key in ``hidden``."""
-        found = self._find(operation.operation_id)
+        found = self._find(command.operation_id)
         assert found is not None
-        self.hidden[found[0], operation.index] = operation.resource
-        return found[0], operation.index
+        self.hidden[found[0], command.index] = command.resource
+        return found[0], command.index
 
     def may_hold(self, operation_id: str) -> bool:
         """Whether :meth:`get` has to read a block, which takes about a hundred times as long."""
@@ -140,11 +140,11 @@ class Archive:
         hashed = hash(operation_id)
         return bool(self._buckets[hashed & _BUCKET_MASK].partition(_KEY(hashed))[1])  # Faster than find() or ``in``.
 
-    def operation(self, number: int, position: int) -> Operation:
+    def record(self, number: int, position: int) -> CommandRecord:
         head, runs = self._head(number)
         records = self._cached(self._records, number, Block.records)
         self.read_cost += 4
-        return decode_operation(head.ids[position], head.indexes[position], runs[position], records[position])
+        return decode_record(head.ids[position], head.indexes[position], runs[position], records[position])
 
     def members(self, number: int) -> Iterator[tuple[int, str, Run, int]]:
         """Index, id, run and position of each remembered operation of a block."""
@@ -152,8 +152,8 @@ class Archive:
         members = ((head.indexes[at], head.ids[at], runs[at], at) for at in range(self._start(number), len(runs)))
         return (each for each in members if (number, each[0]) not in self.hidden) if self.hidden else members
 
-    def __iter__(self) -> Iterator[Operation]:
-        return (self.operation(number, at) for number in self.blocks for *_, at in self.members(number))
+    def __iter__(self) -> Iterator[CommandRecord]:
+        return (self.record(number, at) for number in self.blocks for *_, at in self.members(number))
 
     def lowest_index(self) -> int:
         """0 if it is empty. Hidden operations count."""
@@ -230,7 +230,7 @@ class Archive:
         self.blocks[self.first], self.skipped, self._front = new, 0, _spread(head)
         self._heads.pop(self.first, None)
         self._records.pop(self.first, None)
-        return new.term - old.term
+        return new.hash - old.hash
 
 
 def _summarize(block: Block, head: Head) -> None:

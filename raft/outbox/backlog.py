@@ -8,9 +8,10 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from operator import attrgetter
 
-from .operation import Operation, OperationState
+from ..core.command_state import CommandState
+from .record import CommandRecord
 
-OUTCOME_OPEN = frozenset({OperationState.DISPATCHED, OperationState.IN_DOUBT})
+OUTCOME_OPEN = frozenset({CommandState.DISPATCHED, CommandState.IN_DOUBT})
 
 
 @dataclass(slots=True)
@@ -21,24 +22,26 @@ class Backlog:
     """Of the commands that are not scheduled."""
     scheduled: int = 0
     scheduled_bytes: int = 0
-    attempted: dict[int, Operation] = field(default_factory=dict)
+    attempted: dict[int, CommandRecord] = field(default_factory=dict)
     """The commands that are dispatched or in doubt, by index."""
 
-    def count(self, operation: Operation, sign: int) -> None:
+    def count(self, command: CommandRecord, sign: int) -> None:
         """Add an unfinished operation to the totals, or with a ``sign`` of -1 remove it."""
-        if operation.not_before_ns > operation.submitted_ns:
+        if command.not_before_ns > command.submitted_ns:
             self.scheduled += sign
-            self.scheduled_bytes += sign * len(operation.payload)
+            self.scheduled_bytes += sign * len(command.payload)
         else:
-            self.payload_bytes += sign * len(operation.payload)
+            self.payload_bytes += sign * len(command.payload)
 
-    def track(self, operation: Operation) -> None:
+    def track(self, command: CommandRecord) -> None:
         """Call after the operation's state has changed."""
-        if operation.state in OUTCOME_OPEN:
-            self.attempted[operation.index] = operation
+        if command.state in OUTCOME_OPEN:
+            self.attempted[command.index] = command
         else:
-            self.attempted.pop(operation.index, None)
+            self.attempted.pop(command.index, None)
 
-    def in_state(self, state: OperationState) -> list[Operation]:
+    def in_state(self, state: CommandState) -> list[CommandRecord]:
         """Those of ``attempted`` that are in this state, in place order."""
-        return sorted([each for each in self.attempted.values() if each.state is state], key=attrgetter("place"))
+        return sorted(
+            [each for each in self.attempted.values() if each.state is state], key=attrgetter("lane_position")
+        )

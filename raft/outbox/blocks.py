@@ -15,9 +15,10 @@ from typing import Any, NamedTuple
 import google_crc32c
 import msgspec
 
+from ..core.command_state import CommandState
 from ..core.contents import REPAIR_VOLUME, Volume
 from ..core.errors import StorageCorrupt
-from .operation import HistoryRow, Operation, OperationState, OperationWithMetadata, as_stored
+from .record import CommandRecord, HistoryRow, RecordWithMetadata, as_stored
 
 
 class Run(msgspec.Struct, array_like=True, gc=False):
@@ -26,7 +27,7 @@ class Run(msgspec.Struct, array_like=True, gc=False):
     length: int
     resource: str
     effect: str
-    state: OperationState
+    state: CommandState
     term: int
     submitted_ns: int
     finished_ns: int
@@ -48,21 +49,21 @@ _decode_head = msgspec.msgpack.Decoder(Head).decode
 _decode_body = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 _decode_compact = msgspec.msgpack.Decoder(tuple[str, bytes, bytes]).decode
 _decode_rows = msgspec.msgpack.Decoder(list[HistoryRow]).decode
-_decode_full = msgspec.msgpack.Decoder(OperationWithMetadata).decode
+_decode_full = msgspec.msgpack.Decoder(RecordWithMetadata).decode
 _shared = attrgetter("rows", "submitted_ns", "term", "effect")
 """Never equal for expanded operations, whose first row has their own index."""
 
 
-def encode_block(operations: list[Operation]) -> tuple[Head, bytes]:
+def encode_block(commands: list[CommandRecord]) -> tuple[Head, bytes]:
     runs = []
     records: list[Any] = []
-    for (rows, submitted_ns, term, effect), group in groupby(operations, _shared):
+    for (rows, submitted_ns, term, effect), group in groupby(commands, _shared):
         run = list(group)
         first = run[0]
         records += run if first.stored_digest else [(each.lane, each.payload, each.result) for each in run]
         shared = msgspec.Raw(_encode([] if first.stored_digest else rows))
         runs.append(Run(len(run), first.resource, effect, first.state, term, submitted_ns, first.finished_ns, shared))
-    head = Head([each.operation_id for each in operations], [each.index for each in operations], runs)
+    head = Head([each.operation_id for each in commands], [each.index for each in commands], runs)
     return head, _pack(head, records)
 
 
@@ -79,19 +80,19 @@ def _pack(head: Head, records: list[Any]) -> bytes:
     return _HEADER.pack(len(front), google_crc32c.value(front), len(body), google_crc32c.value(body)) + front + body
 
 
-def decode_operation(operation_id: str, index: int, run: Run, record: msgspec.Raw) -> Operation:
+def decode_record(operation_id: str, index: int, run: Run, record: msgspec.Raw) -> CommandRecord:
     rows = _decode_rows(run.rows)
     if not rows:
         return as_stored(_decode_full(record))
     lane, payload, result = _decode_compact(record)
-    return Operation(
+    return CommandRecord(
         *(operation_id, run.resource, run.effect, lane, payload, b"", index, run.term, run.submitted_ns, run.state),
         attempt=1,
         token=rows[-1].token,
         result=result,
         finished_ns=run.finished_ns,
         rows=rows,
-        place=index,
+        lane_position=index,
     )
 
 
@@ -101,7 +102,7 @@ class Block:
     __slots__ = ("header", "indexes", "offset", "size", "states", "volume")
     indexes: Sequence[int]
     """Its operations' indexes, sorted."""
-    states: tuple[OperationState, ...]
+    states: tuple[CommandState, ...]
 
     def __init__(self, volume: Volume, offset: int) -> None:
         self.volume = volume
@@ -113,7 +114,7 @@ class Block:
             raise self._damaged("length")
 
     @property
-    def term(self) -> int:
+    def hash(self) -> int:
         """Its term in the state digest."""
         return int(google_crc32c.value(self.header)) ** 2
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections import deque
 from typing import TypeVar
 
+from ..core.command_state import CommandState
 from ..core.entry import Entry
 from ..core.token import FencingToken
-from .operation import FINAL, TERMINAL, HistoryRow, Operation, OperationState
+from .record import FINAL, TERMINAL, CommandRecord, HistoryRow
 from .state import ActivationRecord, ElectionRecord, OutboxState
-from .state_digest import counters_term, course_term, kept_row_term, operation_terms, record_term, sum_of
+from .state_digest import command_hash_sum, counters_hash, kept_row_hash, record_hash, schedule_hash, sum_of
 
 HISTORY_ROWS_MAX = 128
 """History rows kept per operation: the first and the most recent."""
@@ -17,7 +18,7 @@ HISTORY_ROWS_MAX = 128
 FENCED = "fenced"
 """The ``raft.ports.Guarantee`` under which no earlier leader's attempt can arrive after a claim."""
 
-_DEAD = OperationState.DEAD
+_DEAD = CommandState.DEAD
 _R = TypeVar("_R", ActivationRecord, ElectionRecord)
 
 
@@ -38,80 +39,80 @@ def is_fenced(state: OutboxState, resource: str) -> bool:
     return active is not None and active.guarantee == FENCED
 
 
-def is_certainly_unapplied(state: OutboxState, entry: Entry, operation: Operation) -> bool:
+def is_certainly_unapplied(state: OutboxState, entry: Entry, command: CommandRecord) -> bool:
     """Whether no recorded attempt was or can still be applied, given that the last one has ended.
 
     At a fenced resource, a definite answer to the current leader also settles attempts lost with earlier leaders: none
     can arrive after the claim, and one that arrived before would have been recognised.
     """
-    if operation.unsure or not operation.lost:
-        return not operation.unsure
-    token = operation.token
-    return is_fenced(state, operation.resource) and token is not None and token.term == entry.term
+    if command.maybe_applied or not command.lost_attempts:
+        return not command.maybe_applied
+    token = command.token
+    return is_fenced(state, command.resource) and token is not None and token.term == entry.term
 
 
 def remember(state: OutboxState, records: deque[_R], record: _R) -> None:
-    terms = state.terms + record_term(record)
+    hash_sum = state.hash_sum + record_hash(record)
     if len(records) == records.maxlen:
-        terms -= record_term(records[0])
-    state.terms = sum_of(terms)
+        hash_sum -= record_hash(records[0])
+    state.hash_sum = sum_of(hash_sum)
     records.append(record)
 
 
-def begin_change(state: OutboxState, operation: Operation) -> None:
+def begin_change(state: OutboxState, command: CommandRecord) -> None:
     """Call before changing an operation's fields, and :func:`finish_change` afterwards."""
     if state.captures.active:
-        state.captures.keep(operation)
-    expand(state, operation)
-    state.terms -= counters_term(operation) + course_term(operation)
+        state.captures.keep(command)
+    expand(state, command)
+    state.hash_sum -= counters_hash(command) + schedule_hash(command)
 
 
-def expand(state: OutboxState, operation: Operation) -> None:
+def expand(state: OutboxState, command: CommandRecord) -> None:
     """Give a compact operation its own history and digest terms."""
-    if not operation.stored_digest:
-        operation.rows, operation.stored_digest = operation.history, operation.digest
-        state.terms += operation_terms(operation)
+    if not command.stored_digest:
+        command.rows, command.stored_digest = command.history, command.digest
+        state.hash_sum += command_hash_sum(command)
 
 
 def finish_change(
     state: OutboxState,
     entry: Entry,
-    operation: Operation,
-    after: OperationState,
+    command: CommandRecord,
+    after: CommandState,
     attempt: int,
     token: FencingToken | None,
     note: str,
 ) -> None:
     """Move the operation to ``after``, with a history row."""
-    counts, before = state.counts[operation.resource], operation.state
+    counts, before = state.counts[command.resource], command.state
     counts[before] -= 1
     counts[after] += 1
-    operation.state = after
-    backlog = state.backlogs[operation.resource]
-    backlog.count(operation, (before in TERMINAL) - (after in TERMINAL))
-    backlog.track(operation)
-    operation.rows.append(HistoryRow(entry.index, entry.time_ns, after, attempt, token, note))
-    state.terms += counters_term(operation) + course_term(operation)
-    state.terms = sum_of(state.terms + kept_row_term(operation, operation.rows[-1]))
-    trim_history(state, [operation])
+    command.state = after
+    backlog = state.backlogs[command.resource]
+    backlog.count(command, (before in TERMINAL) - (after in TERMINAL))
+    backlog.track(command)
+    command.rows.append(HistoryRow(entry.index, entry.time_ns, after, attempt, token, note))
+    state.hash_sum += counters_hash(command) + schedule_hash(command)
+    state.hash_sum = sum_of(state.hash_sum + kept_row_hash(command, command.rows[-1]))
+    trim_history(state, [command])
     if after in TERMINAL:
-        _end(state, entry, operation, before)
+        _end(state, entry, command, before)
 
 
-def _end(state: OutboxState, entry: Entry, operation: Operation, before: OperationState) -> None:
+def _end(state: OutboxState, entry: Entry, command: CommandRecord, before: CommandState) -> None:
     """Move a newly terminal operation out of the pending or dead table."""
-    operation.finished_ns = entry.time_ns
+    command.finished_ns = entry.time_ns
     table = state.dead if before is _DEAD else state.pending
-    del table[operation.resource][operation.index]
-    if operation.state is _DEAD:
-        state.dead[operation.resource][operation.index] = operation
-    elif operation.state in FINAL:
-        state.ended.append(operation)
+    del table[command.resource][command.index]
+    if command.state is _DEAD:
+        state.dead[command.resource][command.index] = command
+    elif command.state in FINAL:
+        state.ended.append(command)
 
 
-def trim_history(state: OutboxState, operations: list[Operation]) -> None:
-    for operation in operations:
-        if len(operation.rows) > HISTORY_ROWS_MAX:
-            gone = slice(1, len(operation.rows) - HISTORY_ROWS_MAX + 1)
-            state.terms = sum_of(state.terms - sum([kept_row_term(operation, row) for row in operation.rows[gone]]))
-            del operation.rows[gone]
+def trim_history(state: OutboxState, commands: list[CommandRecord]) -> None:
+    for command in commands:
+        if len(command.rows) > HISTORY_ROWS_MAX:
+            gone = slice(1, len(command.rows) - HISTORY_ROWS_MAX + 1)
+            state.hash_sum = sum_of(state.hash_sum - sum([kept_row_hash(command, row) for row in command.rows[gone]]))
+            del command.rows[gone]

@@ -10,28 +10,28 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from .operation import Operation
-from .tables import INDEX_BITS, OperationsByIndex
+from .record import CommandRecord
+from .tables import INDEX_BITS, RecordsByIndex
 
 
-def record_of(operation: Operation) -> Operation:
+def record_of(command: CommandRecord) -> CommandRecord:
     """A copy. The history is the only mutable field."""
-    return replace(operation, rows=operation.rows[:])
+    return replace(command, rows=command.rows[:])
 
 
 class Capture:
     __slots__ = ("drawn", "ended", "kept", "last_index", "parts")
 
-    def __init__(self, by_index: OperationsByIndex, last_applied: int) -> None:
+    def __init__(self, by_index: RecordsByIndex, last_applied: int) -> None:
         self.parts = dict(by_index.parts)
         self.last_index = last_applied
-        self.kept: dict[int, Operation] = {}
+        self.kept: dict[int, CommandRecord] = {}
         """The originals of unread operations that have changed, by index."""
         self.drawn = 0
         """The index of the last operation read. Written by the reader, read by the machine."""
         self.ended = False
 
-    def records(self) -> Iterator[Operation]:
+    def records(self) -> Iterator[CommandRecord]:
         kept = self.kept
         for number, part in self.parts.items():
             # In this order: an operation is in ``kept`` before it leaves its part.
@@ -55,15 +55,15 @@ class Captures:
         self.active: list[Capture] = []
         """Checked before every change, and usually empty."""
 
-    def take(self, by_index: OperationsByIndex, last_applied: int) -> Capture:
+    def take(self, by_index: RecordsByIndex, last_applied: int) -> Capture:
         capture = Capture(by_index, last_applied)
         self.active = [each for each in self.active if not each.ended]
         self.active.append(capture)
         return capture
 
-    def keep(self, operation: Operation) -> None:
+    def keep(self, command: CommandRecord) -> None:
         """Copy an operation that is about to change, for each capture that has yet to read it."""
-        index = operation.index
+        index = command.index
         ended = False
         for capture in self.active:
             if capture.ended:
@@ -71,6 +71,6 @@ class Captures:
             elif index not in capture.parts.get(index >> INDEX_BITS, ()):
                 continue  # It was not resident, and may have come back from the archive for a redrive.
             elif capture.drawn < index <= capture.last_index and index not in capture.kept:
-                capture.kept[index] = record_of(operation)
+                capture.kept[index] = record_of(command)
         if ended:
             self.active = [each for each in self.active if not each.ended]

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from ..core.entry import Entry, EntryKind
 from .codec import DISPATCH
 from .lifecycle import SubmitResult
-from .operation import AT_REST, Operation
+from .record import AT_REST, CommandRecord
 
 
 class Changes(NamedTuple):
@@ -15,9 +15,9 @@ class Changes(NamedTuple):
 
     submitted: int
     """The number of new commands."""
-    changed: list[tuple[int, list[Operation]]]
+    changed: list[tuple[int, list[CommandRecord]]]
     """The type of each other entry but dispatches, and the operations that it changed, all of one resource."""
-    settled: list[Operation]
+    settled: list[CommandRecord]
     """Those that finished or went in doubt, each once."""
 
 

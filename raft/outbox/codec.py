@@ -112,7 +112,7 @@ class OutcomeRow(NamedTuple):
     index: int  # type: ignore[assignment]  # shadows tuple.index
     attempt: int
     verdict: int
-    """A :class:`Verdict`."""
+    """A :class:`AttemptVerdict`."""
     result: bytes
     error: str
     next_try_ns: int

@@ -15,17 +15,18 @@ from collections.abc import Iterator
 
 import msgspec
 
+from ..core.command_state import CommandState
 from ..core.entry import Entry
 from ..core.on_end import FOLLOW_UP_PREFIX, is_follow_up_id
 from ..values import InvalidValue, parse
 from .bookkeeping import HISTORY_ROWS_MAX
 from .codec import PAYLOAD_BYTES_MAX, Definitions, Enqueue, digest_fields
 from .lifecycle import SubmitResult
-from .operation import AT_REST, HistoryRow, Operation, OperationState, attach_metadata
+from .record import AT_REST, CommandRecord, HistoryRow, attach_metadata
 from .state import FollowUp, OutboxState
-from .state_digest import follow_up_term, operation_terms, sum_of
+from .state_digest import command_hash_sum, follow_up_hash, sum_of
 
-_LAST_ENDINGS = (OperationState.SUCCEEDED, OperationState.CANCELLED)
+_LAST_ENDINGS = (CommandState.SUCCEEDED, CommandState.CANCELLED)
 """No other ending can follow these."""
 
 
@@ -39,101 +40,101 @@ def apply_definitions(state: OutboxState, entry: Entry, definitions: Definitions
         state.incarnations.append((entry.index, definitions.incarnation))
 
 
-def create_follow_ups(state: OutboxState, entry: Entry, changed: list[Operation]) -> None:
+def create_follow_ups(state: OutboxState, entry: Entry, changed: list[CommandRecord]) -> None:
     """Called with the operations that an entry has changed."""
-    for operation in dict.fromkeys(changed):
-        on_end = state.on_end.get((operation.resource, operation.effect))
-        if on_end is None or operation.state not in on_end.states:
+    for command in dict.fromkeys(changed):
+        on_end = state.on_end.get((command.resource, command.effect))
+        if on_end is None or command.state not in on_end.states:
             continue
-        if operation.rows[-2].state == operation.state:
+        if command.rows[-2].state == command.state:
             continue  # For example a dead letter that was marked as uncertain.
         follow_up = FollowUp(
-            id=_id_of(state, operation, operation.rows[-1]),
+            id=_id_of(state, command, command.rows[-1]),
             resource=on_end.resource,
             effect=on_end.effect,
-            lane=_lane_of(operation),
+            lane=_lane_of(command),
             term=entry.term,
             time_ns=entry.time_ns,
-            command_id=operation.operation_id,
-            command_resource=operation.resource,
-            command_effect=operation.effect,
-            state=operation.state,
-            result=operation.result,
-            error=operation.error,
-            request=operation.payload,
-            metadata=dict(sorted(operation.metadata.items())),
+            command_id=command.operation_id,
+            command_resource=command.resource,
+            command_effect=command.effect,
+            state=command.state,
+            result=command.result,
+            error=command.error,
+            request=command.payload,
+            metadata=dict(sorted(command.metadata.items())),
         )
         state.follow_ups[follow_up.id] = follow_up
-        state.terms = sum_of(state.terms + follow_up_term(follow_up))
+        state.hash_sum = sum_of(state.hash_sum + follow_up_hash(follow_up))
 
 
 def apply_enqueue(state: OutboxState, entry: Entry, enqueue: Enqueue) -> SubmitResult | None:
     if not state.follow_ups:
         return None
     _, follow_up = state.follow_ups.popitem(last=False)
-    operation = command_of(follow_up, entry.index)
-    while operation.operation_id in state.operations:
-        operation.operation_id += "+"  # Nodes refuse such ids from clients, but those of earlier versions did not.
-    state.terms = sum_of(state.terms - follow_up_term(follow_up) + operation_terms(operation))
-    state.place_operation(operation)
-    return SubmitResult(operation, False, False)
+    command = command_of(follow_up, entry.index)
+    while command.operation_id in state.commands:
+        command.operation_id += "+"  # Nodes refuse such ids from clients, but those of earlier versions did not.
+    state.hash_sum = sum_of(state.hash_sum - follow_up_hash(follow_up) + command_hash_sum(command))
+    state.place_record(command)
+    return SubmitResult(command, False, False)
 
 
-def command_of(follow_up: FollowUp, index: int = 0) -> Operation:
+def command_of(follow_up: FollowUp, index: int = 0) -> CommandRecord:
     """The follow-up as a command. Its index is 0 while it is in the queue.
 
     It has the term and time of the ending. So if it was in the queue of a backup, it counts as a command that the
     earlier incarnation may have executed.
     """
     fields = follow_up.resource, follow_up.effect, follow_up.lane, _payload_of(follow_up)
-    operation = Operation(
+    command = CommandRecord(
         follow_up.id,
         *fields,
         digest_fields(*fields),
         index,
         follow_up.term,
         follow_up.time_ns,
-        rows=[HistoryRow(index, follow_up.time_ns, OperationState.COMMITTED, 0, None, "")],
-        place=index,
+        rows=[HistoryRow(index, follow_up.time_ns, CommandState.COMMITTED, 0, None, "")],
+        lane_position=index,
     )
-    return attach_metadata(operation, follow_up.metadata)
+    return attach_metadata(command, follow_up.metadata)
 
 
-def find_command(state: OutboxState, operation_id: str) -> Operation | None:
+def find_command(state: OutboxState, operation_id: str) -> CommandRecord | None:
     """The command with this id, for display. It may be a follow-up that has no index yet."""
     follow_up = state.follow_ups.get(operation_id)
-    return state.operations.get(operation_id) if follow_up is None else command_of(follow_up)
+    return state.commands.get(operation_id) if follow_up is None else command_of(follow_up)
 
 
-def follow_ups_of(state: OutboxState, operation: Operation) -> Iterator[tuple[HistoryRow, Operation]]:
+def follow_ups_of(state: OutboxState, command: CommandRecord) -> Iterator[tuple[HistoryRow, CommandRecord]]:
     """Each ending in the operation's history that has a remembered follow-up, with that follow-up."""
-    for row in operation.rows if state.incarnations else ():
-        if row.state in AT_REST and (found := find_command(state, _id_of(state, operation, row))):
+    for row in command.rows if state.incarnations else ():
+        if row.state in AT_REST and (found := find_command(state, _id_of(state, command, row))):
             yield row, found
 
 
-def origin_of(operation: Operation) -> str | None:
+def origin_of(command: CommandRecord) -> str | None:
     """If the operation is a follow-up, the id of the command whose ending it reports."""
-    if not is_follow_up_id(operation.operation_id):
+    if not is_follow_up_id(command.operation_id):
         return None
     try:
-        return msgspec.json.decode(operation.payload, type=_Origin).command_id
+        return msgspec.json.decode(command.payload, type=_Origin).command_id
     except (msgspec.DecodeError, UnicodeError, RecursionError):
         return None  # A client of an earlier version has used such an id.
 
 
-def _id_of(state: OutboxState, operation: Operation, ending: HistoryRow) -> str:
+def _id_of(state: OutboxState, command: CommandRecord, ending: HistoryRow) -> str:
     """Indexes repeat after a restore, so the incarnation is part of the id. The time makes it hard to predict."""
     incarnation = next((number for since, number in reversed(state.incarnations) if since < ending.index), 0)
-    text = f"{incarnation}:{ending.index}:{ending.time_ns}:{operation.operation_id}"
+    text = f"{incarnation}:{ending.index}:{ending.time_ns}:{command.operation_id}"
     return FOLLOW_UP_PREFIX + hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
 
 
-def _lane_of(operation: Operation) -> str:
+def _lane_of(command: CommandRecord) -> str:
     """A lane keeps the endings of one command in order. Resources store a row per lane, so an only ending has none."""
-    earlier = operation.rows[:-1]
-    ended_before = len(operation.rows) >= HISTORY_ROWS_MAX or any(row.state in AT_REST for row in earlier)
-    return FOLLOW_UP_PREFIX + operation.operation_id if ended_before or operation.state not in _LAST_ENDINGS else ""
+    earlier = command.rows[:-1]
+    ended_before = len(command.rows) >= HISTORY_ROWS_MAX or any(row.state in AT_REST for row in earlier)
+    return FOLLOW_UP_PREFIX + command.operation_id if ended_before or command.state not in _LAST_ENDINGS else ""
 
 
 def _payload_of(follow_up: FollowUp) -> bytes:

@@ -7,30 +7,31 @@ from itertools import pairwise
 from operator import attrgetter
 from typing import NamedTuple, TypeVar
 
+from ..core.command_state import CommandState
 from ..core.token import FencingToken
 from .backlog import Backlog
 from .codec import Retention
-from .operation import FINAL, TERMINAL, HistoryRow, Operation, OperationState
+from .record import FINAL, TERMINAL, CommandRecord, HistoryRow
 from .retention import COUNT_AGE_NS
 from .state import OutboxState
-from .state_digest import operation_terms, other_terms, sum_of
+from .state_digest import command_hash_sum, other_hash_sum, sum_of
 from .transitions import ARROWS
 
 
-class OperationView(NamedTuple):
+class RecordView(NamedTuple):
     """An immutable copy of an operation."""
 
     identity: tuple[str, str, str, str, bytes, bytes, int, int, int]
     history: tuple[HistoryRow, ...]
-    state: OperationState
+    state: CommandState
     attempt: int
     failures: int
-    lost: int
+    lost_attempts: int
     token: FencingToken | None
     result: bytes
     error: str
     finished_ns: int
-    place: int = 0
+    lane_position: int = 0
 
 
 class View(NamedTuple):
@@ -39,7 +40,7 @@ class View(NamedTuple):
     last_applied: int
     cluster_time_ns: int
     tokens: dict[str, FencingToken]
-    operations: dict[str, OperationView]
+    commands: dict[str, RecordView]
     dispatchable_from_ns: dict[str, int]
     """Not-before times by operation id."""
     retention: Retention
@@ -52,8 +53,8 @@ def view(state: OutboxState) -> View:
         state.last_applied,
         state.cluster_time_ns,
         {resource: activation.token for resource, activation in state.tokens.items()},
-        {operation_id: _view(operation) for operation_id, operation in state.operations.items()},
-        {operation_id: each.not_before_ns for operation_id, each in state.operations.items() if each.not_before_ns},
+        {operation_id: _view(command) for operation_id, command in state.commands.items()},
+        {operation_id: each.not_before_ns for operation_id, each in state.commands.items() if each.not_before_ns},
         state.retention,
         len(state.ended) + state.archive.count,
     )
@@ -62,11 +63,11 @@ def view(state: OutboxState) -> View:
 _identity = attrgetter(
     "operation_id", "resource", "effect", "lane", "payload", "digest", "index", "term", "submitted_ns"
 )
-_progress = attrgetter(*OperationView._fields[2:])
+_progress = attrgetter(*RecordView._fields[2:])
 
 
-def _view(operation: Operation) -> OperationView:
-    return OperationView(_identity(operation), tuple(operation.history), *_progress(operation))
+def _view(command: CommandRecord) -> RecordView:
+    return RecordView(_identity(command), tuple(command.history), *_progress(command))
 
 
 def check(state: OutboxState) -> None:
@@ -91,12 +92,12 @@ def violations(state: OutboxState) -> Iterator[str]:
     archived = list(state.archive)
     yield from _index_violations(state, archived)
     yield from _archive_violations(state, archived)
-    for operation in [*state.by_id.values(), *archived]:
-        for what in _operation_violations(state, operation):
-            yield f"operation {operation.operation_id!r}: {what}"
+    for command in [*state.by_id.values(), *archived]:
+        for what in _record_violations(state, command):
+            yield f"operation {command.operation_id!r}: {what}"
 
 
-def _archive_violations(state: OutboxState, archived: list[Operation]) -> Iterator[str]:
+def _archive_violations(state: OutboxState, archived: list[CommandRecord]) -> Iterator[str]:
     hidden = state.archive.hidden
     if len(archived) + len(hidden) != state.archive.count:
         yield f"{len(archived)} operations are archived, but the count is {state.archive.count}"
@@ -105,38 +106,38 @@ def _archive_violations(state: OutboxState, archived: list[Operation]) -> Iterat
         != state.archive.lowest_index()
     ):
         yield "the lowest archived index is wrong"
-    for operation in archived:
-        found = state.operations.get(operation.operation_id)
-        if operation.state not in FINAL:
-            yield f"operation {operation.operation_id!r} is archived while it is {operation.state}"
-        if found is None or found.index != operation.index:
-            yield f"archived operation {operation.operation_id!r} is not found by its id"
+    for command in archived:
+        found = state.commands.get(command.operation_id)
+        if command.state not in FINAL:
+            yield f"operation {command.operation_id!r} is archived while it is {command.state}"
+        if found is None or found.index != command.index:
+            yield f"archived operation {command.operation_id!r} is not found by its id"
 
 
-def _index_violations(state: OutboxState, archived: list[Operation]) -> Iterator[str]:
+def _index_violations(state: OutboxState, archived: list[CommandRecord]) -> Iterator[str]:
     """The lookup tables must match the operations, from which a restore rebuilds them."""
     in_order = list(state.by_id.values())
     if state.level < 3 and (state.on_end or state.follow_ups):
         yield "follow-ups below feature level 3"
-    if [operation.index for operation in in_order] != sorted({operation.index for operation in in_order}):
+    if [command.index for command in in_order] != sorted({command.index for command in in_order}):
         yield "operations are not in log order, or two share an index"
-    if {operation.index: operation for operation in in_order} != state.by_index:
+    if {command.index: command for command in in_order} != state.by_index:
         yield "by_index does not agree with operations"
     if in_order != state.in_order:
         yield "in_order does not agree with operations"
     pending: dict[str, list[int]] = {}
-    dead: dict[str, dict[int, Operation]] = {}
-    counts: dict[str, dict[OperationState, int]] = {}
-    for operation in in_order + archived:
-        indexes = pending.setdefault(operation.resource, [])
-        letters = dead.setdefault(operation.resource, {})
-        counts.setdefault(operation.resource, dict.fromkeys(OperationState, 0))[operation.state] += 1
-        if operation.state not in TERMINAL:
-            indexes.append(operation.index)
-        elif operation.state is OperationState.DEAD:
-            letters[operation.index] = operation
+    dead: dict[str, dict[int, CommandRecord]] = {}
+    counts: dict[str, dict[CommandState, int]] = {}
+    for command in in_order + archived:
+        indexes = pending.setdefault(command.resource, [])
+        letters = dead.setdefault(command.resource, {})
+        counts.setdefault(command.resource, dict.fromkeys(CommandState, 0))[command.state] += 1
+        if command.state not in TERMINAL:
+            indexes.append(command.index)
+        elif command.state is CommandState.DEAD:
+            letters[command.index] = command
     for indexes in pending.values():
-        indexes.sort(key=lambda index: state.by_index[index].place)
+        indexes.sort(key=lambda index: state.by_index[index].lane_position)
     if {name: list(each) for name, each in _filled(state.pending)} != dict(_filled(pending)):
         yield "pending does not agree with operations"
     for name, backlog in state.backlogs.items():
@@ -155,11 +156,13 @@ def _index_violations(state: OutboxState, archived: list[Operation]) -> Iterator
         yield "ended is not sorted by finish time"
     if {name: each for name, each in state.counts.items() if any(each.values())} != counts:
         yield f"counts are {state.counts}, and counting gives {counts}"
-    for operation_id, operation in state.by_id.items():
-        if operation.operation_id != operation_id:
-            yield f"operation {operation.operation_id!r} is stored under {operation_id!r}"
-    blocks = sum([block.term for block in state.archive.blocks.values()])
-    if state.terms != sum_of(other_terms(state) + blocks + sum([operation_terms(operation) for operation in in_order])):
+    for operation_id, command in state.by_id.items():
+        if command.operation_id != operation_id:
+            yield f"operation {command.operation_id!r} is stored under {operation_id!r}"
+    blocks = sum([block.hash for block in state.archive.blocks.values()])
+    if state.hash_sum != sum_of(
+        other_hash_sum(state) + blocks + sum([command_hash_sum(command) for command in in_order])
+    ):
         yield "the sum of terms differs from the recomputed sum"
 
 
@@ -170,45 +173,45 @@ def _filled(tables: dict[str, _T]) -> Iterator[tuple[str, _T]]:
     return ((name, table) for name, table in tables.items() if table)
 
 
-def _operation_violations(state: OutboxState, operation: Operation) -> Iterator[str]:
-    finished = operation.state in TERMINAL
-    active = state.tokens.get(operation.resource)
-    if finished != bool(operation.finished_ns):
-        yield f"{operation.state} with finished_ns {operation.finished_ns}"
-    if operation.state is OperationState.SUCCEEDED and operation.error:
+def _record_violations(state: OutboxState, command: CommandRecord) -> Iterator[str]:
+    finished = command.state in TERMINAL
+    active = state.tokens.get(command.resource)
+    if finished != bool(command.finished_ns):
+        yield f"{command.state} with finished_ns {command.finished_ns}"
+    if command.state is CommandState.SUCCEEDED and command.error:
         yield "succeeded with an error"
-    if operation.state is not OperationState.SUCCEEDED and operation.result:
-        yield f"{operation.state} with a result"
-    if operation.state is OperationState.DISPATCHED:
-        if operation.token is None or operation.attempt < 1:
+    if command.state is not CommandState.SUCCEEDED and command.result:
+        yield f"{command.state} with a result"
+    if command.state is CommandState.DISPATCHED:
+        if command.token is None or command.attempt < 1:
             yield "dispatched without token or attempt"
-        elif active is not None and operation.token < active.token:
+        elif active is not None and command.token < active.token:
             # Activation takes over everything of a lower token, at once (docs/lifecycle.md).
-            yield f"dispatched under {operation.token} while {active.token} is active"
-    if operation.state is OperationState.CANCELLED and not operation.cancel_ns:
+            yield f"dispatched under {command.token} while {active.token} is active"
+    if command.state is CommandState.CANCELLED and not command.cancel_ns:
         yield "cancelled without a request"
-    if operation.state is OperationState.DEAD and not operation.error:
+    if command.state is CommandState.DEAD and not command.error:
         yield "dead without a reason"
-    if not operation.index <= operation.place <= state.last_applied:
-        yield f"index {operation.index} and place {operation.place}"
-    if operation.next_try_ns and operation.state is not OperationState.RETRY_WAIT:
-        yield f"{operation.state} with a time for its next try"
-    if operation.failures + operation.lost > operation.attempt:
-        yield f"{operation.failures} failed and {operation.lost} lost of {operation.attempt} attempts"
-    yield from _history_violations(state, operation)
+    if not command.index <= command.lane_position <= state.last_applied:
+        yield f"index {command.index} and place {command.lane_position}"
+    if command.next_try_ns and command.state is not CommandState.RETRY_WAIT:
+        yield f"{command.state} with a time for its next try"
+    if command.failures + command.lost_attempts > command.attempt:
+        yield f"{command.failures} failed and {command.lost_attempts} lost of {command.attempt} attempts"
+    yield from _history_violations(state, command)
 
 
-def _history_violations(state: OutboxState, operation: Operation) -> Iterator[str]:
-    history = operation.history
+def _history_violations(state: OutboxState, command: CommandRecord) -> Iterator[str]:
+    history = command.history
     first, last = history[0], history[-1]
     if (first.index, first.state, first.time_ns) != (
-        operation.index,
-        OperationState.COMMITTED,
-        operation.submitted_ns,
+        command.index,
+        CommandState.COMMITTED,
+        command.submitted_ns,
     ):
         yield "its history does not start with its commit"
-    if last.state != operation.state:
-        yield f"{operation.state}, and its history ends with {last.state}"
+    if last.state != command.state:
+        yield f"{command.state}, and its history ends with {last.state}"
     if last.index > state.last_applied or last.time_ns > state.cluster_time_ns:
         yield "its history runs ahead of what was applied"
     for number, (row, following) in enumerate(pairwise(history)):
@@ -230,16 +233,16 @@ def step_violations(before: View, after: View) -> Iterator[str]:
     for resource, token in before.tokens.items():
         if resource not in after.tokens or after.tokens[resource] < token:
             yield f"the active token of {resource} went down from {token}"
-    if len(after.operations) > len(before.operations) + 1:
+    if len(after.commands) > len(before.commands) + 1:
         yield "one entry made more than one operation"
-    for operation_id, old in before.operations.items():
-        new = after.operations.get(operation_id)
+    for operation_id, old in before.commands.items():
+        new = after.commands.get(operation_id)
         if new is None:
             if not _may_be_forgotten(old, before, after):
                 yield f"operation {operation_id!r} is gone"
             continue
         not_before_ns = before.dispatchable_from_ns.get(operation_id, 0)
-        dispatched = new.state is OperationState.DISPATCHED and new.attempt > old.attempt
+        dispatched = new.state is CommandState.DISPATCHED and new.attempt > old.attempt
         if dispatched and after.cluster_time_ns < not_before_ns:
             yield f"operation {operation_id!r}: dispatched before its time"
         if new is not old and new != old:
@@ -247,7 +250,7 @@ def step_violations(before: View, after: View) -> Iterator[str]:
                 yield f"operation {operation_id!r}: {what}"
 
 
-def _may_be_forgotten(old: OperationView, before: View, after: View) -> bool:
+def _may_be_forgotten(old: RecordView, before: View, after: View) -> bool:
     """Whether the retention allows it. The count limit is checked against the state before the step."""
     window_ns, ended_max = after.retention
     age_ns = after.cluster_time_ns - old.finished_ns
@@ -255,20 +258,20 @@ def _may_be_forgotten(old: OperationView, before: View, after: View) -> bool:
     return old.state in FINAL and bool((window_ns and age_ns >= window_ns) or many)
 
 
-def _change_violations(old: OperationView, new: OperationView, index: int) -> Iterator[str]:
-    redriven = new.place != old.place
-    if old.state in FINAL and not (redriven and old.state is OperationState.FAILED):
+def _change_violations(old: RecordView, new: RecordView, index: int) -> Iterator[str]:
+    redriven = new.lane_position != old.lane_position
+    if old.state in FINAL and not (redriven and old.state is CommandState.FAILED):
         yield f"changed after it was {old.state}"
     if new.identity != old.identity:
         yield "its identity changed"
-    if redriven and (old.state not in TERMINAL or (new.state, new.place) != (OperationState.COMMITTED, index)):
-        yield f"its place went from {old.place} to {new.place}, and it from {old.state} to {new.state}"
-    counted_less = new.failures < old.failures or new.lost < old.lost
+    if redriven and (old.state not in TERMINAL or (new.state, new.lane_position) != (CommandState.COMMITTED, index)):
+        yield f"its place went from {old.lane_position} to {new.lane_position}, and it from {old.state} to {new.state}"
+    counted_less = new.failures < old.failures or new.lost_attempts < old.lost_attempts
     if new.attempt < old.attempt or (counted_less and not redriven):
         yield "an attempt was taken back"
     if old.token is not None and (new.token is None or new.token < old.token):
         yield f"its token went down from {old.token} to {new.token}"
-    if new.state is OperationState.DISPATCHED and old.state is OperationState.DISPATCHED and new.token != old.token:
+    if new.state is CommandState.DISPATCHED and old.state is CommandState.DISPATCHED and new.token != old.token:
         yield "dispatched again while under way"
     if new.history == old.history:
         yield "changed without a row of history"
@@ -285,16 +288,16 @@ def _change_violations(old: OperationView, new: OperationView, index: int) -> It
 def lane_violations(state: OutboxState) -> Iterator[str]:
     """Lane order. The dispatcher enforces it; apply does not, since it must record a success even out of order."""
     for pending in state.pending.values():
-        heads: dict[str, Operation] = {}
-        for operation in pending.values():
-            if operation.lane:
-                heads.setdefault(operation.lane, operation)
+        heads: dict[str, CommandRecord] = {}
+        for command in pending.values():
+            if command.lane:
+                heads.setdefault(command.lane, command)
         if not heads:
             continue
         resource = next(iter(heads.values())).resource
-        for operation in state.operations.values():
-            head = heads.get(operation.lane)
-            if head is None or operation.resource != resource or operation.place <= head.place:
+        for command in state.commands.values():
+            head = heads.get(command.lane)
+            if head is None or command.resource != resource or command.lane_position <= head.lane_position:
                 continue
-            if operation.state is OperationState.SUCCEEDED:
-                yield f"{operation.operation_id!r} is done before {head.operation_id!r}, lane {operation.lane!r}"
+            if command.state is CommandState.SUCCEEDED:
+                yield f"{command.operation_id!r} is done before {head.operation_id!r}, lane {command.lane!r}"

@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 
 from msgspec import DecodeError
 
+from ..core.command_state import CommandState
 from ..core.entry import Entry, new_tuple
 from ..core.token import FencingToken
 from .bookkeeping import (
@@ -31,39 +32,39 @@ from .codec import (
     digest,
     unknown_entry,
 )
-from .operation import HistoryRow, Operation, OperationState, attach_metadata
 from .operation_id import id_bound
+from .record import CommandRecord, HistoryRow, attach_metadata
 from .retention import is_expired
 from .state import ActivationRecord, ElectionRecord, OutboxState
-from .state_digest import arrow_check, counters_term, course_term, record_term, row_term, submission_term, sum_of
+from .state_digest import counters_hash, record_hash, row_hash, row_prefix_crc, schedule_hash, submission_hash, sum_of
 from .tables import ID_PARTS, INDEX_BITS
-from .transitions import TAKE_OVER_BY_GUARANTEE, TRANSITIONS, Trigger, Verdict
+from .transitions import TAKE_OVER_BY_GUARANTEE, TRANSITIONS, AttemptVerdict, Trigger
 
-_COMMITTED = OperationState.COMMITTED
-_DISPATCHED = OperationState.DISPATCHED
-_SUCCEEDED = OperationState.SUCCEEDED
-_DEAD = OperationState.DEAD
-_OPEN = frozenset({OperationState.COMMITTED, OperationState.RETRY_WAIT})
+_COMMITTED = CommandState.COMMITTED
+_DISPATCHED = CommandState.DISPATCHED
+_SUCCEEDED = CommandState.SUCCEEDED
+_DEAD = CommandState.DEAD
+_OPEN = frozenset({CommandState.COMMITTED, CommandState.RETRY_WAIT})
 _ON_DISPATCH = TRANSITIONS[Trigger.DISPATCH]
 _TRIGGERS = {
-    int(Verdict.FAILED): Trigger.FAILURE,
-    int(Verdict.DEAD): Trigger.DEATH,
-    int(Verdict.RETRY): Trigger.RETRY,
-    int(Verdict.NOT_ATTEMPTED): Trigger.RELEASE,
-    int(Verdict.IN_DOUBT): Trigger.DOUBT,
-    int(Verdict.UNANSWERED): Trigger.RETRY,
-    int(Verdict.UNHEARD): Trigger.RELEASE,
+    int(AttemptVerdict.FAILED): Trigger.FAILURE,
+    int(AttemptVerdict.DEAD): Trigger.DEATH,
+    int(AttemptVerdict.RETRY): Trigger.RETRY,
+    int(AttemptVerdict.NOT_ATTEMPTED): Trigger.RELEASE,
+    int(AttemptVerdict.IN_DOUBT): Trigger.DOUBT,
+    int(AttemptVerdict.UNANSWERED): Trigger.RETRY,
+    int(AttemptVerdict.UNHEARD): Trigger.RELEASE,
 }
-_UNSURE = frozenset({int(Verdict.UNANSWERED), int(Verdict.UNHEARD)})
+_UNSURE = frozenset({int(AttemptVerdict.UNANSWERED), int(AttemptVerdict.UNHEARD)})
 _FAILURES = frozenset({Trigger.RETRY, Trigger.FAILURE, Trigger.DEATH})
-_VERDICTS = frozenset(int(verdict) for verdict in Verdict)
+_VERDICTS = frozenset(int(verdict) for verdict in AttemptVerdict)
 _NO_ROWS: list[HistoryRow] = []
 
 
 class SubmitResult(NamedTuple):
     """The result of applying a submission."""
 
-    operation: Operation
+    record: CommandRecord
     """The new or existing operation with that id."""
     replayed: bool
     """The same command was submitted before."""
@@ -79,7 +80,7 @@ class Expired(NamedTuple):
 
 def apply_command(state: OutboxState, entry: Entry, command: Command) -> SubmitResult | Expired:
     operation_id, resource, effect, lane, payload, not_before_ns, deadline_ns = command
-    known = state.operations.get(operation_id)
+    known = state.commands.get(operation_id)
     if known is not None:
         # Deduplicate on apply: two leaders may have accepted the same id, and all replicas must agree.
         reused = not known.is_command(command)
@@ -87,7 +88,7 @@ def apply_command(state: OutboxState, entry: Entry, command: Command) -> SubmitR
     if state.forgotten_ids_ns and is_expired(state, operation_id):
         return Expired(operation_id)
     index, time_ns = entry.index, entry.time_ns
-    operation = Operation(
+    record = CommandRecord(
         operation_id,
         resource,
         effect,
@@ -98,14 +99,14 @@ def apply_command(state: OutboxState, entry: Entry, command: Command) -> SubmitR
         entry.term,
         time_ns,
         rows=[new_tuple(HistoryRow, (index, time_ns, _COMMITTED, 0, None, ""))],
-        place=index,
+        lane_position=index,
         not_before_ns=not_before_ns,
         deadline_ns=deadline_ns,
     )
-    operation = attach_metadata(operation, command.metadata)
-    state.terms = sum_of(state.terms + submission_term(operation) + course_term(operation))
-    state.place_operation(operation)
-    result: SubmitResult = new_tuple(SubmitResult, (operation, False, False))
+    record = attach_metadata(record, command.metadata)
+    state.hash_sum = sum_of(state.hash_sum + submission_hash(record) + schedule_hash(record))
+    state.place_record(record)
+    result: SubmitResult = new_tuple(SubmitResult, (record, False, False))
     return result
 
 
@@ -114,7 +115,7 @@ def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[A
 
     Commands with times or metadata are left to :func:`apply_command`.
 
-    Stops after an entry of time ``due_ns`` or later. This is the hot path: ``place_operation`` is inlined.
+    Stops after an entry of time ``due_ns`` or later. This is the hot path: ``place_record`` is inlined.
     """
     decode, archived = UNTIMED_DECODER.decode, state.archive.may_hold
     by_id, by_index, mask = state.by_id.parts, state.by_index.parts, ID_PARTS - 1
@@ -139,58 +140,58 @@ def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[A
         if index >= part_end:
             part, part_end = by_index.setdefault(index >> INDEX_BITS, {}), ((index >> INDEX_BITS) + 1) << INDEX_BITS
         # Positional up to ``place``, because keywords are slower.
-        ids[operation_id] = part[index] = pending[index] = operation = Operation(
+        ids[operation_id] = part[index] = pending[index] = command = CommandRecord(
             operation_id, resource, effect, lane, payload, b"", index, term, time_ns,
             _COMMITTED, 0, 0, 0, None, b"", "", 0, 0, _NO_ROWS, index,
         )  # fmt: skip
         counts[_COMMITTED] += 1
         backlog.payload_bytes += len(payload)
-        results.append(new_tuple(SubmitResult, (operation, False, False)))
+        results.append(new_tuple(SubmitResult, (command, False, False)))
         if time_ns >= due_ns:
             return
 
 
-def apply_dispatch(state: OutboxState, entry: Entry, dispatch: Dispatch) -> list[Operation]:
+def apply_dispatch(state: OutboxState, entry: Entry, dispatch: Dispatch) -> list[CommandRecord]:
     resource, token, rows = dispatch
     pending = state.pending.get(resource)
     if not pending or not is_current(state, entry, resource, token):
         return []
     counts, captures, attempted = state.counts[resource], state.captures, state.backlogs[resource].attempted
     index, time_ns = entry.index, entry.time_ns
-    arrow, terms = arrow_check(index, time_ns, _DISPATCHED, token), state.terms
+    arrow, hash_sum = row_prefix_crc(index, time_ns, _DISPATCHED, token), state.hash_sum
     shared = [new_tuple(HistoryRow, (index, time_ns, _DISPATCHED, 1, token, ""))]
     changed, expanded = [], []
-    for operation_index, attempt in rows:
-        operation = pending.get(operation_index)
-        if operation is None or operation.attempt + 1 != attempt or operation.state not in _ON_DISPATCH:
+    for command_index, attempt in rows:
+        command = pending.get(command_index)
+        if command is None or command.attempt + 1 != attempt or command.state not in _ON_DISPATCH:
             continue
-        if operation.not_before_ns > time_ns or 0 < operation.deadline_ns <= time_ns:
+        if command.not_before_ns > time_ns or 0 < command.deadline_ns <= time_ns:
             continue
         if captures.active:
-            captures.keep(operation)
-        counts[operation.state] -= 1
-        operation.state = _DISPATCHED
-        operation.attempt = attempt
-        operation.token = token
-        attempted[operation_index] = operation
-        changed.append(operation)
-        if not operation.stored_digest:
-            operation.rows = shared
+            captures.keep(command)
+        counts[command.state] -= 1
+        command.state = _DISPATCHED
+        command.attempt = attempt
+        command.token = token
+        attempted[command_index] = command
+        changed.append(command)
+        if not command.stored_digest:
+            command.rows = shared
             continue
-        if operation.next_try_ns:
-            terms -= counters_term(operation)
-            operation.next_try_ns = 0
-            terms += counters_term(operation)
-        operation.rows.append(new_tuple(HistoryRow, (index, time_ns, _DISPATCHED, attempt, token, "")))
-        terms += row_term(arrow, operation_index, attempt, "")
-        expanded.append(operation)
-    state.terms = sum_of(terms)
+        if command.next_try_ns:
+            hash_sum -= counters_hash(command)
+            command.next_try_ns = 0
+            hash_sum += counters_hash(command)
+        command.rows.append(new_tuple(HistoryRow, (index, time_ns, _DISPATCHED, attempt, token, "")))
+        hash_sum += row_hash(arrow, command_index, attempt, "")
+        expanded.append(command)
+    state.hash_sum = sum_of(hash_sum)
     counts[_DISPATCHED] += len(changed)
     trim_history(state, expanded)
     return changed
 
 
-def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Operation]:
+def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[CommandRecord]:
     resource, token, rows = outcome
     if not _VERDICTS.issuperset([row[2] for row in rows]):
         verdict = next(row[2] for row in rows if row[2] not in _VERDICTS)
@@ -203,104 +204,104 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Op
     counts, captures, backlog = state.counts[resource], state.captures, state.backlogs[resource]
     current = is_current(state, entry, resource, token)
     index, time_ns = entry.index, entry.time_ns
-    arrow = arrow_check(index, time_ns, _SUCCEEDED, token)
-    terms = 0  # Successes only; _fail() adds its own.
+    arrow = row_prefix_crc(index, time_ns, _SUCCEEDED, token)
+    hash_sum = 0  # Successes only; _fail() adds its own.
     success = new_tuple(HistoryRow, (index, time_ns, _SUCCEEDED, 1, token, ""))
     dispatched = shared = _NO_ROWS
     changed, expanded, compact = [], [], []
     for row in rows:
-        operation_index, attempt, verdict, result, _, _ = row
-        operation = pending.get(operation_index) or dead.get(operation_index)
-        if operation is None:  # Unknown here, or final: the first success has won.
+        command_index, attempt, verdict, result, _, _ = row
+        command = pending.get(command_index) or dead.get(command_index)
+        if command is None:  # Unknown here, or final: the first success has won.
             continue
         if captures.active:
-            captures.keep(operation)
+            captures.keep(command)
         if verdict:
-            if current and _fail(state, entry, token, operation, OutcomeRow(*row)):
-                changed.append(operation)
+            if current and _fail(state, entry, token, command, OutcomeRow(*row)):
+                changed.append(command)
             continue
-        changed.append(operation)
-        operation.result = result
-        if not operation.stored_digest and attempt == 1 and operation.token == token:
-            if operation.rows is not dispatched:
-                dispatched, shared = operation.rows, [*operation.rows, success]
-            del pending[operation_index], backlog.attempted[operation_index]
-            backlog.payload_bytes -= len(operation.payload)  # A compact operation is never scheduled.
-            operation.state = _SUCCEEDED
-            operation.finished_ns = time_ns
-            operation.rows = shared
-            compact.append(operation)
+        changed.append(command)
+        command.result = result
+        if not command.stored_digest and attempt == 1 and command.token == token:
+            if command.rows is not dispatched:
+                dispatched, shared = command.rows, [*command.rows, success]
+            del pending[command_index], backlog.attempted[command_index]
+            backlog.payload_bytes -= len(command.payload)  # A compact operation is never scheduled.
+            command.state = _SUCCEEDED
+            command.finished_ns = time_ns
+            command.rows = shared
+            compact.append(command)
             continue
         # A success counts whatever its attempt or leader: the effect has happened.
-        expand(state, operation)
-        counts[operation.state] -= 1
-        if operation.state is _DEAD:
-            del dead[operation_index]
+        expand(state, command)
+        counts[command.state] -= 1
+        if command.state is _DEAD:
+            del dead[command_index]
         else:
-            del pending[operation_index]
-            backlog.count(operation, -1)
-        operation.state = _SUCCEEDED
-        backlog.track(operation)
-        operation.error = ""
-        if operation.next_try_ns:
-            terms -= counters_term(operation)
-            operation.next_try_ns = 0
-            terms += counters_term(operation)
-        operation.finished_ns = time_ns
-        note = "" if attempt == operation.attempt else f"outcome of attempt {attempt}"
-        if attempt > operation.attempt:
-            operation.attempt = attempt
-        if operation.token is None or token > operation.token:
-            operation.token = token
+            del pending[command_index]
+            backlog.count(command, -1)
+        command.state = _SUCCEEDED
+        backlog.track(command)
+        command.error = ""
+        if command.next_try_ns:
+            hash_sum -= counters_hash(command)
+            command.next_try_ns = 0
+            hash_sum += counters_hash(command)
+        command.finished_ns = time_ns
+        note = "" if attempt == command.attempt else f"outcome of attempt {attempt}"
+        if attempt > command.attempt:
+            command.attempt = attempt
+        if command.token is None or token > command.token:
+            command.token = token
         counts[_SUCCEEDED] += 1
-        operation.rows.append(new_tuple(HistoryRow, (index, time_ns, _SUCCEEDED, attempt, token, note)))
-        terms += row_term(arrow, operation_index, attempt, note, result)
-        state.ended.append(operation)
-        expanded.append(operation)
+        command.rows.append(new_tuple(HistoryRow, (index, time_ns, _SUCCEEDED, attempt, token, note)))
+        hash_sum += row_hash(arrow, command_index, attempt, note, result)
+        state.ended.append(command)
+        expanded.append(command)
     state.ended += compact
     counts[_DISPATCHED] -= len(compact)
     counts[_SUCCEEDED] += len(compact)
-    state.terms = sum_of(state.terms + terms)
+    state.hash_sum = sum_of(state.hash_sum + hash_sum)
     trim_history(state, expanded)
     return changed
 
 
-def _fail(state: OutboxState, entry: Entry, token: FencingToken, operation: Operation, row: OutcomeRow) -> bool:
+def _fail(state: OutboxState, entry: Entry, token: FencingToken, command: CommandRecord, row: OutcomeRow) -> bool:
     """Apply a failure. It counts only if it names the current attempt and token."""
     trigger = _TRIGGERS[row.verdict]
     if trigger is Trigger.RELEASE and row.next_try_ns:
         trigger = Trigger.POSTPONE
-    after = TRANSITIONS[trigger].get(operation.state)
-    if after is None or operation.attempt != row.attempt or operation.token != token:
+    after = TRANSITIONS[trigger].get(command.state)
+    if after is None or command.attempt != row.attempt or command.token != token:
         return False
-    begin_change(state, operation)
-    operation.error = row.error
-    operation.failures += trigger in _FAILURES
-    operation.unsure |= row.verdict in _UNSURE
+    begin_change(state, command)
+    command.error = row.error
+    command.failures += trigger in _FAILURES
+    command.maybe_applied |= row.verdict in _UNSURE
     note = row.error
-    if operation.cancel_ns and after in _OPEN:
-        after = _after_cancel_request(state, entry, operation, after)
+    if command.cancel_ns and after in _OPEN:
+        after = _after_cancel_request(state, entry, command, after)
         if after not in _OPEN:
-            operation.error = note = f"cancelled: {row.error}".rstrip(": ")
-    if after is OperationState.RETRY_WAIT:
-        operation.next_try_ns = row.next_try_ns
-    finish_change(state, entry, operation, after, row.attempt, token, note)
+            command.error = note = f"cancelled: {row.error}".rstrip(": ")
+    if after is CommandState.RETRY_WAIT:
+        command.next_try_ns = row.next_try_ns
+    finish_change(state, entry, command, after, row.attempt, token, note)
     return True
 
 
 def _after_cancel_request(
-    state: OutboxState, entry: Entry, operation: Operation, after: OperationState
-) -> OperationState:
+    state: OutboxState, entry: Entry, command: CommandRecord, after: CommandState
+) -> CommandState:
     """The state of a command with a pending cancellation whose attempt did not succeed.
 
     If it may have been applied, a fenced resource gets one more attempt, which it would recognise.
     """
-    if is_certainly_unapplied(state, entry, operation):
-        return TRANSITIONS[Trigger.DROP][operation.state]
-    return after if is_fenced(state, operation.resource) else OperationState.IN_DOUBT
+    if is_certainly_unapplied(state, entry, command):
+        return TRANSITIONS[Trigger.DROP][command.state]
+    return after if is_fenced(state, command.resource) else CommandState.IN_DOUBT
 
 
-def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -> list[Operation]:
+def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -> list[CommandRecord]:
     trigger = TAKE_OVER_BY_GUARANTEE.get(activation.guarantee)
     if trigger is None:
         raise unknown_entry(f"activation at index {entry.index} with guarantee {activation.guarantee!r}")
@@ -311,28 +312,28 @@ def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -
     if active is not None and active.token == token and active.holder != activation.holder:
         return []  # Two holders of one token: the resource raises the alarm, the first one stays.
     if active is not None:
-        state.terms -= record_term(active)
+        state.hash_sum -= record_hash(active)
     state.tokens[resource] = activation
-    state.terms += record_term(activation)
+    state.hash_sum += record_hash(activation)
     if state.level >= 3:
         record_fenced_term(state, activation)
     arrows = TRANSITIONS[trigger]
     # One more attempt shows whether a cancelled command was applied, but only a fenced resource can answer that.
     repeats_cancelled = activation.guarantee == FENCED and state.level >= 3
     changed = []
-    for operation in state.backlogs[resource].in_state(_DISPATCHED) if resource in state.backlogs else ():
-        after = arrows.get(operation.state)
-        if after is None or operation.token is None or operation.token >= token:
+    for command in state.backlogs[resource].in_state(_DISPATCHED) if resource in state.backlogs else ():
+        after = arrows.get(command.state)
+        if after is None or command.token is None or command.token >= token:
             continue
-        begin_change(state, operation)
-        operation.lost += 1
-        operation.unsure |= activation.guarantee != FENCED
-        if operation.cancel_ns and operation.unsure and not repeats_cancelled:
-            after = OperationState.IN_DOUBT  # It must not be retried, and may have been applied.
-        note = f"{activation.holder} took over from token {operation.token}"
-        finish_change(state, entry, operation, after, operation.attempt, token, note)
-        changed.append(operation)
-    in_doubt = sum(1 for operation in changed if operation.state is OperationState.IN_DOUBT)
+        begin_change(state, command)
+        command.lost_attempts += 1
+        command.maybe_applied |= activation.guarantee != FENCED
+        if command.cancel_ns and command.maybe_applied and not repeats_cancelled:
+            after = CommandState.IN_DOUBT  # It must not be retried, and may have been applied.
+        note = f"{activation.holder} took over from token {command.token}"
+        finish_change(state, entry, command, after, command.attempt, token, note)
+        changed.append(command)
+    in_doubt = sum(1 for command in changed if command.state is CommandState.IN_DOUBT)
     remember(
         state,
         state.activations,
@@ -349,5 +350,5 @@ def record_fenced_term(state: OutboxState, activation: Activation) -> None:
 def apply_election(state: OutboxState, entry: Entry, election: Election) -> None:
     if state.elections and state.elections[-1].election.token == election.token:
         # The same failover, with more stages.
-        state.terms -= record_term(state.elections.pop())
+        state.hash_sum -= record_hash(state.elections.pop())
     remember(state, state.elections, ElectionRecord(entry.index, entry.time_ns, election))

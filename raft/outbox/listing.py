@@ -10,10 +10,10 @@ from math import inf
 
 from .archive import Archive
 from .blocks import Run
-from .operation import Operation
+from .record import CommandRecord
 from .state import OutboxState
 
-_Item = tuple[int, str, Operation | Run, int, int]
+_Item = tuple[int, str, CommandRecord | Run, int, int]
 """Signed index, id, and a resident operation or a run with block number and position."""
 
 
@@ -26,7 +26,7 @@ class Filter:
     search: str = ""
     """A substring of the id."""
 
-    def admits(self, operation_id: str, fields: Operation | Run) -> bool:
+    def admits(self, operation_id: str, fields: CommandRecord | Run) -> bool:
         """Checks everything but the lane, which is not in a block's head."""
         return (
             (not self.states or fields.state in self.states)
@@ -38,7 +38,7 @@ class Filter:
 
 def scan(
     state: OutboxState, wanted: Filter, after: int, *, newest_first: bool = False
-) -> Iterator[tuple[int, Operation | None, int]]:
+) -> Iterator[tuple[int, CommandRecord | None, int]]:
     """For each index beyond ``after`` (0 to start): the index, its operation if it matches, and the cost of looking."""
     sign = -1 if newest_first else 1
     cursor = sign * after or -inf
@@ -48,21 +48,21 @@ def scan(
     archived = _archived(state.archive, wanted.states, cursor, sign)
     archive, counted = state.archive, state.archive.read_cost
     for key, operation_id, fields, number, position in merge(resident, archived):
-        operation = None
+        command = None
         if wanted.admits(operation_id, fields):
-            found = fields if isinstance(fields, Operation) else archive.operation(number, position)
-            operation = found if wanted.lane in (None, found.lane) else None
-        yield sign * key, operation, 1 + archive.read_cost - counted
+            found = fields if isinstance(fields, CommandRecord) else archive.record(number, position)
+            command = found if wanted.lane in (None, found.lane) else None
+        yield sign * key, command, 1 + archive.read_cost - counted
         counted = archive.read_cost
 
 
-def operations_at(state: OutboxState, indexes: list[int]) -> Iterator[Operation]:
+def records_at(state: OutboxState, indexes: list[int]) -> Iterator[CommandRecord]:
     """The remembered operations with these sorted indexes, in any order."""
     yield from filter(None, map(state.by_index.get, indexes))
     archive, wanted = state.archive, set(indexes)
     for number, block in archive.blocks.items():
         if indexes and block.indexes[-1] >= indexes[0] and not wanted.isdisjoint(block.indexes):
-            yield from (archive.operation(number, at) for index, *_, at in archive.members(number) if index in wanted)
+            yield from (archive.record(number, at) for index, *_, at in archive.members(number) if index in wanted)
 
 
 def _archived(archive: Archive, states: Collection[str], cursor: float, sign: int) -> Iterator[_Item]:

@@ -5,56 +5,57 @@ History notes are replicated state: rewording one would make nodes of different 
 
 from __future__ import annotations
 
+from ..core.command_state import CommandState
 from ..core.entry import Entry
 from .bookkeeping import FENCED, begin_change, finish_change, is_certainly_unapplied, is_current, is_fenced
 from .codec import Cancel, Discard, Expiry, Redrive, Resolve, Retry, unknown_entry
-from .operation import Operation, OperationState
+from .record import CommandRecord
 from .revival import REVIVAL_LEVEL, may_be_revived, revive
 from .state import OutboxState
 from .transitions import TRANSITIONS, Finding, Trigger
 
-_COMMITTED = OperationState.COMMITTED
-_IN_DOUBT = OperationState.IN_DOUBT
-_DEAD = OperationState.DEAD
+_COMMITTED = CommandState.COMMITTED
+_IN_DOUBT = CommandState.IN_DOUBT
+_DEAD = CommandState.DEAD
 _FINDINGS = frozenset(int(finding) for finding in Finding)
 
 
-def apply_cancel(state: OutboxState, entry: Entry, cancel: Cancel) -> list[Operation]:
-    operation = state.operations.get(cancel.operation_id)
-    if operation is None or not is_current(state, entry, operation.resource, cancel.token):
+def apply_cancel(state: OutboxState, entry: Entry, cancel: Cancel) -> list[CommandRecord]:
+    command = state.commands.get(cancel.operation_id)
+    if command is None or not is_current(state, entry, command.resource, cancel.token):
         return []
-    trigger = _way_to_cancel(state, entry, operation, cancel)
-    after = TRANSITIONS[trigger].get(operation.state)
-    if after is None or (trigger is Trigger.CANCEL_LATER and operation.cancel_ns):
+    trigger = _way_to_cancel(state, entry, command, cancel)
+    after = TRANSITIONS[trigger].get(command.state)
+    if after is None or (trigger is Trigger.CANCEL_LATER and command.cancel_ns):
         return []  # Finished, in doubt, or already requested.
-    begin_change(state, operation)
-    operation.next_try_ns = operation.next_try_ns if trigger is Trigger.CANCEL_LATER else 0
-    operation.cancel_ns = entry.time_ns
+    begin_change(state, command)
+    command.next_try_ns = command.next_try_ns if trigger is Trigger.CANCEL_LATER else 0
+    command.cancel_ns = entry.time_ns
     note = cancel.note or "cancelled"
     if trigger is Trigger.CANCEL_LATER:
         note = f"asked to be cancelled: {cancel.note}".rstrip(": ")
     elif trigger is Trigger.CANCEL_UNSURE:
         note = f"asked to be cancelled, and an attempt may have been applied: {cancel.note}".rstrip(": ")
     if trigger is not Trigger.CANCEL_LATER:
-        operation.error = note
-    finish_change(state, entry, operation, after, operation.attempt, operation.token, note)
-    return [operation]
+        command.error = note
+    finish_change(state, entry, command, after, command.attempt, command.token, note)
+    return [command]
 
 
-def _way_to_cancel(state: OutboxState, entry: Entry, operation: Operation, cancel: Cancel) -> Trigger:
+def _way_to_cancel(state: OutboxState, entry: Entry, command: CommandRecord, cancel: Cancel) -> Trigger:
     """Cancel at once only if no unrecorded attempt can have taken effect or still can.
 
     A leader's own dispatches precede its cancel in the log. An earlier leader's may be missing, but only at a fenced
     resource, where effects do not wait for their dispatch entry. An attempt after the current claim settles that, or
-    else marks the operation unsure (``Verdict.UNHEARD``).
+    else marks the operation unsure (``AttemptVerdict.UNHEARD``).
     """
-    if operation.state is OperationState.DISPATCHED:
+    if command.state is CommandState.DISPATCHED:
         return Trigger.CANCEL_LATER
-    token = operation.token
-    own = operation.term == entry.term or (token is not None and token.term == entry.term)
-    fenced = is_fenced(state, operation.resource)
-    heard_of_all = is_certainly_unapplied(state, entry, operation)
-    on_record = own or waits_for_its_dispatch(operation) or not was_fenced(state, operation)
+    token = command.token
+    own = command.term == entry.term or (token is not None and token.term == entry.term)
+    fenced = is_fenced(state, command.resource)
+    heard_of_all = is_certainly_unapplied(state, entry, command)
+    on_record = own or waits_for_its_dispatch(command) or not was_fenced(state, command)
     if heard_of_all and on_record:
         return Trigger.CANCEL
     if not fenced:
@@ -63,121 +64,121 @@ def _way_to_cancel(state: OutboxState, entry: Entry, operation: Operation, cance
     return Trigger.CANCEL if cancel.absent and (token is None or token < cancel.token) else Trigger.CANCEL_LATER
 
 
-def apply_retry(state: OutboxState, entry: Entry, retry: Retry) -> list[Operation]:
+def apply_retry(state: OutboxState, entry: Entry, retry: Retry) -> list[CommandRecord]:
     """Only the time changes. The next attempt is subject to the same checks as if it had waited."""
-    operation = state.operations.get(retry.operation_id)
-    if operation is None or operation.state not in TRANSITIONS[Trigger.SKIP_BACKOFF]:
+    command = state.commands.get(retry.operation_id)
+    if command is None or command.state not in TRANSITIONS[Trigger.SKIP_BACKOFF]:
         return []
-    if operation.attempt != retry.attempt or operation.next_try_ns <= entry.time_ns:
+    if command.attempt != retry.attempt or command.next_try_ns <= entry.time_ns:
         return []  # The backoff that the operator saw is over.
-    begin_change(state, operation)
-    operation.next_try_ns = entry.time_ns
+    begin_change(state, command)
+    command.next_try_ns = entry.time_ns
     note = f"backoff skipped: {retry.note}".rstrip(": ")
-    finish_change(state, entry, operation, operation.state, operation.attempt, operation.token, note)
-    return [operation]
+    finish_change(state, entry, command, command.state, command.attempt, command.token, note)
+    return [command]
 
 
-def apply_redrive(state: OutboxState, entry: Entry, redrive: Redrive) -> list[Operation]:
-    operation = state.operations.get(redrive.operation_id)
-    if operation is None or operation.state not in TRANSITIONS[Trigger.REDRIVE]:
+def apply_redrive(state: OutboxState, entry: Entry, redrive: Redrive) -> list[CommandRecord]:
+    command = state.commands.get(redrive.operation_id)
+    if command is None or command.state not in TRANSITIONS[Trigger.REDRIVE]:
         return []
-    if operation.state is _DEAD:
-        del state.dead[operation.resource][operation.index]
-    elif state.level >= REVIVAL_LEVEL and may_be_revived(operation):
-        revive(state, operation)
+    if command.state is _DEAD:
+        del state.dead[command.resource][command.index]
+    elif state.level >= REVIVAL_LEVEL and may_be_revived(command):
+        revive(state, command)
     else:
         return []
-    begin_change(state, operation)
-    operation.place = entry.index
-    operation.failures = operation.lost = 0
-    operation.deadline_ns = operation.cancel_ns = operation.finished_ns = 0
-    operation.unsure = False
-    operation.error = ""
-    state.pending[operation.resource][operation.index] = operation
+    begin_change(state, command)
+    command.lane_position = entry.index
+    command.failures = command.lost_attempts = 0
+    command.deadline_ns = command.cancel_ns = command.finished_ns = 0
+    command.maybe_applied = False
+    command.error = ""
+    state.pending[command.resource][command.index] = command
     note = f"redriven: {redrive.note}".rstrip(": ")
-    finish_change(state, entry, operation, _COMMITTED, operation.attempt, operation.token, note)
-    return [operation]
+    finish_change(state, entry, command, _COMMITTED, command.attempt, command.token, note)
+    return [command]
 
 
-def apply_discard(state: OutboxState, entry: Entry, discard: Discard) -> list[Operation]:
-    operation = state.operations.get(discard.operation_id)
-    if operation is None or operation.state not in TRANSITIONS[Trigger.DISCARD]:
+def apply_discard(state: OutboxState, entry: Entry, discard: Discard) -> list[CommandRecord]:
+    command = state.commands.get(discard.operation_id)
+    if command is None or command.state not in TRANSITIONS[Trigger.DISCARD]:
         return []
-    begin_change(state, operation)
+    begin_change(state, command)
     note = f"discarded: {discard.note}".rstrip(": ")
-    operation.error = f"{operation.error} ({note})" if operation.error else note
-    after = TRANSITIONS[Trigger.DISCARD][operation.state]
-    finish_change(state, entry, operation, after, operation.attempt, operation.token, note)
-    return [operation]
+    command.error = f"{command.error} ({note})" if command.error else note
+    after = TRANSITIONS[Trigger.DISCARD][command.state]
+    finish_change(state, entry, command, after, command.attempt, command.token, note)
+    return [command]
 
 
-def apply_resolve(state: OutboxState, entry: Entry, resolve: Resolve) -> list[Operation]:
+def apply_resolve(state: OutboxState, entry: Entry, resolve: Resolve) -> list[CommandRecord]:
     if resolve.finding not in _FINDINGS:
         raise unknown_entry(f"resolution at index {entry.index} with finding {resolve.finding}")
-    operation = state.operations.get(resolve.operation_id)
-    mistaken = operation is not None and operation.state is _DEAD and resolve.finding == Finding.DONE
-    if operation is None or (operation.state is not _IN_DOUBT and not mistaken):
+    command = state.commands.get(resolve.operation_id)
+    mistaken = command is not None and command.state is _DEAD and resolve.finding == Finding.DONE
+    if command is None or (command.state is not _IN_DOUBT and not mistaken):
         return []
     if resolve.token is not None and not (
-        is_current(state, entry, operation.resource, resolve.token) and resolve.attempt == operation.attempt
+        is_current(state, entry, command.resource, resolve.token) and resolve.attempt == command.attempt
     ):
         return []  # A stale answer: from an earlier term, or about an earlier attempt.
     finding = Finding(resolve.finding)
     who = "resolved as" if resolve.token is None else "its resource says"
     word = "done" if finding is Finding.DONE else "failed" if resolve.token is None else "not applied"
     note = f"{who} {word}: {resolve.note}".rstrip(": ")
-    begin_change(state, operation)
-    operation.unsure = False
+    begin_change(state, command)
+    command.maybe_applied = False
     trigger = {Finding.DONE: Trigger.SUCCESS, Finding.NOT_DONE: Trigger.GIVE_UP}.get(finding, Trigger.ABSENT)
-    if trigger is Trigger.ABSENT and operation.cancel_ns:
+    if trigger is Trigger.ABSENT and command.cancel_ns:
         trigger = Trigger.DROP
-    elif trigger is Trigger.ABSENT and 0 < operation.deadline_ns <= entry.time_ns:
+    elif trigger is Trigger.ABSENT and 0 < command.deadline_ns <= entry.time_ns:
         trigger, note = Trigger.GIVE_UP, f"its deadline passed while it was in doubt; {note}"
     if trigger is Trigger.SUCCESS:
-        operation.result, operation.error = resolve.result, ""
+        command.result, command.error = resolve.result, ""
     elif trigger is Trigger.ABSENT:
-        operation.next_try_ns = entry.time_ns
+        command.next_try_ns = entry.time_ns
     else:
-        operation.error = note
-    after = TRANSITIONS[trigger][operation.state]
-    finish_change(state, entry, operation, after, operation.attempt, operation.token, note)
-    return [operation]
+        command.error = note
+    after = TRANSITIONS[trigger][command.state]
+    finish_change(state, entry, command, after, command.attempt, command.token, note)
+    return [command]
 
 
-def apply_expiry(state: OutboxState, entry: Entry, expiry: Expiry) -> list[Operation]:
+def apply_expiry(state: OutboxState, entry: Entry, expiry: Expiry) -> list[CommandRecord]:
     pending = state.pending.get(expiry.resource)
     if not pending or not is_current(state, entry, expiry.resource, expiry.token):
         return []
     changed = []
     arrows = TRANSITIONS[Trigger.EXPIRE]
     for index in expiry.indexes:
-        operation = pending.get(index)
-        if operation is None or not 0 < operation.deadline_ns <= entry.time_ns:
+        command = pending.get(index)
+        if command is None or not 0 < command.deadline_ns <= entry.time_ns:
             continue
-        after = arrows.get(operation.state)
+        after = arrows.get(command.state)
         if after is None:
             continue
-        if not is_certainly_unapplied(state, entry, operation):
+        if not is_certainly_unapplied(state, entry, command):
             after = _IN_DOUBT  # An attempt may have been applied, and none will follow.
-        begin_change(state, operation)
-        operation.next_try_ns = 0
-        operation.error = f"its deadline passed before attempt {operation.attempt + 1}"
-        finish_change(state, entry, operation, after, operation.attempt, operation.token, operation.error)
-        changed.append(operation)
+        begin_change(state, command)
+        command.next_try_ns = 0
+        command.error = f"its deadline passed before attempt {command.attempt + 1}"
+        finish_change(state, entry, command, after, command.attempt, command.token, command.error)
+        changed.append(command)
     return changed
 
 
-def was_fenced(state: OutboxState, operation: Operation) -> bool:
+def was_fenced(state: OutboxState, command: CommandRecord) -> bool:
     """Whether a leader may have executed the operation as fenced. The guarantee of a resource can change over time.
 
     Below feature level 3 only the most recent activations are consulted, so the answer can wrongly be no.
     """
     if state.level >= 3:
-        return state.fenced_terms.get(operation.resource, 0) >= operation.term
+        return state.fenced_terms.get(command.resource, 0) >= command.term
     made = (record.activation for record in state.activations)
-    return any(each.resource == operation.resource and each.guarantee == FENCED for each in made)
+    return any(each.resource == command.resource and each.guarantee == FENCED for each in made)
 
 
-def waits_for_its_dispatch(operation: Operation) -> bool:
+def waits_for_its_dispatch(command: CommandRecord) -> bool:
     """Whether its attempts wait for their dispatch entry to commit, even at a fenced resource."""
-    return operation.deadline_ns > 0 or operation.not_before_ns > 0
+    return command.deadline_ns > 0 or command.not_before_ns > 0

@@ -15,7 +15,7 @@ from ..core.entry import Entry
 from .codec import Retention
 from .operation_id import believed_time_ns, has_uuid_variant, latest_believed_ns, time_in_id_ns
 from .state import OutboxState, Purge
-from .state_digest import hidden_term, operation_terms, record_term, sum_of
+from .state_digest import command_hash_sum, hidden_hash, record_hash, sum_of
 
 COUNT_AGE_NS = 600 * 1_000_000_000
 """The count limit spares commands younger than this, because their clients may still retry."""
@@ -29,9 +29,9 @@ PURGE_INTERVAL_NS = 3600 * 1_000_000_000
 
 def apply_retention(state: OutboxState, entry: Entry, retention: Retention) -> None:
     was = state.retention
-    state.terms -= record_term(was) if any(was) else 0
+    state.hash_sum -= record_hash(was) if any(was) else 0
     state.retention = retention
-    state.terms = sum_of(state.terms + (record_term(retention) if any(retention) else 0))
+    state.hash_sum = sum_of(state.hash_sum + (record_hash(retention) if any(retention) else 0))
 
 
 def is_expired(state: OutboxState, operation_id: str) -> bool:
@@ -83,7 +83,7 @@ def forget_old(state: OutboxState) -> None:
             state.forgotten_ids_ns = time_ns
     # During a mass expiry the purge waits for the last command, which would otherwise stay for another interval.
     if _is_due(state, _purge_due_ns(state)) and not _is_due(state, _forgetting_due_ns(state)):
-        state.terms = sum_of(state.terms + state.archive.cut_forgotten())
+        state.hash_sum = sum_of(state.hash_sum + state.archive.cut_forgotten())
         state.purge = Purge(state.last_applied, state.cluster_time_ns, state.forgotten, _last_forgotten_index(state))
 
 
@@ -95,7 +95,7 @@ def _last_forgotten_index(state: OutboxState) -> int:
     """Commands are forgotten in the order of their ends, so all that are forgotten ended before the oldest one left."""
     archive, ended = state.archive, state.ended
     if archive.count:
-        return archive.operation(archive.first, archive.skipped).rows[-1].index - 1
+        return archive.record(archive.first, archive.skipped).rows[-1].index - 1
     tied = takewhile(lambda each: each.finished_ns == ended[0].finished_ns, ended)
     return min((each.rows[-1].index - 1 for each in tied), default=state.last_applied)
 
@@ -105,17 +105,17 @@ def forget_run(state: OutboxState) -> tuple[int, int]:
     run, key = state.archive.oldest(), state.archive.oldest_key()
     ids, emptied = state.archive.forget_oldest()
     if emptied is not None:
-        state.terms = sum_of(state.terms - emptied.term)
+        state.hash_sum = sum_of(state.hash_sum - emptied.hash)
     if state.archive.hidden.pop(key, None) is not None:  # The command itself lives on.
-        state.terms = sum_of(state.terms - hidden_term(*key))
+        state.hash_sum = sum_of(state.hash_sum - hidden_hash(*key))
         return 0, 0
     state.counts[run.resource][run.state] -= run.length
     return run.length, latest_believed_ns(ids, run.submitted_ns)
 
 
 def _forget_resident(state: OutboxState) -> tuple[int, int]:
-    operation = state.ended.popleft()
-    state.remove_operations([operation])
-    state.terms = sum_of(state.terms - operation_terms(operation))
-    state.counts[operation.resource][operation.state] -= 1
-    return 1, believed_time_ns(operation.operation_id, operation.submitted_ns)
+    command = state.ended.popleft()
+    state.remove_records([command])
+    state.hash_sum = sum_of(state.hash_sum - command_hash_sum(command))
+    state.counts[command.resource][command.state] -= 1
+    return 1, believed_time_ns(command.operation_id, command.submitted_ns)

@@ -6,9 +6,10 @@ index and history, and the archived copy is hidden until the retention removes i
 
 from __future__ import annotations
 
-from .operation import Operation, OperationState
+from ..core.command_state import CommandState
+from .record import CommandRecord
 from .state import OutboxState
-from .state_digest import hidden_term, operation_terms, sum_of
+from .state_digest import command_hash_sum, hidden_hash, sum_of
 
 REVIVAL_LEVEL = 3
 
@@ -17,27 +18,27 @@ STORED_ANSWER = " (the resource's stored answer)"
 _FROM_THE_LEDGER = ("OPERATION_ID_REUSED", "LANE_SUPERSEDED")
 
 
-def why_final(operation: Operation) -> str:
+def why_final(command: CommandRecord) -> str:
     """Why a failed command can never be sent again; empty if it can."""
-    if operation.rows[-2].state == OperationState.DEAD:
+    if command.rows[-2].state == CommandState.DEAD:
         return "it was discarded, which is permanent"
-    if operation.unsure or operation.lost:
+    if command.maybe_applied or command.lost_attempts:
         return "an earlier attempt went unanswered, so it is not sent again"
-    if operation.error.endswith(STORED_ANSWER) or operation.error.startswith(_FROM_THE_LEDGER):
+    if command.error.endswith(STORED_ANSWER) or command.error.startswith(_FROM_THE_LEDGER):
         return "the resource answered from its record of an earlier request, so it is not sent again"
     return ""
 
 
-def may_be_revived(operation: Operation) -> bool:
-    return operation.state is OperationState.FAILED and not why_final(operation)
+def may_be_revived(command: CommandRecord) -> bool:
+    return command.state is CommandState.FAILED and not why_final(command)
 
 
-def revive(state: OutboxState, operation: Operation) -> None:
+def revive(state: OutboxState, command: CommandRecord) -> None:
     """Take a failed operation out of the finished ones. Its state and counts are left to the caller."""
-    if operation.operation_id in state.by_id:
-        state.ended.remove(operation)
+    if command.operation_id in state.by_id:
+        state.ended.remove(command)
         return
-    copy = state.archive.hide(operation)
-    state.terms = sum_of(state.terms + hidden_term(*copy) + operation_terms(operation))
-    state.by_id[operation.operation_id] = operation
-    state.by_index.insert(operation)
+    copy = state.archive.hide(command)
+    state.hash_sum = sum_of(state.hash_sum + hidden_hash(*copy) + command_hash_sum(command))
+    state.by_id[command.operation_id] = command
+    state.by_index.insert(command)

@@ -12,18 +12,19 @@ from typing import NamedTuple
 
 import msgspec
 
+from ..core.command_state import CommandState
 from ..core.contents import Contents, Volume, VolumeName
 from ..core.errors import StateMiscounted, StorageCorrupt, StorageFormatUnknown
 from ..core.on_end import OnEnd
 from .blocks import Block
 from .codec import Activation, Retention
-from .operation import FINAL, Operation, OperationState, OperationWithMetadata, as_stored
+from .record import FINAL, CommandRecord, RecordWithMetadata, as_stored
 from .retention import forget_run
 from .state import ActivationRecord, ElectionRecord, FollowUp, OutboxState, Purge
-from .state_digest import operation_terms, other_terms, sum_of
+from .state_digest import command_hash_sum, other_hash_sum, sum_of
 
 FORMAT_VERSION = 5
-"""Version 2 added ``Head.terms``. Version 3 added retention and the operation fields after ``rows``.
+"""Version 2 added ``Head.hash_sum``. Version 3 added retention and the operation fields after ``rows``.
 Version 4 added the archive and compact operations. Version 5 added the chunk of :class:`Additions`."""
 _VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5}
 """The version that is written at each feature level."""
@@ -44,11 +45,11 @@ _DIGEST_BYTES = 16
 class Head(NamedTuple):
     last_applied: int
     cluster_time_ns: int
-    operations: int
+    commands: int
     tokens: list[Activation]
     elections: list[ElectionRecord]
     activations: list[ActivationRecord]
-    terms: int = -1
+    hash_sum: int = -1
     """The sum of digest terms (``state_digest``); -1 in version 1."""
     retention: Retention = Retention()
     forgotten: int = 0
@@ -75,8 +76,8 @@ class Additions(msgspec.Struct, omit_defaults=True):
 
 _ENCODER = msgspec.msgpack.Encoder()
 _HEAD_DECODER = msgspec.msgpack.Decoder(Head)
-_OPERATIONS_DECODER = msgspec.msgpack.Decoder(list[Operation])
-_WITH_METADATA_DECODER = msgspec.msgpack.Decoder(list[OperationWithMetadata])
+_OPERATIONS_DECODER = msgspec.msgpack.Decoder(list[CommandRecord])
+_WITH_METADATA_DECODER = msgspec.msgpack.Decoder(list[RecordWithMetadata])
 
 
 def head_of(state: OutboxState) -> Head:
@@ -84,11 +85,11 @@ def head_of(state: OutboxState) -> Head:
     return Head(
         state.last_applied,
         state.cluster_time_ns,
-        len(state.operations),
+        len(state.commands),
         [state.tokens[resource] for resource in sorted(state.tokens)],
         list(state.elections),
         list(state.activations),
-        state.terms,
+        state.hash_sum,
         state.retention,
         state.forgotten,
         state.forgotten_ids_ns,
@@ -135,7 +136,7 @@ def _level_chunks(state: OutboxState) -> Iterable[bytes]:
 
 
 def encode_state(
-    head: Head, records: Iterable[Operation], middle: Iterable[bytes] = (), level: int = 1
+    head: Head, records: Iterable[CommandRecord], middle: Iterable[bytes] = (), level: int = 1
 ) -> Iterator[bytes]:
     """Lazily encode the chunks of a snapshot."""
     hasher = hashlib.blake2b(digest_size=_DIGEST_BYTES)
@@ -145,10 +146,10 @@ def encode_state(
     yield _TAIL + hasher.digest()
 
 
-def _body(head: Head, records: Iterable[Operation], middle: Iterable[bytes], level: int) -> Iterator[bytes]:
+def _body(head: Head, records: Iterable[CommandRecord], middle: Iterable[bytes], level: int) -> Iterator[bytes]:
     yield _HEAD + bytes((_VERSION_OF_LEVEL[level],)) + _ENCODER.encode(head)
     yield from middle
-    part: list[Operation] = []
+    part: list[CommandRecord] = []
     size = 0
     for record in records:
         part.append(record)
@@ -179,7 +180,7 @@ def load(chunks: Iterable[bytes]) -> OutboxState:
     for chunk in stream:
         kind = chunk[:1]
         if kind == _TAIL:
-            _check_tail(state, chunk, hasher.digest(), head.operations, stream)
+            _check_tail(state, chunk, hasher.digest(), head.commands, stream)
             _check_terms(state, head)
             _arrange(state)
             return state
@@ -189,7 +190,7 @@ def load(chunks: Iterable[bytes]) -> OutboxState:
         elif kind == _FOLLOW_UP and state.level >= 3:
             _load_follow_up(state, chunk)
         elif kind == _OPERATIONS:
-            _load_operations(state, chunk)
+            _load_records(state, chunk)
         else:
             raise _corrupt(f"a chunk of kind {kind!r}")
     raise _corrupt("it ends before its last chunk")
@@ -215,8 +216,8 @@ def _load_head(state: OutboxState, chunk: bytes) -> Head:
     state.retention = head.retention
     state.forgotten = head.forgotten
     state.forgotten_ids_ns = head.forgotten_ids_ns
-    if (head.terms < 0) is (chunk[1] > 1):
-        raise _corrupt(f"a sum of terms in a head of format {chunk[1]}: {head.terms}")
+    if (head.hash_sum < 0) is (chunk[1] > 1):
+        raise _corrupt(f"a sum of terms in a head of format {chunk[1]}: {head.hash_sum}")
     return head
 
 
@@ -251,7 +252,7 @@ def _load_additions(state: OutboxState, chunk: bytes) -> None:
     state.incarnations = additions.incarnations
     for number, index, resource in additions.hidden:
         state.archive.hidden[number, index] = resource
-        state.counts_of(resource)[OperationState.FAILED] -= 1  # Loading its block counts it.
+        state.counts_of(resource)[CommandState.FAILED] -= 1  # Loading its block counts it.
 
 
 def _load_follow_up(state: OutboxState, chunk: bytes) -> None:
@@ -265,59 +266,59 @@ def _load_follow_up(state: OutboxState, chunk: bytes) -> None:
 def _load_block(state: OutboxState, block: Block, skipped: int) -> None:
     head = block.head()
     state.archive.register(block, head)
-    state.terms += block.term
+    state.hash_sum += block.hash
     for run in head.runs:
         state.counts_of(run.resource)[run.state] += run.length
     while state.archive.count and state.archive.skipped < skipped:
         forget_run(state)
 
 
-def _decode_operations(data: memoryview) -> list[Operation]:
+def _decode_records(data: memoryview) -> list[CommandRecord]:
     try:
         return _OPERATIONS_DECODER.decode(data)
     except msgspec.ValidationError:  # Some have metadata, or the chunk is damaged and fails again.
         return [as_stored(each) for each in _WITH_METADATA_DECODER.decode(data)]
 
 
-def _load_operations(state: OutboxState, chunk: bytes) -> None:
+def _load_records(state: OutboxState, chunk: bytes) -> None:
     try:
-        records = _decode_operations(memoryview(chunk)[1:])
+        records = _decode_records(memoryview(chunk)[1:])
     except msgspec.DecodeError as error:
         raise _corrupt(f"operations that cannot be decoded: {error}") from error
-    terms = 0
-    for operation in records:
-        if not operation.place:
-            operation.place = operation.index  # Written before version 3.
-        terms += operation_terms(operation)
-        if operation.operation_id in state.operations or operation.index in state.by_index:
-            raise _corrupt(f"operation {operation.operation_id!r} at index {operation.index} appears twice")
-        state.place_operation(operation)
-    state.terms = sum_of(state.terms + terms)
+    hash_sum = 0
+    for command in records:
+        if not command.lane_position:
+            command.lane_position = command.index  # Written before version 3.
+        hash_sum += command_hash_sum(command)
+        if command.operation_id in state.commands or command.index in state.by_index:
+            raise _corrupt(f"operation {command.operation_id!r} at index {command.index} appears twice")
+        state.place_record(command)
+    state.hash_sum = sum_of(state.hash_sum + hash_sum)
 
 
 def _arrange(state: OutboxState) -> None:
     """Sort the tables that are not in log order."""
     for resource, pending in state.pending.items():
-        if any(operation.place != index for index, operation in pending.items()):
-            in_places = sorted(pending.values(), key=lambda operation: operation.place)
-            state.pending[resource] = {operation.index: operation for operation in in_places}
-    final = [operation for operation in state.in_order if operation.state in FINAL]
-    state.ended.extend(sorted(final, key=lambda operation: operation.finished_ns))
+        if any(command.lane_position != index for index, command in pending.items()):
+            in_places = sorted(pending.values(), key=lambda command: command.lane_position)
+            state.pending[resource] = {command.index: command for command in in_places}
+    final = [command for command in state.in_order if command.state in FINAL]
+    state.ended.extend(sorted(final, key=lambda command: command.finished_ns))
 
 
-def _check_tail(state: OutboxState, chunk: bytes, digest: bytes, operations: int, stream: Iterator[bytes]) -> None:
+def _check_tail(state: OutboxState, chunk: bytes, digest: bytes, commands: int, stream: Iterator[bytes]) -> None:
     if chunk[1:] != digest:
         raise _corrupt("its digest does not match")
-    if len(state.operations) != operations:
-        raise _corrupt(f"{len(state.operations)} operations, and its head says {operations}")
+    if len(state.commands) != commands:
+        raise _corrupt(f"{len(state.commands)} operations, and its head says {commands}")
     if next(stream, None) is not None:
         raise _corrupt("chunks after its last one")
 
 
 def _check_terms(state: OutboxState, head: Head) -> None:
     """An end-to-end check that the loaded state matches the captured one."""
-    state.terms = sum_of(state.terms + other_terms(state))
-    if head.terms >= 0 and state.terms != head.terms:
+    state.hash_sum = sum_of(state.hash_sum + other_hash_sum(state))
+    if head.hash_sum >= 0 and state.hash_sum != head.hash_sum:
         raise StateMiscounted(
             "outbox snapshot does not add up to the digest of the state it was taken from",
             next_step="take the snapshot of another node; fencepost explain STATE_DIVERGED",

@@ -7,13 +7,14 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
+from ..core.command_state import CommandState
 from ..core.on_end import OnEnd
 from .archive import Archive
 from .backlog import Backlog
 from .capture import Captures
 from .codec import Activation, Election, Retention
-from .operation import TERMINAL, Operation, OperationState
-from .tables import ID_PARTS, INDEX_BITS, OperationsById, OperationsByIndex, Remembered
+from .record import TERMINAL, CommandRecord
+from .tables import ID_PARTS, INDEX_BITS, RecordsById, RecordsByIndex, Remembered
 
 EVENTS_KEPT = 100
 """How many elections, and how many activations, the state remembers."""
@@ -58,7 +59,7 @@ class FollowUp(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     command_id: str
     command_resource: str
     command_effect: str
-    state: OperationState
+    state: CommandState
     result: bytes
     error: str
     request: bytes
@@ -71,22 +72,22 @@ class OutboxState:
     def __init__(self) -> None:
         self.level = 1
         """The cluster's feature level. A rule that has changed keeps its old result below the level of the change."""
-        self.by_id = OperationsById()
-        self.by_index = OperationsByIndex()
+        self.by_id = RecordsById()
+        self.by_index = RecordsByIndex()
         """These two have the *resident* operations: all that are not archived."""
         self.archive = Archive()
-        self.operations = Remembered(self.by_id, self.archive)
+        self.commands = Remembered(self.by_id, self.archive)
         """Every operation, by operation id."""
         self.unsealed = 0
         """The weight of the operations that have finished since the last block was sealed."""
         self.inputs = 0
         """A running checksum of the entries applied, which stands in for compact operations in the digest."""
-        self.pending: dict[str, dict[int, Operation]] = {}
+        self.pending: dict[str, dict[int, CommandRecord]] = {}
         """Unfinished operations by resource and index, in place order."""
         self.backlogs: dict[str, Backlog] = {}
-        self.dead: dict[str, dict[int, Operation]] = {}
+        self.dead: dict[str, dict[int, CommandRecord]] = {}
         """By resource, then by index: the dead letters."""
-        self.ended: deque[Operation] = deque()
+        self.ended: deque[CommandRecord] = deque()
         """Resident final operations, in the order they finished. Archived ones finished no later."""
         self.retention = Retention()
         self.forgotten = 0
@@ -94,7 +95,7 @@ class OutboxState:
         self.forgotten_ids_ns = 0
         """The latest timestamp in a forgotten id. An unknown id that is no newer may have been forgotten."""
         self.purge = Purge()
-        self.counts: dict[str, dict[OperationState, int]] = {}
+        self.counts: dict[str, dict[CommandState, int]] = {}
         """By resource: how many operations are in each state."""
         self.tokens: dict[str, Activation] = {}
         """By resource: the activation with the highest token applied so far."""
@@ -108,7 +109,7 @@ class OutboxState:
         """The follow-ups that wait for a log index, by id, oldest first."""
         self.elections: deque[ElectionRecord] = deque(maxlen=EVENTS_KEPT)
         self.activations: deque[ActivationRecord] = deque(maxlen=EVENTS_KEPT)
-        self.terms = 0
+        self.hash_sum = 0
         """The sum of digest terms (``state_digest``)."""
         self.cluster_time_ns = 0
         self.last_applied = 0
@@ -129,45 +130,45 @@ class OutboxState:
     @property
     def done_watermark(self) -> int:
         """Every operation up to this place is finished or dead."""
-        firsts = [next(iter(pending.values())).place for pending in self.pending.values() if pending]
+        firsts = [next(iter(pending.values())).lane_position for pending in self.pending.values() if pending]
         return min(firsts) - 1 if firsts else self.last_applied
 
     @property
-    def in_order(self) -> list[Operation]:
+    def in_order(self) -> list[CommandRecord]:
         """The resident operations, in log order."""
-        return [operation for part in self.by_index.parts.values() for operation in part.values()]
+        return [command for part in self.by_index.parts.values() for command in part.values()]
 
-    def counts_of(self, resource: str) -> dict[OperationState, int]:
+    def counts_of(self, resource: str) -> dict[CommandState, int]:
         """Creates the resource's tables if it has none."""
         counts = self.counts.get(resource)
         if counts is None:
-            counts = self.counts[resource] = dict.fromkeys(OperationState, 0)
+            counts = self.counts[resource] = dict.fromkeys(CommandState, 0)
             self.pending[resource] = {}
             self.backlogs[resource] = Backlog()
             self.dead[resource] = {}
         return counts
 
-    def place_operation(self, operation: Operation) -> None:
+    def place_record(self, command: CommandRecord) -> None:
         """Add an operation to all tables and counts."""
-        self.by_id[operation.operation_id] = operation
-        self.by_index[operation.index] = operation
-        resource, state = operation.resource, operation.state
+        self.by_id[command.operation_id] = command
+        self.by_index[command.index] = command
+        resource, state = command.resource, command.state
         self.counts_of(resource)[state] += 1
         if state not in TERMINAL:
-            self.pending[resource][operation.index] = operation
-            self.backlogs[resource].count(operation, 1)
-            self.backlogs[resource].track(operation)
-        elif state is OperationState.DEAD:
-            self.dead[resource][operation.index] = operation
+            self.pending[resource][command.index] = command
+            self.backlogs[resource].count(command, 1)
+            self.backlogs[resource].track(command)
+        elif state is CommandState.DEAD:
+            self.dead[resource][command.index] = command
 
-    def remove_operations(self, operations: list[Operation]) -> None:
+    def remove_records(self, commands: list[CommandRecord]) -> None:
         """Remove final operations from the two resident tables."""
         if self.captures.active:
-            for operation in operations:
-                self.captures.keep(operation)
+            for command in commands:
+                self.captures.keep(command)
         by_id, by_index, mask = self.by_id.parts, self.by_index.parts, ID_PARTS - 1
-        for operation in operations:
-            operation_id, index = operation.operation_id, operation.index
+        for command in commands:
+            operation_id, index = command.operation_id, command.index
             part = by_index[index >> INDEX_BITS]
             del by_id[hash(operation_id) & mask][operation_id], part[index]
             if not part:

@@ -19,9 +19,10 @@ from struct import Struct
 import google_crc32c
 import msgspec
 
+from ..core.command_state import CommandState
 from ..core.token import FencingToken
 from .codec import Activation, Retention
-from .operation import HistoryRow, Operation, OperationState
+from .record import CommandRecord, HistoryRow
 from .state import ActivationRecord, ElectionRecord, FollowUp, OutboxState
 
 DIGEST_VERSION = 2
@@ -50,90 +51,90 @@ _encode = msgspec.msgpack.Encoder().encode
 _encode_sorted = msgspec.msgpack.Encoder(order="sorted").encode
 _crc_of: Callable[[bytes], int] = google_crc32c.value
 _crc_extend: Callable[[int, bytes], int] = google_crc32c.extend
-_SUCCEEDED = OperationState.SUCCEEDED
+_SUCCEEDED = CommandState.SUCCEEDED
 _NO_TOKEN = FencingToken(0, 0)
 
 
-def submission_term(operation: Operation) -> int:
+def submission_hash(command: CommandRecord) -> int:
     """The term for the immutable fields. ``operation.digest`` covers resource, effect, lane and payload."""
-    head = _OPERATION(operation.index, operation.term, operation.submitted_ns)
-    crc = _crc_of(head + operation.stored_digest + operation.operation_id.encode())
-    if operation.metadata:
-        crc = _crc_extend(crc, _encode(operation.metadata))
+    head = _OPERATION(command.index, command.term, command.submitted_ns)
+    crc = _crc_of(head + command.stored_digest + command.operation_id.encode())
+    if command.metadata:
+        crc = _crc_extend(crc, _encode(command.metadata))
     return crc * crc
 
 
-def arrow_check(index: int, time_ns: int, state: str, token: FencingToken) -> int:
-    """The CRC prefix shared by all rows that one entry adds with one state, for :func:`row_term`."""
+def row_prefix_crc(index: int, time_ns: int, state: str, token: FencingToken) -> int:
+    """The CRC prefix shared by all rows that one entry adds with one state, for :func:`row_hash`."""
     return _crc_of(_ARROW(index, time_ns, token[0], token[1]) + state.encode())
 
 
-def row_term(arrow: int, operation_index: int, attempt: int, note: str, result: bytes = b"") -> int:
+def row_hash(arrow: int, command_index: int, attempt: int, note: str, result: bytes = b"") -> int:
     """The term for a history row other than the first. Only a success has a ``result``."""
-    crc = _crc_extend(arrow, _ROW(operation_index, attempt, len(note)) + note.encode() + result)
+    crc = _crc_extend(arrow, _ROW(command_index, attempt, len(note)) + note.encode() + result)
     return crc * crc
 
 
-def counters_term(operation: Operation) -> int:
+def counters_hash(command: CommandRecord) -> int:
     """The term for the retry counters; 0 in the common case without retries."""
-    if not (operation.failures or operation.lost or operation.next_try_ns):
+    if not (command.failures or command.lost_attempts or command.next_try_ns):
         return 0
-    head = _COUNTERS(b"C", operation.index, operation.failures, operation.lost, operation.next_try_ns)
+    head = _COUNTERS(b"C", command.index, command.failures, command.lost_attempts, command.next_try_ns)
     crc = _crc_of(head)
     return crc * crc
 
 
-def course_term(operation: Operation) -> int:
+def schedule_hash(command: CommandRecord) -> int:
     """The term for rarely used fields: times, a new place, a cancellation request, an unanswered attempt."""
-    index, place = operation.index, operation.place
-    not_before_ns, deadline_ns, cancel_ns = operation.not_before_ns, operation.deadline_ns, operation.cancel_ns
-    if place == index and not (not_before_ns or deadline_ns or cancel_ns or operation.unsure):
+    index, place = command.index, command.lane_position
+    not_before_ns, deadline_ns, cancel_ns = command.not_before_ns, command.deadline_ns, command.cancel_ns
+    if place == index and not (not_before_ns or deadline_ns or cancel_ns or command.maybe_applied):
         return 0
-    crc = _crc_of(_COURSE(b"L", index, place, not_before_ns, deadline_ns, cancel_ns, operation.unsure))
+    crc = _crc_of(_COURSE(b"L", index, place, not_before_ns, deadline_ns, cancel_ns, command.maybe_applied))
     return crc * crc
 
 
-def record_term(record: Activation | ActivationRecord | ElectionRecord | Retention) -> int:
+def record_hash(record: Activation | ActivationRecord | ElectionRecord | Retention) -> int:
     crc = _crc_of(_RECORD_TAGS[type(record)] + _encode(record))
     return crc * crc
 
 
-def follow_up_term(follow_up: FollowUp) -> int:
+def follow_up_hash(follow_up: FollowUp) -> int:
     crc = _crc_of(b"FollowUp" + _encode_sorted(follow_up))
     return crc * crc
 
 
-def hidden_term(block_number: int, index: int) -> int:
+def hidden_hash(block_number: int, index: int) -> int:
     """The term for an archived copy that is hidden."""
     crc = _crc_of(_HIDDEN(b"H", block_number, index))
     return crc * crc
 
 
-def kept_row_term(operation: Operation, row: HistoryRow) -> int:
-    """The :func:`row_term` of an existing history row."""
-    result = operation.result if row.state == _SUCCEEDED else b""
-    arrow = arrow_check(row.index, row.time_ns, row.state, row.token or _NO_TOKEN)
-    return row_term(arrow, operation.index, row.attempt, row.note, result)
+def kept_row_hash(command: CommandRecord, row: HistoryRow) -> int:
+    """The :func:`row_hash` of an existing history row."""
+    result = command.result if row.state == _SUCCEEDED else b""
+    arrow = row_prefix_crc(row.index, row.time_ns, row.state, row.token or _NO_TOKEN)
+    return row_hash(arrow, command.index, row.attempt, row.note, result)
 
 
-def operation_terms(operation: Operation) -> int:
-    if not operation.stored_digest:
+def command_hash_sum(command: CommandRecord) -> int:
+    if not command.stored_digest:
         return 0
-    total = submission_term(operation) + counters_term(operation) + course_term(operation)
-    for row in operation.history[1:]:
-        total += kept_row_term(operation, row)
+    total = submission_hash(command) + counters_hash(command) + schedule_hash(command)
+    for row in command.history[1:]:
+        total += kept_row_hash(command, row)
     return total
 
 
-def other_terms(state: OutboxState) -> int:
+def other_hash_sum(state: OutboxState) -> int:
     """Everything but the operations."""
-    total = sum([record_term(activation) for activation in state.tokens.values()])
-    total += sum([record_term(election) for election in state.elections])
-    total += sum([record_term(activation) for activation in state.activations])
-    total += sum(map(follow_up_term, state.follow_ups.values()))
-    total += sum([hidden_term(*key) for key in state.archive.hidden])
+    total = sum([record_hash(activation) for activation in state.tokens.values()])
+    total += sum([record_hash(election) for election in state.elections])
+    total += sum([record_hash(activation) for activation in state.activations])
+    total += sum(map(follow_up_hash, state.follow_ups.values()))
+    total += sum([hidden_hash(*key) for key in state.archive.hidden])
     # The default retention has no term, so sums from versions without retention stay valid.
-    return total + (record_term(state.retention) if any(state.retention) else 0)
+    return total + (record_hash(state.retention) if any(state.retention) else 0)
 
 
 def sum_of(total: int) -> int:
@@ -143,8 +144,8 @@ def sum_of(total: int) -> int:
 def digest_of(state: OutboxState) -> bytes:
     """The version and eight bytes. Different states collide with a probability of about 2**-32."""
     summary = _SUMMARY(
-        state.terms & _MASK,
-        len(state.operations),
+        state.hash_sum & _MASK,
+        len(state.commands),
         state.last_applied,
         state.cluster_time_ns,
         state.forgotten,

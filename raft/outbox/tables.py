@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, MutableMapping
 
 from .archive import Archive
-from .operation import Operation
+from .record import CommandRecord
 
 ID_PARTS = 128
 """A power of two. With ten million operations each part has eighty thousand."""
@@ -13,25 +13,25 @@ INDEX_BITS = 13
 """Each shard covers ``2**INDEX_BITS`` indexes."""
 
 
-class OperationsById(MutableMapping[str, Operation]):
+class RecordsById(MutableMapping[str, CommandRecord]):
     """Sharded by hash, which differs between processes. Iteration is always in log order."""
 
     __slots__ = ("parts",)
 
     def __init__(self) -> None:
-        self.parts: tuple[dict[str, Operation], ...] = tuple([{} for _ in range(ID_PARTS)])
+        self.parts: tuple[dict[str, CommandRecord], ...] = tuple([{} for _ in range(ID_PARTS)])
 
-    def __getitem__(self, operation_id: str) -> Operation:
+    def __getitem__(self, operation_id: str) -> CommandRecord:
         return self.parts[hash(operation_id) & (ID_PARTS - 1)][operation_id]
 
-    def get(self, operation_id: str, default: Operation | None = None) -> Operation | None:  # type: ignore[override]  # narrower than Mapping.get
+    def get(self, operation_id: str, default: CommandRecord | None = None) -> CommandRecord | None:  # type: ignore[override]  # narrower than Mapping.get
         return self.parts[hash(operation_id) & (ID_PARTS - 1)].get(operation_id, default)
 
     def __contains__(self, operation_id: object) -> bool:
         return operation_id in self.parts[hash(operation_id) & (ID_PARTS - 1)]
 
-    def __setitem__(self, operation_id: str, operation: Operation) -> None:
-        self.parts[hash(operation_id) & (ID_PARTS - 1)][operation_id] = operation
+    def __setitem__(self, operation_id: str, command: CommandRecord) -> None:
+        self.parts[hash(operation_id) & (ID_PARTS - 1)][operation_id] = command
 
     def __delitem__(self, operation_id: str) -> None:
         del self.parts[hash(operation_id) & (ID_PARTS - 1)][operation_id]
@@ -52,37 +52,37 @@ class OperationsById(MutableMapping[str, Operation]):
                 part.popitem()
 
 
-class OperationsByIndex(MutableMapping[int, Operation]):
+class RecordsByIndex(MutableMapping[int, CommandRecord]):
     """Sharded by index range. Iterates in log order, provided that insertion was in log order."""
 
     __slots__ = ("parts",)
 
     def __init__(self) -> None:
-        self.parts: dict[int, dict[int, Operation]] = {}
+        self.parts: dict[int, dict[int, CommandRecord]] = {}
 
-    def __getitem__(self, index: int) -> Operation:
+    def __getitem__(self, index: int) -> CommandRecord:
         part = self.parts.get(index >> INDEX_BITS)
         if part is None:
             raise KeyError(index)
         return part[index]
 
-    def get(self, index: int, default: Operation | None = None) -> Operation | None:  # type: ignore[override]  # narrower than Mapping.get
+    def get(self, index: int, default: CommandRecord | None = None) -> CommandRecord | None:  # type: ignore[override]  # narrower than Mapping.get
         part = self.parts.get(index >> INDEX_BITS)
         return default if part is None else part.get(index, default)
 
     def __contains__(self, index: object) -> bool:
         return isinstance(index, int) and self.get(index) is not None
 
-    def __setitem__(self, index: int, operation: Operation) -> None:
+    def __setitem__(self, index: int, command: CommandRecord) -> None:
         part = self.parts.get(index >> INDEX_BITS)
         if part is None:
             part = self.parts[index >> INDEX_BITS] = {}
-        part[index] = operation
+        part[index] = command
 
-    def insert(self, operation: Operation) -> None:
+    def insert(self, command: CommandRecord) -> None:
         """Add an operation out of log order. Its part is replaced, so that open captures keep the old one."""
-        number = operation.index >> INDEX_BITS
-        part = {**self.parts.get(number, {}), operation.index: operation}
+        number = command.index >> INDEX_BITS
+        part = {**self.parts.get(number, {}), command.index: command}
         self.parts[number] = {index: part[index] for index in sorted(part)}
         self.parts = dict(sorted(self.parts.items()))
 
@@ -92,7 +92,7 @@ class OperationsByIndex(MutableMapping[int, Operation]):
         if not part:  # An emptied dict keeps its memory.
             del self.parts[index >> INDEX_BITS]
 
-    def beyond(self, cursor: float, sign: int) -> Iterator[Operation]:
+    def beyond(self, cursor: float, sign: int) -> Iterator[CommandRecord]:
         """The operations with ``sign * index > cursor``, in ascending order of that product."""
         for part in list(self.parts.values())[::sign]:
             if sign * next(reversed(part) if sign > 0 else iter(part)) > cursor:
@@ -116,22 +116,22 @@ class OperationsByIndex(MutableMapping[int, Operation]):
             self.parts.popitem()
 
 
-class Remembered(Mapping[str, Operation]):
+class Remembered(Mapping[str, CommandRecord]):
     """Resident and archived operations by id. An archived one is decoded anew for each lookup."""
 
-    def __init__(self, resident: OperationsById, archive: Archive) -> None:
+    def __init__(self, resident: RecordsById, archive: Archive) -> None:
         self._resident = resident
         self._archive = archive
 
-    def get(self, operation_id: str) -> Operation | None:  # type: ignore[override]  # narrower than Mapping.get
+    def get(self, operation_id: str) -> CommandRecord | None:  # type: ignore[override]  # narrower than Mapping.get
         part = self._resident.parts[hash(operation_id) & (ID_PARTS - 1)]
         return part.get(operation_id) or self._archive.get(operation_id)
 
-    def __getitem__(self, operation_id: str) -> Operation:
-        operation = self.get(operation_id)
-        if operation is None:
+    def __getitem__(self, operation_id: str) -> CommandRecord:
+        command = self.get(operation_id)
+        if command is None:
             raise KeyError(operation_id)
-        return operation
+        return command
 
     def __len__(self) -> int:
         return len(self._resident) + self._archive.count - len(self._archive.hidden)

@@ -20,10 +20,11 @@ from __future__ import annotations
 
 from enum import IntEnum, StrEnum
 
-from .operation import FINAL, OperationState
+from ..core.command_state import CommandState
+from .record import FINAL
 
 
-class Verdict(IntEnum):
+class AttemptVerdict(IntEnum):
     """The outcome of one attempt. Stored in the log: numbers are never reused."""
 
     SUCCEEDED = 0
@@ -91,15 +92,15 @@ class Trigger(StrEnum):
     DISCARD = "discard"
 
 
-_COMMITTED = OperationState.COMMITTED
-_DISPATCHED = OperationState.DISPATCHED
-_RETRY_WAIT = OperationState.RETRY_WAIT
-_IN_DOUBT = OperationState.IN_DOUBT
-_SUCCEEDED = OperationState.SUCCEEDED
-_CANCELLED = OperationState.CANCELLED
-_DEAD = OperationState.DEAD
+_COMMITTED = CommandState.COMMITTED
+_DISPATCHED = CommandState.DISPATCHED
+_RETRY_WAIT = CommandState.RETRY_WAIT
+_IN_DOUBT = CommandState.IN_DOUBT
+_SUCCEEDED = CommandState.SUCCEEDED
+_CANCELLED = CommandState.CANCELLED
+_DEAD = CommandState.DEAD
 
-TRANSITIONS: dict[Trigger, dict[OperationState, OperationState]] = {
+TRANSITIONS: dict[Trigger, dict[CommandState, CommandState]] = {
     Trigger.DISPATCH: {_COMMITTED: _DISPATCHED, _RETRY_WAIT: _DISPATCHED},
     Trigger.SUCCESS: {
         _COMMITTED: _SUCCEEDED,
@@ -108,8 +109,8 @@ TRANSITIONS: dict[Trigger, dict[OperationState, OperationState]] = {
         _IN_DOUBT: _SUCCEEDED,
         _DEAD: _SUCCEEDED,
     },
-    Trigger.FAILURE: {_DISPATCHED: OperationState.FAILED},
-    Trigger.DEATH: {_DISPATCHED: OperationState.DEAD},
+    Trigger.FAILURE: {_DISPATCHED: CommandState.FAILED},
+    Trigger.DEATH: {_DISPATCHED: CommandState.DEAD},
     Trigger.RETRY: {_DISPATCHED: _RETRY_WAIT},
     Trigger.RELEASE: {_DISPATCHED: _COMMITTED},
     Trigger.POSTPONE: {_DISPATCHED: _RETRY_WAIT},
@@ -126,8 +127,8 @@ TRANSITIONS: dict[Trigger, dict[OperationState, OperationState]] = {
     Trigger.GIVE_UP: {_IN_DOUBT: _DEAD},
     Trigger.ABSENT: {_IN_DOUBT: _RETRY_WAIT},
     Trigger.SKIP_BACKOFF: {_RETRY_WAIT: _RETRY_WAIT},
-    Trigger.REDRIVE: {_DEAD: _COMMITTED, OperationState.FAILED: _COMMITTED},
-    Trigger.DISCARD: {_DEAD: OperationState.FAILED},
+    Trigger.REDRIVE: {_DEAD: _COMMITTED, CommandState.FAILED: _COMMITTED},
+    Trigger.DISCARD: {_DEAD: CommandState.FAILED},
 }
 
 ARROWS: frozenset[tuple[str, str]] = frozenset(

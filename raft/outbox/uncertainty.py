@@ -12,11 +12,12 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import NamedTuple
 
+from ..core.command_state import CommandState
 from ..core.entry import Entry
 from .bookkeeping import begin_change, finish_change, is_current
 from .codec import Uncertain
-from .operation import AT_REST, TERMINAL, Operation, OperationState
 from .operator_requests import waits_for_its_dispatch, was_fenced
+from .record import AT_REST, TERMINAL, CommandRecord
 from .state import OutboxState
 from .transitions import TRANSITIONS, Trigger
 
@@ -33,13 +34,13 @@ class IncarnationStart(NamedTuple):
     term: int
     time_ns: int
 
-    def inherited(self, operation: Operation) -> bool:
+    def inherited(self, command: CommandRecord) -> bool:
         """Whether an earlier incarnation may have executed this command, and this one has not noted that."""
-        if operation.term >= self.term or operation.state not in _MARKABLE or operation.not_before_ns > self.time_ns:
+        if command.term >= self.term or command.state not in _MARKABLE or command.not_before_ns > self.time_ns:
             return False
-        if any(before.state in AT_REST and row.time_ns > self.time_ns for before, row in pairwise(operation.rows)):
+        if any(before.state in AT_REST and row.time_ns > self.time_ns for before, row in pairwise(command.rows)):
             return False  # It was resolved or redriven in this incarnation. Those rows keep the old attempt's token.
-        return not any(row.token and row.token.incarnation == self.incarnation for row in operation.rows)
+        return not any(row.token and row.token.incarnation == self.incarnation for row in command.rows)
 
 
 def incarnation_start(state: OutboxState, incarnation: int, term: int, now_ns: int) -> IncarnationStart:
@@ -57,46 +58,46 @@ def incarnation_start(state: OutboxState, incarnation: int, term: int, now_ns: i
 
 
 def is_uncertain_dead_letter(
-    state: OutboxState, operation: Operation, incarnation: int, term: int, now_ns: int
+    state: OutboxState, command: CommandRecord, incarnation: int, term: int, now_ns: int
 ) -> bool:
     """Whether it is a dead letter that an earlier incarnation may have redriven.
 
     The mark alone cannot tell: it is applied only after a new leader has begun to answer, and needs feature level 3.
     """
-    if operation.state is not OperationState.DEAD:
+    if command.state is not CommandState.DEAD:
         return False
-    marked = operation.rows[-1].note == UNRECORDED
-    return marked or incarnation_start(state, incarnation, term, now_ns).inherited(operation)
+    marked = command.rows[-1].note == UNRECORDED
+    return marked or incarnation_start(state, incarnation, term, now_ns).inherited(command)
 
 
-def may_have_been_applied(state: OutboxState, operation: Operation, start: IncarnationStart, term: int) -> bool:
+def may_have_been_applied(state: OutboxState, command: CommandRecord, start: IncarnationStart, term: int) -> bool:
     """Whether an attempt with an unknown outcome may have taken effect. ``term`` is the current term."""
-    if operation.unsure or start.inherited(operation):
+    if command.maybe_applied or start.inherited(command):
         return True
-    if operation.state in TERMINAL:
+    if command.state in TERMINAL:
         return False
-    if operation.state in (OperationState.DISPATCHED, OperationState.IN_DOUBT):
+    if command.state in (CommandState.DISPATCHED, CommandState.IN_DOUBT):
         return True
-    if operation.term == term or (operation.token is not None and operation.token.term == term):
+    if command.term == term or (command.token is not None and command.token.term == term):
         return False
     # An earlier leader may have executed it at a fenced resource, where effects do not wait for their dispatch entry.
-    return operation.lost > 0 or (was_fenced(state, operation) and not waits_for_its_dispatch(operation))
+    return command.lost_attempts > 0 or (was_fenced(state, command) and not waits_for_its_dispatch(command))
 
 
-def apply_uncertain(state: OutboxState, entry: Entry, uncertain: Uncertain) -> list[Operation]:
+def apply_uncertain(state: OutboxState, entry: Entry, uncertain: Uncertain) -> list[CommandRecord]:
     if not is_current(state, entry, uncertain.resource, uncertain.token):
         return []
     arrows = TRANSITIONS[Trigger.UNCERTAIN_NAKED if uncertain.in_doubt else Trigger.UNCERTAIN]
     changed = []
     for index in uncertain.indexes:
-        operation = state.by_index.get(index)
-        if operation is None or operation.state not in arrows:
+        command = state.by_index.get(index)
+        if command is None or command.state not in arrows:
             continue
-        after = arrows[operation.state]
-        begin_change(state, operation)
-        operation.unsure = True
-        if after is OperationState.IN_DOUBT:
-            operation.next_try_ns, operation.error = 0, UNRECORDED
-        finish_change(state, entry, operation, after, operation.attempt, uncertain.token, UNRECORDED)
-        changed.append(operation)
+        after = arrows[command.state]
+        begin_change(state, command)
+        command.maybe_applied = True
+        if after is CommandState.IN_DOUBT:
+            command.next_try_ns, command.error = 0, UNRECORDED
+        finish_change(state, entry, command, after, command.attempt, uncertain.token, UNRECORDED)
+        changed.append(command)
     return changed

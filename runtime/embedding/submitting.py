@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import TypeVar
 from uuid import UUID
 
+from ...raft.core.command_state import CommandState
 from ...raft.core.errors import (
     CommandInvalid,
     FencepostError,
@@ -24,7 +25,6 @@ from ...raft.core.errors import (
 from ...raft.core.events import Role
 from ...raft.logs import get_logger
 from ...raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, check_command, encode
-from ...raft.outbox.operation import OperationState
 from ...raft.ports import Answer, AnswerStatus, Wait
 from ...transport.client.api import Client
 from ...transport.client.command import id_text
@@ -138,7 +138,7 @@ class Submissions:
                         return read(answer)
                     if answer.status == AnswerStatus.UNKNOWN:
                         unknown = tries.unknown(answer.detail or answer.code)
-                        if not tries.operation_id or answer.state == OperationState.IN_DOUBT:
+                        if not tries.operation_id or answer.state == CommandState.IN_DOUBT:
                             raise unknown
                 return read(await tries.elsewhere(max(deadline - self._loop.time(), 0.001)))
             except OutcomeUnknown as error:

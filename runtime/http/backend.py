@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, cast
 
 from ...raft.api.method import TIMEOUT_S, Consistency, Query, R, Request, to_wire
+from ...raft.core.command_state import CommandState
 from ...raft.core.errors import (
     Busy,
     FencepostError,
@@ -25,7 +26,6 @@ from ...raft.core.errors import (
     TransportError,
 )
 from ...raft.outbox.codec import Command, encode
-from ...raft.outbox.operation import OperationState
 from ...raft.ports import Answer, AnswerStatus, RequestHandler, SubmitRequest, Wait
 from ...raft.principal import Certificate, Principal
 from ...transport.client.api import Client
@@ -228,7 +228,7 @@ class Session:
             return answer
         if answer.status == AnswerStatus.REFUSED:
             raise error_of(ErrorBody(answer.code, answer.detail, Outcome.REFUSED))
-        if answer.state == OperationState.IN_DOUBT:
+        if answer.state == CommandState.IN_DOUBT:
             raise _unknown(command, answer.detail)
         try:
             async with self.backend.client(self) as client:

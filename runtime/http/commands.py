@@ -18,10 +18,11 @@ from starlette.responses import StreamingResponse
 from ...raft import values
 from ...raft.api import commands as api
 from ...raft.api.method import Int64, QueryReply
+from ...raft.core.command_state import CommandState
 from ...raft.core.errors import Busy, CommandInvalid, FencepostError, Outcome, TooLarge
 from ...raft.metadata import check_metadata, trace_context
 from ...raft.outbox import codec
-from ...raft.outbox.operation import AT_REST, TERMINAL, OperationState
+from ...raft.outbox.record import AT_REST, TERMINAL
 from ...raft.ports import Answer, Wait
 from ...raft.times import moment_ns
 from ...transport.http.messages import CONNECTION, JSON, idempotency_key
@@ -120,7 +121,7 @@ class GetQuery(ReadQuery, frozen=True):
 
 
 class ListQuery(ReadQuery, frozen=True):
-    state: tuple[OperationState, ...] = ()
+    state: tuple[CommandState, ...] = ()
     resource: str | None = None
     effect: str | None = None
     lane: str | None = None

@@ -180,7 +180,7 @@ def _commands(out: _Scrape, node: WiredNode) -> None:
         add_totals(family, "state", (((name, state), n) for name in counts for state, n in counts[name].items()))
     decisions = out.counter("decisions", "Commands changed by an operator request or their deadline.")
     add_totals(decisions, "decision", measures.decisions.items())
-    out.gauge("commands_remembered", "Commands in the state, including finished ones.").add(len(machine.operations))
+    out.gauge("commands_remembered", "Commands in the state, including finished ones.").add(len(machine.commands))
     out.counter("commands_forgotten", "Finished commands removed by retention.").add(machine.forgotten)
     out.gauge("done_watermark", "Every command up to this index has finished.").add(machine.done_watermark)
     out.gauge("retention_seconds", "How long finished commands are kept; 0 is no limit.").add(

@@ -12,7 +12,7 @@ from msgspec import Meta, Struct
 from ...raft.api import scopes as api
 from ...raft.api.leases import GrantLeases, RenewLeases, Reports, RevokeLeases
 from ...raft.api.method import QueryReply
-from ...raft.coordination.protocol import NAME_BYTES_MAX, TTL_MAX_S, TTL_MIN_S, Standing
+from ...raft.coordination.protocol import NAME_BYTES_MAX, TTL_MAX_S, TTL_MIN_S, LeaseStatus
 from ...raft.core.errors import Busy, LeaseLost, ScopeHeld
 from .commands import ReadQuery
 from .routes import ApiRequest, Input, Json, Route
@@ -80,9 +80,9 @@ async def acquire_scope(call: ApiRequest) -> Json:
     given = {**await call.parameters(), "lease": secrets.token_hex(16)}
     wanted = (0, given["scope"], math.ceil(given["ttl_s"] * 1000), given["holder"], given["queue"])
     standing, token = _reported(await call.session.ask(GrantLeases(_session(given), [wanted])))
-    if standing == Standing.FULL:
+    if standing == LeaseStatus.FULL:
         raise Busy(token)
-    if standing == Standing.GONE:
+    if standing == LeaseStatus.GONE:
         raise ScopeHeld(f"scope {given['scope']!r} is held", next_step='retry, or wait in line with "queue": true')
     return _lease(given, standing, token)
 
@@ -110,12 +110,12 @@ def _session(given: dict[str, Any]) -> bytes:
 
 
 def _reported(reply: Reports) -> tuple[str, str]:
-    return next(((standing, token) for _, standing, token, _ in reply.leases), (Standing.GONE, ""))
+    return next(((standing, token) for _, standing, token, _ in reply.leases), (LeaseStatus.GONE, ""))
 
 
 def _lease(given: dict[str, Any], standing: str, token: str) -> Json:
-    if standing not in (Standing.HELD, Standing.WAITING):
-        why = "was asked to resign" if standing == Standing.RESIGNED else "has expired or was released"
+    if standing not in (LeaseStatus.HELD, LeaseStatus.WAITING):
+        why = "was asked to resign" if standing == LeaseStatus.RESIGNED else "has expired or was released"
         raise LeaseLost(f"the lease on {given['scope']!r} {why}", next_step="stop working, release it, acquire again")
     lease = Lease(given["scope"], given["lease"], "held" if token else "waiting", token or None)
     return Json(lease, 200 if token else 202)

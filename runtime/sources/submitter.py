@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from ...raft.core.errors import FencepostError, OperationIdReused
 from ...raft.node.service import ClientService
 from ...raft.outbox.codec import Command
-from ...raft.outbox.operation import Operation
+from ...raft.outbox.record import CommandRecord
 from ...raft.ports import Answer, AnswerStatus, SubmitRequest, Wait
 from .table import Row
 
@@ -84,7 +84,7 @@ class BatchSubmitter:
                     return None
         return outcome
 
-    async def pending(self, resource: str) -> list[Operation]:
+    async def pending(self, resource: str) -> list[CommandRecord]:
         return self._service.pending(resource)
 
     async def unfinished(self, resource: str, indexes: list[int]) -> list[int]:

@@ -15,7 +15,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 
-from ...raft.outbox.operation import Operation
+from ...raft.outbox.record import CommandRecord
 from .table import Row, qualified
 
 LANE_COMMANDS_MAX = 2000
@@ -33,7 +33,7 @@ class Window:
 
     def __init__(
         self,
-        pending: Callable[[str], Awaitable[list[Operation]]],
+        pending: Callable[[str], Awaitable[list[CommandRecord]]],
         unfinished: Callable[[str, list[int]], Awaitable[list[int]]],
     ) -> None:
         self._pending = pending
@@ -64,7 +64,7 @@ class Window:
         self.paused |= full
         return fitting
 
-    def _inherit(self, resource: str, operations: list[Operation]) -> None:
+    def _inherit(self, resource: str, operations: list[CommandRecord]) -> None:
         self._commands.setdefault(resource, {})
         for operation in operations:
             if self._load[resource] >= RESOURCE_COMMANDS_MAX:
@@ -94,7 +94,7 @@ class Window:
                 loads[row.resource], loads[lane] = total + weight, own + weight
         return fitting, full
 
-    def add(self, row: Row | Operation, index: int) -> None:
+    def add(self, row: Row | CommandRecord, index: int) -> None:
         commands = self._commands[row.resource]
         if index not in commands:
             lane, weight = commands[index] = _cost(row)
@@ -132,5 +132,5 @@ class Window:
         return finished
 
 
-def _cost(row: Row | Operation) -> tuple[str, int]:
+def _cost(row: Row | CommandRecord) -> tuple[str, int]:
     return row.lane and qualified(row.resource, row.lane), 1 + len(row.payload or "") // COMMAND_BYTES

@@ -10,7 +10,7 @@ from fencepost.raft.core.errors import StorageError
 from fencepost.raft.core.events import Persist
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.outbox.codec import Activation, Command, Dispatch, DispatchRow, Outcome, OutcomeRow, encode
-from fencepost.raft.outbox.transitions import Verdict
+from fencepost.raft.outbox.transitions import AttemptVerdict
 from fencepost.storage.backup.files import BackupDraft, BackupFile, BackupLabel
 from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.disk import RealDisk
@@ -31,7 +31,7 @@ def outbox_entries() -> list[Entry]:
         (EntryKind.OUTBOX, encode(Dispatch("ledger", TOKEN, [DispatchRow(3, 1)]))),
         (
             EntryKind.OUTBOX,
-            encode(Outcome("ledger", TOKEN, [OutcomeRow(3, 1, int(Verdict.SUCCEEDED), b'{"rows":1}', "", 0)])),
+            encode(Outcome("ledger", TOKEN, [OutcomeRow(3, 1, int(AttemptVerdict.SUCCEEDED), b'{"rows":1}', "", 0)])),
         ),
         (EntryKind.OUTBOX, encode(Command("order-2", "ledger", "credit", "", b'{"cents":7}'))),
     ]

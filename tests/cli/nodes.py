@@ -221,7 +221,7 @@ class Cluster:
             self.wait_for(each, state)
 
     def wait_for(self, operation_id: str, state: str) -> None:
-        operations = self.nodes[self._leader].machine.operations
+        operations = self.nodes[self._leader].machine.commands
         self.until(lambda: getattr(operations.get(operation_id), "state", None) == state, f"{operation_id} is {state}")
 
 

@@ -34,13 +34,16 @@ from fencepost.raft.outbox.codec import (
     Uncertain,
     encode,
 )
-from fencepost.raft.outbox.transitions import Finding, Verdict
+from fencepost.raft.outbox.transitions import AttemptVerdict, Finding
 
 TOKEN = FencingToken(1, 3)
 SHOWN: list[tuple[OutboxEntry, str]] = [
     (Command("a", "ledger", "credit", "k", b"{}", 5, 9), "command a: ledger credit lane k"),
     (Dispatch("ledger", TOKEN, [DispatchRow(4, 2)]), "dispatch ledger 1.3: 4/2"),
-    (Outcome("ledger", TOKEN, [OutcomeRow(4, 2, int(Verdict.RETRY), b"", "503", 7)]), "outcome ledger 1.3: 4/2 retry"),
+    (
+        Outcome("ledger", TOKEN, [OutcomeRow(4, 2, int(AttemptVerdict.RETRY), b"", "503", 7)]),
+        "outcome ledger 1.3: 4/2 retry",
+    ),
     (Activation("ledger", TOKEN, "n1/i/1", "fenced"), "activation ledger 1.3 by n1/i/1"),
     (Election("n1", TOKEN, [StageSeconds("elect", 0.5)]), "election of n1 1.3, 0.500 s"),
     (Cancel("a", TOKEN, True, "ordered twice"), "cancel a: ordered twice"),

@@ -26,7 +26,7 @@ def test_a_failing_resource_is_shown_and_the_node_stays_ready(fresh: Cluster) ->
     assert re.search(r"^next try +in ", run("command", "show", "a1", *to).stdout, re.MULTILINE)
     code, body = run_json("command", "retry", "--resource", "mail", "--yes", *to)
     assert (code, body["counts"]) == (0, {"retried": 2})
-    fresh.until(lambda: fresh.nodes["n1"].machine.operations["b1"].attempt == 2, "b1 is tried again")
+    fresh.until(lambda: fresh.nodes["n1"].machine.commands["b1"].attempt == 2, "b1 is tried again")
 
 
 def test_a_pause_names_what_is_in_flight_and_fails_the_check(cluster: Cluster) -> None:

@@ -25,7 +25,7 @@ from fencepost.raft.outbox.codec import (
     encode,
 )
 from fencepost.raft.outbox.machine import OutboxMachine
-from fencepost.raft.outbox.transitions import Verdict
+from fencepost.raft.outbox.transitions import AttemptVerdict
 from fencepost.raft.ports import Attempt, Guarantee
 from fencepost.resources.common.audit import read_ledger
 from fencepost.resources.sqlite.adapter import SqliteEffect, SqliteResource
@@ -79,7 +79,7 @@ def _dispatch(resource: str, token: FencingToken, attempt: int, *names: str) -> 
 
 
 def _outcome(resource: str, token: FencingToken, attempt: int, result: bytes, *names: str) -> Outcome:
-    rows = [OutcomeRow(INDEXES[name], attempt, Verdict.SUCCEEDED, result, "", 0) for name in names]
+    rows = [OutcomeRow(INDEXES[name], attempt, AttemptVerdict.SUCCEEDED, result, "", 0) for name in names]
     return Outcome(resource, token, rows)
 
 
@@ -148,7 +148,7 @@ async def record(folder: Path) -> Evidence:
     ]
     return Evidence(
         commands={command.operation_id: command for command in COMMANDS},
-        answers={name: (each.state.value, each.result) for name, each in machine.operations.items()},
+        answers={name: (each.state.value, each.result) for name, each in machine.commands.items()},
         entries=entries,
         disagreements=[],
         leaders={1: ["n1"], 2: ["n2"]},

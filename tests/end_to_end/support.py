@@ -16,13 +16,13 @@ from typing import Any, NamedTuple
 from fencepost.cli.demo.evidence import replay
 from fencepost.jepsen.cluster.local import LocalCluster, node_command
 from fencepost.jepsen.cluster.logs import committed_entries
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.errors import FencepostError
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.apply.plain_log import PlainLog
 from fencepost.raft.outbox.codec import Command
 from fencepost.raft.outbox.machine import OutboxMachine
-from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Answer, Wait
 from fencepost.resources.common.audit import check_ledger, read_ledger
 from fencepost.storage.directory.identity import DataDirectory, read_identity
@@ -155,14 +155,14 @@ def audit(
     problems = [*problems, *check_ledger(ledger)]
     problems += [f"{name} took effect {count} times" for name, count in effects.items() if count != 1]
     for name in acknowledged:
-        if name not in machine.operations:
+        if name not in machine.commands:
             problems.append(f"{name} was acknowledged and is not committed")
-    for name, operation in machine.operations.items():
-        if operation.state is OperationState.SUCCEEDED:
+    for name, operation in machine.commands.items():
+        if operation.state is CommandState.SUCCEEDED:
             row = accepted.get(name)
             if effects[name] != 1 or row is None or row.digest != operation.digest:
                 problems.append(f"{name} succeeded by the log; the ledger has {effects[name]} effects of it, and {row}")
-    problems += [f"{name} took effect and is not committed" for name in effects if name not in machine.operations]
+    problems += [f"{name} took effect and is not committed" for name in effects if name not in machine.commands]
     terms = [entry.term for entry in committed]
     if terms != sorted(terms):
         problems.append(f"terms in the log go back: {terms}")
@@ -198,8 +198,8 @@ def read_table(path: Path, table: str) -> list[tuple[str, str, int]]:
 
 
 def unfinished(machine: OutboxMachine) -> list[str]:
-    succeeded = OperationState.SUCCEEDED
-    return [f"{name} is {each.state}" for name, each in machine.operations.items() if each.state is not succeeded]
+    succeeded = CommandState.SUCCEEDED
+    return [f"{name} is {each.state}" for name, each in machine.commands.items() if each.state is not succeeded]
 
 
 # -- the command --------------------------------------------------------------------------------------

@@ -89,7 +89,7 @@ async def test_killed_around_the_external_call(make_cluster: Callable[..., Local
     assert found.problems == []
     assert [row[0] for row in found.entries] == names
     for point in effects_at:
-        victim = found.machine.operations[point]
+        victim = found.machine.commands[point]
         assert (victim.attempt, victim.lost, victim.failures) == (2, 1, 0), point
 
 
@@ -140,5 +140,5 @@ async def test_a_frozen_leaders_late_write_is_refused(make_cluster: Callable[...
     assert refusal.reason == "STALE_LEADER"
     assert (refusal.token.term, refusal.stored.term) == (leader["term"], successor["term"])
     # What the old leader had to say about the command came too late to count: no failure, no third attempt.
-    assert found.machine.operations["victim"].failures == 0
-    assert found.machine.operations["victim"].attempt == 2
+    assert found.machine.commands["victim"].failures == 0
+    assert found.machine.commands["victim"].attempt == 2

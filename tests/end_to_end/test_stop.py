@@ -10,8 +10,8 @@ from collections.abc import Callable
 import pytest
 
 from fencepost.jepsen.cluster.local import LocalCluster, until
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.errors import FencepostError
-from fencepost.raft.outbox.operation import OperationState
 
 from .support import FAST, LEDGER, Load, audit, credit, unfinished
 
@@ -89,7 +89,7 @@ async def test_effects_under_way_end_before_leadership_does(make_cluster: Callab
                     found = await client.call("command.get", {"id": "slow"}, endpoint=cluster.endpoints[leader])
                 except FencepostError:
                     return False
-                return bool(found["state"] == OperationState.DISPATCHED)
+                return bool(found["state"] == CommandState.DISPATCHED)
 
             await until(under_way, within_s=20, what="the slow effect under way")
             assert await cluster.stop(leader) == {leader: 0}
@@ -103,7 +103,7 @@ async def test_effects_under_way_end_before_leadership_does(make_cluster: Callab
     assert found.problems == []
     assert unfinished(found.machine) == []
     # Nothing was left to be done again: every effect had its outcome committed before the leader went.
-    assert {operation.lost for operation in found.machine.operations.values()} == {0}
+    assert {operation.lost_attempts for operation in found.machine.commands.values()} == {0}
 
 
 @pytest.mark.scenario("S45", "S58")

@@ -15,7 +15,7 @@ from typing import Any, Protocol
 
 from ...raft.api.leases import GrantLeases, RenewLeases, Reports, RevokeLeases, WaitForLeases
 from ...raft.api.method import R, Request, to_wire
-from ...raft.coordination.protocol import BATCH_MAX, WAIT_S, Standing
+from ...raft.coordination.protocol import BATCH_MAX, WAIT_S, LeaseStatus
 from ...raft.coordination.timetable import Timetable
 from ...raft.core.errors import Busy, FencepostError, NoEndpoint, NoLeader, Outcome
 from ...raft.logs import get_logger
@@ -37,7 +37,7 @@ CHECK_NS = 250_000_000
 """The longest sleep while there are leases. The event loop's timers do not count a suspend of the host."""
 STEP_NS = 5_000_000
 
-_REASONS: dict[str, str] = {Standing.RESIGNED: "an operator resigned it, or the cluster was restored"}
+_REASONS: dict[str, str] = {LeaseStatus.RESIGNED: "an operator resigned it, or the cluster was restored"}
 
 
 class LeaderChannel(Protocol):
@@ -244,9 +244,9 @@ class Session:
 
     def _reported(self, lease: Lease, report: Any, sent_ns: int, now: int) -> None:
         _, standing, token, checkpoint = report
-        if standing == Standing.FULL:
+        if standing == LeaseStatus.FULL:
             self._refuse(lease, Busy(token, next_step="fencepost scope list"))
-        elif standing not in (Standing.HELD, Standing.WAITING) or lease.token not in ("", token):
+        elif standing not in (LeaseStatus.HELD, LeaseStatus.WAITING) or lease.token not in ("", token):
             self._lose(lease, _REASONS.get(standing, "its lease has expired"))
         else:
             self._renewed(lease, sent_ns)

@@ -6,8 +6,9 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 
+from ....raft.core.command_state import CommandState
 from ....raft.core.options import MILLISECOND, SECOND
-from ....raft.outbox.operation import FINAL, OperationState
+from ....raft.outbox.record import FINAL
 from ....raft.outbox.state import EVENTS_KEPT
 from ....raft.ports import Guarantee, Wait
 from ...sim.clients import Client
@@ -62,7 +63,7 @@ def ask_about_commands(stage: Stage, for_ns: int, name: str = "") -> None:
         if node is None or client.job is not None:
             return
         operations = [each for each in node.machine.in_order[-60:] if each.state not in FINAL]
-        operations += 3 * [each for each in operations if each.state is OperationState.DEAD]
+        operations += 3 * [each for each in operations if each.state is CommandState.DEAD]
         operations += recent_failures(node)
         if not operations:
             return
@@ -137,7 +138,7 @@ def retry(stage: Stage, leader: SimNode, resource: OutsideResource, count: int, 
     def retry_one() -> None:
         node = stage.world.leader()
         pending = node.machine.pending.get(resource.name, {}) if node and client.job is None else {}
-        if waiting := [each for each in pending.values() if each.state is OperationState.RETRY_WAIT]:
+        if waiting := [each for each in pending.values() if each.state is CommandState.RETRY_WAIT]:
             client.call("command.retry", once=True, id=random.choice(waiting).operation_id)
 
     _build_backlog(stage, leader, resource, count, pick)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ....raft.core.options import SECOND
 from ....raft.core.token import FencingToken
 from ....raft.outbox.codec import Command, Dispatch, DispatchRow, Outcome, OutcomeRow, digest
-from ....raft.outbox.transitions import Verdict
+from ....raft.outbox.transitions import AttemptVerdict
 from ....raft.ports import Attempt, Guarantee
 from ...sim.clock import WALL_CLOCK_NS
 from ...sim.resource import OutsideResource
@@ -100,7 +100,7 @@ def retry_waiting(past: Past) -> None:
     index, _ = _command(log, 1, 1, resource, "lane1")
     _dispatch(log, token, resource, index)
     due_ns = WALL_CLOCK_NS + past.random.randint(1, 6) * SECOND
-    log.outbox(1, Outcome(resource.name, token, [OutcomeRow(index, 1, Verdict.RETRY, b"", "503", due_ns)]))
+    log.outbox(1, Outcome(resource.name, token, [OutcomeRow(index, 1, AttemptVerdict.RETRY, b"", "503", due_ns)]))
     _command(log, 1, 2, resource, "lane1")
     _everywhere(past, log, 1, leader)
 
@@ -115,5 +115,5 @@ def dead_lane_head(past: Past) -> None:
     for number in (2, 3):
         _command(log, 1, number, resource, "lane1")
     _dispatch(log, token, resource, index)
-    log.outbox(1, Outcome(resource.name, token, [OutcomeRow(index, 1, Verdict.DEAD, b"", "gave up", 0)]))
+    log.outbox(1, Outcome(resource.name, token, [OutcomeRow(index, 1, AttemptVerdict.DEAD, b"", "gave up", 0)]))
     _everywhere(past, log, 1, leader, back=1)

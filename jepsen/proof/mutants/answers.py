@@ -45,8 +45,8 @@ FOCUSED: dict[Mutant, Focus] = {
     _mutant(
         "a restored command that misses its deadline is called dead",
         IncarnationStart.inherited,
-        "operation.state not in _MARKABLE",
-        "operation.state not in _MARKABLE or operation.deadline_ns",
+        "command.state not in _MARKABLE",
+        "command.state not in _MARKABLE or command.deadline_ns",
     ): _focus("cluster.restore cluster.force"),
     _mutant(
         "a restored keyed command is sent past its horizon",
@@ -63,7 +63,7 @@ FOCUSED: dict[Mutant, Focus] = {
     _mutant(
         "a lagging node answers that a command is dead",
         ClientService._submit,
-        " and operation.state is not _DEAD",
+        " and record.state is not _DEAD",
         "",
     ): _focus("operator.lagging-node"),
     _mutant("a refusal hides an earlier unknown outcome", after_unknown, "unknown is None", "True"): _focus(

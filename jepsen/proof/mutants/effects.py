@@ -35,14 +35,14 @@ MUTANTS = (
     _mutant(
         "a new leader does not queue inherited commands",
         ResourceSession.fill,
-        "self.dispatcher.queue.offer(operation)",
+        "self.dispatcher.queue.offer(command)",
         "pass",
     ),
     _mutant(
         "an effect that needs a committed dispatch does not wait for it",
         Dispatcher._start,
-        "batch.beside = self._resource.guarantee is Guarantee.FENCED and self._may_run_beside(operations)",
-        "batch.beside = True",
+        "batch.before_commit = self._resource.guarantee is Guarantee.FENCED and self._may_run_before_commit(commands)",
+        "batch.before_commit = True",
     ),
     _mutant(
         "a lane goes on before its head's failure is known",
@@ -89,7 +89,7 @@ MUTANTS = (
     _mutant(
         "deadlines never expire",
         Deadlines._expire,
-        "elif operation.state in _FREE and operation.resource not in blocked:",
+        "elif command.state in _FREE and command.resource not in blocked:",
         "elif False:",
     ),
     _mutant("a paused resource is sent more commands", Dispatcher.paused.fget, "return ", "return False and "),  # type: ignore[attr-defined]
@@ -122,7 +122,7 @@ MUTANTS = (
     _mutant(
         "a command is reported as done before it has finished",
         ClientService._answer_submission,
-        "elif wait != _UNTIL_DONE or operation.state in TERMINAL:",
+        "elif wait != _UNTIL_DONE or command.state in TERMINAL:",
         "elif True:",
     ),
 )

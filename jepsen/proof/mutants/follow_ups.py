@@ -28,7 +28,7 @@ FOCUSED = {
     _mutant(
         "a dead letter that stays dead ends again",
         follow_ups.create_follow_ups,
-        "if operation.rows[-2].state == operation.state:",
+        "if command.rows[-2].state == command.state:",
         "if False:",
     ): _RESTORES,
     _mutant(

@@ -28,7 +28,7 @@ MUTANTS = (
     _mutant(
         "a deposed leader's dispatched commands are not taken over",
         lifecycle.apply_activation,
-        "if after is None or operation.token is None or operation.token >= token:",
+        "if after is None or command.token is None or command.token >= token:",
         "if True:",
     ),
     _mutant(
@@ -40,38 +40,38 @@ MUTANTS = (
     _mutant(
         "a retry resets the failure count",
         lifecycle._fail,
-        "operation.failures += trigger in _FAILURES",
-        "operation.failures = int(trigger in _FAILURES)",
+        "command.failures += trigger in _FAILURES",
+        "command.failures = int(trigger in _FAILURES)",
     ),
     _mutant(
         "a waiting command is not pending after a snapshot",
-        OutboxState.place_operation,
+        OutboxState.place_record,
         "if state not in TERMINAL:",
-        "if state is OperationState.COMMITTED:",
+        "if state is CommandState.COMMITTED:",
     ),
     _mutant(
         "a dispatched command is cancelled at once",
         operator_requests._way_to_cancel,
-        "if operation.state is OperationState.DISPATCHED:",
-        "if operation.state is OperationState.DISPATCHED and not operation.attempt:",
+        "if command.state is CommandState.DISPATCHED:",
+        "if command.state is CommandState.DISPATCHED and not command.attempt:",
     ),
     _mutant(
         "a possibly applied command is cancelled at once",
         operator_requests._way_to_cancel,
-        "heard_of_all = is_certainly_unapplied(state, entry, operation)",
+        "heard_of_all = is_certainly_unapplied(state, entry, command)",
         "heard_of_all = own = True",
     ),
     _mutant(
         "a redriven command keeps its old lane position",
         operator_requests.apply_redrive,
-        "operation.place = entry.index",
+        "command.lane_position = entry.index",
         "pass",
     ),
     _mutant(
         "a dead letter is forgotten",
         bookkeeping._end,
-        "elif operation.state in FINAL:",
-        "if operation.state in TERMINAL:",
+        "elif command.state in FINAL:",
+        "if command.state in TERMINAL:",
     ),
     _mutant(
         "cluster time is not in a snapshot",
@@ -81,14 +81,14 @@ MUTANTS = (
     ),
     _mutant(
         "lost attempts are not read back from a snapshot",
-        outbox_snapshot._load_operations,
-        "terms += operation_terms(operation)",
-        "operation.lost = 0; terms += operation_terms(operation)",
+        outbox_snapshot._load_records,
+        "hash_sum += command_hash_sum(command)",
+        "command.lost_attempts = 0; hash_sum += command_hash_sum(command)",
     ),
     _mutant(
         "a snapshot includes later changes",
         capture.Captures.keep,
-        "capture.kept[index] = record_of(operation)",
+        "capture.kept[index] = record_of(command)",
         "pass",
     ),
 )

@@ -20,12 +20,13 @@ from ...api.commands import (
 )
 from ...api.method import Reply, Token, serves
 from ...api.resources import Claimed, ClaimResource
+from ...core.command_state import CommandState
 from ...core.entry import Entry, EntryKind
 from ...core.errors import Busy, CommandInvalid, NotFound, NotLeader, OutcomeUnknown, WrongState
 from ...core.token import FencingToken
 from ...outbox.codec import PAYLOAD_BYTES_MAX, Cancel, Discard, OutboxEntry, Redrive, Resolve, Retry, check_note, encode
 from ...outbox.machine import OutboxMachine
-from ...outbox.operation import AT_REST, TERMINAL, Operation, OperationState
+from ...outbox.record import AT_REST, TERMINAL, CommandRecord
 from ...outbox.revival import REVIVAL_LEVEL, why_final
 from ...outbox.transitions import TRANSITIONS, Finding, Trigger
 from ...outbox.uncertainty import is_uncertain_dead_letter
@@ -44,15 +45,15 @@ class Tenure(Protocol):
     @property
     def token(self) -> FencingToken: ...
 
-    def check_may_end(self, operation: Operation) -> None: ...
+    def check_may_end(self, command: CommandRecord) -> None: ...
 
-    def hold(self, operation: Operation) -> None: ...
+    def hold(self, command: CommandRecord) -> None: ...
 
-    def retry_now(self, operation: Operation) -> bool: ...
+    def retry_now(self, command: CommandRecord) -> bool: ...
 
-    def withdraw(self, operation: Operation, then: Callable[[], None]) -> None: ...
+    def withdraw(self, command: CommandRecord, then: Callable[[], None]) -> None: ...
 
-    def ask(self, operation: Operation, answered: Callable[[Answered | None], None]) -> None: ...
+    def ask(self, command: CommandRecord, answered: Callable[[Answered | None], None]) -> None: ...
 
     def claim_again(self, name: str) -> None: ...
 
@@ -74,86 +75,86 @@ class CommandCalls:
 
     @serves(CancelCommand)
     def cancel(self, request: CancelCommand, reply: Reply[Decision]) -> None:
-        tenure, operation, note = self._find(request)
-        if operation.state is OperationState.CANCELLED:
-            reply(_body(operation, "cancelled"), None)
+        tenure, command, note = self._find(request)
+        if command.state is CommandState.CANCELLED:
+            reply(_body(command, "cancelled"), None)
             return
-        if operation.state in AT_REST:
-            raise _wrong(operation, "it can no longer be cancelled")
-        call = self._call(request, reply, operation, "cancelled")
+        if command.state in AT_REST:
+            raise _wrong(command, "it can no longer be cancelled")
+        call = self._call(request, reply, command, "cancelled")
         # From now on none of its effects begins before its dispatch is committed, which is after this in the log.
-        tenure.hold(operation)
+        tenure.hold(command)
 
         def answered(answer: Answered | None) -> None:
             absent = answer is not None and answer.found is Found.NOT_APPLIED
             if not call.ended:
-                self._propose(call, operation, Cancel(operation.operation_id, tenure.token, absent, note), "cancelled")
+                self._propose(call, command, Cancel(command.operation_id, tenure.token, absent, note), "cancelled")
 
-        tenure.ask(operation, call.contained(answered))
+        tenure.ask(command, call.contained(answered))
 
     @serves(RetryCommand)
     def retry(self, request: RetryCommand, reply: Reply[Decision]) -> None:
-        tenure, operation, note = self._find(request)
+        tenure, command, note = self._find(request)
         self.require_level("retrying a command", 3)
-        state = operation.state
-        if state is OperationState.RETRY_WAIT and operation.next_try_ns > self.loop.cluster_time_ns():
-            call = self._call(request, reply, operation, "retried")
-            self._propose(call, operation, Retry(operation.operation_id, operation.attempt, note), "retried")
-        elif state in (OperationState.COMMITTED, OperationState.RETRY_WAIT):
-            reply(_body(operation, "retried" if tenure.retry_now(operation) else "unchanged"), None)
-        elif state in (OperationState.DISPATCHED, OperationState.SUCCEEDED):
+        state = command.state
+        if state is CommandState.RETRY_WAIT and command.next_try_ns > self.loop.cluster_time_ns():
+            call = self._call(request, reply, command, "retried")
+            self._propose(call, command, Retry(command.operation_id, command.attempt, note), "retried")
+        elif state in (CommandState.COMMITTED, CommandState.RETRY_WAIT):
+            reply(_body(command, "retried" if tenure.retry_now(command) else "unchanged"), None)
+        elif state in (CommandState.DISPATCHED, CommandState.SUCCEEDED):
             # No error, because retrying the first of many commands can set all of them going.
-            reply(_body(operation, "unchanged"), None)
+            reply(_body(command, "unchanged"), None)
         else:
-            raise _wrong(operation, "it is not waiting for another attempt")
+            raise _wrong(command, "it is not waiting for another attempt")
 
     @serves(RedriveCommand)
     def redrive(self, request: RedriveCommand, reply: Reply[Decision]) -> None:
-        tenure, operation, note = self._find(request)
-        failed = operation.state is OperationState.FAILED
-        if failed and (why := why_final(operation)):
-            raise _wrong(operation, why)
+        tenure, command, note = self._find(request)
+        failed = command.state is CommandState.FAILED
+        if failed and (why := why_final(command)):
+            raise _wrong(command, why)
         if failed:
             self.require_level("redriving a failed command", REVIVAL_LEVEL)
-        elif operation.state is not OperationState.DEAD:
-            raise _wrong(operation, "only a dead letter or a failed command can be redriven")
-        call = self._call(request, reply, operation, "redriven")
-        entry = Redrive(operation.operation_id, note)
-        doubtful = (operation.unsure or operation.lost) and tenure.dedupes_by_place(operation.resource)
-        doubtful = doubtful or self._is_uncertain(tenure, operation)
-        if failed and operation.token is not None and operation.token.incarnation < tenure.token.incarnation:
+        elif command.state is not CommandState.DEAD:
+            raise _wrong(command, "only a dead letter or a failed command can be redriven")
+        call = self._call(request, reply, command, "redriven")
+        entry = Redrive(command.operation_id, note)
+        doubtful = (command.maybe_applied or command.lost_attempts) and tenure.dedupes_by_place(command.resource)
+        doubtful = doubtful or self._is_uncertain(tenure, command)
+        if failed and command.token is not None and command.token.incarnation < tenure.token.incarnation:
             doubtful = True  # It may have been redriven before a restore.
         if not doubtful or request.not_applied:
-            self._propose(call, operation, entry, "redriven")
+            self._propose(call, command, entry, "redriven")
             return
 
         def answered(answer: Answered | None) -> None:
             found = Found.UNKNOWN if answer is None else answer.found
             # This leader's own attempt may still be in flight, and its fence would let it through.
-            earlier = operation.token is None or operation.token < tenure.token
+            earlier = command.token is None or command.token < tenure.token
             if call.ended:
                 return
-            if operation.state in TRANSITIONS[Trigger.REDRIVE] and found is Found.NOT_APPLIED and earlier:
-                self._propose(call, operation, entry, "redriven")
-            elif operation.state is OperationState.DEAD and answer is not None and found is Found.APPLIED:
-                fact = (operation.attempt, tenure.token, answer.result, "asked before it was redriven")
-                self._propose(call, operation, Resolve(operation.operation_id, Finding.DONE, *fact), "resolved")
+            if command.state in TRANSITIONS[Trigger.REDRIVE] and found is Found.NOT_APPLIED and earlier:
+                self._propose(call, command, entry, "redriven")
+            elif command.state is CommandState.DEAD and answer is not None and found is Found.APPLIED:
+                fact = (command.attempt, tenure.token, answer.result, "asked before it was redriven")
+                self._propose(call, command, Resolve(command.operation_id, Finding.DONE, *fact), "resolved")
             else:
-                call.fail(_redrive_unsafe(operation))
+                call.fail(_redrive_unsafe(command))
 
-        tenure.ask(operation, call.contained(answered))
+        tenure.ask(command, call.contained(answered))
 
     @serves(DiscardCommand)
     def discard(self, request: DiscardCommand, reply: Reply[Decision]) -> None:
-        _, operation, note = self._find(request)
-        if operation.state is not OperationState.DEAD:
-            raise _wrong(operation, "only a dead letter can be discarded")
-        call = self._call(request, reply, operation, "discarded")
-        self._propose(call, operation, Discard(operation.operation_id, note), "discarded")
+        _, command, note = self._find(request)
+        if command.state is not CommandState.DEAD:
+            raise _wrong(command, "only a dead letter can be discarded")
+        call = self._call(request, reply, command, "discarded")
+        self._propose(call, command, Discard(command.operation_id, note), "discarded")
 
     @serves(ResolveCommand)
     def resolve(self, request: ResolveCommand, reply: Reply[Decision]) -> None:
-        tenure, operation, note = self._find(request)
+        tenure, command, note = self._find(request)
         finding = _FINDINGS.get(request.finding)
         if finding is None:
             raise CommandInvalid("'as' must be done or failed")
@@ -164,20 +165,20 @@ class CommandCalls:
             raise CommandInvalid("a result must be bytes or a string")
         if len(result) > PAYLOAD_BYTES_MAX or (result and finding is not Finding.DONE):
             raise CommandInvalid(f"a result needs --as done, and may have at most {PAYLOAD_BYTES_MAX} bytes")
-        if operation.state is OperationState.DEAD and finding is not Finding.DONE:
-            if self._is_uncertain(tenure, operation):
-                discard = suggested("command discard", operation.operation_id)
-                raise _wrong(operation, "a dead letter can only be resolved as done", f"to give it up:  {discard}")
-            raise _wrong(operation, "it counts as not applied already")
-        retried = operation.state not in AT_REST and operation.unsure and tenure.has(operation.resource)
-        if not retried and operation.state not in (OperationState.IN_DOUBT, OperationState.DEAD):
-            raise _wrong(operation, "only a command in doubt or a dead letter can be resolved")
-        call = self._call(request, reply, operation, "resolved")
-        entry = Resolve(operation.operation_id, finding, 0, None, result, note)
+        if command.state is CommandState.DEAD and finding is not Finding.DONE:
+            if self._is_uncertain(tenure, command):
+                discard = suggested("command discard", command.operation_id)
+                raise _wrong(command, "a dead letter can only be resolved as done", f"to give it up:  {discard}")
+            raise _wrong(command, "it counts as not applied already")
+        retried = command.state not in AT_REST and command.maybe_applied and tenure.has(command.resource)
+        if not retried and command.state not in (CommandState.IN_DOUBT, CommandState.DEAD):
+            raise _wrong(command, "only a command in doubt or a dead letter can be resolved")
+        call = self._call(request, reply, command, "resolved")
+        entry = Resolve(command.operation_id, finding, 0, None, result, note)
         if retried:
-            tenure.withdraw(operation, lambda: self._propose(call, operation, entry, "resolved"))
+            tenure.withdraw(command, lambda: self._propose(call, command, entry, "resolved"))
         else:
-            self._propose(call, operation, entry, "resolved")
+            self._propose(call, command, entry, "resolved")
 
     @serves(ClaimResource)
     def claim(self, request: ClaimResource, reply: Reply[Claimed]) -> None:
@@ -197,26 +198,26 @@ class CommandCalls:
             raise NotLeader("this leader is still catching up", next_step="retry")
         return tenure
 
-    def _find(self, request: CommandRequest) -> tuple[Tenure, Operation, str]:
+    def _find(self, request: CommandRequest) -> tuple[Tenure, CommandRecord, str]:
         tenure = self._leading()
         operation_id, note = request.id, request.note
         check_note(note)
-        operation = self.machine.operations.get(operation_id)
-        if operation is None and operation_id in self.machine.follow_ups:
+        command = self.machine.commands.get(operation_id)
+        if command is None and operation_id in self.machine.follow_ups:
             raise Busy(f"follow-up {operation_id!r} has no log index yet: nothing was done", next_step="retry")
-        if operation is None:
+        if command is None:
             raise NotFound(f"no command {operation_id!r} is known", next_step="fencepost command list")
-        tenure.check_may_end(operation)
-        return tenure, operation, note
+        tenure.check_may_end(command)
+        return tenure, command, note
 
-    def _is_uncertain(self, tenure: Tenure, operation: Operation) -> bool:
-        return is_uncertain_dead_letter(self.machine, operation, *tenure.token, self.loop.cluster_time_ns())
+    def _is_uncertain(self, tenure: Tenure, command: CommandRecord) -> bool:
+        return is_uncertain_dead_letter(self.machine, command, *tenure.token, self.loop.cluster_time_ns())
 
-    def _call(self, request: CommandRequest, reply: Reply[Any], operation: Operation, word: str) -> PendingCall:
-        return PendingCall(self.loop, reply, request.limit_s, lambda: _unknown(operation, word))
+    def _call(self, request: CommandRequest, reply: Reply[Any], command: CommandRecord, word: str) -> PendingCall:
+        return PendingCall(self.loop, reply, request.limit_s, lambda: _unknown(command, word))
 
-    def _propose(self, call: PendingCall, operation: Operation, entry: OutboxEntry, word: str) -> None:
-        sink = call.contained_sink(_RequestSink(call, operation, word))
+    def _propose(self, call: PendingCall, command: CommandRecord, entry: OutboxEntry, word: str) -> None:
+        sink = call.contained_sink(_RequestSink(call, command, word))
         self.loop.propose_internal(EntryKind.OUTBOX, (encode(entry),), sink, (None,))
 
 
@@ -225,69 +226,69 @@ class _RequestSink(ProposalSink):
     """Replies to a call with the result of its entry."""
 
     _call: PendingCall
-    _operation: Operation
+    _command: CommandRecord
     _word: str
 
     def refused(self, keys: Sequence[None], code: str, leader: str) -> None:
         self._call.fail(NotLeader("this node is no longer the leader: nothing was done", next_step="retry"))
 
     def applied(self, keys: Sequence[None], entries: Sequence[Entry], results: Sequence[Any]) -> None:
-        operation = results[0][0] if results[0] else self._operation  # That may be a copy from the archive.
-        if self._word == "cancelled" and operation.state is not OperationState.CANCELLED:
-            if operation.state in TERMINAL:
-                self._call.fail(_wrong(operation, "it ended before it could be cancelled"))
-            elif not operation.cancel_ns and operation.state is OperationState.IN_DOUBT:
-                self._call.fail(_wrong(operation, "it went in doubt before it could be cancelled"))
-            elif not operation.cancel_ns:
+        command = results[0][0] if results[0] else self._command  # That may be a copy from the archive.
+        if self._word == "cancelled" and command.state is not CommandState.CANCELLED:
+            if command.state in TERMINAL:
+                self._call.fail(_wrong(command, "it ended before it could be cancelled"))
+            elif not command.cancel_ns and command.state is CommandState.IN_DOUBT:
+                self._call.fail(_wrong(command, "it went in doubt before it could be cancelled"))
+            elif not command.cancel_ns:
                 # The entry carried the token of an earlier term, so it was a no-op.
                 self._call.fail(NotLeader("leadership was lost meanwhile: nothing was done", next_step="retry"))
             else:
-                self._call.answer(_body(operation, "requested"))
+                self._call.answer(_body(command, "requested"))
         elif self._word == "retried" and not results[0]:
-            self._call.answer(_body(operation, "unchanged"))
+            self._call.answer(_body(command, "unchanged"))
         elif self._word != "cancelled" and not results[0]:
-            self._call.fail(_wrong(operation, f"it was not {self._word}"))
+            self._call.fail(_wrong(command, f"it was not {self._word}"))
         else:
-            self._call.answer(_body(operation, self._word, entries[0].index))
+            self._call.answer(_body(command, self._word, entries[0].index))
 
     def lost(self, keys: Sequence[None]) -> None:
         self.refused(keys, "LEADERSHIP_LOST", "")
 
     def unknown(self, keys: Sequence[None]) -> None:
-        self._call.fail(_unknown(self._operation, self._word))
+        self._call.fail(_unknown(self._command, self._word))
 
 
-def _unknown(operation: Operation, word: str) -> OutcomeUnknown:
-    next_step = suggested("command show", operation.operation_id, "--history")
-    return unknown(f"{operation.operation_id!r} is {word}", next_step)
+def _unknown(command: CommandRecord, word: str) -> OutcomeUnknown:
+    next_step = suggested("command show", command.operation_id, "--history")
+    return unknown(f"{command.operation_id!r} is {word}", next_step)
 
 
-def _body(operation: Operation, did: str, entry_index: int | None = None) -> Decision:
-    state, attempt, error = operation.state, operation.attempt, operation.error or None
-    return Decision(operation.operation_id, did, did != "requested", state, attempt, error, entry_index)
+def _body(command: CommandRecord, did: str, entry_index: int | None = None) -> Decision:
+    state, attempt, error = command.state, command.attempt, command.error or None
+    return Decision(command.operation_id, did, did != "requested", state, attempt, error, entry_index)
 
 
-def _wrong(operation: Operation, why: str, next_step: str = "") -> WrongState:
-    next_step = next_step or _suggestion(operation)
-    return WrongState(f"command {operation.operation_id!r} is {operation.state.value}: {why}", next_step=next_step)
+def _wrong(command: CommandRecord, why: str, next_step: str = "") -> WrongState:
+    next_step = next_step or _suggestion(command)
+    return WrongState(f"command {command.operation_id!r} is {command.state.value}: {why}", next_step=next_step)
 
 
-def _redrive_unsafe(operation: Operation) -> WrongState:
-    redrive = suggested("command redrive", operation.operation_id, "--not-applied")
-    resolve = suggested("command resolve", operation.operation_id, "--as done --note TEXT")
-    if operation.state is OperationState.FAILED:
+def _redrive_unsafe(command: CommandRecord) -> WrongState:
+    redrive = suggested("command redrive", command.operation_id, "--not-applied")
+    resolve = suggested("command resolve", command.operation_id, "--as done --note TEXT")
+    if command.state is CommandState.FAILED:
         why = "it may have been redriven and applied before the cluster was restored"
-        return _wrong(operation, why, f"check the resource; if it was not applied:  {redrive}")
+        return _wrong(command, why, f"check the resource; if it was not applied:  {redrive}")
     return _wrong(
-        operation,
+        command,
         "an attempt may have been applied, and the resource may not recognise a repeat",
         f"check the resource; if it was not applied:  {redrive};  if it was:  {resolve}",
     )
 
 
-def _suggestion(operation: Operation) -> str:
-    if operation.state is OperationState.IN_DOUBT:
-        return suggested("command resolve", operation.operation_id, "--as done|failed --note TEXT")
-    if operation.state is OperationState.DEAD:
-        return suggested("command redrive", operation.operation_id) + ", or discard"
-    return suggested("command show", operation.operation_id, "--history")
+def _suggestion(command: CommandRecord) -> str:
+    if command.state is CommandState.IN_DOUBT:
+        return suggested("command resolve", command.operation_id, "--as done|failed --note TEXT")
+    if command.state is CommandState.DEAD:
+        return suggested("command redrive", command.operation_id) + ", or discard"
+    return suggested("command show", command.operation_id, "--history")

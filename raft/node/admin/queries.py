@@ -23,6 +23,7 @@ from ...api.commands import (
 )
 from ...api.members import ListMembers, Member, MemberList, Membership
 from ...api.method import Consistency, Token, serves
+from ...core.command_state import CommandState
 from ...core.configuration import Configuration
 from ...core.errors import NotFound, NotLeader
 from ...core.events import Role
@@ -31,7 +32,7 @@ from ...core.token import FencingToken
 from ...outbox.follow_ups import find_command, follow_ups_of, origin_of
 from ...outbox.listing import Filter, scan
 from ...outbox.machine import OutboxMachine
-from ...outbox.operation import TERMINAL, Operation, OperationState
+from ...outbox.record import TERMINAL, CommandRecord
 from ...outbox.revival import may_be_revived
 from ...outbox.uncertainty import incarnation_start, may_have_been_applied
 from ...values import json_or_text
@@ -60,9 +61,9 @@ class NodeQueries:
     resources: Callable[[], dict[str, Any]]
     readiness: Callable[[dict[str, Any]], dict[str, api.Check]]
     """Takes the result of ``resources``."""
-    waiting_reason: Callable[[Operation], str]
-    explanation: Callable[[Operation], str]
-    earliest_try_ns: Callable[[Operation], int | None]
+    waiting_reason: Callable[[CommandRecord], str]
+    explanation: Callable[[CommandRecord], str]
+    earliest_try_ns: Callable[[CommandRecord], int | None]
     leader_address: Callable[[str], str]
     addresses: Callable[[], Mapping[str, str]]
     """Peer addresses by node id."""
@@ -158,7 +159,7 @@ class NodeQueries:
     def _outbox(self) -> api.Outbox:
         machine = self.machine
         return api.Outbox(
-            operations=len(machine.operations),
+            operations=len(machine.commands),
             forgotten=machine.forgotten,
             retention_ns=machine.retention.age_limit_ns,
             retention_count=machine.retention.ended_max,
@@ -192,9 +193,9 @@ class NodeQueries:
     @serves(GetCommand)
     def command_get(self, request: GetCommand) -> CommandDetail:
         operation_id = request.id
-        operation = find_command(self.machine, operation_id)
+        command = find_command(self.machine, operation_id)
         confirmed = request.consistency is not Consistency.STALE
-        if operation is None and not confirmed and not self._knows_every_command():
+        if command is None and not confirmed and not self._knows_every_command():
             # "Not found" may make the caller resubmit under a new id, so it must be certain. A follower,
             # an isolated leader or one that has not caught up cannot be.
             raise NotLeader(
@@ -202,32 +203,32 @@ class NodeQueries:
                 "which is not the leader or is still catching up",
                 next_step="retry, or try another node",
             )
-        if operation is None:
+        if command is None:
             raise NotFound(
                 f"no command {operation_id!r} is applied on node {self.identity['node_id']}",
                 next_step="fencepost command list",
             )
         return CommandDetail(
-            **asdict(self._summary(operation)),
-            payload=operation.payload.decode("utf-8", "replace"),
-            metadata=dict(operation.metadata),
-            not_before_ns=operation.not_before_ns or None,
-            deadline_ns=operation.deadline_ns or None,
-            next_try_ns=operation.next_try_ns or None,
-            cancel_asked_ns=operation.cancel_ns or None,
-            may_have_been_applied=self._may_have_been_applied(operation),
-            redrivable=operation.state is OperationState.DEAD or may_be_revived(operation),
-            waiting_reason="" if operation.state in TERMINAL else self.waiting_reason(operation),
-            explanation="" if operation.state in TERMINAL else self.explanation(operation),
-            earliest_try_ns=self.earliest_try_ns(operation),
+            **asdict(self._summary(command)),
+            payload=command.payload.decode("utf-8", "replace"),
+            metadata=dict(command.metadata),
+            not_before_ns=command.not_before_ns or None,
+            deadline_ns=command.deadline_ns or None,
+            next_try_ns=command.next_try_ns or None,
+            cancel_asked_ns=command.cancel_ns or None,
+            may_have_been_applied=self._may_have_been_applied(command),
+            redrivable=command.state is CommandState.DEAD or may_be_revived(command),
+            waiting_reason="" if command.state in TERMINAL else self.waiting_reason(command),
+            explanation="" if command.state in TERMINAL else self.explanation(command),
+            earliest_try_ns=self.earliest_try_ns(command),
             history=[
                 Transition(row.index, row.time_ns, str(row.state), row.attempt, _token(row.token), row.note)
-                for row in operation.history
+                for row in command.history
             ],
-            follows=origin_of(operation),
+            follows=origin_of(command),
             follow_ups=[
-                FollowUpLink(each.operation_id, OperationState(row.state), each.resource, each.effect, each.state)
-                for row, each in follow_ups_of(self.machine, operation)
+                FollowUpLink(each.operation_id, CommandState(row.state), each.resource, each.effect, each.state)
+                for row, each in follow_ups_of(self.machine, command)
             ],
         )
 
@@ -235,29 +236,29 @@ class NodeQueries:
         """Whether this node holds the lease and has applied all earlier terms."""
         return self.loop.holds_lease() and self.loop.applier.last_applied >= self.loop.term_start_index()
 
-    def _summary(self, operation: Operation) -> CommandSummary:
+    def _summary(self, command: CommandRecord) -> CommandSummary:
         return CommandSummary(
-            id=operation.operation_id,
-            resource=operation.resource,
-            effect=operation.effect,
-            lane=operation.lane or None,
-            state=operation.state,
-            index=operation.index,
-            term=operation.term,
-            place=operation.place,
-            attempt=operation.attempt,
-            failures=operation.failures,
-            token=_token(operation.token),
-            submitted_ns=operation.submitted_ns,
-            finished_ns=operation.finished_ns or None,
-            result=json_or_text(operation.result),
-            error=operation.error or None,
+            id=command.operation_id,
+            resource=command.resource,
+            effect=command.effect,
+            lane=command.lane or None,
+            state=command.state,
+            index=command.index,
+            term=command.term,
+            place=command.lane_position,
+            attempt=command.attempt,
+            failures=command.failures,
+            token=_token(command.token),
+            submitted_ns=command.submitted_ns,
+            finished_ns=command.finished_ns or None,
+            result=json_or_text(command.result),
+            error=command.error or None,
         )
 
-    def _may_have_been_applied(self, operation: Operation) -> bool:
+    def _may_have_been_applied(self, command: CommandRecord) -> bool:
         term = self.loop.raft.current_term
         start = incarnation_start(self.machine, self.identity["incarnation"], term, self.loop.cluster_time_ns())
-        return may_have_been_applied(self.machine, operation, start, term)
+        return may_have_been_applied(self.machine, command, start, term)
 
     @serves(ListCommands)
     def command_list(self, request: ListCommands) -> CommandPage:
@@ -267,14 +268,14 @@ class NodeQueries:
         names = {"resource": request.resource, "effect": request.effect, "search": request.search}
         wanted = Filter(states=request.wanted_states, lane=request.lane, **names)
         newest_first = request.order == "newest"
-        for index, operation, cost in scan(self.machine, wanted, request.after_index, newest_first=newest_first):
+        for index, command, cost in scan(self.machine, wanted, request.after_index, newest_first=newest_first):
             if len(found) == limit or scanned >= LIST_SCAN_MAX or size >= LIST_BYTES_MAX:
                 next_after = last
                 break
             last, scanned = index, scanned + cost
-            if operation is not None and request.admits(operation.submitted_ns, operation.error):
-                found.append(self._summary(operation))
-                size += len(operation.result) + len(operation.error)
+            if command is not None and request.admits(command.submitted_ns, command.error):
+                found.append(self._summary(command))
+                size += len(command.result) + len(command.error)
         return CommandPage(found, next_after)
 
     @serves(GetEvents)

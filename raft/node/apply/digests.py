@@ -22,7 +22,7 @@ Digests = Mapping[int, bytes]
 """By entry kind. The first byte is a version, and different versions are not compared."""
 
 
-class Standing(Enum):
+class DigestVerdict(Enum):
     DIFFERS = "differs"
     """Another node's state differs, but this node is not known to be in the minority."""
     OUTVOTED = "outvoted"
@@ -32,7 +32,7 @@ class Standing(Enum):
 class Finding(NamedTuple):
     """A digest mismatch for one state machine at one point."""
 
-    standing: Standing
+    standing: DigestVerdict
     index: int  # type: ignore[assignment]  # shadows tuple.index
     kind: int
     own: bytes
@@ -117,7 +117,7 @@ class DigestLedger:
             while len(self._told) > self._kept:
                 del self._told[next(iter(self._told))]
             self.differences += 1
-            standing = Standing.OUTVOTED if _is_majority(configuration, nodes) else Standing.DIFFERS
+            standing = DigestVerdict.OUTVOTED if _is_majority(configuration, nodes) else DigestVerdict.DIFFERS
             found.append(Finding(standing, index, kind, own, digest, holders))
         return found
 

@@ -16,7 +16,7 @@ from ...core.options import SECOND
 from ...logs import get_logger
 from ..handle import LoopHandle
 from ..observers import LoopObserver
-from .digests import DigestLedger, Digests, Finding, Standing
+from .digests import DigestLedger, Digests, DigestVerdict, Finding
 
 _LOG = get_logger("fencepost.node")
 
@@ -71,7 +71,7 @@ class DivergenceWatch(LoopObserver):
         """Log differences. If outvoted, stop the node and raise :class:`StateDiverged`."""
         for finding in found:
             index, holders = finding.index, ", ".join(finding.holders)
-            if finding.standing is Standing.DIFFERS:
+            if finding.standing is DigestVerdict.DIFFERS:
                 _LOG.error(
                     "states differ",
                     index=index,

@@ -11,7 +11,7 @@ from typing import Any
 from ...api import leases as api
 from ...api.method import Empty, Reply, serves
 from ...coordination.codec import Checkpoint, Grant, Revoke
-from ...coordination.protocol import WAIT_S, Report, Standing, checked_name, lease_key, lease_number, session_hash
+from ...coordination.protocol import WAIT_S, LeaseStatus, Report, checked_name, lease_key, lease_number, session_hash
 from ...coordination.state import checkpoint_size
 from ...core.errors import Busy, LeaseLost, TooLarge
 from .keeper import LeaseKeeper
@@ -50,7 +50,7 @@ class HolderCalls:
         for number, scope, ttl_ms, holder, queue in request.leases:
             grant = Grant(keeper.incarnation, lease_key(session, number), scope, ttl_ms, holder, queue)
             if reason := self._limit_reached(grant):
-                reports.append((number, Standing.FULL, reason, b""))
+                reports.append((number, LeaseStatus.FULL, reason, b""))
             else:
                 grants.append(grant)
                 self._count(scope, 1)
@@ -85,7 +85,7 @@ class HolderCalls:
         if count := self._in_flight_by_scope.pop(scope, 0) + step:
             self._in_flight_by_scope[scope] = count
 
-    def _report(self, key: bytes, standing: Standing, token: str) -> Report:
+    def _report(self, key: bytes, standing: LeaseStatus, token: str) -> Report:
         state = self._machine.state
         return lease_number(key), standing, token, state.checkpoints.get(state.leases[key].scope, b"") if token else b""
 
@@ -98,7 +98,7 @@ class HolderCalls:
             for number, known in request.leases:
                 key = lease_key(session, number)
                 standing, token = self._keeper.renew(key, now)
-                if token != known or not (token or standing is Standing.WAITING):
+                if token != known or not (token or standing is LeaseStatus.WAITING):
                     reports.append(self._report(key, standing, token))
             return api.Reports(reports)
 

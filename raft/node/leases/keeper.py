@@ -11,7 +11,7 @@ from typing import Any
 
 from ...coordination.codec import Expire, encode
 from ...coordination.machine import Changed, CoordinationMachine
-from ...coordination.protocol import SESSION_BYTES, Standing
+from ...coordination.protocol import SESSION_BYTES, LeaseStatus
 from ...coordination.state import Lease
 from ...coordination.timetable import Timetable
 from ...core.entry import Entry, EntryKind
@@ -47,17 +47,17 @@ class LeaseKeeper(LoopObserver):
         self._deadlines: Timetable[bytes] = Timetable(STEP_NS)
         self._expiries = _Expiries(self.counts)
 
-    def renew(self, key: bytes, now: int, *, measured: bool = True) -> tuple[Standing, str]:
+    def renew(self, key: bytes, now: int, *, measured: bool = True) -> tuple[LeaseStatus, str]:
         """Returns standing and token. A majority must have confirmed this leader since the request arrived."""
         lease, deadline = self.machine.state.leases.get(key), self._deadlines.get(key)
         if lease is None or deadline is None:
-            return Standing.GONE, ""
+            return LeaseStatus.GONE, ""
         if self.resigning(lease):
-            return Standing.RESIGNED, ""
+            return LeaseStatus.RESIGNED, ""
         if measured:
             self.margins.observe(max(deadline - now, 0) / 1e9)
         self._extend(lease, now)
-        return Standing.HELD if lease.token else Standing.WAITING, lease.token
+        return LeaseStatus.HELD if lease.token else LeaseStatus.WAITING, lease.token
 
     def resigning(self, lease: Lease) -> bool:
         """Also true of a grant from before a restore, because the lost part of the log may have superseded it."""

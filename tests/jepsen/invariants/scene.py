@@ -14,11 +14,11 @@ from fencepost.jepsen.sim.load import Load
 from fencepost.jepsen.sim.registers import write
 from fencepost.jepsen.sim.resource import ResourceCall, ResourceSpec
 from fencepost.jepsen.sim.world import World
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.events import Persist
 from fencepost.raft.core.invariants import Summary, summarize
 from fencepost.raft.core.options import MILLISECOND, SECOND
-from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Guarantee
 
 __all__ = ["MILLISECOND", "SECOND", "Scene", "scene"]
@@ -102,7 +102,7 @@ def run_until_idle(world: World, load: Load) -> None:
 
     def rests() -> bool:
         left = [each for pending in leader.machine.pending.values() for each in pending.values()]
-        return load.at_rest and world.settled() and all(each.state is OperationState.IN_DOUBT for each in left)
+        return load.at_rest and world.settled() and all(each.state is CommandState.IN_DOUBT for each in left)
 
     world.run_until(rests, within_ns=120 * SECOND, what="rest")
 

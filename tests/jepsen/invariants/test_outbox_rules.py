@@ -24,7 +24,7 @@ from fencepost.raft.outbox.codec import (
     OutcomeRow,
     encode,
 )
-from fencepost.raft.outbox.transitions import TAKE_OVER_BY_GUARANTEE, Trigger, Verdict
+from fencepost.raft.outbox.transitions import TAKE_OVER_BY_GUARANTEE, AttemptVerdict, Trigger
 
 from .scene import Scene, scene
 
@@ -58,7 +58,9 @@ class Feed:
         rows = [DispatchRow(self.operation, attempt)]
         self.tell(Dispatch("ledger", token, rows), term or token.term)
 
-    def end(self, token: FencingToken, verdict: Verdict, attempt: int = 1, *, term: int = 0, next_ns: int = 0) -> None:
+    def end(
+        self, token: FencingToken, verdict: AttemptVerdict, attempt: int = 1, *, term: int = 0, next_ns: int = 0
+    ) -> None:
         rows = [OutcomeRow(self.operation, attempt, int(verdict), b"" if verdict else b"done", "", next_ns)]
         self.tell(Outcome("ledger", token, rows), term or token.term)
 
@@ -77,25 +79,25 @@ def exercise_rules(feed: Feed) -> None:
     """Exercise each rule with entries that it must accept and entries that it must ignore."""
     feed.dispatch(OLD, 2)  # Ignored: attempt 1 was skipped.
     feed.dispatch(OLD, term=3)  # Ignored: the token is not of the entry's term.
-    feed.end(OLD, Verdict.FAILED)  # Ignored: no attempt is in progress.
+    feed.end(OLD, AttemptVerdict.FAILED)  # Ignored: no attempt is in progress.
     feed.dispatch(OLD)
-    feed.end(OLD, Verdict.NOT_ATTEMPTED)
+    feed.end(OLD, AttemptVerdict.NOT_ATTEMPTED)
     feed.dispatch(OLD, 2)
-    feed.end(OLD, Verdict.NOT_ATTEMPTED, 2, next_ns=9)
+    feed.end(OLD, AttemptVerdict.NOT_ATTEMPTED, 2, next_ns=9)
     feed.dispatch(OLD, 3)
-    feed.end(OLD, Verdict.RETRY, 2)  # Ignored: it names an earlier attempt.
-    feed.end(OLD, Verdict.RETRY, 3, next_ns=9)
+    feed.end(OLD, AttemptVerdict.RETRY, 2)  # Ignored: it names an earlier attempt.
+    feed.end(OLD, AttemptVerdict.RETRY, 3, next_ns=9)
     feed.dispatch(OLD, 4)
     feed.activate(OLD, term=3)
     feed.activate(NEW)
     feed.activate(OLD)
-    feed.end(OLD, Verdict.FAILED, 4)
+    feed.end(OLD, AttemptVerdict.FAILED, 4)
     feed.dispatch(OLD, 5)
     feed.dispatch(NEW, 5)
-    feed.end(NEW, Verdict.IN_DOUBT, 5)
+    feed.end(NEW, AttemptVerdict.IN_DOUBT, 5)
     feed.dispatch(NEW, 6)
-    feed.end(OLD, Verdict.SUCCEEDED, 4, term=3)
-    feed.end(NEW, Verdict.DEAD, 5)
+    feed.end(OLD, AttemptVerdict.SUCCEEDED, 4, term=3)
+    feed.end(NEW, AttemptVerdict.DEAD, 5)
     feed.submit()
     feed.activate(FencingToken(1, 4), resource="naked", guarantee="naked")
 
@@ -104,8 +106,13 @@ def test_correct_state_machine_passes() -> None:
     with begun() as feed:
         exercise_rules(feed)
         assert feed.own._replay is not None
-        operation = feed.own._replay.machine.operations["one"]
-        assert (operation.state, operation.attempt, operation.lost, operation.failures) == ("succeeded", 5, 1, 1)
+        operation = feed.own._replay.machine.commands["one"]
+        assert (operation.state, operation.attempt, operation.lost_attempts, operation.failures) == (
+            "succeeded",
+            5,
+            1,
+            1,
+        )
 
 
 FAULTS: tuple[tuple[str, Callable[..., Any], str, str, str], ...] = (
@@ -114,7 +121,7 @@ FAULTS: tuple[tuple[str, Callable[..., Any], str, str, str], ...] = (
         bookkeeping.is_current,
         "if token.term != entry.term:",
         "if False:",
-        "was CommandState.*committed.* and is CommandState.*dispatched",
+        "was RuleState.*committed.* and is RuleState.*dispatched",
     ),
     (
         "a lower token is active again",
@@ -126,29 +133,29 @@ FAULTS: tuple[tuple[str, Callable[..., Any], str, str, str], ...] = (
     (
         "attempts are not counted",
         lifecycle.apply_dispatch,
-        "operation.attempt + 1 != attempt or ",
+        "command.attempt + 1 != attempt or ",
         "",
-        "attempt=0.* and is CommandState.*attempt=2",
+        "attempt=0.* and is RuleState.*attempt=2",
     ),
     (
         "a failure counts whatever its attempt",
         lifecycle._fail,
-        "operation.attempt != row.attempt or ",
+        "command.attempt != row.attempt or ",
         "",
-        "attempt=3.* and is CommandState.*retry-wait",
+        "attempt=3.* and is RuleState.*retry-wait",
     ),
     (
         "failures are not counted",
         lifecycle._fail,
-        "operation.failures += trigger in _FAILURES",
+        "command.failures += trigger in _FAILURES",
         "pass",
         "failures=0.*should be",
     ),
     (
         "a skipped attempt counts as a failure",
         lifecycle._fail,
-        "operation.failures += trigger in _FAILURES",
-        "operation.failures += 1",
+        "command.failures += trigger in _FAILURES",
+        "command.failures += 1",
         "failures=1",
     ),
     (
@@ -156,26 +163,26 @@ FAULTS: tuple[tuple[str, Callable[..., Any], str, str, str], ...] = (
         lifecycle.apply_outcome,
         "if verdict:",
         "if verdict or not current:",
-        "should be CommandState.*succeeded",
+        "should be RuleState.*succeeded",
     ),
     (
         "the first result is lost",
         lifecycle.apply_outcome,
-        "operation.result = result",
+        "command.result = result",
         "pass",
         "result=b''",
     ),
     (
         "dispatched commands are not taken over",
         lifecycle.apply_activation,
-        "if after is None or operation.token is None or operation.token >= token:",
+        "if after is None or command.token is None or command.token >= token:",
         "if True:",
-        "was CommandState.*dispatched.*should be CommandState.*committed",
+        "was RuleState.*dispatched.*should be RuleState.*committed",
     ),
     (
         "lost attempts are not counted",
         lifecycle.apply_activation,
-        "operation.lost += 1",
+        "command.lost_attempts += 1",
         "pass",
         "lost=0",
     ),
@@ -184,7 +191,7 @@ FAULTS: tuple[tuple[str, Callable[..., Any], str, str, str], ...] = (
         lifecycle.apply_command,
         "if known is not None:",
         "if False:",
-        "submits 'one' once more, and it is Operation",
+        "submits 'one' once more, and it is CommandRecord",
     ),
 )
 
@@ -204,14 +211,14 @@ def test_takeover_that_retries_naked_command_is_found(monkeypatch: pytest.Monkey
         feed.activate(OLD, resource="naked", guarantee="naked")
         feed.tell(Dispatch("naked", OLD, [DispatchRow(feed.operation, 1)]))
         monkeypatch.setitem(TAKE_OVER_BY_GUARANTEE, "naked", Trigger.TAKE_OVER)
-        with it.breaks(OutboxRules, "and is CommandState.*committed.*should be CommandState.*in-doubt"):
+        with it.breaks(OutboxRules, "and is RuleState.*committed.*should be RuleState.*in-doubt"):
             feed.activate(NEW, resource="naked", guarantee="naked")
 
 
 def take_over_cancelled_command(feed: Feed) -> None:
     """An attempt goes unanswered, the command is cancelled, and the leader is lost during the next attempt."""
     feed.dispatch(OLD)
-    feed.end(OLD, Verdict.UNHEARD)
+    feed.end(OLD, AttemptVerdict.UNHEARD)
     feed.tell(Cancel("one", OLD, False, ""))
     feed.dispatch(OLD, 2)
     feed.activate(NEW)
@@ -222,7 +229,7 @@ def test_takeover_repeats_a_cancelled_fenced_command_from_level_3(level: int, st
     with begun(level=level) as feed:
         take_over_cancelled_command(feed)
         assert feed.own._replay is not None
-        assert feed.own._replay.machine.operations["one"].state == state
+        assert feed.own._replay.machine.commands["one"].state == state
 
 
 def test_takeover_that_puts_a_cancelled_fenced_command_in_doubt_is_found() -> None:
@@ -230,6 +237,6 @@ def test_takeover_that_puts_a_cancelled_fenced_command_in_doubt_is_found() -> No
     with (
         begun() as feed,
         fault,
-        feed.it.breaks(OutboxRules, "is CommandState.*in-doubt.*should be CommandState.*committed"),
+        feed.it.breaks(OutboxRules, "is RuleState.*in-doubt.*should be RuleState.*committed"),
     ):
         take_over_cancelled_command(feed)

@@ -13,8 +13,8 @@ from fencepost.jepsen.invariants.effects import EffectCommitted, EffectOnce, Fir
 from fencepost.jepsen.invariants.fence import MarkDurable, StaleMeansHigher, TokenElected, TokenOrder
 from fencepost.jepsen.sim.resource import ResourceCall
 from fencepost.jepsen.sim.world import World
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.token import FencingToken
-from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import AttemptOutcome, AttemptStatus
 
 from .scene import Scene, scene
@@ -121,26 +121,26 @@ def test_effect_of_compacted_command_is_checked_against_state() -> None:
 @pytest.mark.parametrize(
     ("resource", "state", "effects", "error", "says"),
     [
-        ("ledger", OperationState.SUCCEEDED, 1, "", ""),
-        ("ledger", OperationState.SUCCEEDED, 0, "", "is succeeded after 1 attempts and took effect 0 times"),
-        ("naked", OperationState.SUCCEEDED, 2, "", "took effect 2 times"),
-        ("ledger", OperationState.FAILED, 0, "why", ""),
-        ("ledger", OperationState.FAILED, 0, "", "no reason is on record"),
-        ("ledger", OperationState.FAILED, 1, "why", "it was refused for certain"),
-        ("keyed", OperationState.DEAD, 1, "why", ""),
-        ("ledger", OperationState.DEAD, 1, "why", "a dead letter was certainly not applied"),
-        ("naked", OperationState.IN_DOUBT, 1, "why", ""),
-        ("ledger", OperationState.IN_DOUBT, 0, "why", "a fenced resource leaves only expired or cancelled"),
-        ("keyed", OperationState.RETRY_WAIT, 1, "why", "it never finished"),
+        ("ledger", CommandState.SUCCEEDED, 1, "", ""),
+        ("ledger", CommandState.SUCCEEDED, 0, "", "is succeeded after 1 attempts and took effect 0 times"),
+        ("naked", CommandState.SUCCEEDED, 2, "", "took effect 2 times"),
+        ("ledger", CommandState.FAILED, 0, "why", ""),
+        ("ledger", CommandState.FAILED, 0, "", "no reason is on record"),
+        ("ledger", CommandState.FAILED, 1, "why", "it was refused for certain"),
+        ("keyed", CommandState.DEAD, 1, "why", ""),
+        ("ledger", CommandState.DEAD, 1, "why", "a dead letter was certainly not applied"),
+        ("naked", CommandState.IN_DOUBT, 1, "why", ""),
+        ("ledger", CommandState.IN_DOUBT, 0, "why", "a fenced resource leaves only expired or cancelled"),
+        ("keyed", CommandState.RETRY_WAIT, 1, "why", "it never finished"),
     ],
 )
 def test_recorded_outcome_must_match_effects(
-    resource: str, state: OperationState, effects: int, error: str, says: str
+    resource: str, state: CommandState, effects: int, error: str, says: str
 ) -> None:
     with scene() as it:
         own, name = it.of(OutcomeRecorded), f"first at {resource}"
         own.finished()
-        operation = it.properties.reference.at_end().machine.operations[name]
+        operation = it.properties.reference.at_end().machine.commands[name]
         operation.state, operation.error = state, error
         own._effects[resource, name] = effects
         if says:
@@ -155,8 +155,8 @@ def test_deadline_may_leave_fenced_command_in_doubt() -> None:
     with scene() as it:
         own = it.of(OutcomeRecorded)
         own.finished()
-        operation = it.properties.reference.at_end().machine.operations["first at ledger"]
-        operation.state, operation.error, operation.deadline_ns = OperationState.IN_DOUBT, "too late", 1
+        operation = it.properties.reference.at_end().machine.commands["first at ledger"]
+        operation.state, operation.error, operation.deadline_ns = CommandState.IN_DOUBT, "too late", 1
         own.finished()
 
 
@@ -165,14 +165,14 @@ def test_lane_may_wait_behind_in_doubt_command() -> None:
         it.submit("second at naked", resource="naked", lane="lane")
         it.submit("no lane", resource="naked")
         own, machine = it.of(OutcomeRecorded), it.properties.reference.at_end().machine
-        operations = machine.operations = dict(machine.operations)  # Archived commands cannot be changed in place.
+        operations = machine.commands = dict(machine.commands)  # Archived commands cannot be changed in place.
         first, second, alone = operations["first at naked"], operations["second at naked"], operations["no lane"]
-        second.state = OperationState.COMMITTED
+        second.state = CommandState.COMMITTED
         with it.breaks(OutcomeRecorded, "'second at naked' .*it never finished"):
             own.finished()
-        first.state, first.error = OperationState.IN_DOUBT, "why"
+        first.state, first.error = CommandState.IN_DOUBT, "why"
         own.finished()
-        alone.state = OperationState.COMMITTED
+        alone.state = CommandState.COMMITTED
         with it.breaks(OutcomeRecorded, "'no lane' .*it never finished"):
             own.finished()
 

@@ -261,7 +261,7 @@ def test_acknowledged_entry_must_reach_later_leaders_and_all_nodes() -> None:
 def test_acknowledged_outcome_must_match_log() -> None:
     with scene() as it:
         own = it.of(Acknowledged)
-        operation = it.properties.reference.at_end().machine.operations["first at ledger"]
+        operation = it.properties.reference.at_end().machine.commands["first at ledger"]
         operation.result = b"another"
         with it.breaks(Acknowledged, "first at ledger is committed at index .* as succeeded; in the end it is"):
             own.finished()

@@ -10,8 +10,9 @@ import pytest
 
 from fencepost.jepsen.report.bars import Mark, Row, bars
 from fencepost.jepsen.report.storm import APART_S, DEAD, FAILING, FAILOVERS, LIVE, SHARES, SLOW, Storm, bounds, storm
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.effects import dispatcher, queue, resource_session
-from fencepost.raft.outbox.operation import Operation, OperationState
+from fencepost.raft.outbox.record import CommandRecord
 
 from ...project.tree import ROOT
 
@@ -19,7 +20,7 @@ PICTURE = ROOT / "jepsen" / "report" / "retry-storm.svg"
 SMALL, SMALLER = 600, 300
 
 
-def of(seen: Storm, endpoint: str) -> list[Operation]:
+def of(seen: Storm, endpoint: str) -> list[CommandRecord]:
     return [operation for operation in seen.operations.values() if operation.resource == endpoint]
 
 
@@ -43,10 +44,10 @@ def check(seen: Storm) -> None:
     assert len(seen.failovers) == FAILOVERS
     assert too_many(seen) == {}
     # Bad endpoints do not delay the healthy one, which finishes before the second failover.
-    assert {operation.state for operation in of(seen, LIVE)} == {OperationState.SUCCEEDED}
+    assert {operation.state for operation in of(seen, LIVE)} == {CommandState.SUCCEEDED}
     assert max(arrival.time_ns for arrival in seen.arrivals[LIVE] if arrival.kind == "execute") < APART_S * 10**9
     # Failovers and refused connections do not count as failed attempts.
-    assert {(operation.state, operation.failures) for operation in of(seen, DEAD)} == {(OperationState.COMMITTED, 0)}
+    assert {(operation.state, operation.failures) for operation in of(seen, DEAD)} == {(CommandState.COMMITTED, 0)}
     assert {operation.failures for operation in of(seen, SLOW)} == {0}
     assert all(operation.failures <= 10 for operation in of(seen, FAILING))
     assert sum(seen.calls_each_second(SLOW)[5:7]) == 4, "the slow endpoint runs at its concurrency limit"
@@ -118,7 +119,7 @@ def test_leader_that_forgets_backoffs_is_found(monkeypatch: pytest.MonkeyPatch) 
     known: set[tuple[int, int]] = set()
     queues: list[queue.DispatchQueue] = []
 
-    def forgetful(self: queue.DispatchQueue, operation: Operation) -> None:
+    def forgetful(self: queue.DispatchQueue, operation: CommandRecord) -> None:
         if all(each is not self for each in queues):
             queues.append(self)  # Keep it alive, so that its id() is not reused.
         if (id(self), operation.index) in known:

@@ -23,7 +23,7 @@ def serve(world: World, ids: list[str]) -> None:
     (resource,) = world.resources.values()
     assert sorted(each.operation_id for each in resource.store.operations) == sorted(ids)
     for node in world.up():
-        assert {each: node.machine.operations[each].state.value for each in ids} == dict.fromkeys(ids, "succeeded")
+        assert {each: node.machine.commands[each].state.value for each in ids} == dict.fromkeys(ids, "succeeded")
 
 
 @pytest.mark.scenario("S10")

@@ -45,7 +45,7 @@ def test_killed_leader_is_replaced_and_rejoins() -> None:
         world.start(old.name)
         assert_converged(world)
         assert world.node(old.name).boot == 2
-        assert set(world.node(old.name).machine.operations) == {"a", "b"}
+        assert set(world.node(old.name).machine.commands) == {"a", "b"}
         assert world.hosts[old.name].ends[0][1] == "killed"
 
 

@@ -6,4 +6,4 @@ from ..node.world import World
 
 
 def executed(world: World, resource: int = 0) -> list[str]:
-    return [operation.operation_id for operation in world.specs[resource].store.operations]
+    return [command.operation_id for command in world.specs[resource].store.operations]

@@ -6,11 +6,11 @@ import asyncio
 
 import pytest
 
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.errors import Outcome, ResourceUnavailable, WrongCluster
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.effects.activation import StageClock
 from fencepost.raft.effects.authority import Authority
-from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import AnswerStatus, Guarantee, Wait
 from fencepost.resources.common.ledger import StoredFence
 
@@ -196,7 +196,7 @@ def test_commands_committed_with_a_second_activation_are_not_lost() -> None:
                 world.submit(leader, "b", "c", "d", at_once=True)
 
         leader.loop.propose_internal = with_company  # type: ignore[method-assign,assignment]
-        world.until(lambda: "d" in leader.machine.operations, within_s=5.0)
+        world.until(lambda: "d" in leader.machine.commands, within_s=5.0)
         world.settle()
         assert {each.operation_id for each in spec.store.operations} == {"a", "b", "c", "d"}
         world.check_store()
@@ -279,7 +279,7 @@ def test_stale_claim_steps_down_and_raises_the_alarm_generation_regression() -> 
         assert sum(node.effects.stale_refusals["ledger"] for node in world.up()) >= 1
         world.done(new, "b")
         world.settle()
-        assert all(operation.token > FencingToken(1, 4) for operation in store.operations)
+        assert all(command.token > FencingToken(1, 4) for command in store.operations)
 
 
 def test_duplicate_generation_is_an_alarm_and_costs_the_leadership() -> None:
@@ -292,7 +292,7 @@ def test_duplicate_generation_is_an_alarm_and_costs_the_leadership() -> None:
         assert world.logged("duplicate_generation")[0]["log_level"] == "critical"
         new = world.active_leader()
         assert new.raft.current_term > 1
-        assert all(operation.token.term > 1 for operation in store.operations)
+        assert all(command.token.term > 1 for command in store.operations)
 
 
 @pytest.mark.scenario("S47")
@@ -310,7 +310,7 @@ def test_paused_ex_leaders_late_write_is_refused_and_it_steps_down() -> None:
         world.pause(old.name)
         old.resource.release()
         new = world.active_leader(other_than=old.name)
-        world.until(lambda: new.operation("nine").state is OperationState.SUCCEEDED)
+        world.until(lambda: new.record("nine").state is CommandState.SUCCEEDED)
         before = new.machine.state_hash()
         world.resume(old.name)
         store = world.specs[0].store
@@ -324,7 +324,7 @@ def test_paused_ex_leaders_late_write_is_refused_and_it_steps_down() -> None:
         assert new.machine.state_hash() == before
         world.settle()
         world.check_equal()
-        assert new.operation("nine").failures == 0
+        assert new.record("nine").failures == 0
 
 
 @pytest.mark.scenario("S47")
@@ -341,13 +341,13 @@ def test_late_outcome_of_a_paused_ex_leader_changes_nothing() -> None:
         world.pause(old.name)
         old.resource.release()
         new = world.active_leader(other_than=old.name)
-        world.until(lambda: new.operation("nine").state is OperationState.SUCCEEDED)
+        world.until(lambda: new.record("nine").state is CommandState.SUCCEEDED)
         before = new.machine.state_hash()
         world.resume(old.name)
         world.advance(1.0)
         assert new.machine.state_hash() == before
-        operation = new.operation("nine")
-        assert (operation.attempt, operation.lost, operation.failures) == (2, 1, 0)
+        command = new.record("nine")
+        assert (command.attempt, command.lost_attempts, command.failures) == (2, 1, 0)
         world.settle()
         world.check_equal()
         world.check_store()
@@ -365,10 +365,10 @@ def test_stale_refusal_makes_a_leader_that_knows_nothing_step_down() -> None:
         world.until(lambda: not leader.leads, what="stepping down")
         assert store.refusals[-1].reason == "STALE_LEADER"
         assert leader.effects.stale_refusals["ledger"] == 1
-        operation = leader.operation("a")
+        command = leader.record("a")
         # A refusal is a fact about the caller, never about the command.
-        assert operation.state in (OperationState.COMMITTED, OperationState.DISPATCHED)
-        assert (operation.failures, operation.error) == (0, "")
+        assert command.state in (CommandState.COMMITTED, CommandState.DISPATCHED)
+        assert (command.failures, command.error) == (0, "")
         # The successor gets there in the end and executes it once.
         world.active_leader(within_s=20.0)
         world.settle()
@@ -397,10 +397,10 @@ def test_drain_finishes_effects_before_leadership_ends() -> None:
         leader.resource.release()
         world.until(drain.done)
         assert drain.result() is True
-        for operation in "abc":
-            assert leader.operation(operation).state is OperationState.SUCCEEDED
+        for command in "abc":
+            assert leader.record(command).state is CommandState.SUCCEEDED
         assert [world.answer(request).status for request in running] == [AnswerStatus.DONE] * 3
-        assert leader.operation("d").state is OperationState.COMMITTED, "dispatched while draining"
+        assert leader.record("d").state is CommandState.COMMITTED, "dispatched while draining"
         leader.loop.stop()
         world.crash(leader.name)
         world.active_leader(other_than=leader.name)
@@ -425,7 +425,7 @@ def test_drain_is_bounded_and_leaves_the_rest_to_the_successor() -> None:
         assert leader.effects.token is None
         world.crash(leader.name)
         new = world.active_leader(other_than=leader.name)
-        world.until(lambda: new.operation("a").state is OperationState.SUCCEEDED)
+        world.until(lambda: new.record("a").state is CommandState.SUCCEEDED)
         world.settle()
         world.check_store()
 
@@ -463,8 +463,8 @@ def test_keyed_batch_is_not_lost_when_the_lease_lapses_for_a_moment() -> None:
 
         def lapses(now: int) -> bool:
             nonlocal lapsed
-            operation = leader.machine.operations.get("a")
-            if operation is not None and operation.state is OperationState.DISPATCHED and not lapsed:
+            command = leader.machine.commands.get("a")
+            if command is not None and command.state is CommandState.DISPATCHED and not lapsed:
                 lapsed += 1
                 return False
             return holds(now)
@@ -472,8 +472,8 @@ def test_keyed_batch_is_not_lost_when_the_lease_lapses_for_a_moment() -> None:
         leader.raft.holds_lease = lapses  # type: ignore[method-assign]
         world.done(leader, "a", "b", lane="l")
         assert lapsed == 1
-        operation = leader.operation("a")
-        assert (operation.attempt, operation.failures) == (2, 0)
+        command = leader.record("a")
+        assert (command.attempt, command.failures) == (2, 0)
         assert leader.effects.status()["ledger"]["in_flight"] == 0
         world.check_store()
 
@@ -501,10 +501,10 @@ def test_an_outage_that_is_certain_costs_no_attempt_and_no_doubt(guarantee: Guar
         assert request not in world.connection.answers
         leader.resource.executes_fail = None
         assert world.answer(request).status == AnswerStatus.DONE
-        operation = leader.operation("a")
-        assert operation.failures == 0
+        command = leader.record("a")
+        assert command.failures == 0
         # The claim succeeds each time, the effect does not: the pauses must still grow.
-        assert operation.attempt < 10
+        assert command.attempt < 10
 
 
 def test_nothing_of_an_old_tenure_outlives_it() -> None:

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.effects.batch import RESULT_BYTES_MAX
 from fencepost.raft.handlers import Permanent
-from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Found, Guarantee, Wait
 
 from ..node.world import ResourceSpec, World
@@ -25,8 +25,8 @@ def test_an_error_that_no_entry_can_hold_is_written_in_other_words() -> None:
     with World(ResourceSpec(effects={"credit": credit})) as world:
         leader = world.active_leader()
         world.submit(leader, "a", wait=Wait.COMMITTED)
-        world.until(lambda: leader.operation("a").state is OperationState.FAILED)
-        assert leader.operation("a").error == "no account '\\udc80'"
+        world.until(lambda: leader.record("a").state is CommandState.FAILED)
+        assert leader.record("a").error == "no account '\\udc80'"
         assert not any(node.loop.failed.done() for node in world.up())
 
 
@@ -55,7 +55,7 @@ def test_an_answer_that_is_none_leaves_in_doubt_what_was_asked_and_the_node_aliv
 
         leader.resource.execute = once  # type: ignore[method-assign]
         world.submit(leader, "a", wait=Wait.COMMITTED)
-        world.until(lambda: leader.operation("a").state is OperationState.IN_DOUBT)
+        world.until(lambda: leader.record("a").state is CommandState.IN_DOUBT)
         world.done(leader, "b")
         world.settle_log()
         assert not any(node.loop.failed.done() for node in world.up())
@@ -84,5 +84,5 @@ def test_an_answer_to_a_question_that_is_none_leaves_the_doubt_and_the_node_aliv
         world.submit(leader, "a", wait=Wait.COMMITTED)
         world.until(lambda: asked)
         world.settle_log()
-        assert leader.operation("a").state is OperationState.IN_DOUBT
+        assert leader.record("a").state is CommandState.IN_DOUBT
         assert not any(node.loop.failed.done() for node in world.up())

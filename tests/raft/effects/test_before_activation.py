@@ -40,7 +40,7 @@ def test_it_succeeds_once_per_term_and_is_told_whom_to_isolate():
         second = world.leader()
         world.submit(second, "b", resource="r")
         world.advance(3)
-        assert (activation(second, "r"), second.operation("b").attempt) == ("fencing", 0)
+        assert (activation(second, "r"), second.record("b").attempt) == ("fencing", 0)
         assert "before_activation" in second.effects.status()["r"]["last_error"]
         hanging.clear()
         world.done(second, "b", resource="r")

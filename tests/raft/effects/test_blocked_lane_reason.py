@@ -1,15 +1,16 @@
 """The reason that status gives for a blocked lane follows the state of its head."""
 
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.effects.queue import DispatchQueue
-from fencepost.raft.outbox.operation import Operation, OperationState
+from fencepost.raft.outbox.record import CommandRecord
 
 
 def test_a_head_that_goes_in_doubt_while_it_waits_is_no_longer_called_retrying():
     queue = DispatchQueue(frozenset({"credit"}))
-    head = Operation(
-        "a", "ledger", "credit", "k", b"", b"", 1, 1, 0, OperationState.RETRY_WAIT, error="503", next_try_ns=9
+    head = CommandRecord(
+        "a", "ledger", "credit", "k", b"", b"", 1, 1, 0, CommandState.RETRY_WAIT, error="503", next_try_ns=9
     )
     queue.offer(head)
     assert queue.blocked_lanes()["lanes"][0]["reason"] == "retrying"
-    head.state = OperationState.IN_DOUBT
+    head.state = CommandState.IN_DOUBT
     assert queue.blocked_lanes()["lanes"][0]["reason"] == "in-doubt"

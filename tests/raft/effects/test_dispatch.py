@@ -7,11 +7,11 @@ from collections.abc import Callable
 
 import pytest
 
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.errors import ResourceUnavailable
 from fencepost.raft.effects.batch import OUTCOME_BYTES_MAX
 from fencepost.raft.effects.policy import RetryPolicy
 from fencepost.raft.handlers import Permanent, Retryable
-from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import AnswerStatus, Attempt, Guarantee, Wait
 
 from ..node.world import POLICY, ResourceSpec, SimNode, World
@@ -62,16 +62,16 @@ def test_crash_around_the_call_and_the_successor_finishes(where: str, guarantee:
         world.crash(old.name)
         assert executed(world) == ([] if where == "before" else ["a", "b"])
         new = world.active_leader(other_than=old.name)
-        world.until(lambda: new.operation("b").state is OperationState.SUCCEEDED)
+        world.until(lambda: new.record("b").state is CommandState.SUCCEEDED)
         world.start(old.name)
         world.settle()
         world.check_equal()
         assert executed(world) == ["a", "b"]
         for operation_id in "ab":
-            operation = new.operation(operation_id)
-            assert (operation.attempt, operation.failures, operation.lost) == (2, 0, 1)
-            assert operation.token is not None
-            assert operation.token.term > operation.term
+            command = new.record(operation_id)
+            assert (command.attempt, command.failures, command.lost_attempts) == (2, 0, 1)
+            assert command.token is not None
+            assert command.token.term > command.term
 
 
 @pytest.mark.scenario("S50")
@@ -100,7 +100,7 @@ def test_naked_is_never_repeated_by_itself(where: str) -> None:
         new = world.active_leader(other_than=old.name)
         world.done(new, "other")
         world.advance(3.0)
-        assert new.operation("a").state is OperationState.IN_DOUBT
+        assert new.record("a").state is CommandState.IN_DOUBT
         assert new.resource.batches == [["other"]]
         assert new.effects.status()["ledger"]["in_doubt"] == 2
 
@@ -112,18 +112,18 @@ def test_unfenced_effects_wait_for_the_commit_of_their_dispatch(guarantee: Guara
     """An attempt is spent before the effect, or a command that kills its executor loops for ever."""
     with World(ResourceSpec(guarantee=guarantee), seed=4) as world:
         leader = world.active_leader()
-        seen: list[tuple[str, OperationState, int]] = []
+        seen: list[tuple[str, CommandState, int]] = []
         execute = leader.resource.execute
 
         async def watched(token: object, holder: object, attempts: list[Attempt]) -> object:
             for attempt in attempts:
-                operation = leader.operation(attempt.operation_id)
-                seen.append((attempt.operation_id, operation.state, operation.attempt - attempt.number))
+                command = leader.record(attempt.operation_id)
+                seen.append((attempt.operation_id, command.state, command.attempt - attempt.number))
             return await execute(token, holder, attempts)  # type: ignore[arg-type]
 
         leader.resource.execute = watched  # type: ignore[method-assign,assignment]
         world.done(leader, "a", "b")
-        assert seen == [("a", OperationState.DISPATCHED, 0), ("b", OperationState.DISPATCHED, 0)]
+        assert seen == [("a", CommandState.DISPATCHED, 0), ("b", CommandState.DISPATCHED, 0)]
 
 
 @pytest.mark.scenario("S40")
@@ -144,7 +144,7 @@ def test_an_effect_that_waited_for_its_loop_is_not_sent_after_the_authority_is_g
         world.advance(0.1)
         assert leader.resource.batches == []
         new = world.active_leader(other_than=leader.name)
-        world.until(lambda: new.operation("a").state is OperationState.IN_DOUBT)
+        world.until(lambda: new.record("a").state is CommandState.IN_DOUBT)
         assert executed(world) == []
 
 
@@ -168,10 +168,10 @@ def test_a_command_whose_executors_vanish_again_and_again_is_given_up(queryable:
         for node in world.up():
             node.resource.hold_before = False
         leader = world.active_leader()
-        ends = OperationState.DEAD if queryable else OperationState.IN_DOUBT
-        world.until(lambda: leader.operation("killer").state is ends)
-        assert any("lost with their leader" in row.note for row in leader.operation("killer").history)
-        assert ("its resource says not applied" in leader.operation("killer").error) is queryable
+        ends = CommandState.DEAD if queryable else CommandState.IN_DOUBT
+        world.until(lambda: leader.record("killer").state is ends)
+        assert any("lost with their leader" in row.note for row in leader.record("killer").history)
+        assert ("its resource says not applied" in leader.record("killer").error) is queryable
         world.done(leader, "innocent")
         assert executed(world) == ["innocent"]
 
@@ -196,10 +196,10 @@ def test_poison_is_retried_with_growing_pauses_and_then_dead_while_others_go_on(
         second = world.answer(poison[1], within_s=10.0)
         assert (second.status, second.code, second.state) == (AnswerStatus.DONE, "COMMAND_FAILED", "dead")
         assert "the limit is 4 failed attempts" in second.detail
-        operation = leader.operation("p2")
-        assert (operation.attempt, operation.failures) == (4, 4)
+        command = leader.record("p2")
+        assert (command.attempt, command.failures) == (4, 4)
         for node in world.up():
-            world.until(lambda node=node: node.operation("p2").state is OperationState.DEAD)  # type: ignore[misc]
+            world.until(lambda node=node: node.record("p2").state is CommandState.DEAD)  # type: ignore[misc]
         assert leader.effects.status()["ledger"]["dead"] == 1
         world.settle()
         world.check_equal()
@@ -217,9 +217,9 @@ def test_no_answer_is_no_failure_however_often() -> None:
     with World(ResourceSpec(effects={"credit": lost}, guarantee=Guarantee.KEYED), seed=26) as world:
         leader = world.active_leader()
         (request,) = world.submit(leader, "a")
-        world.until(lambda: leader.operation("a").state is OperationState.IN_DOUBT, within_s=10.0)
+        world.until(lambda: leader.record("a").state is CommandState.IN_DOUBT, within_s=10.0)
         assert took_place == {"a"}
-        assert "the limit is 4 failed attempts" in leader.operation("a").error
+        assert "the limit is 4 failed attempts" in leader.record("a").error
         (joined,) = world.submit(leader, "a")
         for each in (request, joined):  # Nobody hears more by waiting on.
             answer = world.answer(each)
@@ -238,18 +238,18 @@ def test_attempts_and_backoff_survive_a_failover() -> None:
         longest_backoffs(world)
         old = world.active_leader()
         world.submit(old, "p")
-        world.until(lambda: old.operation("p").state is OperationState.RETRY_WAIT)
-        due = old.operation("p").next_try_ns
+        world.until(lambda: old.record("p").state is CommandState.RETRY_WAIT)
+        due = old.record("p").next_try_ns
         assert due - old.clock.time_ns() > 3.9 * SECOND
         world.settle_log()
         world.crash(old.name)
         new = world.active_leader(other_than=old.name)
-        assert new.operation("p").failures == 1
+        assert new.record("p").failures == 1
         world.until(lambda: new.resource.sent_at, within_s=6.0)
         assert abs(new.clock.time_ns() - due) < SECOND // 200
-        world.until(lambda: new.operation("p").failures == 2)
-        world.until(lambda: new.operation("p").state is OperationState.DEAD, within_s=10.0)
-        assert new.operation("p").attempt == 3
+        world.until(lambda: new.record("p").failures == 2)
+        world.until(lambda: new.record("p").state is CommandState.DEAD, within_s=10.0)
+        assert new.record("p").attempt == 3
 
 
 @pytest.mark.scenario("S46")
@@ -262,10 +262,10 @@ def test_retries_do_not_wait_for_a_wall_clock_that_was_set(skew_h: int) -> None:
         longest_backoffs(world)
         old = world.active_leader()
         world.submit(old, "p")
-        world.until(lambda: old.operation("p").failures == 1)
+        world.until(lambda: old.record("p").failures == 1)
         first = world.now_ns
         old.clock.skew_ns = skew_h * 3600 * SECOND
-        world.until(lambda: old.operation("p").failures == 2)
+        world.until(lambda: old.record("p").failures == 2)
         assert 0.9 * SECOND < world.now_ns - first < 1.2 * SECOND
         if skew_h < 0:
             for node in world.up():
@@ -288,7 +288,7 @@ def test_a_deadline_is_never_further_away_than_it_was_drawn() -> None:
             node.clock.skew_ns = 0
         old = world.active_leader()
         world.submit(old, "p")
-        world.until(lambda: old.operation("p").state is OperationState.RETRY_WAIT)
+        world.until(lambda: old.record("p").state is CommandState.RETRY_WAIT)
         world.settle_log()
         world.crash(old.name)
         world.until(lambda: executed(world) == ["p"], within_s=3.0)
@@ -310,7 +310,7 @@ def test_lane_keeps_its_order_through_failures() -> None:
         assert [name for name in order if name in "abc"] == ["a", "b", "c"]
         assert order.index("x") < order.index("a")
         assert order.index("free") < order.index("a")
-        assert leader.operation("b").failures == 0
+        assert leader.record("b").failures == 0
         world.check_store()
 
 
@@ -331,12 +331,12 @@ def test_same_order_with_a_failover_between() -> None:
     with World(ResourceSpec(effects=script(faults), batch_limit=1), seed=11) as world:
         old = world.active_leader()
         world.submit(old, "a", "b", "c", "d", lane="k")
-        world.until(lambda: "b" in old.machine.operations and old.operation("b").failures == 1)
+        world.until(lambda: "b" in old.machine.commands and old.record("b").failures == 1)
         world.advance(0.005)  # Long enough for "c" to overtake, and shorter than the backoff.
         assert executed(world) == ["a"]
         world.crash(old.name)
         new = world.active_leader(other_than=old.name)
-        world.until(lambda: new.operation("d").state is OperationState.SUCCEEDED)
+        world.until(lambda: new.record("d").state is CommandState.SUCCEEDED)
         assert executed(world) == ["a", "b", "c", "d"]
         world.start(old.name)
         world.settle()
@@ -350,13 +350,13 @@ def test_head_in_doubt_blocks_its_lane_and_no_other() -> None:
         leader = world.active_leader()
         leader.resource.executes_fail = TimeoutError("nobody knows")
         world.submit(leader, "a", "b", lane="k")
-        world.until(lambda: "a" in leader.machine.operations and leader.operation("a").state is OperationState.IN_DOUBT)
+        world.until(lambda: "a" in leader.machine.commands and leader.record("a").state is CommandState.IN_DOUBT)
         leader.resource.executes_fail = None
         world.done(leader, "x", lane="other")
         world.submit(leader, "c", lane="k")
         world.advance(5.0)
-        assert leader.operation("b").state is OperationState.COMMITTED
-        assert leader.operation("c").state is OperationState.COMMITTED
+        assert leader.record("b").state is CommandState.COMMITTED
+        assert leader.record("c").state is CommandState.COMMITTED
         assert executed(world) == ["x"]
         # So it stays on the next leader.
         leader.loop.step_down("test")
@@ -404,7 +404,7 @@ def test_lost_leadership_is_charged_to_nobody() -> None:
             node.resource.hold_before = True
         for _ in range(6):
             leader = world.active_leader()
-            if "a" not in leader.machine.operations:
+            if "a" not in leader.machine.commands:
                 world.submit(leader, "a", wait=Wait.COMMITTED)
             world.until(lambda node=leader: node.resource.held)  # type: ignore[misc]
             leader.loop.step_down("test")
@@ -418,9 +418,9 @@ def test_lost_leadership_is_charged_to_nobody() -> None:
         world.until(lambda: executed(world) == ["a"])
         world.settle()
         leader = world.active_leader()
-        operation = leader.operation("a")
-        assert (operation.state, operation.failures) == (OperationState.SUCCEEDED, 0)
-        assert operation.attempt >= 6
+        command = leader.record("a")
+        assert (command.state, command.failures) == (CommandState.SUCCEEDED, 0)
+        assert command.attempt >= 6
 
 
 @pytest.mark.scenario("S53")
@@ -444,7 +444,7 @@ def test_dead_endpoint_through_failovers_is_called_within_its_budget() -> None:
         calls = len(world.logged("effect batch failed"))
         assert 3 < calls <= 2 * 4 * 10
         assert all(node.resources["dead"].running_max <= 2 for node in world.up())
-        assert {new.operation(f"dead{number}").failures for number in range(300)} == {0}
+        assert {new.record(f"dead{number}").failures for number in range(300)} == {0}
         for node in world.up():
             node.resources["dead"].executes_fail = None
         world.settle()
@@ -515,7 +515,7 @@ def test_results_of_a_batch_that_no_frame_holds_are_recorded_in_parts() -> None:
         assert max(len(entry.data) for entry in leader.raft.log.slice(1, leader.raft.log.last_index)) < (
             OUTCOME_BYTES_MAX + 2 * size
         )
-        assert {len(leader.operation(name).result) for name in names} == {size + 2}
+        assert {len(leader.record(name).result) for name in names} == {size + 2}
         world.settle()
         world.check_equal()
         world.check_store()
@@ -600,7 +600,7 @@ def test_a_resource_that_learns_what_it_can_promise_neither_repeats_nor_forgets_
         leader = world.active_leader()
         (request,) = world.submit(leader, "a")
         world.until(lambda: leader.effects.status()["ledger"]["in_flight"] == 1)
-        assert leader.operation("a").state is OperationState.COMMITTED, "its dispatch is applied already"
+        assert leader.record("a").state is CommandState.COMMITTED, "its dispatch is applied already"
         leader.resource.inner.guarantee = second
         assert world.answer(request).status == AnswerStatus.DONE
         world.done(leader, "b")

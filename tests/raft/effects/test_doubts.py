@@ -6,11 +6,11 @@ from collections.abc import Sequence
 
 import pytest
 
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.errors import StaleLeader
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.effects.policy import RetryPolicy
 from fencepost.raft.handlers import Retryable
-from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Attempt, AttemptOutcome, Guarantee, Wait
 
 from ..node.world import ResourceSpec, SimNode, World
@@ -46,16 +46,16 @@ def test_absence_counts_where_a_claim_makes_it_final_and_presence_everywhere(whe
             node.resource.absence_is_final = final  # type: ignore[attr-defined]
         new = left_in_doubt(world, where)
         assert asked(world) == [(new.name, "a", 1)]
-        operation = new.operation("a")
+        command = new.record("a")
         effects = [each.operation_id for each in world.specs[0].store.operations]
         if where == "after":
-            assert (operation.state, operation.attempt) == (OperationState.SUCCEEDED, 1)
+            assert (command.state, command.attempt) == (CommandState.SUCCEEDED, 1)
             assert effects == ["a", "other"], "nothing is repeated"
         elif final:
-            assert (operation.state, operation.attempt) == (OperationState.SUCCEEDED, 2)
+            assert (command.state, command.attempt) == (CommandState.SUCCEEDED, 2)
             assert sorted(effects) == ["a", "other"]
         else:
-            assert (operation.state, operation.attempt) == (OperationState.IN_DOUBT, 1)
+            assert (command.state, command.attempt) == (CommandState.IN_DOUBT, 1)
             assert effects == ["other"]
         world.check_equal()
 
@@ -69,8 +69,8 @@ def test_a_lane_behind_it_goes_on_when_it_is_found() -> None:
         world.settle_log()
         world.crash(old.name)
         new = world.active_leader(other_than=old.name)
-        world.until(lambda: new.operation("b").state is OperationState.SUCCEEDED)
-        assert new.operation("a").state is OperationState.SUCCEEDED
+        world.until(lambda: new.record("b").state is CommandState.SUCCEEDED)
+        assert new.record("a").state is CommandState.SUCCEEDED
         assert [each.operation_id for each in world.specs[0].store.operations] == ["a", "b"]
 
 
@@ -80,13 +80,13 @@ def test_one_that_does_not_answer_leaves_everything_as_it_is() -> None:
             node.resource.query_fails = OSError("away")
         new = left_in_doubt(world, "after")
         assert asked(world) == [(new.name, "a", 1)]
-        assert new.operation("a").state is OperationState.IN_DOUBT
+        assert new.record("a").state is CommandState.IN_DOUBT
 
 
 def test_where_nothing_is_in_doubt_nobody_is_asked() -> None:
     with World(ResourceSpec(guarantee=Guarantee.KEYED, queryable=True), seed=6) as world:
         new = left_in_doubt(world, "after")
-        assert new.operation("a").state is OperationState.SUCCEEDED
+        assert new.record("a").state is CommandState.SUCCEEDED
         assert asked(world) == []
 
 
@@ -106,9 +106,9 @@ def test_absence_does_not_count_for_an_attempt_of_the_very_leader_that_asks() ->
         world.until(lambda: asked(world))
         world.advance(3.0)
         assert [each.operation_id for each in world.specs[0].store.operations] == ["a"]
-        assert leader.operation("a").state is OperationState.IN_DOUBT
+        assert leader.record("a").state is CommandState.IN_DOUBT
         leader.loop.step_down("test")
-        world.until(lambda: leader.operation("a").state is OperationState.SUCCEEDED)
+        world.until(lambda: leader.record("a").state is CommandState.SUCCEEDED)
 
 
 @pytest.mark.scenario("S50")
@@ -138,10 +138,10 @@ def test_what_is_asked_about_is_its_last_attempt_where_that_stood() -> None:
     with World(ResourceSpec(effects={"credit": credit}, policy=policy, queryable=True), seed=8) as world:
         leader = world.active_leader()
         world.submit(leader, "a", lane="k", wait=Wait.COMMITTED)
-        world.until(lambda: leader.operation("a").state is OperationState.DEAD)
+        world.until(lambda: leader.record("a").state is CommandState.DEAD)
         leader.resource.hold_before = True
         redriven = world.reply(leader, "command.redrive", id="a")["entry_index"]
-        world.until(lambda: leader.resource.held and leader.operation("a").attempt == 2)
+        world.until(lambda: leader.resource.held and leader.record("a").attempt == 2)
         asked: list[Attempt] = []
         leader.resource.look = asked.append
         world.reply(leader, "command.cancel", id="a")

@@ -55,7 +55,7 @@ def test_it_ends_in_doubt_where_the_resource_cannot_be_queried(guarantee):
         poison(leader, KeyError("x"))
         world.submit(leader, "a", "bad", "b", lane="k")
         world.advance(2)
-        assert leader.operation("a").state == "succeeded"
+        assert leader.record("a").state == "succeeded"
         assert blocked(leader) == (1, [("bad", "in-doubt", 1)])
 
 
@@ -67,7 +67,7 @@ def test_an_apparent_outage_counts_against_the_only_command_it_affects():
         for number in range(40):
             assert world.done(leader, f"good-{number}")[0].state == "succeeded"
             world.advance(0.1)
-        assert (leader.operation("bad").state, leader.operation("a").state) == ("dead", "succeeded")
+        assert (leader.record("bad").state, leader.record("a").state) == ("dead", "succeeded")
 
 
 @pytest.mark.parametrize(
@@ -95,7 +95,7 @@ def test_an_operator_stops_a_command_that_is_retried_without_end(method, finding
         leader = world.active_leader()
         leader.resource.executes_fail = error
         world.submit(leader, "bad", "next", lane="k")
-        world.until(lambda: leader.operation("bad").attempt > 3 and leader.operation("bad").state != "dispatched")
+        world.until(lambda: leader.record("bad").attempt > 3 and leader.record("bad").state != "dispatched")
         if running:
             leader.resource.hold_before = True
             world.until(lambda: leader.resource.held)
@@ -103,7 +103,7 @@ def test_an_operator_stops_a_command_that_is_retried_without_end(method, finding
         world.advance(0.05)
         leader.resource.hold_before = False
         leader.resource.release()
-        world.until(lambda: leader.operation("bad").state == state and request in world.connection.replies)
+        world.until(lambda: leader.record("bad").state == state and request in world.connection.replies)
         leader.resource.executes_fail = None
         world.advance(5)
         assert leader.resource.batches == ([] if state == "in-doubt" else [["next"]])
@@ -120,11 +120,11 @@ def test_retries_end_at_the_limit_or_else_at_the_horizon(limit, horizon_s, failu
         world.until(lambda: blocked(leader) == (1, [("a", "retrying", 1)]))
         world.advance(6)
         assert blocked(leader) == (1, [("a", "dead", 1)])
-        operation = leader.operation("a")
+        command = leader.record("a")
         if failures:
-            assert operation.failures == failures
+            assert command.failures == failures
         else:
-            assert (operation.finished_ns - operation.submitted_ns) // SECOND == horizon_s
+            assert (command.finished_ns - command.submitted_ns) // SECOND == horizon_s
 
 
 def test_all_blocked_lanes_are_counted_and_ten_are_listed():

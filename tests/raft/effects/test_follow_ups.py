@@ -25,7 +25,7 @@ def shop(guarantee=Guarantee.FENCED, *, level=3, on_end=ON_END):
 
 def delivered(world, node):
     """The command and state of each follow-up that took effect."""
-    payloads = [json.loads(node.operation(name).payload) for _, name in world.specs[1].store.effects]
+    payloads = [json.loads(node.record(name).payload) for _, name in world.specs[1].store.effects]
     return [(each["command_id"], each["state"]) for each in payloads]
 
 
@@ -87,7 +87,7 @@ def test_below_level_3_commands_wait_and_say_why():
         assert (health["state"], health["remedy"]) == ("failing", "fencepost cluster upgrade")
         assert "feature level 3" in world.reply(leader, "command.get", id="a")["waiting_reason"]
         assert world.error(leader, "command.cancel", id="a").code == "LEVEL_TOO_LOW"
-        assert leader.operation("a").attempt == 0
+        assert leader.record("a").attempt == 0
         world.reply(leader, "cluster.upgrade")
         world.until(lambda: delivered(world, leader) == [("a", "succeeded")])
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.errors import Outcome, ResourceUnavailable, StaleLeader
 from fencepost.raft.effects import pruning
 from fencepost.raft.effects.policy import RetryPolicy
 from fencepost.raft.outbox.codec import Retention
 from fencepost.raft.outbox.machine import OutboxMachine
-from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Wait
 
 from ..core.planting import planted
@@ -30,7 +30,7 @@ def kept(world: World) -> list[str]:
 
 
 def forgotten(world: World, leader: SimNode, *operation_ids: str) -> None:
-    world.until(lambda: not set(operation_ids) & set(leader.machine.operations), within_s=10)
+    world.until(lambda: not set(operation_ids) & set(leader.machine.commands), within_s=10)
 
 
 def test_what_the_cluster_has_forgotten_its_resource_forgets_too() -> None:
@@ -43,7 +43,7 @@ def test_what_the_cluster_has_forgotten_its_resource_forgets_too() -> None:
         forgotten(world, leader, "a", "b")
         world.advance(0.1)
         assert kept(world) == ["c"]
-        assert leader.resource.forgets[-1] == (leader.machine.tokens["ledger"].token, leader.operation("c").index)
+        assert leader.resource.forgets[-1] == (leader.machine.tokens["ledger"].token, leader.record("c").index)
 
 
 def test_where_everything_is_remembered_nothing_is_forgotten() -> None:
@@ -62,14 +62,14 @@ def test_a_dead_letter_holds_up_everything_behind_it_until_it_is_discarded() -> 
         leader = world.active_leader()
         world.done(leader, "before")
         world.submit(leader, "dead", wait=Wait.COMMITTED)
-        world.until(lambda: leader.operation("dead").state is OperationState.DEAD)
+        world.until(lambda: leader.record("dead").state is CommandState.DEAD)
         world.done(leader, "behind")
         forgotten(world, leader, "before", "behind")
         world.advance(3)
-        assert leader.machine.remembers_from() == leader.operation("dead").index
+        assert leader.machine.remembers_from() == leader.record("dead").index
         assert kept(world) == ["behind"]
         world.reply(leader, "command.redrive", id="dead")
-        world.until(lambda: leader.operation("dead").state is OperationState.SUCCEEDED)
+        world.until(lambda: leader.record("dead").state is CommandState.SUCCEEDED)
         forgotten(world, leader, "dead")
         world.advance(3)
         assert kept(world) == []
@@ -95,7 +95,7 @@ def repeated_after_a_round() -> None:
         world.advance(0.1)
         new.resource.hold_before = False
         new.resource.release()
-        world.until(lambda: new.operation("x").state is OperationState.SUCCEEDED)
+        world.until(lambda: new.record("x").state is CommandState.SUCCEEDED)
         assert executed(world) == ["old", "h", "x"]
         assert "h" in kept(world)
 

@@ -150,7 +150,7 @@ def test_a_dispatcher_that_waits_for_its_slow_calls_would_be_seen(monkeypatch: p
 
 def test_a_queue_that_stands_behind_poison_would_be_seen(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without pauses poison is tried in every batch, and fills it."""
-    monkeypatch.setattr(queue, "due_of", lambda operation: 0)
+    monkeypatch.setattr(queue, "due_of", lambda command: 0)
     alone_s = beside_poison(0)
     monkeypatch.setattr(queue.DispatchQueue, "take", lambda self, *_, take=queue.DispatchQueue.take: take(self, 4))
     with pytest.raises(AssertionError):

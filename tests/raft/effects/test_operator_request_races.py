@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.errors import CommandInvalid, FencepostError, NotLeader, ResourceUnavailable, WrongState
 from fencepost.raft.core.errors import Outcome as OutcomeOf
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.effects.policy import RetryPolicy
 from fencepost.raft.outbox.codec import Command, encode
-from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Guarantee, SubmitRequest, Wait
 
 from ..node.gated_resource import QueryableResource
@@ -31,7 +31,7 @@ def test_a_dead_letter_that_is_redriven_beside_an_activation_is_tried_once(lane:
     with World(ResourceSpec(effects=failing({"a": 1}), policy=once, guarantee=Guarantee.NAKED)) as world:
         leader = world.active_leader()
         world.submit(leader, "a", lane=lane, wait=Wait.COMMITTED)
-        world.until(lambda: leader.operation("a").state is OperationState.DEAD)
+        world.until(lambda: leader.record("a").state is CommandState.DEAD)
         world.settle_log()
         for node in world.up():
             node.resource.hang_claims = True
@@ -44,7 +44,7 @@ def test_a_dead_letter_that_is_redriven_beside_an_activation_is_tried_once(lane:
         world.call(new, "command.redrive", id="a")
         world.advance(0.1)
         world.heal()
-        world.until(lambda: new.operation("a").state is OperationState.SUCCEEDED)
+        world.until(lambda: new.record("a").state is CommandState.SUCCEEDED)
         world.advance(1)
         assert executed(world) == ["a"]
 
@@ -54,12 +54,12 @@ def test_a_wish_does_not_put_what_waits_for_its_next_attempt_into_the_queue_agai
     with World(ResourceSpec(effects=failing({"a": 1}), policy=policy)) as world:
         leader = world.active_leader()
         world.submit(leader, "a", wait=Wait.COMMITTED)
-        world.until(lambda: leader.operation("a").state is OperationState.RETRY_WAIT)
+        world.until(lambda: leader.record("a").state is CommandState.RETRY_WAIT)
         world.settle_log()
         world.crash(leader.name)
         new = world.active_leader()
         assert world.reply(new, "command.cancel", id="a")["did"] == "requested"
-        world.until(lambda: new.operation("a").state is OperationState.SUCCEEDED)
+        world.until(lambda: new.record("a").state is CommandState.SUCCEEDED)
         assert new.resource.batches == [["a"]]
 
 
@@ -79,12 +79,12 @@ def test_a_deadline_that_passed_in_doubt_counts_when_the_doubt_ends(lane: str) -
         for node in world.up():
             node.resource.query_fails = ConnectionError("away")
         new = world.leader(other_than=leader.name)
-        world.until(lambda: new.operation("a").state is OperationState.IN_DOUBT)
+        world.until(lambda: new.record("a").state is CommandState.IN_DOUBT)
         world.advance(2)
         new.resource.query_fails = None
         world.reply(new, "resource.claim", name="ledger")
-        world.until(lambda: new.operation("a").state is OperationState.DEAD)
-        world.until(lambda: new.operation("b").state is OperationState.SUCCEEDED)
+        world.until(lambda: new.record("a").state is CommandState.DEAD)
+        world.until(lambda: new.record("b").state is CommandState.SUCCEEDED)
         assert executed(world) == ["b"]
 
 
@@ -100,8 +100,8 @@ def lost_beside_its_dispatch(world: World) -> SimNode:
     for node in world.up():
         node.resource.executes_fail = ResourceUnavailable("away", outcome=OutcomeOf.RETRY)
     new = world.active_leader()
-    assert new.operation("a").attempt == 0
-    world.until(lambda: new.operation("a").attempt == 1)
+    assert new.record("a").attempt == 0
+    world.until(lambda: new.record("a").attempt == 1)
     return new
 
 
@@ -109,11 +109,11 @@ def lost_beside_its_dispatch(world: World) -> SimNode:
 def test_an_attempt_that_reached_nothing_says_nothing_about_one_that_is_not_on_record(under_way: bool) -> None:
     with World() as world:
         new = lost_beside_its_dispatch(world)
-        state = OperationState.DISPATCHED if under_way else OperationState.COMMITTED
-        world.until(lambda: new.operation("a").state is state)
+        state = CommandState.DISPATCHED if under_way else CommandState.COMMITTED
+        world.until(lambda: new.record("a").state is state)
         assert world.reply(new, "command.cancel", id="a")["definite"] is False
         new.resource.executes_fail = None
-        world.until(lambda: new.operation("a").state is OperationState.SUCCEEDED)
+        world.until(lambda: new.record("a").state is CommandState.SUCCEEDED)
         assert executed(world) == ["a"]
 
 
@@ -130,8 +130,8 @@ def test_a_refusal_at_the_door_says_nothing_about_one_that_is_not_on_record(tell
             return [AttemptOutcome(AttemptStatus.RETRY, b"", "503", False) for _ in attempts]
 
         new.resource.execute = refuse  # type: ignore[method-assign]
-        ended = OperationState.DEAD if tells else OperationState.IN_DOUBT
-        world.until(lambda: new.operation("a").state is ended, within_s=10)
+        ended = CommandState.DEAD if tells else CommandState.IN_DOUBT
+        world.until(lambda: new.record("a").state is ended, within_s=10)
 
 
 def test_what_the_resource_has_refused_itself_is_cancelled_for_certain() -> None:
@@ -144,8 +144,8 @@ def test_what_the_resource_has_refused_itself_is_cancelled_for_certain() -> None
         world.settle_log()
         world.crash(leader.name)
         new = world.active_leader()
-        world.until(lambda: new.operation("a").state is OperationState.RETRY_WAIT)
-        assert new.operation("a").lost == 1
+        world.until(lambda: new.record("a").state is CommandState.RETRY_WAIT)
+        assert new.record("a").lost_attempts == 1
         answer = world.reply(new, "command.cancel", id="a")
         assert (answer["did"], answer["definite"]) == ("cancelled", True)
         assert executed(world) == []
@@ -159,12 +159,12 @@ def test_nothing_is_dispatched_where_all_that_was_ready_was_cancelled() -> None:
         world.until(lambda: leader.resource.held)
         world.submit(leader, "b", "c", lane="k", wait=Wait.COMMITTED)
         world.submit(leader, "d", wait=Wait.COMMITTED)
-        world.until(lambda: "d" in leader.machine.operations)
+        world.until(lambda: "d" in leader.machine.commands)
         for name in ("d", "b"):
             assert world.reply(leader, "command.cancel", id=name)["definite"]
         leader.resource.hold_before = False
         leader.resource.release()
-        world.until(lambda: leader.operation("c").state is OperationState.SUCCEEDED)
+        world.until(lambda: leader.record("c").state is CommandState.SUCCEEDED)
         world.advance(1)
         assert leader.resource.batches == [["a"], ["c"]]
 
@@ -176,13 +176,13 @@ def test_the_age_of_an_attempt_says_whether_its_key_may_be_forgotten() -> None:
         ages: list[int] = []
         leader.resource.watch = lambda token, attempts: ages.extend(attempt.age_ns for attempt in attempts)
         world.submit(leader, "a", wait=Wait.COMMITTED)
-        world.until(lambda: leader.operation("a").state is OperationState.DEAD)
+        world.until(lambda: leader.record("a").state is CommandState.DEAD)
         world.advance(20)
         leader.resource.executes_fail = ConnectionError("no answer")
         world.reply(leader, "command.redrive", id="a")
-        world.until(lambda: leader.operation("a").state is OperationState.RETRY_WAIT)
+        world.until(lambda: leader.record("a").state is CommandState.RETRY_WAIT)
         leader.resource.executes_fail = None
-        world.until(lambda: leader.operation("a").state is OperationState.SUCCEEDED)
+        world.until(lambda: leader.record("a").state is CommandState.SUCCEEDED)
         assert ages[:3] == [0, 0, 0]
         assert 0 < ages[3] <= S + 100_000_000
 
@@ -216,14 +216,14 @@ def test_a_cancel_that_its_leader_lost_the_term_over_is_not_said_to_be_asked_for
     with World(ResourceSpec(effects=failing({"a": 9}), policy=policy, queryable=True), seed=2) as world:
         leader = world.active_leader()
         world.submit(leader, "a", wait=Wait.COMMITTED)
-        world.until(lambda: leader.operation("a").state is OperationState.RETRY_WAIT)
+        world.until(lambda: leader.record("a").state is CommandState.RETRY_WAIT)
 
         def leads_again() -> None:
             world.reelect(leader)
             world.until(lambda: leader.leads and leader.effects.acting)
 
         assert isinstance(cancelled_while_its_resource_is_asked(world, leader, leads_again), NotLeader)
-        assert not leader.operation("a").cancel_ns
+        assert not leader.record("a").cancel_ns
 
 
 def test_a_cancel_of_what_came_in_doubt_meanwhile_is_not_said_to_be_asked_for() -> None:
@@ -232,15 +232,15 @@ def test_a_cancel_of_what_came_in_doubt_meanwhile_is_not_said_to_be_asked_for() 
     ) as world:
         leader = world.active_leader()
         world.submit(leader, "a", wait=Wait.COMMITTED)
-        world.until(lambda: leader.operation("a").state is OperationState.RETRY_WAIT)
+        world.until(lambda: leader.record("a").state is CommandState.RETRY_WAIT)
         leader.resource.executes_fail = ConnectionError("no answer")
         leader.resource.query_fails = ConnectionError("no answer")
 
         def comes_in_doubt() -> None:
-            world.until(lambda: leader.operation("a").state is OperationState.IN_DOUBT)
+            world.until(lambda: leader.record("a").state is CommandState.IN_DOUBT)
 
         assert isinstance(cancelled_while_its_resource_is_asked(world, leader, comes_in_doubt), WrongState)
-        assert not leader.operation("a").cancel_ns
+        assert not leader.record("a").cancel_ns
         assert isinstance(
             world.error(leader, "command.resolve", id="a", note="n", result=1 << 40, **DONE), CommandInvalid
         )

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.errors import CommandInvalid, NotFound, NotLeader, WrongState
 from fencepost.raft.effects.dispatcher import Dispatcher
 from fencepost.raft.effects.policy import DispatchPolicy, OnDead, RetryPolicy
 from fencepost.raft.outbox.codec import Command, Retention, encode
-from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Attempt, Guarantee, SubmitRequest, Wait
 
 from ..core.planting import planted
@@ -22,9 +22,9 @@ POLICY = RetryPolicy(max_attempts=2, backoff_ns=10_000_000, backoff_max_ns=10_00
 
 def timed(world: World, leader: SimNode, name: str, *, not_before_ns: int = 0, deadline_ns: int = 0) -> None:
     command = Command(name, "ledger", "credit", "", b"{}", not_before_ns, deadline_ns)
-    request = SubmitRequest(7_000_000 + len(leader.machine.operations), Wait.COMMITTED, encode(command))
+    request = SubmitRequest(7_000_000 + len(leader.machine.commands), Wait.COMMITTED, encode(command))
     leader.process.loop.call_soon(leader.service.submit, world.connection, [request])
-    world.until(lambda: name in leader.machine.operations)
+    world.until(lambda: name in leader.machine.commands)
 
 
 # -- cancel -----------------------------------------------------------------------------------------------
@@ -40,7 +40,7 @@ def test_what_waits_behind_another_is_cancelled_for_certain() -> None:
         assert (answer["did"], answer["definite"], answer["state"]) == ("cancelled", True, "cancelled")
         leader.resource.hold_before = False
         leader.resource.release()
-        world.until(lambda: leader.operation("a").state is OperationState.SUCCEEDED)
+        world.until(lambda: leader.record("a").state is CommandState.SUCCEEDED)
         world.advance(1)
         assert executed(world) == ["a"]
         assert world.reply(leader, "command.cancel", id="b")["did"] == "cancelled"
@@ -57,7 +57,7 @@ def test_what_is_under_way_is_only_asked_to_be_cancelled_and_the_answer_says_so(
         assert (answer["did"], answer["definite"], answer["state"]) == ("requested", False, "dispatched")
         leader.resource.hold_before = False
         leader.resource.release()
-        world.until(lambda: leader.operation("a").state is OperationState.CANCELLED)
+        world.until(lambda: leader.record("a").state is CommandState.CANCELLED)
         assert executed(world) == []
 
 
@@ -67,16 +67,16 @@ def cancelled_while_nothing_commits() -> None:
     with World(ResourceSpec(effects=failing({"a": 1}), policy=policy), seed=3) as world:
         leader = world.active_leader()
         world.submit(leader, "a", wait=Wait.COMMITTED)
-        world.until(lambda: leader.operation("a").state is OperationState.RETRY_WAIT)
+        world.until(lambda: leader.record("a").state is CommandState.RETRY_WAIT)
         others = [node.name for node in world.up() if node is not leader]
         world.cut([(leader.name, name) for name in others])
         request = world.call(leader, "command.cancel", id="a")
         world.advance(0.15)
         world.heal()
         world.until(lambda: world.heard(request))
-        world.until(lambda: leader.operation("a").state in (OperationState.CANCELLED, OperationState.SUCCEEDED))
+        world.until(lambda: leader.record("a").state in (CommandState.CANCELLED, CommandState.SUCCEEDED))
         world.advance(1)
-        assert leader.operation("a").state is OperationState.CANCELLED
+        assert leader.record("a").state is CommandState.CANCELLED
         assert executed(world) == []
 
 
@@ -93,15 +93,15 @@ def test_an_effect_that_would_run_beside_its_dispatch_does_not_overtake_a_cancel
         for node in world.up():
             node.resource.hold_before = True
         world.submit(leader, "a", wait=Wait.COMMITTED)
-        world.until(lambda: "a" in leader.machine.operations)
-        operation = leader.operation("a")
+        world.until(lambda: "a" in leader.machine.commands)
+        command = leader.record("a")
         request = world.call(leader, "command.cancel", id="a")
         leader.resource.hold_before = False
         leader.resource.release()
         world.until(lambda: world.heard(request))
-        world.until(lambda: operation.state in (OperationState.CANCELLED, OperationState.SUCCEEDED))
+        world.until(lambda: command.state in (CommandState.CANCELLED, CommandState.SUCCEEDED))
         world.advance(1)
-        assert (operation.state is OperationState.CANCELLED) is ("a" not in executed(world))
+        assert (command.state is CommandState.CANCELLED) is ("a" not in executed(world))
 
 
 @pytest.mark.parametrize("queryable", [True, False])
@@ -116,7 +116,7 @@ def test_after_a_failover_the_resource_is_asked_before_a_cancel_is_promised(quer
         new = world.leader(other_than=leader.name)
         request = world.call(new, "command.cancel", id="a")
         world.until(lambda: world.heard(request))
-        world.until(lambda: new.operation("a").state is OperationState.SUCCEEDED)
+        world.until(lambda: new.record("a").state is CommandState.SUCCEEDED)
         assert executed(world) == ["a"]
 
 
@@ -166,8 +166,8 @@ def test_a_scheduled_command_waits_for_its_time_and_others_do_not_wait_for_it() 
         world.done(leader, "now")
         world.advance(1.5)
         assert executed(world) == ["now"]
-        world.until(lambda: leader.operation("later").state is OperationState.SUCCEEDED, within_s=2)
-        dispatch = next(row for row in leader.operation("later").history if row.state == OperationState.DISPATCHED)
+        world.until(lambda: leader.record("later").state is CommandState.SUCCEEDED, within_s=2)
+        dispatch = next(row for row in leader.record("later").history if row.state == CommandState.DISPATCHED)
         assert dispatch.time_ns >= due_ns
 
 
@@ -178,7 +178,7 @@ def test_a_scheduled_command_outlives_its_leader() -> None:
         world.settle_log()
         world.crash(leader.name)
         new = world.active_leader(other_than=leader.name)
-        world.until(lambda: new.operation("later").state is OperationState.SUCCEEDED, within_s=5)
+        world.until(lambda: new.record("later").state is CommandState.SUCCEEDED, within_s=5)
         assert executed(world) == ["later"]
 
 
@@ -193,8 +193,8 @@ def test_what_was_not_dispatched_by_its_deadline_is_a_letter_even_while_nothing_
             world.submit(leader, "a", wait=Wait.COMMITTED)
             world.until(lambda: leader.resource.held)
         timed(world, leader, "late", deadline_ns=leader.loop.cluster_time_ns() + S)
-        world.until(lambda: leader.operation("late").state is OperationState.DEAD, within_s=3)
-        assert "its deadline passed" in leader.operation("late").error
+        world.until(lambda: leader.record("late").state is CommandState.DEAD, within_s=3)
+        assert "its deadline passed" in leader.record("late").error
         assert "late" not in executed(world)
 
 
@@ -215,13 +215,13 @@ def test_a_quiet_cluster_forgets_what_its_settings_let_it() -> None:
         world.done(leader, "a", "b")
         assert leader.machine.retention == Retention(20 * S, 0)
         world.advance(10)
-        assert len(leader.machine.operations) == 2
+        assert len(leader.machine.commands) == 2
         before = leader.raft.log.last_index
-        world.until(lambda: not leader.machine.operations, within_s=30)
+        world.until(lambda: not leader.machine.commands, within_s=30)
         world.advance(60)
         assert leader.raft.log.last_index <= before + 2
         world.settle_log()
-        assert all(not node.machine.operations for node in world.up())
+        assert all(not node.machine.commands for node in world.up())
 
 
 # -- dead letters and lanes -------------------------------------------------------------------------------
@@ -235,7 +235,7 @@ def test_a_lane_stands_or_goes_on_behind_a_dead_letter_as_its_resource_says(on_d
         leader = world.active_leader()
         world.submit(leader, "a", "b", lane="k", wait=Wait.COMMITTED)
         world.submit(leader, "c", lane="other", wait=Wait.COMMITTED)
-        world.until(lambda: leader.operation("a").state is OperationState.DEAD)
+        world.until(lambda: leader.record("a").state is CommandState.DEAD)
         world.advance(1)
         blocked = on_dead is OnDead.BLOCK
         assert executed(world) == (["c"] if blocked else ["c", "b"])
@@ -247,10 +247,10 @@ def test_a_lane_stands_or_goes_on_behind_a_dead_letter_as_its_resource_says(on_d
         assert ("b" in executed(world)) is not blocked
         answer = world.reply(leader, "command.redrive", id="a", note="mended")
         assert (answer["did"], answer["state"]) == ("redriven", "committed")
-        world.until(lambda: leader.operation("a").state is OperationState.SUCCEEDED)
+        world.until(lambda: leader.record("a").state is CommandState.SUCCEEDED)
         # Behind everything that was in its lane by then: it has a new place.
         assert executed(world) == ["c", "b", "a"]
-        assert leader.operation("a").attempt == 3
+        assert leader.record("a").attempt == 3
 
 
 def blocking() -> ResourceSpec:
@@ -261,7 +261,7 @@ def behind_a_letter(world: World) -> SimNode:
     """``a`` is a dead letter, and ``b`` stands behind it. Returns the leader."""
     leader = world.active_leader()
     world.submit(leader, "a", "b", lane="k", wait=Wait.COMMITTED)
-    world.until(lambda: leader.operation("a").state is OperationState.DEAD)
+    world.until(lambda: leader.record("a").state is CommandState.DEAD)
     world.advance(1)
     assert executed(world) == []
     return leader
@@ -272,8 +272,8 @@ def test_a_discarded_letter_lets_its_lane_go_on() -> None:
     with World(blocking()) as world:
         leader = behind_a_letter(world)
         world.reply(leader, "command.discard", id="a", note="of no use")
-        world.until(lambda: leader.operation("b").state is OperationState.SUCCEEDED)
-        assert leader.operation("a").state is OperationState.FAILED
+        world.until(lambda: leader.record("b").state is CommandState.SUCCEEDED)
+        assert leader.record("a").state is CommandState.FAILED
         assert executed(world) == ["b"]
 
 
@@ -287,7 +287,7 @@ def unsure_letter(world: World) -> SimNode:
     world.settle_log()
     world.crash(old.name)
     new = world.active_leader(other_than=old.name)
-    world.until(lambda: new.operation("a").state is OperationState.DEAD)
+    world.until(lambda: new.record("a").state is CommandState.DEAD)
     world.done(new, "b", lane="k")
     return new
 
@@ -302,20 +302,20 @@ def by_place(*, queryable: bool) -> ResourceSpec:
 def test_what_may_have_been_applied_at_its_old_place_is_redriven_on_an_operators_word_alone() -> None:
     with World(by_place(queryable=False)) as world:
         leader = unsure_letter(world)
-        operation = leader.operation("a")
+        command = leader.record("a")
         refused = world.error(leader, "command.redrive", id="a")
         assert isinstance(refused, WrongState)
         assert "--not-applied" in refused.next_step
         world.advance(1)
-        assert (operation.state, executed(world)) == (OperationState.DEAD, ["b"])
+        assert (command.state, executed(world)) == (CommandState.DEAD, ["b"])
         sent: list[Attempt] = []
         leader.resource.watch = lambda _, attempts: sent.extend(attempts)
         answer = world.reply(leader, "command.redrive", id="a", not_applied=True)
-        world.until(lambda: operation.state is OperationState.SUCCEEDED)
+        world.until(lambda: command.state is CommandState.SUCCEEDED)
         assert executed(world) == ["b", "a"]
         # At its old place its lane would have refused it.
-        assert [each.index for each in sent] == [answer["entry_index"]] == [operation.place]
-        assert operation.place > leader.operation("b").index > operation.index
+        assert [each.index for each in sent] == [answer["entry_index"]] == [command.lane_position]
+        assert command.lane_position > leader.record("b").index > command.index
 
 
 def test_what_its_resource_says_was_not_applied_is_redriven_without_a_word() -> None:
@@ -331,19 +331,19 @@ def test_what_its_resource_says_was_not_applied_is_redriven_without_a_word() -> 
         new = world.active_leader(other_than=leader.name)
         assert world.reply(new, "command.redrive", id="a")["did"] == "redriven"
         assert new.resource.asked == [("a", 2)]
-        world.until(lambda: new.operation("a").state is OperationState.SUCCEEDED)
+        world.until(lambda: new.record("a").state is CommandState.SUCCEEDED)
         assert executed(world) == ["b", "a"]
 
 
 def test_what_its_resource_says_was_applied_is_not_redriven_and_has_succeeded() -> None:
     with World(by_place(queryable=True)) as world:
         leader = unsure_letter(world)
-        operation = leader.operation("a")
+        command = leader.record("a")
         first = world.specs[0].store.first  # Somebody has done it by hand.
-        first["ledger", "a"] = first["ledger", "b"]._replace(operation_id="a", digest=operation.digest)
+        first["ledger", "a"] = first["ledger", "b"]._replace(operation_id="a", digest=command.digest)
         answer = world.reply(leader, "command.redrive", id="a")
         assert (answer["did"], answer["state"]) == ("resolved", "succeeded")
-        assert (operation.state, operation.result) == (OperationState.SUCCEEDED, b'{"rows":1}')
+        assert (command.state, command.result) == (CommandState.SUCCEEDED, b'{"rows":1}')
         world.advance(1)
         assert executed(world) == ["b"]
 
@@ -358,8 +358,8 @@ def test_a_dead_letter_that_was_applied_after_all_lets_its_lane_go_on() -> None:
         done: dict[str, Any] = {"as": "done", "note": "by hand", "result": "7"}
         answer = world.reply(leader, "command.resolve", id="a", **done)
         assert (answer["did"], answer["state"]) == ("resolved", "succeeded")
-        assert leader.operation("a").result == b"7"
-        world.until(lambda: leader.operation("b").state is OperationState.SUCCEEDED)
+        assert leader.record("a").result == b"7"
+        world.until(lambda: leader.record("b").state is CommandState.SUCCEEDED)
         assert executed(world) == ["b"]
 
 
@@ -374,7 +374,7 @@ def in_doubt(world: World) -> SimNode:
     world.settle_log()
     world.crash(leader.name)
     new = world.active_leader(other_than=leader.name)
-    world.until(lambda: new.operation("a").lost == 1)
+    world.until(lambda: new.record("a").lost_attempts == 1)
     return new
 
 
@@ -400,9 +400,9 @@ def test_an_operator_resolves_what_nobody_can_ask_about(word: str, state: str) -
 def test_a_resource_that_can_be_asked_leaves_nothing_in_doubt() -> None:
     with World(ResourceSpec(guarantee=Guarantee.NAKED, queryable=True)) as world:
         leader = in_doubt(world)
-        world.until(lambda: leader.operation("a").state is OperationState.SUCCEEDED)
+        world.until(lambda: leader.record("a").state is CommandState.SUCCEEDED)
         assert executed(world) == ["a"]
-        notes = [row.note for row in leader.operation("a").history]
+        notes = [row.note for row in leader.record("a").history]
         assert any(note.startswith("its resource says not applied") for note in notes)
 
 
@@ -423,9 +423,9 @@ def test_past_the_horizon_nothing_that_may_have_been_applied_is_repeated() -> No
         for node in world.up():
             node.resource.hang_claims = False
             node.resource.release()
-        world.until(lambda: new.operation("a").state is OperationState.IN_DOUBT, within_s=20)
+        world.until(lambda: new.record("a").state is CommandState.IN_DOUBT, within_s=20)
         assert executed(world) == ["a"]
-        assert "key may have expired" in new.operation("a").error
+        assert "key may have expired" in new.record("a").error
 
 
 def test_a_redriven_command_is_as_young_as_a_new_one() -> None:
@@ -436,10 +436,10 @@ def test_a_redriven_command_is_as_young_as_a_new_one() -> None:
         sent: list[Attempt] = []
         leader.resource.watch = lambda _, attempts: sent.extend(attempts)
         world.submit(leader, "a", wait=Wait.COMMITTED)
-        world.until(lambda: leader.operation("a").state is OperationState.DEAD)
+        world.until(lambda: leader.record("a").state is CommandState.DEAD)
         world.advance(30)
         world.reply(leader, "command.redrive", id="a")
-        world.until(lambda: leader.operation("a").state is OperationState.SUCCEEDED)
+        world.until(lambda: leader.record("a").state is CommandState.SUCCEEDED)
         assert [each.number for each in sent] == [1, 2, 3, 4]
         # A refusal says that nothing was applied: what came before it makes no attempt older.
         assert [each.age_ns for each in sent] == [0, 0, 0, 0]

@@ -6,16 +6,17 @@ import random
 
 import pytest
 
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.effects.policy import RetryPolicy, age_ns, judge
 from fencepost.raft.effects.queue import EXAMINED_MAX, DispatchQueue
-from fencepost.raft.outbox.operation import TERMINAL, HistoryRow, Operation, OperationState
-from fencepost.raft.outbox.transitions import Verdict
+from fencepost.raft.outbox.record import TERMINAL, CommandRecord, HistoryRow
+from fencepost.raft.outbox.transitions import AttemptVerdict
 from fencepost.raft.ports import AttemptOutcome, AttemptStatus, Guarantee
 
 
-def operation(index: int, lane: str = "", effect: str = "credit") -> Operation:
-    return Operation(f"op{index}", "ledger", effect, lane, b"", b"", index, 1, 0, place=index)
+def operation(index: int, lane: str = "", effect: str = "credit") -> CommandRecord:
+    return CommandRecord(f"op{index}", "ledger", effect, lane, b"", b"", index, 1, 0, lane_position=index)
 
 
 def taken(queue: DispatchQueue, limit: int = 100) -> list[int]:
@@ -70,13 +71,13 @@ def test_a_lane_is_busy_from_take_to_release() -> None:
 @pytest.mark.scenario("S52")
 def test_what_comes_back_goes_to_the_front_and_waits_its_time() -> None:
     queue = DispatchQueue(frozenset({"credit"}))
-    operations = [operation(index, "k") for index in (1, 2, 3)]
-    for each in operations:
+    commands = [operation(index, "k") for index in (1, 2, 3)]
+    for each in commands:
         queue.offer(each)
     assert taken(queue, 2) == [1, 2]
-    operations[0].state = OperationState.RETRY_WAIT
-    operations[0].next_try_ns = 50
-    queue.release_lane("k", operations[:2])
+    commands[0].state = CommandState.RETRY_WAIT
+    commands[0].next_try_ns = 50
+    queue.release_lane("k", commands[:2])
     assert not queue.has_ready
     assert queue.next_wake_ns() == 50
     queue.wake(49)
@@ -90,8 +91,8 @@ def test_what_comes_back_goes_to_the_front_and_waits_its_time() -> None:
 def test_a_run_stops_at_what_has_to_wait_or_cannot_start() -> None:
     queue = DispatchQueue(frozenset({"credit"}))
     waiting, doubtful = operation(2, "k"), operation(4, "m")
-    waiting.state, waiting.next_try_ns = OperationState.RETRY_WAIT, 9
-    doubtful.state = OperationState.IN_DOUBT
+    waiting.state, waiting.next_try_ns = CommandState.RETRY_WAIT, 9
+    doubtful.state = CommandState.IN_DOUBT
     for each in (
         operation(1, "k"),
         waiting,
@@ -116,15 +117,15 @@ def test_what_died_behind_a_head_that_stands_is_redriven_behind_everything(dead_
     """It was in doubt together with the head, and is still where it stood when it gets its new place."""
     queue = DispatchQueue(frozenset({"credit"}), dead_blocks=dead_blocks)
     head, letter, last = (operation(index, "k") for index in (1, 2, 3))
-    head.state = letter.state = OperationState.IN_DOUBT
+    head.state = letter.state = CommandState.IN_DOUBT
     for each in (head, letter, last):
         queue.offer(each)
-    letter.state = OperationState.DEAD
+    letter.state = CommandState.DEAD
     queue.changed(letter)
-    letter.state, letter.place = OperationState.COMMITTED, 10
+    letter.state, letter.lane_position = CommandState.COMMITTED, 10
     queue.redriven(letter)
     assert taken(queue) == []
-    head.state = OperationState.SUCCEEDED
+    head.state = CommandState.SUCCEEDED
     queue.changed(head)
     assert taken(queue) == [3, 2]
     queue.release_lane("k", [])
@@ -139,9 +140,9 @@ def test_a_redriven_command_is_taken_once(lane: str, in_batch: bool) -> None:
     queue.offer(letter)
     queue.offer(other)
     batch = queue.take(1) if in_batch else []
-    letter.state = OperationState.DEAD
+    letter.state = CommandState.DEAD
     queue.changed(letter)
-    letter.state, letter.place = OperationState.COMMITTED, 10
+    letter.state, letter.lane_position = CommandState.COMMITTED, 10
     queue.redriven(letter)
     queue.release(batch)
     found = taken(queue)
@@ -152,7 +153,7 @@ def test_a_redriven_command_is_taken_once(lane: str, in_batch: bool) -> None:
 def test_a_command_resolved_for_a_retry_is_taken_once() -> None:
     queue = DispatchQueue(frozenset({"credit"}))
     queue.offer(resolved := operation(1))
-    resolved.state, resolved.next_try_ns = OperationState.RETRY_WAIT, 5
+    resolved.state, resolved.next_try_ns = CommandState.RETRY_WAIT, 5
     queue.changed(resolved)
     queue.changed(resolved)
     assert taken(queue) == []
@@ -168,14 +169,14 @@ def test_random_use_against_a_model(seed: int) -> None:
     """Nothing is lost, nothing twice under way, lanes in order and one at a time."""
     chance = random.Random(seed)
     queue = DispatchQueue(frozenset({"credit"}))
-    operations: list[Operation] = []
-    under_way: list[list[Operation]] = []
+    commands: list[CommandRecord] = []
+    under_way: list[list[CommandRecord]] = []
     now = 0
     for _ in range(200):
         move = chance.random()
-        if move < 0.4 and len(operations) < 60:
-            operations.append(operation(len(operations) + 1, chance.choice(["", "k", "m"])))
-            queue.offer(operations[-1])
+        if move < 0.4 and len(commands) < 60:
+            commands.append(operation(len(commands) + 1, chance.choice(["", "k", "m"])))
+            queue.offer(commands[-1])
         elif move < 0.7:
             queue.wake(now)
             ready = queue.has_ready
@@ -184,11 +185,11 @@ def test_random_use_against_a_model(seed: int) -> None:
             busy = [each for other in under_way for each in other]
             for each in batch:
                 assert each not in busy
-                assert each.state in (OperationState.COMMITTED, OperationState.RETRY_WAIT)
-                assert each.state is OperationState.COMMITTED or each.next_try_ns <= now
+                assert each.state in (CommandState.COMMITTED, CommandState.RETRY_WAIT)
+                assert each.state is CommandState.COMMITTED or each.next_try_ns <= now
                 if each.lane:
                     assert each.lane not in {other.lane for other in busy}
-                    before = [other for other in operations[: each.index - 1] if other.lane == each.lane]
+                    before = [other for other in commands[: each.index - 1] if other.lane == each.lane]
                     assert all(other.state in TERMINAL or other in batch for other in before)
             assert [each.index for each in batch if each.lane == "k"] == sorted(
                 each.index for each in batch if each.lane == "k"
@@ -200,29 +201,29 @@ def test_random_use_against_a_model(seed: int) -> None:
             failed: set[str] = set()
             for each in batch:
                 if each.lane and each.lane in failed:
-                    each.state = OperationState.COMMITTED
+                    each.state = CommandState.COMMITTED
                 elif chance.random() < 0.3:
-                    each.state = OperationState.RETRY_WAIT
+                    each.state = CommandState.RETRY_WAIT
                     each.next_try_ns = now + chance.randint(0, 20)
                     failed.add(each.lane)
                 else:
-                    each.state = OperationState.SUCCEEDED
+                    each.state = CommandState.SUCCEEDED
             queue.release(batch)
         now += chance.randint(0, 5)
     # All come to their end.
     for batch in under_way:
         for each in batch:
-            each.state = OperationState.SUCCEEDED
+            each.state = CommandState.SUCCEEDED
         for lane in {each.lane for each in batch if each.lane}:
             queue.release_lane(lane, [])
     for _ in range(200):
         queue.wake(now + 1000)
         for each in (batch := queue.take(3)):
             assert each.state not in TERMINAL
-            each.state = OperationState.SUCCEEDED
+            each.state = CommandState.SUCCEEDED
         for lane in {each.lane for each in batch if each.lane}:
             queue.release_lane(lane, [])
-    assert all(each.state is OperationState.SUCCEEDED for each in operations)
+    assert all(each.state is CommandState.SUCCEEDED for each in commands)
     assert not queue._lanes
     assert not queue._busy
 
@@ -244,25 +245,25 @@ POLICY = RetryPolicy(max_attempts=3, backoff_ns=100, backoff_max_ns=1000)
 @pytest.mark.parametrize(
     ("status", "guarantee", "failures", "verdict", "pause"),
     [
-        (AttemptStatus.SUCCEEDED, Guarantee.FENCED, 0, Verdict.SUCCEEDED, None),
-        (AttemptStatus.FAILED, Guarantee.FENCED, 0, Verdict.FAILED, None),
-        (AttemptStatus.RETRY, Guarantee.FENCED, 0, Verdict.RETRY, 100),
-        (AttemptStatus.RETRY, Guarantee.NAKED, 1, Verdict.RETRY, 200),
-        (AttemptStatus.RETRY, Guarantee.FENCED, 2, Verdict.DEAD, None),
-        (AttemptStatus.UNKNOWN, Guarantee.FENCED, 1, Verdict.UNANSWERED, 200),
-        (AttemptStatus.UNKNOWN, Guarantee.KEYED, 0, Verdict.UNANSWERED, 100),
-        (AttemptStatus.RETRY, Guarantee.KEYED, 2, Verdict.DEAD, None),
-        (AttemptStatus.UNKNOWN, Guarantee.KEYED, 2, Verdict.IN_DOUBT, None),
-        (AttemptStatus.UNKNOWN, Guarantee.FENCED, 2, Verdict.IN_DOUBT, None),
-        (AttemptStatus.UNKNOWN, Guarantee.NAKED, 0, Verdict.IN_DOUBT, None),
-        (AttemptStatus.UNKNOWN, Guarantee.NAKED, 2, Verdict.IN_DOUBT, None),
-        (AttemptStatus.DOUBT, Guarantee.KEYED, 0, Verdict.IN_DOUBT, None),
-        (AttemptStatus.DOUBT, Guarantee.FENCED, 0, Verdict.IN_DOUBT, None),
-        (AttemptStatus.NOT_ATTEMPTED, Guarantee.FENCED, 2, Verdict.NOT_ATTEMPTED, 100),
+        (AttemptStatus.SUCCEEDED, Guarantee.FENCED, 0, AttemptVerdict.SUCCEEDED, None),
+        (AttemptStatus.FAILED, Guarantee.FENCED, 0, AttemptVerdict.FAILED, None),
+        (AttemptStatus.RETRY, Guarantee.FENCED, 0, AttemptVerdict.RETRY, 100),
+        (AttemptStatus.RETRY, Guarantee.NAKED, 1, AttemptVerdict.RETRY, 200),
+        (AttemptStatus.RETRY, Guarantee.FENCED, 2, AttemptVerdict.DEAD, None),
+        (AttemptStatus.UNKNOWN, Guarantee.FENCED, 1, AttemptVerdict.UNANSWERED, 200),
+        (AttemptStatus.UNKNOWN, Guarantee.KEYED, 0, AttemptVerdict.UNANSWERED, 100),
+        (AttemptStatus.RETRY, Guarantee.KEYED, 2, AttemptVerdict.DEAD, None),
+        (AttemptStatus.UNKNOWN, Guarantee.KEYED, 2, AttemptVerdict.IN_DOUBT, None),
+        (AttemptStatus.UNKNOWN, Guarantee.FENCED, 2, AttemptVerdict.IN_DOUBT, None),
+        (AttemptStatus.UNKNOWN, Guarantee.NAKED, 0, AttemptVerdict.IN_DOUBT, None),
+        (AttemptStatus.UNKNOWN, Guarantee.NAKED, 2, AttemptVerdict.IN_DOUBT, None),
+        (AttemptStatus.DOUBT, Guarantee.KEYED, 0, AttemptVerdict.IN_DOUBT, None),
+        (AttemptStatus.DOUBT, Guarantee.FENCED, 0, AttemptVerdict.IN_DOUBT, None),
+        (AttemptStatus.NOT_ATTEMPTED, Guarantee.FENCED, 2, AttemptVerdict.NOT_ATTEMPTED, 100),
     ],
 )
 def test_verdicts(
-    status: AttemptStatus, guarantee: Guarantee, failures: int, verdict: Verdict, pause: int | None
+    status: AttemptStatus, guarantee: Guarantee, failures: int, verdict: AttemptVerdict, pause: int | None
 ) -> None:
     judged = operation(7)
     judged.failures = failures
@@ -277,19 +278,19 @@ def test_verdicts(
     )
     assert (row.index, row.attempt, row.verdict) == (7, 1, verdict)
     assert row.next_try_ns == (0 if pause is None else 5000 + pause)
-    assert row.result == (b"result" if verdict is Verdict.SUCCEEDED else b"")
+    assert row.result == (b"result" if verdict is AttemptVerdict.SUCCEEDED else b"")
 
 
 @pytest.mark.parametrize("guarantee", [Guarantee.KEYED, Guarantee.FENCED])
 @pytest.mark.parametrize("tells", [True, False])
 @pytest.mark.parametrize("replayed", [True, False])
-@pytest.mark.parametrize("unsure", [True, False])
+@pytest.mark.parametrize("maybe_applied", [True, False])
 def test_a_refusal_for_good_is_in_doubt_where_an_earlier_attempt_had_no_answer(
-    guarantee: Guarantee, tells: bool, replayed: bool, unsure: bool
+    guarantee: Guarantee, tells: bool, replayed: bool, maybe_applied: bool
 ) -> None:
     """A 403 at the door of an API says nothing about a request that it may have carried out before."""
     judged = operation(7)
-    judged.unsure = unsure
+    judged.maybe_applied = maybe_applied
     row = judge(
         judged,
         2,
@@ -300,8 +301,8 @@ def test_a_refusal_for_good_is_in_doubt_where_an_earlier_attempt_had_no_answer(
         randomness=Highest(),
         refusal_tells=tells,
     )
-    certain = not unsure or replayed or (tells and guarantee is Guarantee.FENCED)
-    assert row.verdict == (Verdict.FAILED if certain else Verdict.IN_DOUBT)
+    certain = not maybe_applied or replayed or (tells and guarantee is Guarantee.FENCED)
+    assert row.verdict == (AttemptVerdict.FAILED if certain else AttemptVerdict.IN_DOUBT)
 
 
 @pytest.mark.parametrize(("asked", "pause"), [(0, 100), (50, 100), (700, 700)])
@@ -315,16 +316,16 @@ def test_a_pause_that_the_other_side_asks_for_is_kept(asked: int, pause: int) ->
         cluster_time_ns=5000,
         randomness=Highest(),
     )
-    assert (row.verdict, row.next_try_ns) == (Verdict.RETRY, 5000 + pause)
+    assert (row.verdict, row.next_try_ns) == (AttemptVerdict.RETRY, 5000 + pause)
 
 
 def test_the_age_of_an_operation_counts_from_its_first_attempt_or_from_earlier() -> None:
     old = operation(7)
-    old.place = 7
+    old.lane_position = 7
     old.submitted_ns = 100
     assert age_ns(old, 1000) == 0
-    old.attempt, old.lost = 3, 1
-    rows = [HistoryRow(place, 200 * place, OperationState.DISPATCHED, place, None, "") for place in (1, 2, 3)]
+    old.attempt, old.lost_attempts = 3, 1
+    rows = [HistoryRow(place, 200 * place, CommandState.DISPATCHED, place, None, "") for place in (1, 2, 3)]
     old.rows += rows
     assert age_ns(old, 1000) == 800
     # What fell out of the middle of a long history may have been the first attempt.
@@ -334,17 +335,15 @@ def test_the_age_of_an_operation_counts_from_its_first_attempt_or_from_earlier()
 
 def test_the_age_of_a_redriven_one_counts_from_its_first_attempt_since() -> None:
     old = operation(7)
-    old.submitted_ns, old.attempt, old.place = 100, 1, 20
+    old.submitted_ns, old.attempt, old.lane_position = 100, 1, 20
     old.rows += [
-        HistoryRow(8, 200, OperationState.DISPATCHED, 1, None, ""),
-        HistoryRow(9, 300, OperationState.DEAD, 1, None, "503"),
-        HistoryRow(20, 5000, OperationState.COMMITTED, 1, None, "redriven"),
+        HistoryRow(8, 200, CommandState.DISPATCHED, 1, None, ""),
+        HistoryRow(9, 300, CommandState.DEAD, 1, None, "503"),
+        HistoryRow(20, 5000, CommandState.COMMITTED, 1, None, "redriven"),
     ]
     assert age_ns(old, 9000) == 0, "however long it has waited since"
-    old.attempt, old.lost = 3, 1
-    old.rows += [
-        HistoryRow(21 + number, 6000 + number, OperationState.DISPATCHED, number, None, "") for number in (2, 3)
-    ]
+    old.attempt, old.lost_attempts = 3, 1
+    old.rows += [HistoryRow(21 + number, 6000 + number, CommandState.DISPATCHED, number, None, "") for number in (2, 3)]
     assert age_ns(old, 9000) == 2998
     del old.rows[-3:-1]
     assert age_ns(old, 9000) == 8900, "what is lost of its history may have been older"
@@ -353,17 +352,17 @@ def test_the_age_of_a_redriven_one_counts_from_its_first_attempt_since() -> None
 def test_only_what_may_have_been_applied_has_an_age_and_a_redrive_begins_it_anew() -> None:
     """A key that was certainly not used is not forgotten: a letter that was redriven after a week is tried again."""
     old = operation(7)
-    old.rows.append(HistoryRow(8, 200, OperationState.DISPATCHED, 1, None, ""))
+    old.rows.append(HistoryRow(8, 200, CommandState.DISPATCHED, 1, None, ""))
     old.attempt = 1
     assert age_ns(old, 1000) == 0
-    old.lost = 1
+    old.lost_attempts = 1
     assert age_ns(old, 1000) == 800
-    old.rows.append(HistoryRow(20, 600, OperationState.COMMITTED, 1, None, "redriven"))
-    old.place, old.lost = 20, 0
+    old.rows.append(HistoryRow(20, 600, CommandState.COMMITTED, 1, None, "redriven"))
+    old.lane_position, old.lost_attempts = 20, 0
     assert age_ns(old, 1000) == 0
-    old.unsure = True
+    old.maybe_applied = True
     assert age_ns(old, 1000) == 400
-    old.rows.append(HistoryRow(21, 700, OperationState.DISPATCHED, 2, None, ""))
+    old.rows.append(HistoryRow(21, 700, CommandState.DISPATCHED, 2, None, ""))
     assert age_ns(old, 1000) == 300
 
 
@@ -379,7 +378,7 @@ def test_what_only_stood_behind_another_needs_no_pause_nor_what_stands_still_any
             randomness=Highest(),
             suspended=suspended,
         )
-        assert (row.verdict, row.next_try_ns) == (Verdict.NOT_ATTEMPTED, 0)
+        assert (row.verdict, row.next_try_ns) == (AttemptVerdict.NOT_ATTEMPTED, 0)
 
 
 def test_pauses_grow_to_their_limit_and_errors_are_cut() -> None:

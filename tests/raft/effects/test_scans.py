@@ -2,9 +2,9 @@
 
 import pytest
 
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.effects import scans
 from fencepost.raft.outbox.codec import Command, encode
-from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import SubmitRequest, Wait
 
 from ..node.world import ResourceSpec, World
@@ -68,7 +68,7 @@ def test_a_command_that_is_redriven_meanwhile_takes_the_last_place(world, positi
     world.advance(0.1)
     leader = successor_while_filling(world)
     world.next_step_ns = world.now_ns + 8 * 10**9
-    world.until(lambda: leader.operation(ids[position]).state is OperationState.DEAD, within_s=8)
+    world.until(lambda: leader.record(ids[position]).state is CommandState.DEAD, within_s=8)
     world.reply(leader, "command.redrive", id=ids[position])
     ids.append(ids.pop(position))
     assert executed(world, leader) == ids

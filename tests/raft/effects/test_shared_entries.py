@@ -4,8 +4,8 @@ from functools import partial
 
 import pytest
 
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.effects.shared_entries import ROWS_COLLECTED_MAX
-from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Guarantee
 
 from ..node.world import ResourceSpec, World
@@ -26,8 +26,8 @@ def test_calls_of_one_turn_share_entries(calls, entries):
         world.until(lambda: len(ended) == calls)
         for each in ended:  # The simulation would deliver each in a turn of its own.
             each()
-        world.until(lambda: all(leader.operation(name).state is OperationState.SUCCEEDED for name in names))
-        _, dispatches, outcomes = zip(*(leader.operation(name).history for name in names), strict=True)
+        world.until(lambda: all(leader.record(name).state is CommandState.SUCCEEDED for name in names))
+        _, dispatches, outcomes = zip(*(leader.record(name).history for name in names), strict=True)
         assert [len({row.index for row in rows}) for rows in (dispatches, outcomes)] == [entries, entries]
         assert sorted(leader.resource.batches) == sorted([name] for name in names)
 
@@ -38,5 +38,5 @@ def test_a_success_that_is_collected_when_the_leader_steps_down_is_not_lost():
         dispatcher_of(leader)._on_success = lambda: leader.loop.step_down("test")
         world.submit(leader, "a")
         world.until(lambda: not leader.leads)
-        world.until(lambda: leader.operation("a").state is OperationState.SUCCEEDED)
+        world.until(lambda: leader.record("a").state is CommandState.SUCCEEDED)
         assert leader.resource.batches == [["a"]]

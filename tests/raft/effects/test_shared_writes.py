@@ -3,10 +3,11 @@
 import pytest
 from msgspec.structs import replace
 
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.effects import dispatcher, queue
 from fencepost.raft.effects.dispatcher import PACE_NS
 from fencepost.raft.node.loop import DEFERRAL_NS
-from fencepost.raft.outbox.operation import Operation, OperationState
+from fencepost.raft.outbox.record import CommandRecord
 from fencepost.raft.ports import Guarantee, Wait
 
 from ..node.world import ResourceSpec, World
@@ -36,7 +37,7 @@ def test_only_a_busy_fenced_resource_defers_its_dispatch_and_not_for_long(spec, 
         leader.resource.hold_before = True
         world.submit(leader, "a")
         world.until(lambda: leader.resource.held)
-        index = leader.operation("a").index
+        index = leader.record("a").index
         assert leader.raft.log.last_index == index + recorded
         world.run_for(DEFERRAL_NS)
         assert leader.raft.log.last_index == index + 1
@@ -48,11 +49,11 @@ def test_dispatch_and_outcome_share_one_write_which_waits_only_if_no_client_does
         leader = busy_leader(world)
         writes = leader.raft.write_sequence
         world.submit(leader, "a", wait=wait)
-        world.until(lambda: leader.operation("a").state is OperationState.SUCCEEDED)
-        operation = leader.operation("a")
+        world.until(lambda: leader.record("a").state is CommandState.SUCCEEDED)
+        command = leader.record("a")
         assert leader.raft.write_sequence == writes + 2
-        assert [row.state for row in operation.history] == ["committed", "dispatched", "succeeded"]
-        assert (operation.finished_ns - operation.submitted_ns >= DEFERRAL_NS) is (wait is Wait.COMMITTED)
+        assert [row.state for row in command.history] == ["committed", "dispatched", "succeeded"]
+        assert (command.finished_ns - command.submitted_ns >= DEFERRAL_NS) is (wait is Wait.COMMITTED)
 
 
 @pytest.mark.parametrize(
@@ -97,11 +98,11 @@ def test_a_backlog_is_not_paced(monkeypatch):
         pytest.param([{}], [{}] * 3, False, id="a full batch"),
         pytest.param([{}], [{"deadline_ns": 9}, {}], False, id="a deadline"),
         pytest.param([{}, {"not_before_ns": 5}], [], False, id="a time has come"),
-        pytest.param([{"lane": "a", "state": OperationState.RETRY_WAIT}] * 2, [], False, id="a lane of retries"),
+        pytest.param([{"lane": "a", "state": CommandState.RETRY_WAIT}] * 2, [], False, id="a lane of retries"),
     ],
 )
 def test_only_a_trickle_of_untimed_commands_is_collected(before, after, collects):
-    waiting, plain = queue.DispatchQueue(frozenset({"e"})), Operation("id", "r", "e", "", b"", b"", 1, 1, 1)
+    waiting, plain = queue.DispatchQueue(frozenset({"e"})), CommandRecord("id", "r", "e", "", b"", b"", 1, 1, 1)
     for fields in before:
         waiting.offer(replace(plain, **fields))
     assert len(waiting.take(3)) == 1
@@ -117,13 +118,13 @@ def test_an_effect_whose_deferred_entries_are_lost_is_applied_once(crash):
         old, store = busy_leader(world), world.specs[0].store
         world.submit(old, "a", wait=Wait.COMMITTED)
         world.until(lambda: ("ledger", "a") in store.first)
-        assert old.raft.log.last_index == old.operation("a").index
+        assert old.raft.log.last_index == old.record("a").index
         if crash:
             world.crash(old.name)
         else:
             old.loop.step_down("test")
         new = world.active_leader(other_than=old.name)
-        world.until(lambda: new.operation("a").state is OperationState.SUCCEEDED)
+        world.until(lambda: new.record("a").state is CommandState.SUCCEEDED)
         assert executed(world) == ["first", "a"]
         world.check_store()
 
@@ -144,7 +145,7 @@ def test_entries_for_inherited_commands_are_never_deferred():
 
             node.loop.propose_deferred = record
         new = world.active_leader()
-        world.until(lambda: new.operation("99").state is OperationState.SUCCEEDED)
+        world.until(lambda: new.record("99").state is CommandState.SUCCEEDED)
         assert not deferred
         world.done(new, "own")
         assert deferred
@@ -157,5 +158,5 @@ def test_a_batch_ends_at_its_byte_limit(lane, monkeypatch):
         leader, batches = busy_leader(world), []
         leader.resource.watch = lambda _, attempts: batches.append("".join(each.operation_id for each in attempts))
         world.submit(leader, *"abcdefg", lane=lane, payload=b"1" * 100)
-        world.until(lambda: leader.operation("g").state is OperationState.SUCCEEDED)
+        world.until(lambda: leader.record("g").state is CommandState.SUCCEEDED)
         assert batches == ["abc", "def", "g"]

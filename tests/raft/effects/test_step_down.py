@@ -74,7 +74,7 @@ def test_a_node_that_is_going_away_takes_nothing_in_and_answers_what_it_knows() 
         answer = world.answer(known)
         assert (answer.status, answer.replayed) == (AnswerStatus.DONE, True)
         world.settle()
-        assert "new" not in leader.machine.operations
+        assert "new" not in leader.machine.commands
 
 
 def test_one_record_a_change_of_leader_with_every_stage() -> None:
@@ -99,11 +99,11 @@ def test_nobody_joins_a_running_command_at_a_node_that_may_never_hear_its_end() 
         (request,) = world.submit(leader, "a")
         world.until(lambda: leader.resource.held)
         follower = next(node for node in world.up() if node is not leader)
-        world.until(lambda: "a" in follower.machine.operations)
+        world.until(lambda: "a" in follower.machine.commands)
         (joined,) = world.submit(follower, "a")
         answer = world.answer(joined)
         assert answer.status == AnswerStatus.UNKNOWN
-        assert answer.state == follower.operation("a").state.value
+        assert answer.state == follower.record("a").state.value
         assert "committed at index" in answer.detail
         leader.resource.hold_before = False
         leader.resource.release()

@@ -56,7 +56,7 @@ def test_a_failing_resource_gets_single_probes_and_recovers():
         assert "one command at a time" in world.why("o100")
         world.fault = lambda name: None
         world.settle(within_s=6)
-        assert {each.state for each in world.leader().machine.operations.values()} == {"succeeded"}
+        assert {each.state for each in world.leader().machine.commands.values()} == {"succeeded"}
         world.advance(11)
         assert [line["health"] for line in world.logged("resource_health_changed")] == ["failing", "degraded", "ok"]
         world.advance(60)

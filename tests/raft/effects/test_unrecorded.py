@@ -27,12 +27,12 @@ def schedule(world, leader, name, *, in_s=0, deadline_in_s=0):
     now = leader.loop.cluster_time_ns()
     times = [now + round(seconds * S) if seconds else 0 for seconds in (in_s, deadline_in_s)]
     request = SubmitRequest(
-        9000 + len(leader.machine.operations),
+        9000 + len(leader.machine.commands),
         Wait.COMMITTED,
         encode(Command(name, "ledger", "credit", "", b"{}", *times)),
     )
     leader.process.loop.call_soon(leader.service.submit, world.connection, [request])
-    world.until(lambda: name in leader.machine.operations)
+    world.until(lambda: name in leader.machine.commands)
 
 
 def lose_the_next_seconds(world, meanwhile=lambda: None):
@@ -54,7 +54,7 @@ def lose_a_redrive(world):
     """Continue from a state in which "a" is dead, although it was redriven and executed afterwards."""
     old = world.lead("n1")
     schedule(world, old, "a", deadline_in_s=-1)
-    world.until(lambda: old.operation("a").state == "dead")
+    world.until(lambda: old.record("a").state == "dead")
     return lose_the_next_seconds(world, lambda: world.reply(old, "command.redrive", id="a"))
 
 
@@ -77,7 +77,7 @@ def test_a_due_command_is_repeated_only_if_that_is_safe(level, guarantee, horizo
         schedule(world, old, "due", in_s=1)
         schedule(world, old, "later", in_s=12)
         new = lose_the_next_seconds(world)
-        assert (new.operation("due").state, len(new.resource.sent_at), executed(world)) == (state, sent, ["due"])
+        assert (new.record("due").state, len(new.resource.sent_at), executed(world)) == (state, sent, ["due"])
         assert not world.reply(new, "command.get", id="later")["may_have_been_applied"]
         world.advance(10)
         assert executed(world) == ["due", "later"]
@@ -90,7 +90,7 @@ def test_commands_of_the_new_incarnation_stay_certain(level):
         world.kill("n3")
         world.advance(2)
         world.start("n3")
-        world.until(lambda: world.nodes["n3"].operation("new").state == "succeeded")
+        world.until(lambda: world.nodes["n3"].record("new").state == "succeeded")
 
 
 @pytest.mark.parametrize(("queryable", "state"), [(True, "succeeded"), (False, "in-doubt")])
@@ -103,7 +103,7 @@ def test_an_executed_command_past_its_deadline_is_not_dead(level, queryable, sta
             assert world.error(new, "command.cancel", id="a").code == "LEVEL_TOO_LOW"
             world.reply(new, "cluster.upgrade")
             world.advance(1)
-        assert (new.operation("a").state, executed(world)) == (state, ["a"])
+        assert (new.record("a").state, executed(world)) == (state, ["a"])
 
 
 def test_a_dead_letter_that_was_redriven_is_not_redriven_unasked(level):
@@ -135,7 +135,7 @@ def test_a_lagging_node_does_not_answer_dead():
     with World() as world:
         leader = world.lead("n1")
         schedule(world, leader, "a", deadline_in_s=-1)
-        world.until(lambda: world.nodes["n3"].operation("a").state == "dead")
+        world.until(lambda: world.nodes["n3"].record("a").state == "dead")
         assert world.done(leader, "a")[0].state == "dead"
         world.isolate("n3")
         world.reply(leader, "command.redrive", id="a")
@@ -177,7 +177,7 @@ def test_a_cancel_request_does_not_strand_a_waiting_retry(level):
     with World(ResourceSpec(effects={"credit": busy_at_first}), ResourceSpec("other")) as world:
         old = world.lead("n1")
         schedule(world, old, "a")
-        world.until(lambda: old.operation("a").state == "retry-wait")
+        world.until(lambda: old.record("a").state == "retry-wait")
         new = world.lead("n2")
         for _ in range(EVENTS_KEPT + 1):
             world.reply(new, "resource.claim", name="other")
@@ -197,8 +197,8 @@ def test_a_deadline_that_passes_while_a_query_is_recorded_still_expires():
             node.resource.query_fails = TimeoutError()
         world.kill("n1")
         new = world.active_leader()
-        operation = new.operation("a")
-        world.until(lambda: operation.deadline_ns - new.loop.cluster_time_ns() < S // 20)
+        command = new.record("a")
+        world.until(lambda: command.deadline_ns - new.loop.cluster_time_ns() < S // 20)
         # The answer to the next query is appended before the deadline, and applied after it.
         new.resource.query_fails = None
         world.call(new, "resource.claim", name="ledger")
@@ -207,5 +207,5 @@ def test_a_deadline_that_passes_while_a_query_is_recorded_still_expires():
         for node in world.up():
             node.delay("log", 0.15)
         world.advance(2)
-        assert "retry-wait" in [row.state for row in operation.rows]
-        assert operation.state == "dead"
+        assert "retry-wait" in [row.state for row in command.rows]
+        assert command.state == "dead"

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.options import MILLISECOND, Options
 from fencepost.raft.node.admin import queries
 from fencepost.raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, encode
-from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import AnswerStatus, SubmitRequest, Wait
 
 from .world import ELECTION_S, FakeConnection, ResourceSpec, SimNode, World
@@ -27,14 +27,14 @@ def test_waits_accepted_committed_done() -> None:
         assert answer.index > 0
         answer = world.answer(committed)
         assert answer.status == AnswerStatus.DONE
-        assert answer.state in (OperationState.COMMITTED, OperationState.DISPATCHED)
+        assert answer.state in (CommandState.COMMITTED, CommandState.DISPATCHED)
         world.advance(2.0)
         assert done not in world.connection.answers
         leader.resource.hold_before = False
         leader.resource.release()
         answer = world.answer(done)
         assert (answer.status, answer.state, answer.result) == (AnswerStatus.DONE, "succeeded", b'{"rows":1}')
-        assert answer.index == leader.operation("c").index
+        assert answer.index == leader.record("c").index
         assert not answer.replayed
         world.settle()
         for request in (accepted, committed, done):
@@ -86,7 +86,7 @@ def test_replays_before_and_after_it_is_done(wait: Wait) -> None:
             later = world.answer(world.submit(node, "a", wait=wait)[0])
             assert (later.status, later.replayed, later.state) == (AnswerStatus.DONE, True, "succeeded")
             assert later.result == b'{"rows":1}'
-        assert [operation.operation_id for operation in world.specs[0].store.operations] == ["a"]
+        assert [command.operation_id for command in world.specs[0].store.operations] == ["a"]
 
 
 @pytest.mark.scenario("S34")
@@ -201,7 +201,7 @@ def test_lost_when_another_entry_is_committed_in_its_place() -> None:
             assert (answer.status, answer.code) == (AnswerStatus.RETRY, "LEADERSHIP_LOST")
         assert world.connection.only(accepted).state == "accepted"
         world.settle()
-        assert "x" not in new.machine.operations
+        assert "x" not in new.machine.commands
 
 
 @pytest.mark.scenario("S44")
@@ -233,7 +233,7 @@ def test_done_waiters_end_at_step_down_or_hear_the_successors_outcome() -> None:
         world.isolate(old.name)
         answer = world.answer(request)
         assert (answer.status, answer.code) == (AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN")
-        assert answer.index == old.operation("y").index
+        assert answer.index == old.record("y").index
 
 
 @pytest.mark.scenario("S44")
@@ -313,7 +313,7 @@ def test_busy_is_a_definite_refusal_and_the_leaders_own_entries_pass() -> None:
         for other in world.voters:
             world.nodes[other].resume_log()
         assert world.answer(first[0]).status == AnswerStatus.DONE
-        world.until(lambda: leader.operation("before").state is OperationState.SUCCEEDED)
+        world.until(lambda: leader.record("before").state is CommandState.SUCCEEDED)
         world.done(leader, "more")
 
 

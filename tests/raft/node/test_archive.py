@@ -40,7 +40,7 @@ def test_a_follower_is_not_sent_the_volumes_that_it_wrote_itself():
         assert [row["state"] for row in history] == ["committed", "dispatched", "succeeded"]
         begun = world.reply(follower, "snapshot.begin")
         saved = state_of(draw(world, follower, begun["session"]), begun["last_index"])
-        assert [each.operation_id for each in saved.operations.values()] == [f"op{number}" for number in range(120)]
+        assert [each.operation_id for each in saved.commands.values()] == [f"op{number}" for number in range(120)]
 
 
 def test_a_backup_that_meets_a_damaged_volume_logs_it():

@@ -37,7 +37,7 @@ def test_what_is_saved_is_the_state_of_one_index_while_the_node_goes_on() -> Non
         world.done(leader, *(f"after-{number}" for number in range(20)))
         machine = state_of(draw(world, leader, begun["session"]), at)
         assert machine.state_hash() == replayed(leader, at).state_hash()
-        assert sorted(machine.operations) == sorted(f"before-{number}" for number in range(20))
+        assert sorted(machine.commands) == sorted(f"before-{number}" for number in range(20))
         entry = leader.raft.log.entry(at)
         assert (begun["last_term"], begun["last_time_ns"]) == (entry.term, entry.time_ns)
         assert decode_configuration(begun["configuration"]) == leader.raft.configuration
@@ -51,9 +51,9 @@ def test_a_follower_that_is_asked_saves_what_was_acknowledged_a_moment_ago() -> 
         follower = next(node for node in world.up() if node is not leader)
         (request,) = world.submit(leader, "a", wait=Wait.COMMITTED)
         world.answer(request)
-        assert "a" not in follower.machine.operations
+        assert "a" not in follower.machine.commands
         begun = world.reply(follower, "snapshot.begin")
-        assert "a" in state_of(draw(world, follower, begun["session"]), begun["last_index"]).operations
+        assert "a" in state_of(draw(world, follower, begun["session"]), begun["last_index"]).commands
 
 
 @pytest.mark.scenario("S29")

@@ -53,7 +53,7 @@ def archived(world):
     leader = world.active_leader()
     world.done(leader, *IDS)
     assert leader.machine.archive.count == COUNT
-    return leader, Slow(leader, leader.machine.archive, "operation")
+    return leader, Slow(leader, leader.machine.archive, "record")
 
 
 def test_repeats_are_spread_and_new_commands_overtake_them(world):
@@ -62,7 +62,7 @@ def test_repeats_are_spread_and_new_commands_overtake_them(world):
     world.until(lambda: world.answered([*repeats, new]))
     assert all(world.answer(each).replayed for each in repeats)
     assert reads.most == 10
-    assert leader.operation("new").submitted_ns < leader.loop.cluster_time_ns() - COUNT // 2 * MILLISECOND
+    assert leader.record("new").submitted_ns < leader.loop.cluster_time_ns() - COUNT // 2 * MILLISECOND
 
 
 def test_queries_are_spread(world):

@@ -129,5 +129,5 @@ def test_a_clock_that_is_behind_causes_no_repeat_past_the_horizon():
         world.start("n1")
         world.start("n2")
         leader = world.active_leader()
-        world.until(lambda: leader.operation("a").state == "in-doubt")
+        world.until(lambda: leader.record("a").state == "in-doubt")
         assert leader.resource.batches == []

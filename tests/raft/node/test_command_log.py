@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.effects.policy import RetryPolicy
@@ -22,7 +23,7 @@ from fencepost.raft.node.command_log import (
 )
 from fencepost.raft.outbox.changes import changes_of
 from fencepost.raft.outbox.codec import Outcome, encode
-from fencepost.raft.outbox.operation import HistoryRow, Operation, OperationState
+from fencepost.raft.outbox.record import CommandRecord, HistoryRow
 from fencepost.raft.ports import Attempt, Guarantee, Wait
 
 from .world import ResourceSpec, World
@@ -63,12 +64,12 @@ class Loop:
         return count
 
 
-def ended(number: int = 1, state: OperationState = OperationState.SUCCEEDED) -> Operation:
+def ended(number: int = 1, state: CommandState = CommandState.SUCCEEDED) -> CommandRecord:
     rows = [
-        (0, OperationState.COMMITTED), (1, OperationState.DISPATCHED), (3, OperationState.RETRY_WAIT),
-        (7, OperationState.DISPATCHED), (15, state),
+        (0, CommandState.COMMITTED), (1, CommandState.DISPATCHED), (3, CommandState.RETRY_WAIT),
+        (7, CommandState.DISPATCHED), (15, state),
     ]  # fmt: skip
-    return Operation(
+    return CommandRecord(
         f"op{number}", "ledger", "credit", "a", b"{}", b"d", number, 3, 10 * S, state, attempt=2, failures=1,
         token=TOKEN, finished_ns=25 * S,
         rows=[HistoryRow(at, (10 + at) * S, each, 0, None, "") for at, each in rows],
@@ -91,7 +92,7 @@ def test_it_is_written_after_the_answers_and_only_where_the_leader_is() -> None:
         for leads in (False, True):
             loop = Loop(leads=leads)
             log = CommandLog(loop, Lines.ALL)
-            rows = [None, [ended(), ended(2, OperationState.DISPATCHED)], [ended(3, OperationState.DEAD)]]
+            rows = [None, [ended(), ended(2, CommandState.DISPATCHED)], [ended(3, CommandState.DEAD)]]
             log.commands_changed(changes_of([END] * len(rows), rows))
             assert events(logs) == []
             loop.turns()
@@ -100,10 +101,10 @@ def test_it_is_written_after_the_answers_and_only_where_the_leader_is() -> None:
 
 def test_dispatch_and_outcome_that_are_applied_together_make_one_line() -> None:
     """Each entry names the operation, and at the end of both it has ended."""
-    loop, operation = Loop(), ended()
+    loop, command = Loop(), ended()
     log = CommandLog(loop, Lines.ALL)
     with capture_logs() as logs:
-        log.commands_changed(changes_of([END._replace(index=7), END], [[operation], [operation]]))
+        log.commands_changed(changes_of([END._replace(index=7), END], [[command], [command]]))
         loop.turns()
     assert len(events(logs)) == 1
 
@@ -119,14 +120,14 @@ def test_many_take_several_turns_of_the_loop_and_none_is_lost_at_the_end() -> No
     assert [line["id"] for line in events(logs)] == [f"op{number}" for number in range(200)]
 
 
-@pytest.mark.parametrize("state", [OperationState.SUCCEEDED, OperationState.DEAD])
-def test_what_went_well_is_bounded_and_what_did_not_is_not(state: OperationState) -> None:
+@pytest.mark.parametrize("state", [CommandState.SUCCEEDED, CommandState.DEAD])
+def test_what_went_well_is_bounded_and_what_did_not_is_not(state: CommandState) -> None:
     loop = Loop()
     log = CommandLog(loop, Lines.SOME)
     with capture_logs() as logs:
         log.commands_changed(changes_of([END], [[ended(number, state) for number in range(LINES_AT_ONCE + 50)]]))
         loop.turns()
-        good = state is OperationState.SUCCEEDED
+        good = state is CommandState.SUCCEEDED
         assert len(events(logs)) == LINES_AT_ONCE + (0 if good else 50)
         loop.at += S
         log.commands_changed(changes_of([END], [[ended(number, state) for number in range(2 * LINES_A_SECOND)]]))
@@ -151,7 +152,7 @@ def test_what_people_decide_ends_in_a_line_as_well() -> None:
     with World(spec, seed=1) as world:
         leader = world.active_leader()
         world.submit(leader, "dead", wait=Wait.COMMITTED)
-        world.until(lambda: leader.operation("dead").state is OperationState.DEAD)
+        world.until(lambda: leader.record("dead").state is CommandState.DEAD)
         world.reply(leader, "command.discard", id="dead")
         leader.resource.hold_after = True
         world.submit(leader, "doubtful", "unwanted", lane="k", wait=Wait.COMMITTED)
@@ -160,7 +161,7 @@ def test_what_people_decide_ends_in_a_line_as_well() -> None:
         world.settle_log()
         world.crash(leader.name)
         leader = world.active_leader(other_than=leader.name)
-        world.until(lambda: leader.operation("doubtful").state is OperationState.IN_DOUBT)
+        world.until(lambda: leader.record("doubtful").state is CommandState.IN_DOUBT)
         word: dict[str, Any] = {"as": "done", "note": "seen"}
         world.reply(leader, "command.resolve", id="doubtful", **word)
         world.advance(0.1)

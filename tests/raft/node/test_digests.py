@@ -10,7 +10,7 @@ import pytest
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry
 from fencepost.raft.node.apply import digests
-from fencepost.raft.node.apply.digests import DigestLedger, Finding, Standing
+from fencepost.raft.node.apply.digests import DigestLedger, DigestVerdict, Finding
 from fencepost.raft.node.apply.machines import Applier
 
 from ..core.planting import planted
@@ -20,7 +20,7 @@ THREE = Configuration(("n1", "n2", "n3"))
 TWO = Configuration(("n1", "n2"))
 
 
-def standings(found: list[Finding]) -> list[tuple[Standing, tuple[str, ...]]]:
+def standings(found: list[Finding]) -> list[tuple[DigestVerdict, tuple[str, ...]]]:
     return [(finding.standing, finding.holders) for finding in found]
 
 
@@ -40,25 +40,25 @@ def test_a_majority_on_the_other_side_outvotes_this_node_in_whichever_order_it_h
         found += ledger.heard("n2", 1000, {2: B})
         found += ledger.heard("n3", 1000, {2: B})
         found += [] if own_first else ledger.reached(1000, {2: A}, THREE)
-        assert found[-1] == Finding(Standing.OUTVOTED, 1000, 2, A, B, ("n2", "n3"))
+        assert found[-1] == Finding(DigestVerdict.OUTVOTED, 1000, 2, A, B, ("n2", "n3"))
 
 
 def test_the_one_that_is_alone_outvotes_nobody() -> None:
     ledger = DigestLedger("n1")
     ledger.reached(1000, {2: A}, THREE)
     assert ledger.heard("n2", 1000, {2: A}) == []
-    assert standings(ledger.heard("n3", 1000, {2: B})) == [(Standing.DIFFERS, ("n3",))]
+    assert standings(ledger.heard("n3", 1000, {2: B})) == [(DigestVerdict.DIFFERS, ("n3",))]
     assert ledger.agreed_index == 1000
 
 
 def test_one_against_one_and_three_of_which_each_has_another_state_stop_nobody() -> None:
     two = DigestLedger("n1")
     two.reached(1000, {2: A}, TWO)
-    assert standings(two.heard("n2", 1000, {2: B})) == [(Standing.DIFFERS, ("n2",))]
+    assert standings(two.heard("n2", 1000, {2: B})) == [(DigestVerdict.DIFFERS, ("n2",))]
     three = DigestLedger("n1")
     three.reached(1000, {2: A}, THREE)
     three.heard("n2", 1000, {2: B})
-    assert standings(three.heard("n3", 1000, {2: C})) == [(Standing.DIFFERS, ("n3",))]
+    assert standings(three.heard("n3", 1000, {2: C})) == [(DigestVerdict.DIFFERS, ("n3",))]
     assert three.differences == 2
 
 
@@ -67,11 +67,11 @@ def test_a_learner_stops_by_the_voters_word_and_has_none() -> None:
     learner = DigestLedger("n4")
     learner.reached(1000, {2: A}, configuration)
     learner.heard("n1", 1000, {2: B})
-    assert standings(learner.heard("n2", 1000, {2: B})) == [(Standing.OUTVOTED, ("n1", "n2"))]
+    assert standings(learner.heard("n2", 1000, {2: B})) == [(DigestVerdict.OUTVOTED, ("n1", "n2"))]
     voter = DigestLedger("n1")
     voter.reached(1000, {2: A}, configuration)
     voter.heard("n2", 1000, {2: B})
-    assert standings(voter.heard("n4", 1000, {2: B})) == [(Standing.DIFFERS, ("n2", "n4"))]
+    assert standings(voter.heard("n4", 1000, {2: B})) == [(DigestVerdict.DIFFERS, ("n2", "n4"))]
 
 
 def test_a_joint_configuration_outvotes_with_both_majorities() -> None:
@@ -79,9 +79,9 @@ def test_a_joint_configuration_outvotes_with_both_majorities() -> None:
     ledger = DigestLedger("n1")
     ledger.reached(1000, {2: A}, joint)
     ledger.heard("n4", 1000, {2: B})
-    assert standings(ledger.heard("n5", 1000, {2: B})) == [(Standing.DIFFERS, ("n4", "n5"))]
+    assert standings(ledger.heard("n5", 1000, {2: B})) == [(DigestVerdict.DIFFERS, ("n4", "n5"))]
     ledger.heard("n2", 1000, {2: B})
-    assert standings(ledger.heard("n3", 1000, {2: B})) == [(Standing.OUTVOTED, ("n2", "n3", "n4", "n5"))]
+    assert standings(ledger.heard("n3", 1000, {2: B})) == [(DigestVerdict.OUTVOTED, ("n2", "n3", "n4", "n5"))]
 
 
 def test_a_difference_is_found_once() -> None:
@@ -112,7 +112,7 @@ def test_a_node_that_is_far_behind_hears_of_its_points_later_and_remembers_the_n
         ledger.heard("n2", index, {2: B})
         ledger.heard("n3", index, {2: B})
     assert ledger.reached(1000, {2: A}, THREE) == []
-    assert standings(ledger.reached(4000, {2: A}, THREE)) == [(Standing.OUTVOTED, ("n2", "n3"))]
+    assert standings(ledger.reached(4000, {2: A}, THREE)) == [(DigestVerdict.OUTVOTED, ("n2", "n3"))]
     assert (ledger.own(1000), ledger.own(4000)) == ({2: A}, {2: A})
     for index in range(5000, 9000, 1000):
         ledger.reached(index, {2: A}, THREE)

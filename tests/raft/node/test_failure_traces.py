@@ -23,7 +23,7 @@ def test_a_timeout_below_the_stalls_of_a_cold_leader_causes_churn_but_no_duplica
         for job in "abcd":
             leader = world.active_leader()
             world.submit(leader, job)
-            world.until(lambda: leader.operation(job))  # noqa: B023 - called at once
+            world.until(lambda: leader.record(job))  # noqa: B023 - called at once
             if leader.effects.token not in tokens:
                 tokens.add(leader.effects.token)
                 world.pause(leader.name, 500 * MILLISECOND)  # The load arrives while its caches are cold.

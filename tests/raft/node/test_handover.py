@@ -6,9 +6,9 @@ from collections import Counter
 
 import pytest
 
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.errors import Outcome
 from fencepost.raft.core.messages import TimeoutNow
-from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import AnswerStatus, Guarantee, Wait
 
 from .snapshots_helpers import Network
@@ -111,7 +111,7 @@ def test_effects_under_way_are_on_record_before_the_successor_begins() -> None:
         assert world.connection.replies[call]["drained"] is True
         assert [world.answer(request).status for request in running] == [AnswerStatus.DONE] * 3
         new = world.active_leader(other_than=old.name)
-        world.until(lambda: new.operation("d").state is OperationState.SUCCEEDED)
+        world.until(lambda: new.record("d").state is CommandState.SUCCEEDED)
         world.settle()
         tokens = {each.operation_id: each.token.term for each in world.specs[0].store.operations}
         assert tokens["d"] > tokens["a"] == tokens["b"] == tokens["c"]
@@ -132,7 +132,7 @@ def test_an_effect_that_hangs_holds_a_transfer_up_for_a_bounded_time() -> None:
         assert world.connection.replies[call]["drained"] is False
         assert not old.leads
         new = world.active_leader(other_than=old.name)
-        world.until(lambda: new.operation("a").state is OperationState.SUCCEEDED)
+        world.until(lambda: new.record("a").state is CommandState.SUCCEEDED)
         old.resource.hold_before = False
         old.resource.release()
         world.settle()
@@ -165,7 +165,7 @@ def test_a_leader_whose_target_does_not_come_serves_on(guarantee: Guarantee) -> 
         old.resource.hold_before = False
         old.resource.release()
         world.advance(0.02)
-        assert old.operation("a").state is not OperationState.SUCCEEDED, "taken into a log that the target has whole"
+        assert old.record("a").state is not CommandState.SUCCEEDED, "taken into a log that the target has whole"
         world.until(lambda: sink.heard, within_s=2.0)
         assert sink.heard[0].startswith("ended: ")
         assert old.leads
@@ -333,4 +333,4 @@ def test_a_leader_that_is_elected_while_it_drains_starts_nothing() -> None:
         world.advance(1.0)
         assert not world.specs[0].store.operations
         leader.effects.end_drain()
-        world.until(lambda: leader.operation("a").state is OperationState.SUCCEEDED)
+        world.until(lambda: leader.record("a").state is CommandState.SUCCEEDED)

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.effects.policy import RetryPolicy
 from fencepost.raft.handlers import Permanent, Retryable
 from fencepost.raft.node.events import RECENT_EVENTS_KEPT
-from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Attempt, Guarantee, Wait
 
 from .world import ELECTION_S, ResourceSpec, SimNode, World
@@ -114,11 +114,11 @@ def test_every_end_and_every_decision_counts_once_on_every_node() -> None:
     with World(ResourceSpec(effects={"credit": refuse}, policy=policy), seed=5) as world:
         leader = world.active_leader()
         world.submit(leader, "good", "bad", "retry-1", "retry-2", wait=Wait.DONE)
-        world.until(lambda: leader.operation("retry-1").state is OperationState.DEAD)
-        world.until(lambda: leader.operation("retry-2").state is OperationState.DEAD)
+        world.until(lambda: leader.record("retry-1").state is CommandState.DEAD)
+        world.until(lambda: leader.record("retry-2").state is CommandState.DEAD)
         world.reply(leader, "command.discard", id="retry-1")
         world.reply(leader, "command.redrive", id="retry-2")
-        world.until(lambda: leader.operation("retry-2").state is OperationState.DEAD)
+        world.until(lambda: leader.record("retry-2").state is CommandState.DEAD)
         world.settle()
         for node in world.up():
             assert {state.value: count for state, count in node.measures.ended["ledger"].items()} == {
@@ -137,10 +137,10 @@ def test_doubt_and_what_settles_it_count() -> None:
         world.until(lambda: leader.resource.held)
         world.crash(leader.name)
         leader = world.active_leader(other_than=leader.name)
-        world.until(lambda: leader.operation("a").state is OperationState.IN_DOUBT)
+        world.until(lambda: leader.record("a").state is CommandState.IN_DOUBT)
         word: dict[str, Any] = {"as": "done", "note": "seen"}
         world.reply(leader, "command.resolve", id="a", **word)
-        assert leader.measures.ended == {"ledger": {OperationState.IN_DOUBT: 1, OperationState.SUCCEEDED: 1}}
+        assert leader.measures.ended == {"ledger": {CommandState.IN_DOUBT: 1, CommandState.SUCCEEDED: 1}}
         assert leader.measures.decisions == {("ledger", "resolve"): 1}
 
 
@@ -150,12 +150,12 @@ def test_dispatch_and_outcome_of_one_batch_are_one_end() -> None:
         leader = world.active_leader()
         followers = [node.name for node in world.up() if node is not leader]
         world.submit(leader, "a", wait=Wait.COMMITTED)
-        world.until(lambda: leader.operation("a").state is OperationState.COMMITTED)
+        world.until(lambda: leader.record("a").state is CommandState.COMMITTED)
         world.cut([(name, leader.name) for name in followers])
         world.until(lambda: world.specs[0].store.effects)
         world.heal()
         world.settle()
-        assert all(node.measures.ended == {"ledger": {OperationState.SUCCEEDED: 1}} for node in world.up())
+        assert all(node.measures.ended == {"ledger": {CommandState.SUCCEEDED: 1}} for node in world.up())
 
 
 # -- events -------------------------------------------------------------------------------------

@@ -160,7 +160,7 @@ FAULTS = [
     Fault(
         "a lane stands still for ever behind a head that has ended",
         DispatchQueue.changed,
-        "if waits and (name in self._standing or self._lanes[name][0].state in TERMINAL):",
+        "if waits and (name in self._blocked_lanes or self._lanes[name][0].state in TERMINAL):",
         "if False:",
         late.test_a_success_that_arrives_in_a_later_tenure_frees_the_lane_behind_it,
     ),
@@ -174,8 +174,8 @@ FAULTS = [
     Fault(
         "retry resets the attempts (S51)",
         lifecycle._fail,
-        "operation.failures += trigger in _FAILURES",
-        "operation.failures = int(trigger in _FAILURES)",
+        "command.failures += trigger in _FAILURES",
+        "command.failures = int(trigger in _FAILURES)",
         dispatch.test_poison_is_retried_with_growing_pauses_and_then_dead_while_others_go_on,
     ),
     Fault(
@@ -216,7 +216,7 @@ FAULTS = [
     Fault(
         "take-over skipped (S50)",
         lifecycle.apply_activation,
-        "if after is None or operation.token is None or operation.token >= token:",
+        "if after is None or command.token is None or command.token >= token:",
         "if True:",
         lambda: dispatch.test_crash_around_the_call_and_the_successor_finishes("before", Guarantee.FENCED),
     ),
@@ -237,7 +237,7 @@ FAULTS = [
     Fault(
         "queue not filled from the state (S50)",
         ResourceSession.fill,
-        "self.dispatcher.queue.offer(operation)",
+        "self.dispatcher.queue.offer(command)",
         "pass",
         lambda: dispatch.test_crash_around_the_call_and_the_successor_finishes("before", Guarantee.FENCED),
     ),
@@ -251,8 +251,8 @@ FAULTS = [
     Fault(
         "unfenced effect before its dispatch is committed (S50)",
         Dispatcher._start,
-        "batch.beside = self._resource.guarantee is Guarantee.FENCED and self._may_run_beside(operations)",
-        "batch.beside = True",
+        "batch.before_commit = self._resource.guarantee is Guarantee.FENCED and self._may_run_before_commit(commands)",
+        "batch.before_commit = True",
         lambda: dispatch.test_unfenced_effects_wait_for_the_commit_of_their_dispatch(Guarantee.NAKED),
     ),
     Fault(

@@ -48,7 +48,7 @@ def test_an_idle_cluster_purges_and_keeps_newer_commands(options, count):
         assert all(holding(node) for node in world.up())
         until_purged(world, RETENTION_S * 0.9)
         for node in world.up():
-            assert (node.machine.forgotten, len(node.machine.operations)) == (count, 30)
+            assert (node.machine.forgotten, len(node.machine.commands)) == (count, 30)
             assert holding(node, b"newer")
         assert not any("snapshot received" in line["event"] for line in world.logs)
 

@@ -22,13 +22,13 @@ class NoEarlyRetry(Observer):
         self.retries = 0
 
     def on_applied(self, node, entries, results):
-        for operation in (each for result in results if type(result) is list for each in result):
-            assert operation.failures <= POLICY.max_attempts
-            if operation.state == "retry-wait":
-                self.due_ns[operation.operation_id, operation.attempt + 1] = operation.next_try_ns
-            elif operation.state == "dispatched":
-                due_ns = self.due_ns.pop((operation.operation_id, operation.attempt), 0)
-                assert operation.history[-1].time_ns >= due_ns
+        for command in (each for result in results if type(result) is list for each in result):
+            assert command.failures <= POLICY.max_attempts
+            if command.state == "retry-wait":
+                self.due_ns[command.operation_id, command.attempt + 1] = command.next_try_ns
+            elif command.state == "dispatched":
+                due_ns = self.due_ns.pop((command.operation_id, command.attempt), 0)
+                assert command.history[-1].time_ns >= due_ns
                 self.retries += due_ns > 0
 
 

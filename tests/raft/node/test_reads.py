@@ -27,7 +27,7 @@ class Asked:
         self.node = node
 
         def query() -> bool:
-            return operation_id in node.machine.operations
+            return operation_id in node.machine.commands
 
         node.process.loop.call_soon(
             node.service.reads.read, query, lambda result, error: self.heard.append((result, error)), consistency
@@ -57,7 +57,7 @@ def test_a_follower_reads_what_was_acknowledged_a_moment_ago() -> None:
         follower = follower_of(world, leader)
         (request,) = world.submit(leader, "a", wait=Wait.COMMITTED)
         world.answer(request)
-        assert "a" not in follower.machine.operations
+        assert "a" not in follower.machine.commands
         stale, fresh = Asked(world, follower, "a", Consistency.STALE), Asked(world, follower, "a")
         assert stale.answer() is False
         assert fresh.answer() is True
@@ -82,7 +82,7 @@ def test_a_new_leader_answers_only_after_its_barrier() -> None:
         world.until(lambda: any(node.leads for node in world.up()))
         new = next(node for node in world.up() if node.leads)
         assert new.applier.last_applied < new.raft.term_start_index
-        assert "a" not in new.machine.operations
+        assert "a" not in new.machine.commands
         early = Asked(world, new, "a")
         world.advance(0.0005)
         assert not early.heard
@@ -223,7 +223,7 @@ def test_an_embedder_awaits_his_reads() -> None:
         world.done(leader, "a")
 
         async def read(node: SimNode) -> int:
-            return await node.service.reads.ask(lambda: len(node.machine.operations))
+            return await node.service.reads.ask(lambda: len(node.machine.commands))
 
         tasks = [world.outside.create_task(read(node)) for node in world.up()]
         world.until(lambda: all(task.done() for task in tasks))

@@ -37,4 +37,4 @@ def test_a_submission_that_raises_is_refused_only_if_it_was_not_committed(monkey
         monkeypatch.setattr(service, step, once)
         requests = world.submit(leader, "a", "b", wait=Wait.COMMITTED)
         assert [world.answer(request).status for request in requests] == [status, AnswerStatus.DONE]
-        assert ("a" in leader.machine.operations) == (status is AnswerStatus.UNKNOWN)
+        assert ("a" in leader.machine.commands) == (status is AnswerStatus.UNKNOWN)

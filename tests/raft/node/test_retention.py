@@ -43,7 +43,7 @@ def test_a_leader_that_dies_while_it_forgets_is_followed_by_one_that_goes_on() -
         world.until(lambda: again.machine.forgotten == total, within_s=20)
         world.settle_log()
         world.check_equal()
-        assert not again.machine.operations
+        assert not again.machine.commands
         assert isinstance(world.error(successor, "command.get", id="op0"), NotFound)
 
 
@@ -121,7 +121,7 @@ def setting_changed() -> None:
         leader = world.lead(leader.name)
         world.done(leader, "later")
         world.advance(60)
-        assert (leader.machine.forgotten, list(leader.machine.operations)) == (3, ["later"])
+        assert (leader.machine.forgotten, list(leader.machine.commands)) == (3, ["later"])
         world.settle_log()
         world.check_equal()
 

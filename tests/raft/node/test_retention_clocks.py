@@ -25,5 +25,5 @@ def test_a_clock_that_is_behind_expires_no_id_early(failover):
         leader = world.active_leader()
         world.done(leader, "b")
         assert world.done(leader, "a")[0].replayed
-        world.until(lambda: "a" not in leader.machine.operations, within_s=20)
+        world.until(lambda: "a" not in leader.machine.commands, within_s=20)
         assert leader.machine.retention == retention

@@ -16,7 +16,7 @@ from fencepost.raft.node.runner import Completion
 from fencepost.raft.node.snapshots import SnapshotKeeper
 from fencepost.raft.outbox import capture, snapshot
 from fencepost.raft.outbox.machine import OutboxMachine
-from fencepost.raft.outbox.state_digest import operation_terms
+from fencepost.raft.outbox.state_digest import command_hash_sum
 
 from ...storage.memory_snapshots import MemorySnapshotStore
 from ..core.planting import planted
@@ -124,8 +124,8 @@ def busy(monkeypatch: pytest.MonkeyPatch) -> list[Runner]:
         return call
 
     monkeypatch.setattr(capture, "record_of", watched(capture.record_of))
-    monkeypatch.setattr(snapshot, "_load_operations", watched(snapshot._load_operations))
-    monkeypatch.setattr(snapshot, "operation_terms", watched(operation_terms))
+    monkeypatch.setattr(snapshot, "_load_operations", watched(snapshot._load_records))
+    monkeypatch.setattr(snapshot, "command_hash_sum", watched(command_hash_sum))
     return runners
 
 

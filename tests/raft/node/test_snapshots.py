@@ -153,8 +153,8 @@ def test_what_is_applied_while_a_snapshot_is_written_is_not_in_it() -> None:
         assert snapshot.last_term == leader.raft.log.term_at(snapshot.last_index)
         state = leader.applier.prepare([contents]).by_kind[2]
         assert state.last_applied <= snapshot.last_index
-        assert all(operation.index <= snapshot.last_index for operation in state.operations.values())
-        rows = [row for operation in state.operations.values() for row in operation.history]
+        assert all(command.index <= snapshot.last_index for command in state.commands.values())
+        rows = [row for command in state.commands.values() for row in command.history]
         assert max(row.index for row in rows) <= snapshot.last_index
         # Restored, and continued with what follows the label, it is the state of the others (S19).
         machine = OutboxMachine()

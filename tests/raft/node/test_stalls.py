@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.entry import Entry
 from fencepost.raft.core.errors import StorageError, UnknownEntry
 from fencepost.raft.core.options import MILLISECOND, Options
 from fencepost.raft.effects.activation import ActivationState
-from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import AnswerStatus, Wait
 
 from .world import ELECTION_S, ResourceSpec, World
@@ -78,7 +78,7 @@ def test_loop_that_stalled_gives_up_before_any_effect() -> None:
         assert not old.leads
         assert old.loop.longest_lag_ns > 3 * ELECTION_S * 1e9
         assert new.leads
-        assert all(operation.token != token for operation in world.specs[0].store.operations)
+        assert all(command.token != token for command in world.specs[0].store.operations)
 
 
 @pytest.mark.scenario("S40")
@@ -279,7 +279,7 @@ def test_apply_that_raises_stops_before_the_entry_on_every_node() -> None:
                 assert isinstance(node.loop.failed.result(), ZeroDivisionError)
                 assert node.raft.log.entry(node.applier.last_applied + 1).data.find(b"poison") > 0
             assert node.applier.last_applied == leader.applier.last_applied
-            assert "poison" not in node.machine.operations
+            assert "poison" not in node.machine.commands
             assert not node.loop.holds_lease()
         assert world.connection.only(request).status == AnswerStatus.UNKNOWN
 
@@ -370,4 +370,4 @@ def test_committed_states_are_equal_after_a_restart_of_everything() -> None:
         world.settle()
         world.check_equal()
         world.check_store()
-        assert leader.operation("b").state is OperationState.SUCCEEDED
+        assert leader.record("b").state is CommandState.SUCCEEDED

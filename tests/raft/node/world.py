@@ -22,7 +22,7 @@ from fencepost.raft.core.messages import Message, PreVote
 from fencepost.raft.core.options import MILLISECOND, SECOND, Options
 from fencepost.raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
 from fencepost.raft.outbox.codec import Command, Retention, encode
-from fencepost.raft.outbox.operation import TERMINAL, Operation
+from fencepost.raft.outbox.record import TERMINAL, CommandRecord
 from fencepost.raft.ports import Answer, AnswerStatus, Guarantee, ProposeRequest, SubmitRequest, Wait
 from fencepost.storage.log.recovery import Recovered, load_log
 
@@ -162,8 +162,8 @@ class SimNode(sim_node.SimNode):
     def leads(self) -> bool:
         return super().leads and not self.loop.failed.done()
 
-    def operation(self, operation_id: str) -> Operation:
-        return self.machine.operations[operation_id]
+    def record(self, operation_id: str) -> CommandRecord:
+        return self.machine.commands[operation_id]
 
 
 class World(sim_world.World):
@@ -383,7 +383,7 @@ class World(sim_world.World):
             return (
                 len({node.applier.last_applied for node in nodes}) == 1
                 and nodes[0].applier.last_applied == max(node.raft.log.last_index for node in nodes)
-                and all(op.state in TERMINAL for node in nodes for op in node.machine.operations.values())
+                and all(op.state in TERMINAL for node in nodes for op in node.machine.commands.values())
             )
 
         self.until(settled, within_s=within_s, what="rest")
@@ -404,14 +404,14 @@ class World(sim_world.World):
     def check_store(self, spec: ResourceSpec | None = None) -> None:
         """At a fenced resource: every operation once, tokens never falling, lanes in log order."""
         spec = spec or self.specs[0]
-        accepted = [operation for operation in spec.store.operations if operation.resource == spec.name]
-        ids = [operation.operation_id for operation in accepted]
+        accepted = [command for command in spec.store.operations if command.resource == spec.name]
+        ids = [command.operation_id for command in accepted]
         assert len(set(ids)) == len(ids), "an effect took place twice"
-        tokens = [operation.token for operation in accepted]
+        tokens = [command.token for command in accepted]
         assert tokens == sorted(tokens), "a token fell"
         lanes: dict[str, list[int]] = {}
-        for operation in accepted:
-            if operation.lane:
-                lanes.setdefault(operation.lane, []).append(operation.log_index)
+        for command in accepted:
+            if command.lane:
+                lanes.setdefault(command.lane, []).append(command.log_index)
         for lane, order in lanes.items():
             assert order == sorted(order), f"lane {lane} out of log order: {order}"

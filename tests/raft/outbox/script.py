@@ -18,8 +18,8 @@ from fencepost.raft.outbox.codec import (
 )
 from fencepost.raft.outbox.invariants import check, check_step, view
 from fencepost.raft.outbox.machine import OutboxMachine, SubmitResult
-from fencepost.raft.outbox.operation import Operation
-from fencepost.raft.outbox.transitions import Verdict
+from fencepost.raft.outbox.record import CommandRecord
+from fencepost.raft.outbox.transitions import AttemptVerdict
 
 RESOURCE = "ledger"
 SECOND_NS = 1_000_000_000
@@ -52,10 +52,10 @@ class Script:
 
     def submit(
         self, operation_id: str, payload: bytes = b"{}", *, lane: str = "", resource: str = RESOURCE
-    ) -> Operation:
+    ) -> CommandRecord:
         result = self.submit_result(operation_id, payload, lane=lane, resource=resource)
         assert not result.reused
-        return result.operation
+        return result.record
 
     def submit_result(
         self, operation_id: str, payload: bytes = b"{}", *, lane: str = "", resource: str = RESOURCE
@@ -64,21 +64,21 @@ class Script:
         assert isinstance(result, SubmitResult)
         return result
 
-    def _changed(self, entry: Activation | Dispatch | Outcome) -> list[Operation]:
-        changed: list[Operation] = self.write(entry)
+    def _changed(self, entry: Activation | Dispatch | Outcome) -> list[CommandRecord]:
+        changed: list[CommandRecord] = self.write(entry)
         return changed
 
-    def activate(self, term: int, *, guarantee: str = "fenced", holder: str = "") -> list[Operation]:
+    def activate(self, term: int, *, guarantee: str = "fenced", holder: str = "") -> list[CommandRecord]:
         self.term = term
         return self._changed(Activation(RESOURCE, self.token, holder or f"n{term}", guarantee))
 
-    def dispatch(self, *rows: tuple[Operation, int], token: FencingToken | None = None) -> list[Operation]:
-        listed = [DispatchRow(operation.index, attempt) for operation, attempt in rows]
+    def dispatch(self, *rows: tuple[CommandRecord, int], token: FencingToken | None = None) -> list[CommandRecord]:
+        listed = [DispatchRow(command.index, attempt) for command, attempt in rows]
         return self._changed(Dispatch(RESOURCE, token or self.token, listed))
 
     def outcome(
         self,
-        operation: Operation,
+        command: CommandRecord,
         attempt: int,
         verdict: int,
         *,
@@ -86,9 +86,9 @@ class Script:
         error: str = "",
         next_try_ns: int = 0,
         token: FencingToken | None = None,
-    ) -> list[Operation]:
-        row = OutcomeRow(operation.index, attempt, verdict, result, error, next_try_ns)
+    ) -> list[CommandRecord]:
+        row = OutcomeRow(command.index, attempt, verdict, result, error, next_try_ns)
         return self._changed(Outcome(RESOURCE, token or self.token, [row]))
 
-    def succeed(self, operation: Operation, attempt: int, result: bytes = b"1", **others: Any) -> list[Operation]:
-        return self.outcome(operation, attempt, Verdict.SUCCEEDED, result=result, **others)
+    def succeed(self, command: CommandRecord, attempt: int, result: bytes = b"1", **others: Any) -> list[CommandRecord]:
+        return self.outcome(command, attempt, AttemptVerdict.SUCCEEDED, result=result, **others)

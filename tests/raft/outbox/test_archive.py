@@ -10,7 +10,7 @@ from fencepost.raft.core.token import FencingToken
 from fencepost.raft.outbox import archive, blocks, bookkeeping, lifecycle, listing, retention, sealing, snapshot
 from fencepost.raft.outbox.codec import Command, Dispatch, Outcome, Retention, Tick
 from fencepost.raft.outbox.invariants import check, view
-from fencepost.raft.outbox.listing import Filter, operations_at, scan
+from fencepost.raft.outbox.listing import Filter, records_at, scan
 from fencepost.raft.outbox.machine import OutboxMachine, SubmitResult
 
 from ..core.planting import planted
@@ -58,7 +58,7 @@ def restored(chunks):
 
 def told(result):
     if isinstance(result, SubmitResult):
-        return result.operation.index, *result[1:]
+        return result.record.index, *result[1:]
     return [each.index for each in result] if isinstance(result, list) else result
 
 
@@ -80,7 +80,7 @@ def compare_listings(machine, full, chance):
         ]
         newest = [found.index for _, found, _ in scan(machine, wanted, after, newest_first=True) if found]
         assert newest == [i for i in indexes[::-1] if i < after or not after]
-    odd = operations_at(machine, list(range(1, full.last_applied + 1, 2)))
+    odd = records_at(machine, list(range(1, full.last_applied + 1, 2)))
     assert sorted(each.index for each in odd) == [each.index for each in full.in_order if each.index % 2]
 
 
@@ -182,8 +182,8 @@ def test_a_new_id_reads_nothing():
     machine = finish(compact_machine(), 100)
     for volume in machine.archive.volumes:
         volume.read = None
-    assert len(finish(machine, 100).operations) == 200
-    assert not any(f"no{number}" in machine.operations for number in range(200))
+    assert len(finish(machine, 100).commands) == 200
+    assert not any(f"no{number}" in machine.commands for number in range(200))
 
 
 def test_an_id_above_all_of_its_length_needs_no_lookup():
@@ -211,7 +211,7 @@ def test_any_damaged_byte_is_an_error_and_never_an_unknown_id():
     for at in range(len(volume)):
         damaged = volume[:at] + bytes([volume[at] ^ 1]) + volume[at + 1 :]
         with pytest.raises(StorageCorrupt):
-            list(map(restored([catalog, damaged, *body]).operations.get, ["op1", "op8"]))
+            list(map(restored([catalog, damaged, *body]).commands.get, ["op1", "op8"]))
     with pytest.raises(StorageCorrupt, match="volumes"):
         machine.restore(Contents([], body))
 
@@ -234,7 +234,7 @@ def test_an_id_that_is_forgotten_within_a_batch_is_new_in_that_batch():
     machine = finish(compact_machine(), 100)
     write(machine, Retention(MINUTE_NS, 0))
     commands = [Command(name, "ledger", "credit", "", b"{}") for name in ("a", "b", "op134")]
-    assert "op134" in machine.operations
+    assert "op134" in machine.commands
     assert not write(machine, *commands, time_ns=2 * MINUTE_NS)[-1].replayed
 
 
@@ -244,7 +244,7 @@ def test_forgetting_is_paced_and_leaves_nothing():
     assert machine.forgotten == 65
     write(machine, Tick())
     kept = machine.archive
-    assert not any([machine.operations, kept.volumes, kept.loose, kept.blocks, *kept._buckets])
+    assert not any([machine.commands, kept.volumes, kept.loose, kept.blocks, *kept._buckets])
 
 
 @pytest.mark.endure

@@ -14,7 +14,7 @@ from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.outbox import bookkeeping, capture, lifecycle, snapshot
 from fencepost.raft.outbox.codec import Command, Dispatch, DispatchRow, encode
 from fencepost.raft.outbox.machine import OutboxMachine
-from fencepost.raft.outbox.operation import Operation
+from fencepost.raft.outbox.record import CommandRecord
 from fencepost.raft.outbox.snapshot import CHUNK_BYTES
 
 from ..core.planting import planted
@@ -56,7 +56,7 @@ def test_applies_between_any_two_chunks_change_nothing_of_it(seed: int) -> None:
     assert ended > 5
     for expected, drawn, chunks in open_captures:
         assert [*drawn, *chunks] == expected
-    walk.machine.captures.keep(next(iter(walk.machine.operations.values())))
+    walk.machine.captures.keep(next(iter(walk.machine.commands.values())))
     assert drawing(walk.machine) == 0
 
 
@@ -92,12 +92,12 @@ def test_an_open_capture_does_not_see_changes_to_a_state_adopted_since() -> None
     follower, leader = Script(), Script()
     for script in (follower, leader):
         script.activate(1)
-        operation = script.submit("a")
+        command = script.submit("a")
     expected, chunks = list(follower.machine.snapshot()), follower.machine.snapshot()
-    leader.dispatch((operation, 1))
+    leader.dispatch((command, 1))
     follower.machine.restore(leader.machine.snapshot())
     leader.machine = follower.machine
-    leader.succeed(operation, 1)
+    leader.succeed(command, 1)
     assert list(chunks) == expected
 
 
@@ -106,20 +106,20 @@ def test_a_reading_that_a_change_cuts_through_is_not_used(monkeypatch: pytest.Mo
     """Another thread may change an operation when half of its fields have been read."""
     script = Script()
     script.activate(1)
-    operation = script.submit("a")
-    script.dispatch((operation, 1))
+    command = script.submit("a")
+    script.dispatch((command, 1))
     expected = list(script.machine.snapshot())
     chunks = script.machine.snapshot()
     whole = capture.record_of
     cut = False
 
-    def reading(of: Operation) -> Any:
+    def reading(of: CommandRecord) -> Any:
         nonlocal cut
         before = whole(of)
         if cut:  # The machine itself, keeping the operation as it is before the change.
             return before
         cut = True
-        script.succeed(operation, 1, b"later")
+        script.succeed(command, 1, b"later")
         return replace(before, result=of.result, rows=of.rows[:])
 
     monkeypatch.setattr(capture, "record_of", reading)
@@ -131,7 +131,7 @@ def test_a_reading_that_a_change_cuts_through_is_not_used(monkeypatch: pytest.Mo
 def test_drawn_on_a_thread_while_the_machine_goes_on() -> None:
     script = Script()
     script.activate(1)
-    operations = [script.machine.apply(_submitted(script, f"op{number}")).operation for number in range(3000)]
+    commands = [script.machine.apply(_submitted(script, f"op{number}")).record for number in range(3000)]
     expected = list(script.machine.snapshot())
     interval = sys.getswitchinterval()
     drawn: list[bytes] = []
@@ -140,8 +140,8 @@ def test_drawn_on_a_thread_while_the_machine_goes_on() -> None:
     try:
         sys.setswitchinterval(1e-6)
         thread.start()
-        for number, operation in enumerate(operations):
-            script.machine.apply(_dispatched(script, operation))
+        for number, command in enumerate(commands):
+            script.machine.apply(_dispatched(script, command))
             script.machine.apply(_submitted(script, f"later{number}"))
         thread.join()
     finally:
@@ -153,8 +153,8 @@ def _submitted(script: Script, operation_id: str, payload: bytes = b"{}") -> Ent
     return _entry(script, encode(Command(operation_id, "ledger", "credit", "", payload)))
 
 
-def _dispatched(script: Script, operation: Operation) -> Entry:
-    return _entry(script, encode(Dispatch("ledger", script.token, [DispatchRow(operation.index, 1)])))
+def _dispatched(script: Script, command: CommandRecord) -> Entry:
+    return _entry(script, encode(Dispatch("ledger", script.token, [DispatchRow(command.index, 1)])))
 
 
 def _entry(script: Script, data: bytes) -> Entry:
@@ -168,7 +168,7 @@ def test_taking_one_reads_no_operation(monkeypatch: pytest.MonkeyPatch) -> None:
     script = Script()
     script.submit("a")
 
-    def reads(operation: Operation) -> Any:
+    def reads(command: CommandRecord) -> Any:
         raise AssertionError("read while it was captured")
 
     monkeypatch.setattr(capture, "record_of", reads)
@@ -205,7 +205,7 @@ def test_operations_younger_than_a_capture_are_not_copied_for_it() -> None:
     assert not captured.kept
     restored = OutboxMachine()
     restored.restore(chunks)
-    assert list(restored.operations) == ["a"]
+    assert list(restored.commands) == ["a"]
 
 
 @pytest.mark.usefixtures("one_a_chunk")
@@ -213,16 +213,16 @@ def test_a_copy_is_kept_only_until_it_is_drawn_and_only_of_what_is_not_drawn_yet
     """However long a snapshot takes and however much changes meanwhile, what is kept is less than what is left."""
     script = Script()
     script.activate(1)
-    operations = [script.submit(f"op{number}") for number in range(20)]
+    commands = [script.submit(f"op{number}") for number in range(20)]
     expected = list(script.machine.snapshot())
     chunks = script.machine.snapshot()
     (captured,) = script.machine.captures.active
     drawn = [next(chunks) for _ in range(1 + 10)]  # The head, and half of them.
-    script.dispatch(*[(operation, 1) for operation in operations])
-    assert list(captured.kept) == [operation.index for operation in operations[10:]]
+    script.dispatch(*[(command, 1) for command in commands])
+    assert list(captured.kept) == [command.index for command in commands[10:]]
     for left in range(9, -1, -1):
         drawn.append(next(chunks))
-        script.succeed(operations[19 - left], 1)
+        script.succeed(commands[19 - left], 1)
         assert len(captured.kept) == left
     assert [*drawn, *chunks] == expected
 
@@ -264,7 +264,7 @@ def cut_through() -> None:
         (lifecycle.apply_dispatch, "if captures.active:", "if False:", any_walk),
         (lifecycle.apply_outcome, "if captures.active:", "if False:", any_walk),
         (bookkeeping.begin_change, "if state.captures.active:", "if False:", any_walk),
-        (OutboxMachine.remove_operations, "if self.captures.active:", "if False:", any_walk),
+        (OutboxMachine.remove_records, "if self.captures.active:", "if False:", any_walk),
         (capture.Capture.records, "record = kept.pop(index, record)", "pass", any_walk),
         (
             capture.Capture.records,

@@ -10,7 +10,7 @@ from fencepost.raft.outbox import codec
 from fencepost.raft.outbox.codec import Cancel, Command, Definitions, Discard, Enqueue, Outcome, OutcomeRow, Resolve
 from fencepost.raft.outbox.follow_ups import find_command, follow_ups_of, origin_of
 from fencepost.raft.outbox.machine import OutboxMachine
-from fencepost.raft.outbox.transitions import Finding, Verdict
+from fencepost.raft.outbox.transitions import AttemptVerdict, Finding
 from fencepost.raft.values import DEPTH_MAX, parse
 
 from .script import RESOURCE, Script
@@ -24,15 +24,15 @@ def script_with(states=ENDINGS, incarnation=1):
     return script
 
 
-def end(script, name="a", verdict=Verdict.SUCCEEDED, payload=b"{}", **outcome):
-    operation = script.submit(name, payload)
-    script.dispatch((operation, 1))
-    script.outcome(operation, 1, verdict, **outcome)
-    return operation
+def end(script, name="a", verdict=AttemptVerdict.SUCCEEDED, payload=b"{}", **outcome):
+    command = script.submit(name, payload)
+    script.dispatch((command, 1))
+    script.outcome(command, 1, verdict, **outcome)
+    return command
 
 
 def enqueue(script):
-    return [script.write(Enqueue()).operation for _ in range(len(script.machine.follow_ups))]
+    return [script.write(Enqueue()).record for _ in range(len(script.machine.follow_ups))]
 
 
 def test_a_follow_up_exists_from_the_entry_of_its_ending():
@@ -61,7 +61,7 @@ def test_one_entry_that_ends_many_commands_gives_distinct_indexes():
 
 def test_the_endings_of_one_command_share_a_lane():
     script = script_with()
-    command = end(script, verdict=Verdict.IN_DOUBT, error="no answer")
+    command = end(script, verdict=AttemptVerdict.IN_DOUBT, error="no answer")
     script.write(Resolve("a", Finding.NOT_DONE, 0, None, b"", "checked"))
     script.write(codec.Uncertain(RESOURCE, script.token, [command.index], True))  # It stays dead: no ending.
     script.write(Resolve("a", Finding.DONE, 0, None, b"7", "checked again"))
@@ -74,7 +74,7 @@ def test_the_endings_of_one_command_share_a_lane():
 def test_only_the_chosen_states_have_follow_ups():
     script = script_with(("failed", "cancelled"))
     end(script, "succeeds")
-    end(script, "dies", Verdict.DEAD, error="503")
+    end(script, "dies", AttemptVerdict.DEAD, error="503")
     script.write(Discard("dies", ""))
     script.submit("unwanted")
     script.write(Cancel("unwanted", script.token, False, ""))

@@ -6,11 +6,12 @@ from collections.abc import Callable
 
 import pytest
 
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.outbox.codec import Activation
 from fencepost.raft.outbox.invariants import View, check, check_step, view
 from fencepost.raft.outbox.machine import OutboxMachine
-from fencepost.raft.outbox.operation import HistoryRow, OperationState
+from fencepost.raft.outbox.record import HistoryRow
 from fencepost.raft.outbox.transitions import ARROWS, TAKE_OVER_BY_GUARANTEE, TRANSITIONS, Trigger
 from fencepost.raft.ports import Guarantee
 
@@ -29,7 +30,7 @@ def _machine() -> OutboxMachine:
 def _set(operation_id: str, **changes: object) -> Callable[[OutboxMachine], None]:
     def plant(machine: OutboxMachine) -> None:
         for name, value in changes.items():
-            setattr(machine.operations[operation_id], name, value)
+            setattr(machine.commands[operation_id], name, value)
 
     return plant
 
@@ -40,7 +41,7 @@ def _higher_token(machine: OutboxMachine) -> None:
 
 STATES = {
     "pending forgets one": lambda machine: machine.pending[RESOURCE].popitem(),
-    "counts are off": lambda machine: machine.counts[RESOURCE].update({OperationState.DEAD: 1}),
+    "counts are off": lambda machine: machine.counts[RESOURCE].update({CommandState.DEAD: 1}),
     "index points elsewhere": lambda machine: machine.by_index.update({2: machine.by_index[3]}),
     "out of order": lambda machine: machine.by_index.update([machine.by_index.popitem()]),
     "stands under another id": lambda machine: machine.by_id.update(x=machine.by_id.pop("c")),
@@ -51,7 +52,7 @@ STATES = {
     "dispatched under a lower token": _higher_token,
     "next try of a dispatched one": _set("b", next_try_ns=7),
     "more failures than attempts": _set("b", failures=5),
-    "history does not end in the state": _set("b", state=OperationState.RETRY_WAIT),
+    "history does not end in the state": _set("b", state=CommandState.RETRY_WAIT),
     "history runs ahead": lambda machine: setattr(machine, "last_applied", 1),
 }  # fmt: skip
 
@@ -79,12 +80,12 @@ def _after(change: Callable[[OutboxMachine], object]) -> tuple[View, View]:
 STEPS = {
     "an operation is gone": lambda machine: machine.by_id.pop("c"),
     "a result changes": _set("a", result=b"other"),
-    "a terminal state is left": _set("a", state=OperationState.COMMITTED),
+    "a terminal state is left": _set("a", state=CommandState.COMMITTED),
     "an identity changes": _set("c", payload=b"other"),
     "an attempt is taken back": _set("b", attempt=0),
     "a token goes down": _set("b", token=FencingToken(1, 1)),
-    "no row of history": _set("b", state=OperationState.DEAD),
-    "an arrow that is none": lambda machine: machine.operations["c"].history.append(
+    "no row of history": _set("b", state=CommandState.DEAD),
+    "an arrow that is none": lambda machine: machine.commands["c"].history.append(
         HistoryRow(machine.last_applied, 1, "failed", 0, None, "")
     ),
     "the active token goes down": lambda machine: machine.tokens.clear(),

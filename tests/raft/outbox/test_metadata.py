@@ -75,10 +75,10 @@ def script_with(user):
     script.machine.level_raised(3, 0)
     script.activate(1)
     for number in range(14):
-        operation = script.write(command(f"op{number}", **({"user": user} if number % 2 else {}))).operation
+        record = script.write(command(f"op{number}", **({"user": user} if number % 2 else {}))).record
         if number < 10:
-            script.dispatch((operation, 1))
-            script.succeed(operation, 1)
+            script.dispatch((record, 1))
+            script.succeed(record, 1)
     return script
 
 
@@ -86,7 +86,7 @@ def test_metadata_survives_the_archive_and_a_snapshot():
     machine, restored = script_with("7").machine, OutboxMachine()
     restored.restore(machine.snapshot())
     assert 2 <= restored.archive.count < 14
-    assert [restored.operations[f"op{number}"].metadata for number in range(14)] == [{}, {"user": "7"}] * 7
+    assert [restored.commands[f"op{number}"].metadata for number in range(14)] == [{}, {"user": "7"}] * 7
     assert (restored.state_hash(), restored.state_digest()) == (machine.state_hash(), machine.state_digest())
 
 
@@ -94,11 +94,11 @@ def test_the_state_sum_covers_metadata():
     first, second = Script(), Script()
     first.write(command(user="7"))
     second.write(command(user="8"))
-    assert first.machine.terms != second.machine.terms
+    assert first.machine.hash_sum != second.machine.hash_sum
 
 
 def test_other_metadata_is_a_replay():
     script = script_with("7")
     for name in ("op1", "op13"):
         result = script.write(command(name, user="8"))
-        assert (result.replayed, result.operation.metadata) == (True, {"user": "7"})
+        assert (result.replayed, result.record.metadata) == (True, {"user": "7"})

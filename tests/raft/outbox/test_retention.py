@@ -11,7 +11,7 @@ from fencepost.raft.outbox.invariants import check
 from fencepost.raft.outbox.machine import Expired, OutboxMachine, SubmitResult
 from fencepost.raft.outbox.operation_id import FUTURE_NS_MAX, time_in_id_ns
 from fencepost.raft.outbox.retention import COUNT_AGE_NS, FORGOTTEN_AT_ONCE, is_expired
-from fencepost.raft.outbox.transitions import Verdict
+from fencepost.raft.outbox.transitions import AttemptVerdict
 
 from .script import RESOURCE, SECOND_NS, Script
 
@@ -49,10 +49,10 @@ def test_what_has_ended_is_forgotten_when_its_window_has_passed_and_not_before(s
     ended_ns = script.time_ns
     script.time_ns = ended_ns + HOUR_NS - 2
     script.write(Tick())
-    assert "a" in script.machine.operations
+    assert "a" in script.machine.commands
     assert script.machine.next_forgetting_ns() == ended_ns + HOUR_NS
     script.write(Tick())
-    assert "a" not in script.machine.operations
+    assert "a" not in script.machine.commands
     assert script.machine.forgotten == 1
     assert script.machine.next_forgetting_ns() == 0
 
@@ -72,29 +72,29 @@ def test_what_has_not_ended_and_dead_letters_are_never_forgotten(script: Script)
     script.submit("open")
     waits, doubtful, dead = (script.submit(name) for name in ("waits", "doubtful", "dead"))
     script.dispatch((waits, 1), (doubtful, 1), (dead, 1))
-    script.outcome(waits, 1, Verdict.RETRY, error="503", next_try_ns=99)
-    script.outcome(doubtful, 1, Verdict.IN_DOUBT, error="no answer")
-    script.outcome(dead, 1, Verdict.DEAD, error="503")
+    script.outcome(waits, 1, AttemptVerdict.RETRY, error="503", next_try_ns=99)
+    script.outcome(doubtful, 1, AttemptVerdict.IN_DOUBT, error="no answer")
+    script.outcome(dead, 1, AttemptVerdict.DEAD, error="503")
     script.write(Retention(1, 1))
     for _ in range(3):
         script.time_ns += 1000 * HOUR_NS
         script.write(Tick())
-    assert list(script.machine.operations) == ["open", "waits", "doubtful", "dead"]
+    assert list(script.machine.commands) == ["open", "waits", "doubtful", "dead"]
     script.write(Redrive("dead", ""))
     script.succeed(dead, 2)
     script.time_ns += HOUR_NS
     script.write(Tick())
-    assert "dead" not in script.machine.operations
+    assert "dead" not in script.machine.commands
 
 
 def test_no_more_than_so_many_are_remembered_once_they_are_old_enough(script: Script) -> None:
     script.write(Retention(0, 3))
     for number in range(5):
         done(script, f"op{number}")
-    assert len(script.machine.operations) == 5
+    assert len(script.machine.commands) == 5
     script.time_ns += COUNT_AGE_NS
     script.write(Tick())
-    assert list(script.machine.operations) == ["op2", "op3", "op4"]
+    assert list(script.machine.commands) == ["op2", "op3", "op4"]
 
 
 @pytest.mark.scenario("S33")
@@ -125,7 +125,7 @@ def test_without_settings_nothing_is_forgotten(script: Script) -> None:
     done(script, "a")
     script.time_ns += 100_000 * HOUR_NS
     script.write(Tick())
-    assert "a" in script.machine.operations
+    assert "a" in script.machine.commands
     assert script.machine.next_forgetting_ns() == 0
 
 
@@ -138,7 +138,7 @@ def test_an_id_that_bears_its_time_and_was_forgotten_is_refused_and_a_younger_on
     script.write(Tick())
     for expired in (old, other):
         assert script.write(Command(expired, RESOURCE, "credit", "", b"{}")) == Expired(expired)
-        assert expired not in script.machine.operations
+        assert expired not in script.machine.commands
     result = script.write(Command(younger, RESOURCE, "credit", "", b"{}"))
     assert isinstance(result, SubmitResult)
 
@@ -193,11 +193,11 @@ def test_what_is_forgotten_while_a_snapshot_is_drawn_is_in_it_and_what_was_befor
     expected, chunks = list(script.machine.snapshot()), script.machine.snapshot()
     script.time_ns += 2 * HOUR_NS
     script.write(Tick())
-    assert not script.machine.operations
+    assert not script.machine.commands
     assert list(chunks) == expected
     restored = OutboxMachine()
     restored.restore(expected)
-    assert list(restored.operations) == ["a", "b"]
+    assert list(restored.commands) == ["a", "b"]
 
 
 def test_a_capture_keeps_what_is_forgotten_meanwhile(script: Script) -> None:

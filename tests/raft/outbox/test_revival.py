@@ -7,7 +7,7 @@ from fencepost.raft.outbox.invariants import check
 from fencepost.raft.outbox.listing import Filter, scan
 from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.outbox.revival import STORED_ANSWER
-from fencepost.raft.outbox.transitions import Verdict
+from fencepost.raft.outbox.transitions import AttemptVerdict
 
 from .script import SECOND_NS, Script
 
@@ -20,14 +20,14 @@ def at_level(level):
 
 
 def attempt(script, name, verdict, error="HTTP 404"):
-    operation = script.machine.operations.get(name) or script.submit(name)
-    script.dispatch((operation, operation.attempt + 1))
-    script.outcome(operation, operation.attempt, verdict, error=error if verdict else "")
+    command = script.machine.commands.get(name) or script.submit(name)
+    script.dispatch((command, command.attempt + 1))
+    script.outcome(command, command.attempt, verdict, error=error if verdict else "")
 
 
 def archive(script, name):
     while name in script.machine.by_id:
-        attempt(script, f"filler-{script.index}", Verdict.SUCCEEDED)
+        attempt(script, f"filler-{script.index}", AttemptVerdict.SUCCEEDED)
 
 
 def restored(contents):
@@ -45,7 +45,11 @@ def listed(machine, name):
 def test_a_failed_command_comes_back_with_its_history_as_often_as_it_fails(archived):
     script = at_level(3)
     machine = script.machine
-    for verdict, state in ((Verdict.FAILED, "failed"), (Verdict.FAILED, "failed"), (Verdict.SUCCEEDED, "succeeded")):
+    for verdict, state in (
+        (AttemptVerdict.FAILED, "failed"),
+        (AttemptVerdict.FAILED, "failed"),
+        (AttemptVerdict.SUCCEEDED, "succeeded"),
+    ):
         attempt(script, "order", verdict)
         if archived:
             archive(script, "order")
@@ -53,32 +57,32 @@ def test_a_failed_command_comes_back_with_its_history_as_often_as_it_fails(archi
         assert len(script.write(Redrive("order", ""))) == (state == "failed")
         copy = restored(machine.snapshot())
         assert (copy.state_digest(), copy.state_hash()) == (machine.state_digest(), machine.state_hash())
-    assert [row.state for row in machine.operations["order"].history].count("failed") == 2
+    assert [row.state for row in machine.commands["order"].history].count("failed") == 2
     assert len(machine.archive.hidden) == 2 * archived
-    assert script.submit_result("order").operation.state == "succeeded"
+    assert script.submit_result("order").record.state == "succeeded"
 
 
 def test_forgetting_the_archived_copy_leaves_the_command():
     script = at_level(3)
-    attempt(script, "order", Verdict.FAILED)
+    attempt(script, "order", AttemptVerdict.FAILED)
     archive(script, "order")
-    finished = len(script.machine.operations) - 1
+    finished = len(script.machine.commands) - 1
     script.write(Redrive("order", ""))
     script.write(Retention(SECOND_NS, 0))
     script.time_ns += 10 * SECOND_NS
     script.write(Tick())
     machine = restored(script.machine.snapshot())
-    assert (list(machine.operations), machine.forgotten, machine.archive.hidden) == (["order"], finished, {})
+    assert (list(machine.commands), machine.forgotten, machine.archive.hidden) == (["order"], finished, {})
 
 
 def test_a_snapshot_that_is_being_written_does_not_see_the_redrive():
     script = at_level(3)
     script.submit("waiting")
-    attempt(script, "order", Verdict.FAILED)
+    attempt(script, "order", AttemptVerdict.FAILED)
     archive(script, "order")
     before, contents = script.machine.state_hash(), script.machine.snapshot()
     script.write(Redrive("order", ""))
-    attempt(script, "waiting", Verdict.SUCCEEDED)
+    attempt(script, "waiting", AttemptVerdict.SUCCEEDED)
     archive(script, "waiting")
     assert restored(contents).state_hash() == before
 
@@ -86,10 +90,10 @@ def test_a_snapshot_that_is_being_written_does_not_see_the_redrive():
 @pytest.mark.parametrize(
     "attempts",
     [
-        [(Verdict.UNANSWERED, "no answer"), (Verdict.FAILED, "HTTP 404")],
-        [(Verdict.FAILED, "HTTP 402" + STORED_ANSWER)],
-        [(Verdict.FAILED, "OPERATION_ID_REUSED: it was applied with another payload")],
-        [(Verdict.DEAD, "HTTP 429")],
+        [(AttemptVerdict.UNANSWERED, "no answer"), (AttemptVerdict.FAILED, "HTTP 404")],
+        [(AttemptVerdict.FAILED, "HTTP 402" + STORED_ANSWER)],
+        [(AttemptVerdict.FAILED, "OPERATION_ID_REUSED: it was applied with another payload")],
+        [(AttemptVerdict.DEAD, "HTTP 429")],
     ],
 )
 def test_some_failures_are_final(attempts):
@@ -98,10 +102,10 @@ def test_some_failures_are_final(attempts):
         attempt(script, "order", verdict, error)
     script.write(Discard("order", ""))
     assert script.write(Redrive("order", "")) == []
-    assert script.machine.operations["order"].state == "failed"
+    assert script.machine.commands["order"].state == "failed"
 
 
 def test_every_failure_is_final_below_level_3():
     script = at_level(2)
-    attempt(script, "order", Verdict.FAILED)
+    attempt(script, "order", AttemptVerdict.FAILED)
     assert script.write(Redrive("order", "")) == []

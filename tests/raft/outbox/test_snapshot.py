@@ -10,7 +10,7 @@ from fencepost.raft.outbox.codec import Command, encode
 from fencepost.raft.outbox.invariants import view
 from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.outbox.snapshot import OPERATIONS_PER_CHUNK
-from fencepost.raft.outbox.transitions import Verdict
+from fencepost.raft.outbox.transitions import AttemptVerdict
 
 from .script import Script
 
@@ -22,7 +22,7 @@ def script() -> Script:
     a, b, c = (script.submit(name, lane="k") for name in "abc")
     script.dispatch((a, 1), (b, 1))
     script.succeed(a, 1, b'{"rows":1}')
-    script.outcome(b, 1, Verdict.RETRY, error="503", next_try_ns=99)
+    script.outcome(b, 1, AttemptVerdict.RETRY, error="503", next_try_ns=99)
     script.dispatch((c, 1))
     return script
 
@@ -38,7 +38,7 @@ def test_dedupe_survives(script: Script) -> None:
     restored.restore(script.machine.snapshot())
     again = encode(Command("a", "ledger", "credit", "k", b"{}"))
     result = restored.apply(Entry(script.index + 1, 9, EntryKind.OUTBOX, script.time_ns, again))
-    assert (result.replayed, result.operation.result) == (True, b'{"rows":1}')
+    assert (result.replayed, result.record.result) == (True, b'{"rows":1}')
 
 
 def test_adopting_exchanges_the_states_and_the_old_one_can_be_freed(script: Script) -> None:
@@ -50,7 +50,7 @@ def test_adopting_exchanges_the_states_and_the_old_one_can_be_freed(script: Scri
     assert view(prepared) == old
     kept = script.machine.state_hash()
     prepared.discard()
-    assert not prepared.operations
+    assert not prepared.commands
     assert not prepared.by_index
     assert script.machine.state_hash() == kept
 
@@ -58,8 +58,8 @@ def test_adopting_exchanges_the_states_and_the_old_one_can_be_freed(script: Scri
 def test_what_was_captured_does_not_change_while_it_is_drawn(script: Script) -> None:
     """Chunks are drawn off the loop, while the loop goes on applying."""
     before, chunks = view(script.machine), script.machine.snapshot()
-    operation = script.machine.operations["c"]
-    script.succeed(operation, 1)
+    command = script.machine.commands["c"]
+    script.succeed(command, 1)
     script.submit("d")
     restored = OutboxMachine()
     restored.restore(chunks)
@@ -68,19 +68,20 @@ def test_what_was_captured_does_not_change_while_it_is_drawn(script: Script) -> 
 
 def test_every_field_makes_a_difference_to_the_hash(script: Script) -> None:
     seen = {script.machine.state_hash()}
-    operation = script.machine.operations["b"]
+    command = script.machine.commands["b"]
     changes = {
         "operation_id": "x", "resource": "x", "effect": "x", "lane": "x", "payload": b"x", "stored_digest": b"x",
-        "index": 77, "term": 77, "submitted_ns": 77, "state": "dead", "attempt": 77, "failures": 77, "lost": 77,
+        "index": 77, "term": 77, "submitted_ns": 77, "state": "dead", "attempt": 77, "failures": 77,
+        "lost_attempts": 77,
         "token": None, "result": b"x", "error": "x", "next_try_ns": 77, "finished_ns": 77, "rows": [],
-        "place": 77, "not_before_ns": 77, "deadline_ns": 77, "cancel_ns": 77, "unsure": True,
+        "lane_position": 77, "not_before_ns": 77, "deadline_ns": 77, "cancel_ns": 77, "maybe_applied": True,
     }  # fmt: skip
-    assert set(changes) == set(operation.__slots__)
+    assert set(changes) == set(command.__slots__)
     for name, value in changes.items():
-        kept = getattr(operation, name)
-        setattr(operation, name, value)
+        kept = getattr(command, name)
+        setattr(command, name, value)
         seen.add(script.machine.state_hash())
-        setattr(operation, name, kept)
+        setattr(command, name, kept)
     assert len(seen) == 1 + len(changes)
 
 

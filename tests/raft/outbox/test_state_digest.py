@@ -15,7 +15,7 @@ from fencepost.raft.outbox.bookkeeping import HISTORY_ROWS_MAX
 from fencepost.raft.outbox.codec import Redrive, Retention, Tick, decode, encode
 from fencepost.raft.outbox.invariants import check
 from fencepost.raft.outbox.machine import OutboxMachine
-from fencepost.raft.outbox.transitions import Verdict
+from fencepost.raft.outbox.transitions import AttemptVerdict
 
 from ..core.planting import planted
 from .script import Script
@@ -82,7 +82,7 @@ def test_what_two_operations_have_exchanged_does_not_cancel_out() -> None:
         script.dispatch((a, 1), (b, 1))
         script.succeed(a, 1, first)
         script.succeed(b, 1, second)
-        return script.machine.terms
+        return script.machine.hash_sum
 
     assert sums(b'{"rows":1}', b'{"rows":2}') != sums(b'{"rows":2}', b'{"rows":1}')
 
@@ -90,11 +90,11 @@ def test_what_two_operations_have_exchanged_does_not_cancel_out() -> None:
 def test_rows_that_a_long_history_loses_are_taken_away() -> None:
     script = Script()
     script.activate(1)
-    operation = script.submit("a")
+    command = script.submit("a")
     for attempt in range(1, HISTORY_ROWS_MAX):
-        script.dispatch((operation, attempt))
-        script.outcome(operation, attempt, Verdict.RETRY, error="503", next_try_ns=99)
-    assert len(operation.history) == HISTORY_ROWS_MAX
+        script.dispatch((command, attempt))
+        script.outcome(command, attempt, AttemptVerdict.RETRY, error="503", next_try_ns=99)
+    assert len(command.history) == HISTORY_ROWS_MAX
     check(script.machine)
     restored = OutboxMachine()
     restored.restore(script.machine.snapshot())
@@ -108,8 +108,8 @@ def test_a_snapshot_of_an_earlier_version_is_read_and_its_sum_is_right(version: 
     script.activate(1)
     first, second = script.submit("a", lane="k"), script.submit("b")
     script.dispatch((first, 1), (second, 1))
-    script.outcome(first, 1, Verdict.RETRY, error="503", next_try_ns=99)
-    script.outcome(second, 1, Verdict.DEAD, error="gone")
+    script.outcome(first, 1, AttemptVerdict.RETRY, error="503", next_try_ns=99)
+    script.outcome(second, 1, AttemptVerdict.DEAD, error="gone")
     restored = OutboxMachine()
     restored.restore(as_written_by(version, list(script.machine.snapshot())))
     check(restored)
@@ -131,11 +131,11 @@ def sealed(chunks: list[bytes]) -> list[bytes]:
     return [*chunks, b"T" + hasher.digest()]
 
 
-@pytest.mark.parametrize("terms", [[], [-1], [12345]], ids=["missing", "unknown", "other"])
-def test_a_head_of_this_version_with_another_sum_is_refused(terms: list[int]) -> None:
+@pytest.mark.parametrize("hash_sum", [[], [-1], [12345]], ids=["missing", "unknown", "other"])
+def test_a_head_of_this_version_with_another_sum_is_refused(hash_sum: list[int]) -> None:
     walk = walked(1)
     head, *rest = list(walk.machine.snapshot())[:-1]
-    fields = [*msgspec.msgpack.decode(head[2:])[:6], *terms]
+    fields = [*msgspec.msgpack.decode(head[2:])[:6], *hash_sum]
     before = OutboxMachine()
     digest = before.state_digest()
     with pytest.raises(StorageCorrupt):
@@ -148,10 +148,10 @@ def test_a_capture_that_missed_a_change_is_refused_by_whoever_reads_it() -> None
     """Every checksum of it is right: only the machine that it was captured of knows better."""
     script = Script()
     script.activate(1)
-    operation = script.submit("a")
+    command = script.submit("a")
     with planted(lifecycle.apply_dispatch, "if captures.active:", "if False:"):
         chunks = script.machine.snapshot()
-        script.dispatch((operation, 1))
+        script.dispatch((command, 1))
         written = list(chunks)
     with pytest.raises(StorageCorrupt, match="does not add up"):
         OutboxMachine().restore(written)
@@ -167,19 +167,19 @@ def any_life() -> None:
     script = Script()
     for term in range(1, 130):  # More activations than are remembered.
         script.activate(term)
-    operation = script.submit("a")
+    command = script.submit("a")
     for attempt in (1, 2):
-        script.dispatch((operation, attempt))
-        script.outcome(operation, attempt, Verdict.RETRY, error="503")
-    script.dispatch((operation, 3))
-    script.outcome(operation, 3, Verdict.DEAD, error="503")
+        script.dispatch((command, attempt))
+        script.outcome(command, attempt, AttemptVerdict.RETRY, error="503")
+    script.dispatch((command, 3))
+    script.outcome(command, 3, AttemptVerdict.DEAD, error="503")
     script.write(Redrive("a", ""))
     script.write(Retention(100, 0))
     script.write(Retention(10, 0))
-    script.succeed(operation, 2)
+    script.succeed(command, 2)
     script.time_ns += 1000
     script.write(Tick())
-    assert not script.machine.operations
+    assert not script.machine.commands
     check(script.machine)
     for seed in range(6):
         check(walked(seed).machine)
@@ -190,23 +190,27 @@ def any_life() -> None:
     [
         (
             lifecycle.apply_command,
-            "state.terms = sum_of(state.terms + submission_term(operation) + course_term(operation))",
+            "state.hash_sum = sum_of(state.hash_sum + submission_hash(record) + schedule_hash(record))",
             "pass",
         ),
-        (lifecycle.apply_dispatch, "state.terms = sum_of(terms)", "pass"),
-        (lifecycle.apply_outcome, "state.terms = sum_of(state.terms + terms)", "state.terms = sum_of(terms)"),
-        (lifecycle._fail, "begin_change(state, operation)", "pass"),
-        (bookkeeping.finish_change, "state.terms += counters_term(operation) + course_term(operation)", "pass"),
-        (operator_requests.apply_redrive, "begin_change(state, operation)", "pass"),
-        (retention._forget_resident, "state.terms = sum_of(state.terms - operation_terms(operation))", "pass"),
-        (retention.apply_retention, "state.terms -= record_term(was) if any(was) else 0", "pass"),
-        (lifecycle.apply_activation, "state.terms -= record_term(active)", "pass"),
-        (lifecycle.apply_activation, "begin_change(state, operation)", "pass"),
-        (lifecycle.apply_election, "state.terms -= record_term(state.elections.pop())", "state.elections.pop()"),
-        (bookkeeping.remember, "terms -= record_term(records[0])", "pass"),
+        (lifecycle.apply_dispatch, "state.hash_sum = sum_of(hash_sum)", "pass"),
+        (
+            lifecycle.apply_outcome,
+            "state.hash_sum = sum_of(state.hash_sum + hash_sum)",
+            "state.hash_sum = sum_of(hash_sum)",
+        ),
+        (lifecycle._fail, "begin_change(state, command)", "pass"),
+        (bookkeeping.finish_change, "state.hash_sum += counters_hash(command) + schedule_hash(command)", "pass"),
+        (operator_requests.apply_redrive, "begin_change(state, command)", "pass"),
+        (retention._forget_resident, "state.hash_sum = sum_of(state.hash_sum - command_hash_sum(command))", "pass"),
+        (retention.apply_retention, "state.hash_sum -= record_hash(was) if any(was) else 0", "pass"),
+        (lifecycle.apply_activation, "state.hash_sum -= record_hash(active)", "pass"),
+        (lifecycle.apply_activation, "begin_change(state, command)", "pass"),
+        (lifecycle.apply_election, "state.hash_sum -= record_hash(state.elections.pop())", "state.elections.pop()"),
+        (bookkeeping.remember, "hash_sum -= record_hash(records[0])", "pass"),
         (
             bookkeeping.finish_change,
-            "state.terms = sum_of(state.terms + kept_row_term(operation, operation.rows[-1]))",
+            "state.hash_sum = sum_of(state.hash_sum + kept_row_hash(command, command.rows[-1]))",
             "pass",
         ),
     ],

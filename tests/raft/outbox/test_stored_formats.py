@@ -11,13 +11,13 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.apply.plain_log import PlainLog
 from fencepost.raft.outbox import codec
 from fencepost.raft.outbox.invariants import check
 from fencepost.raft.outbox.machine import OutboxMachine
-from fencepost.raft.outbox.operation import OperationState
 
 
 @pytest.fixture(params=[1, 2])
@@ -36,7 +36,7 @@ def test_a_stored_snapshot_loads(stored):
     applier.adopt(applier.prepare(stored["snapshot"]), stored["entries"][-1][0])
     check(outbox)
     assert applier.digests() == dict(stored["digests"])
-    assert {each.state for each in outbox.operations.values()} == set(OperationState)
+    assert {each.state for each in outbox.commands.values()} == set(CommandState)
     assert all([outbox.elections, outbox.activations, outbox.tokens, any(outbox.retention)])
 
 

@@ -6,21 +6,21 @@ import random
 
 import pytest
 
-from fencepost.raft.outbox.operation import Operation
-from fencepost.raft.outbox.tables import ID_PARTS, INDEX_BITS, OperationsById, OperationsByIndex
+from fencepost.raft.outbox.record import CommandRecord
+from fencepost.raft.outbox.tables import ID_PARTS, INDEX_BITS, RecordsById, RecordsByIndex
 
 MANY = 30_000
 
 
-def operation(index: int) -> Operation:
-    return Operation(f"op{index}", "ledger", "credit", "", b"", b"", index, 1, 0)
+def operation(index: int) -> CommandRecord:
+    return CommandRecord(f"op{index}", "ledger", "credit", "", b"", b"", index, 1, 0)
 
 
 @pytest.mark.parametrize("seed", range(5))
 def test_they_are_what_a_dict_is(seed: int) -> None:
     chance = random.Random(seed)
-    by_id, ids = OperationsById(), dict[str, Operation]()
-    by_index, indexes = OperationsByIndex(), dict[int, Operation]()
+    by_id, ids = RecordsById(), dict[str, CommandRecord]()
+    by_index, indexes = RecordsByIndex(), dict[int, CommandRecord]()
     for index in range(1, 400):
         index *= 1 << (INDEX_BITS - 6)
         each = operation(index)
@@ -53,7 +53,7 @@ def test_they_are_what_a_dict_is(seed: int) -> None:
 
 def test_no_part_of_them_is_large() -> None:
     """To outgrow its table a dict copies all of itself, and stops the node's loop for as long as that takes."""
-    by_id, by_index = OperationsById(), OperationsByIndex()
+    by_id, by_index = RecordsById(), RecordsByIndex()
     for index in range(1, MANY):
         each = operation(index)
         by_id[each.operation_id] = by_index[index] = each
@@ -63,7 +63,7 @@ def test_no_part_of_them_is_large() -> None:
 
 def test_a_part_that_is_empty_is_gone() -> None:
     """An emptied dict keeps its room: over years of forgetting all that there ever was would stay."""
-    by_index = OperationsByIndex()
+    by_index = RecordsByIndex()
     kept = operation(5 << INDEX_BITS)
     by_index[kept.index] = kept
     for index in range(1, 10 << INDEX_BITS, 100):

@@ -11,9 +11,9 @@ from itertools import pairwise
 
 import pytest
 
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.outbox.invariants import check, view
 from fencepost.raft.outbox.machine import OutboxMachine
-from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.outbox.transitions import ARROWS
 
 from .walk_helpers import STEPS, Walk
@@ -46,13 +46,13 @@ def test_the_walks_reach_every_state_and_every_arrow() -> None:
             walk.step(checked=False)
             if number % 10:
                 continue  # Often enough to see them before they are forgotten.
-            for operation in walk.machine.operations.values():
-                states.add(operation.state)
-                rows = [row.state for row in operation.history]
+            for command in walk.machine.commands.values():
+                states.add(command.state)
+                rows = [row.state for row in command.history]
                 arrows.update(pairwise(rows))
         if arrows >= ARROWS:
             break
-    assert states == set(OperationState)
+    assert states == set(CommandState)
     assert arrows == ARROWS
 
 

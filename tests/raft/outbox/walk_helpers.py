@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.outbox.codec import (
@@ -29,14 +30,13 @@ from fencepost.raft.outbox.codec import (
 )
 from fencepost.raft.outbox.invariants import check, check_step, view
 from fencepost.raft.outbox.machine import OutboxMachine
-from fencepost.raft.outbox.operation import OperationState
-from fencepost.raft.outbox.transitions import Verdict
+from fencepost.raft.outbox.transitions import AttemptVerdict
 
 STEPS = 250
 RESOURCES = ["ledger", "mail", "bank"]
 GUARANTEES = {"ledger": "fenced", "mail": "naked", "bank": "keyed"}
 
-SELDOM = (OperationState.DISPATCHED, OperationState.RETRY_WAIT, OperationState.IN_DOUBT, OperationState.DEAD)
+SELDOM = (CommandState.DISPATCHED, CommandState.RETRY_WAIT, CommandState.IN_DOUBT, CommandState.DEAD)
 
 
 class Walk:
@@ -96,12 +96,12 @@ class Walk:
 
     def wish(self, resource: str, token: FencingToken) -> OutboxEntry:
         chance = self.random
-        names = list(self.machine.operations) or ["nobody"]
-        seldom = [name for name, each in self.machine.operations.items() if each.state in SELDOM]
+        names = list(self.machine.commands) or ["nobody"]
+        seldom = [name for name, each in self.machine.commands.items() if each.state in SELDOM]
         name = chance.choice(seldom if seldom and chance.random() < 0.7 else names)
         kind = chance.random()
-        if kind < 0.07 and name in self.machine.operations:
-            return Retry(name, self.machine.operations[name].attempt, "now")
+        if kind < 0.07 and name in self.machine.commands:
+            return Retry(name, self.machine.commands[name].attempt, "now")
         if kind < 0.35:
             return Cancel(name, token, chance.random() < 0.2, "no longer wanted")
         if kind < 0.55:
@@ -109,7 +109,7 @@ class Walk:
         if kind < 0.6:
             return Discard(name, "of no use")
         if kind < 0.85:
-            known = self.machine.operations.get(name)
+            known = self.machine.commands.get(name)
             asked = chance.random() < 0.5
             attempt = known.attempt if known is not None and asked else 0
             result = b"done"
@@ -126,14 +126,14 @@ class Walk:
         chance = self.random
         if not self.machine.by_index or chance.random() < 0.05:
             return chance.randint(1, 50), 1
-        operations = list(self.machine.by_index.values())
-        mine = [operation for operation in operations if operation.resource == resource]
-        operation = chance.choice(mine if mine and chance.random() < 0.8 else operations)
-        return operation.index, max(0, operation.attempt + ahead + chance.choice([0, 0, 0, 0, -1, 1]))
+        commands = list(self.machine.by_index.values())
+        mine = [command for command in commands if command.resource == resource]
+        command = chance.choice(mine if mine and chance.random() < 0.8 else commands)
+        return command.index, max(0, command.attempt + ahead + chance.choice([0, 0, 0, 0, -1, 1]))
 
     def outcome_row(self, index: int, attempt: int) -> OutcomeRow:
-        verdict = self.random.choice([*Verdict, Verdict.SUCCEEDED, *[Verdict.RETRY] * 4])
-        if verdict is Verdict.SUCCEEDED:
+        verdict = self.random.choice([*AttemptVerdict, AttemptVerdict.SUCCEEDED, *[AttemptVerdict.RETRY] * 4])
+        if verdict is AttemptVerdict.SUCCEEDED:
             return OutcomeRow(index, attempt, verdict, b"done", "", 0)
-        waits = verdict in (Verdict.RETRY, Verdict.NOT_ATTEMPTED) and self.random.random() < 0.5
+        waits = verdict in (AttemptVerdict.RETRY, AttemptVerdict.NOT_ATTEMPTED) and self.random.random() < 0.5
         return OutcomeRow(index, attempt, verdict, b"", "why", self.time_ns + 50 if waits else 0)

@@ -234,10 +234,10 @@ async def test_failures_say_what_became_of_it(tmp_path: Path) -> None:
         machine = node.server.machine
 
         async def retried() -> bool:
-            return machine.operations["old"].attempt > 1
+            return machine.commands["old"].attempt > 1
 
         await eventually_async(retried, within_s=20, what="another attempt")
-        assert machine.operations["old"].history[2].note.startswith("its payload does not fit Mail on this node")
+        assert machine.commands["old"].history[2].note.startswith("its payload does not fit Mail on this node")
 
 
 def _given(outbox: Outbox) -> Outbox:

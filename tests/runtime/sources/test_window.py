@@ -2,7 +2,7 @@
 
 import pytest
 
-from fencepost.raft.outbox.operation import Operation
+from fencepost.raft.outbox.record import CommandRecord
 from fencepost.runtime.sources import window
 from fencepost.runtime.sources.table import Row
 
@@ -16,7 +16,7 @@ class Backlog:
 
     async def pending(self, resource):
         stuck = await self.unfinished(resource, range(len(self.lanes)))
-        return [Operation("", resource, "charge", self.lanes[index], b"{}", b"", index, 1, 1) for index in stuck]
+        return [CommandRecord("", resource, "charge", self.lanes[index], b"{}", b"", index, 1, 1) for index in stuck]
 
     async def unfinished(self, resource, indexes):
         return [index for index in indexes if self.lanes[index].startswith("stuck")]

@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
+from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.errors import (
     Busy,
     CommandInvalid,
@@ -23,7 +24,6 @@ from fencepost.raft.core.errors import (
     TransportError,
 )
 from fencepost.raft.outbox.codec import encode
-from fencepost.raft.outbox.operation import OperationState
 from fencepost.raft.ports import Answer, AnswerStatus, Connection, SubmitRequest, Wait
 from fencepost.transport.client.api import Client
 from fencepost.transport.client.engine import FLUSH_REQUESTS, Engine
@@ -275,7 +275,7 @@ async def test_a_command_in_doubt_is_told_at_once() -> None:
     """The leader knows that nobody knows; the client neither asks again nor waits out its deadline."""
 
     def in_doubt(node: FakeNode, connection: Connection, request: SubmitRequest) -> Answer:
-        state = OperationState.IN_DOUBT.value
+        state = CommandState.IN_DOUBT.value
         return Answer(
             request.request_id, int(AnswerStatus.UNKNOWN), 7, 9, False, state, b"", "OUTCOME_UNKNOWN", "doubt"
         )

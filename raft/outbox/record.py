@@ -13,14 +13,12 @@ from ..core.token import FencingToken
 from ..metadata import NO_METADATA
 from .codec import Command, digest_fields
 
-OperationState = CommandState
+TERMINAL = frozenset({CommandState.SUCCEEDED, CommandState.FAILED, CommandState.DEAD, CommandState.CANCELLED})
 
-TERMINAL = frozenset({OperationState.SUCCEEDED, OperationState.FAILED, OperationState.DEAD, OperationState.CANCELLED})
-
-AT_REST = TERMINAL | {OperationState.IN_DOUBT}
+AT_REST = TERMINAL | {CommandState.IN_DOUBT}
 """No attempt is scheduled, so waiting clients are answered."""
 
-FINAL = TERMINAL - {OperationState.DEAD}
+FINAL = TERMINAL - {CommandState.DEAD}
 """Only these operations may be archived and forgotten. None changes again, unless a failed one is redriven."""
 
 
@@ -35,7 +33,7 @@ class HistoryRow(NamedTuple):
     note: str
 
 
-class Operation(Struct, array_like=True, eq=False, gc=False, forbid_unknown_fields=True):
+class CommandRecord(Struct, array_like=True, eq=False, gc=False, forbid_unknown_fields=True):
     """Snapshots and blocks store these fields in this order. Nodes compare blocks, so a new field needs a new level.
 
     From feature level 2 an operation is *compact* for as long as it heads straight for a success at its first attempt:
@@ -54,12 +52,12 @@ class Operation(Struct, array_like=True, eq=False, gc=False, forbid_unknown_fiel
     term: int
     submitted_ns: int
     """Cluster time of the entry that committed it."""
-    state: OperationState = OperationState.COMMITTED
+    state: CommandState = CommandState.COMMITTED
     attempt: int = 0
     """The number of the last attempt; 0 before the first."""
     failures: int = 0
     """Attempts that count against the retry limit."""
-    lost: int = 0
+    lost_attempts: int = 0
     """Attempts whose leader was lost before it recorded an outcome."""
     token: FencingToken | None = None
     """The token of the last attempt."""
@@ -69,16 +67,16 @@ class Operation(Struct, array_like=True, eq=False, gc=False, forbid_unknown_fiel
     finished_ns: int = 0
     rows: list[HistoryRow] = field(default_factory=list)
     """The stored history. While the operation is compact, the list is shared and never changed in place."""
-    place: int = 0
+    lane_position: int = 0
     """The position in its lane: its index, or that of its latest redrive."""
     not_before_ns: int = 0
     deadline_ns: int = 0
     cancel_ns: int = 0
     """Cluster time of the cancellation request, or 0."""
-    unsure: bool = False
+    maybe_applied: bool = False
     """An unanswered attempt may have been applied, and later refusals cannot rule that out."""
     metadata: ClassVar[Mapping[str, str]] = NO_METADATA
-    """A field only of :class:`OperationWithMetadata`, so other operations spend no memory or stored byte on it."""
+    """A field only of :class:`RecordWithMetadata`, so other operations spend no memory or stored byte on it."""
 
     @property
     def digest(self) -> bytes:
@@ -97,22 +95,22 @@ class Operation(Struct, array_like=True, eq=False, gc=False, forbid_unknown_fiel
     def history(self) -> list[HistoryRow]:
         if self.stored_digest:
             return self.rows
-        return [HistoryRow(self.index, self.submitted_ns, OperationState.COMMITTED, 0, None, ""), *self.rows]
+        return [HistoryRow(self.index, self.submitted_ns, CommandState.COMMITTED, 0, None, ""), *self.rows]
 
 
-class OperationWithMetadata(Operation):
+class RecordWithMetadata(CommandRecord):
     """From feature level 3. It is stored with one more item, and is never compact."""
 
     metadata: dict[str, str] = {}  # type: ignore[misc]  # a class variable in the base
 
 
-def attach_metadata(operation: Operation, metadata: Mapping[str, str]) -> Operation:
+def attach_metadata(command: CommandRecord, metadata: Mapping[str, str]) -> CommandRecord:
     """A new, expanded operation with this metadata. Call it before the operation enters the state and its digest."""
     if not metadata:
-        return operation
-    return OperationWithMetadata(*astuple(operation), metadata=dict(metadata))  # type: ignore[misc]  # not repeated
+        return command
+    return RecordWithMetadata(*astuple(command), metadata=dict(metadata))  # type: ignore[misc]  # not repeated
 
 
-def as_stored(operation: OperationWithMetadata) -> Operation:
+def as_stored(command: RecordWithMetadata) -> CommandRecord:
     """Undo the decoding of a plain operation as one with metadata, so that it is encoded as before."""
-    return operation if operation.metadata else Operation(*astuple(operation)[:-1])
+    return command if command.metadata else CommandRecord(*astuple(command)[:-1])
