@@ -82,7 +82,7 @@ def cancelled_while_nothing_commits() -> None:
 
 def test_an_attempt_that_is_due_does_not_overtake_a_cancel_that_is_not_committed_yet() -> None:
     cancelled_while_nothing_commits()
-    with planted(Dispatcher.hold, "self._held.add(operation.index)", "pass"), pytest.raises(AssertionError):
+    with planted(Dispatcher.hold, "self._held.add(command.index)", "pass"), pytest.raises(AssertionError):
         cancelled_while_nothing_commits()
 
 
