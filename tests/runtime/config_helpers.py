@@ -1,4 +1,4 @@
-"""Helpers that test_config.py shares with other tests."""
+"""A valid configuration file, and functions that load a file or list its problems."""
 
 from __future__ import annotations
 

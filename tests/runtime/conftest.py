@@ -1,4 +1,4 @@
-"""Nodes composed in the test process run on the loop that ships."""
+"""Nodes in the test process run on the same event loop as in production."""
 
 from ..cli.conftest import pytest_asyncio_loop_factories
 

@@ -1,4 +1,4 @@
-"""Helpers that test_server_resources.py shares with other tests."""
+"""Runs a single node with one configured resource, and submits commands to it."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def configured(folder: Path, resource: str) -> NodeConfiguration:
 
 
 async def submit_all(configuration: NodeConfiguration) -> dict[str, Any]:
-    """Submit a hundred commands in ten lanes, and the status of the resource afterwards."""
+    """Submit a hundred commands in ten lanes, and return the resource's status afterwards."""
     node = Server(configuration)
     try:
         await node.start()

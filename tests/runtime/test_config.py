@@ -1,4 +1,4 @@
-"""Configuration files: what they become, and each mistake with its exact text."""
+"""Loading configuration files, and the exact message for each mistake."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ allow_duplicates = true
 """
 
 
-def test_the_least_configuration_and_its_defaults(tmp_path: Path) -> None:
+def test_minimal_configuration_and_defaults(tmp_path: Path) -> None:
     found = read(tmp_path, GOOD)
     assert found.voters == ("n1", "n2", "n3")
     assert found.node.data_dir == tmp_path / "n1"
@@ -45,7 +45,7 @@ def test_a_node_that_joins_begins_without_members(tmp_path: Path) -> None:
     assert read(tmp_path, GOOD, "cluster.join=true").voters == ()
 
 
-def test_when_snapshots_are_taken(tmp_path: Path) -> None:
+def test_snapshot_settings(tmp_path: Path) -> None:
     found = read(tmp_path, GOOD).snapshots
     assert (found.entries, found.payload_bytes, found.retained) == (100_000, 64 << 20, 10_000)
     assert found.retained_payload_bytes == 64 << 20
@@ -69,7 +69,7 @@ def test_resources(tmp_path: Path) -> None:
     assert sqlite.effects["credit"].think_ns == 2 * 10**9
     assert python.kind == "python"
     assert python.guarantee is Guarantee.NAKED
-    # A handler without an effects table: the effect is called as the function is.
+    # Without an effects table, the effect is named after the handler function.
     assert {name: (each.handler, each.timeout_ns) for name, each in python.effects.items()} == {
         "send_mail": ("shop.effects:send_mail", 5 * 10**9)
     }
@@ -94,7 +94,7 @@ def test_precedence_is_flag_environment_file_default(tmp_path: Path) -> None:
     assert found.raft.election_timeout_ns == 500_000_000
     assert found.storage.segment_bytes == 1 << 20
     assert read(tmp_path, text, FENCEPOST_RAFT_HEARTBEAT="30ms").raft.heartbeat_ns == 30_000_000
-    # Paths of flags and environment count from the working folder, not from the file.
+    # Paths in flags and environment variables are relative to the working directory, not to the file.
     assert read(tmp_path, text, "node.data_dir=x").node.data_dir == Path("x")
     assert read(tmp_path, text, "limits.client_connections=5").limits.client_connections == 5
 
@@ -226,11 +226,11 @@ BAD = [
 
 
 @pytest.mark.parametrize(("text", "says"), BAD)
-def test_each_mistake_has_its_text(tmp_path: Path, text: str, says: list[str]) -> None:
+def test_each_mistake_has_its_message(tmp_path: Path, text: str, says: list[str]) -> None:
     assert problems(tmp_path, text) == says
 
 
-def test_a_claim_hook_of_the_file_gets_to_its_resource(tmp_path: Path) -> None:
+def test_configured_claim_hook_reaches_resource(tmp_path: Path) -> None:
     mail = MAIL.replace("allow_duplicates = true", 'claim = "shop.effects:claim"').replace("naked", "fenced")
     made = make_resources(read(tmp_path, GOOD + mail), {})["mail"]
     assert isinstance(made, PythonResource)
@@ -239,7 +239,7 @@ def test_a_claim_hook_of_the_file_gets_to_its_resource(tmp_path: Path) -> None:
     assert [line for line in warnings if "claim 'shop.effects:claim'" in line]
 
 
-def test_what_is_not_toml(tmp_path: Path) -> None:
+def test_invalid_toml_is_refused(tmp_path: Path) -> None:
     (line,) = problems(tmp_path, "x")
     assert line.startswith("n1.toml: not TOML: ")
 
@@ -278,7 +278,7 @@ def test_a_file_that_cannot_be_read(tmp_path: Path) -> None:
     ]
 
 
-def test_the_digest_is_of_definitions_not_of_places(tmp_path: Path) -> None:
+def test_definitions_digest_ignores_paths(tmp_path: Path) -> None:
     one = read(tmp_path, GOOD + LEDGER + MAIL)
     ledger = one.resources["ledger"]
     assert ledger.kind == "sqlite"

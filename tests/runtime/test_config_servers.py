@@ -1,5 +1,4 @@
-"""Resources that are servers in a configuration file: what they become, what is wrong with them, and that no
-secret is shown."""
+"""Configuration of PostgreSQL and Redis resources: defaults, mistakes, and keeping secrets out of messages."""
 
 from __future__ import annotations
 
@@ -33,7 +32,7 @@ commands = [["HINCRBY", "account:{account}", "cents", "{cents}"]]
 """
 
 
-def test_the_least_postgres_resource(tmp_path: Path) -> None:
+def test_minimal_postgres_resource(tmp_path: Path) -> None:
     found = read(tmp_path, GOOD + POSTGRES).resources["ledger"]
     assert found.kind == "postgres"
     assert (found.url, found.url_env, found.dedupe, found.guarantee) == (
@@ -45,8 +44,8 @@ def test_the_least_postgres_resource(tmp_path: Path) -> None:
     assert found.effects["credit"].sql.startswith("INSERT INTO entries")
 
 
-def test_the_least_redis_resource(tmp_path: Path) -> None:
-    """A file cannot say how a server keeps its data: what is certain without asking is keyed."""
+def test_minimal_redis_resource(tmp_path: Path) -> None:
+    """The server's durability is unknown until the node connects, so the guarantee starts as keyed."""
     found = read(tmp_path, GOOD + REDIS).resources["counters"]
     assert found.kind == "redis"
     assert (found.guarantee, found.forget_after_ns, found.assume_durable) == (Guarantee.KEYED, 0, False)
@@ -129,12 +128,12 @@ def test_the_least_redis_resource(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_each_mistake_has_its_text(tmp_path: Path, text: str, says: list[str]) -> None:
+def test_each_mistake_has_its_message(tmp_path: Path, text: str, says: list[str]) -> None:
     found = sorted(line.partition(": ")[2] for line in problems(tmp_path, GOOD + text))
     assert found == sorted(says)
 
 
-def test_a_password_in_a_file_is_not_repeated(tmp_path: Path) -> None:
+def test_password_in_file_is_not_echoed(tmp_path: Path) -> None:
     text = GOOD + POSTGRES.replace('url_env = "LEDGER_URL"', 'url = "postgresql://me:hunter2@db/ledger"')
     assert "hunter2" not in "".join(problems(tmp_path, text))
 
@@ -193,6 +192,6 @@ def test_a_variable_that_is_not_set_here_is_a_warning(tmp_path: Path, monkeypatc
         (REDIS, REDIS.replace('"cents"', '"pence"'), False),
     ],
 )
-def test_nodes_compare_what_effects_mean_and_not_where(tmp_path: Path, before: str, after: str, same: bool) -> None:
+def test_digest_covers_effects_but_not_addresses(tmp_path: Path, before: str, after: str, same: bool) -> None:
     first, second = read(tmp_path, GOOD + before), read(tmp_path, GOOD + after)
     assert (definitions_digest(first) == definitions_digest(second)) is same

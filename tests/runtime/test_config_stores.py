@@ -1,4 +1,4 @@
-"""Folders, objects and APIs in a configuration file: what they become, what is wrong with them, and no secret shown."""
+"""Configuration of file, S3 and HTTP resources: defaults, mistakes, and keeping secrets out of messages."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ query = "/operations/{operation_id}"
 SECRETS = {"AWS_ACCESS_KEY_ID": "AKID", "AWS_SECRET_ACCESS_KEY": "hunter2", "API_TOKEN": "Bearer hunter2"}
 
 
-def test_the_least_of_each(tmp_path: Path) -> None:
+def test_minimal_resource_of_each_kind(tmp_path: Path) -> None:
     found = read(tmp_path, GOOD + FILE + S3 + HTTP).resources
     files, objects, api = found["files"], found["objects"], found["api"]
     assert files.kind == "file"
@@ -59,7 +59,7 @@ def test_the_least_of_each(tmp_path: Path) -> None:
     )
 
 
-def test_they_are_made_and_say_no_secret(tmp_path: Path) -> None:
+def test_resources_are_built_without_showing_secrets(tmp_path: Path) -> None:
     configuration = read(tmp_path, GOOD + FILE + S3 + HTTP)
     made = make_resources(configuration, SECRETS)
     assert isinstance(made["files"], FileResource)
@@ -125,7 +125,7 @@ def test_they_are_made_and_say_no_secret(tmp_path: Path) -> None:
         (HTTP.replace("url =", "ulr ="), ["api.ulr: unknown key; did you mean 'url'?", "api.url: missing: "]),
     ],
 )
-def test_what_is_wrong_is_said(tmp_path: Path, text: str, says: list[str]) -> None:
+def test_each_mistake_has_its_message(tmp_path: Path, text: str, says: list[str]) -> None:
     found = problems(tmp_path, GOOD + text)
     assert len(found) == len(says), found
     for sentence in says:
@@ -145,7 +145,7 @@ def test_what_is_wrong_is_said(tmp_path: Path, text: str, says: list[str]) -> No
         (HTTP.replace('"/accounts', '"accounts'), r"api\.effects\.charge: .*is not a path such as"),
     ],
 )
-def test_what_can_never_work_is_found_without_asking_anybody(
+def test_invalid_effects_are_found_offline(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str, problem: str
 ) -> None:
     for name, value in SECRETS.items():
@@ -155,9 +155,7 @@ def test_what_can_never_work_is_found_without_asking_anybody(
     assert re.search(problem, found[0])
 
 
-def test_what_may_be_otherwise_where_the_node_runs_is_a_warning(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_environment_dependent_problems_are_warnings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in SECRETS:
         monkeypatch.delenv(name, raising=False)
     text = FILE.replace('"files"', '"away/files"') + S3 + HTTP.replace("https://", "http://")
@@ -182,7 +180,7 @@ def test_what_may_be_otherwise_where_the_node_runs_is_a_warning(
         ('url = "https://api', 'concurrency = 3\nurl = "https://api', True),
     ],
 )
-def test_nodes_compare_what_commands_mean(tmp_path: Path, before: str, after: str, same: bool) -> None:
+def test_digest_covers_effect_definitions(tmp_path: Path, before: str, after: str, same: bool) -> None:
     text = GOOD + FILE + S3 + HTTP
     assert before in text
     one = definitions_digest(read(tmp_path, text))

@@ -74,7 +74,7 @@ def asks_for_a_kind(node):
     return False
 
 
-def test_no_code_outside_a_kind_asks_which_kind_it_has():
+def test_no_code_branches_on_resource_kind():
     planted = "r.kind == 's3'; {'redis': 1, 'file': 2}; isinstance(r, HttpResource); from .s3.settings import Settings"
     assert len(list(filter(asks_for_a_kind, ast.walk(ast.parse(planted))))) == 4
     assert not [

@@ -39,7 +39,7 @@ real.write(json.dumps(writes))
 
 
 def written(*arguments: str) -> list[str]:
-    """What each write to stderr held."""
+    """The text of each write to stderr."""
     process = subprocess.run(
         [sys.executable, "-c", PROGRAM, *arguments],
         env=environment(),
@@ -52,13 +52,13 @@ def written(*arguments: str) -> list[str]:
     return found
 
 
-def test_a_line_leaves_in_one_write() -> None:
-    """Several nodes may share a terminal or a file: a line and its end must not be told apart."""
+def test_each_line_is_a_single_write() -> None:
+    """Several nodes may share a terminal or a file, so a line and its newline must be written together."""
     for writes in (written(), written("terminal")):
         assert [(text.count("\n"), text[-1]) for text in writes] == [(1, "\n"), (1, "\n")]
 
 
-def test_empty_fields_are_for_programs() -> None:
+def test_empty_fields_appear_only_in_json() -> None:
     assert json.loads(written()[0])["nothing"] == ""
     line = written("terminal")[0]
     assert "key=value" in line

@@ -1,4 +1,4 @@
-"""What the composition root promises that no part alone can show: one node, composed and running."""
+"""Behaviour that only a fully wired, running node can show."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def credit(operation_id: str) -> Command:
 
 @pytest.mark.scenario("S49")
 @pytest.mark.requirement(68)
-async def test_a_draining_leader_takes_nothing_in_and_answers_what_is_known(tmp_path: Path) -> None:
+async def test_draining_leader_refuses_new_commands_and_answers_repeats(tmp_path: Path) -> None:
     configuration = configured(tmp_path)
     node = Server(configuration)
     try:
@@ -82,8 +82,8 @@ async def test_two_processes_over_copies_of_one_directory_are_two_holders(tmp_pa
 # -- several nodes in one process ---------------------------------------------------------------------
 
 
-class Composed:
-    """Nodes of one cluster, each composed from a file of its own."""
+class Servers:
+    """The nodes of one cluster, each with its own configuration file."""
 
     def __init__(self, folder: Path, *names: str) -> None:
         self.folder = folder
@@ -125,7 +125,7 @@ class Composed:
 
         await eventually_async(look, within_s=20, what="it")
 
-    async def __aenter__(self) -> Composed:
+    async def __aenter__(self) -> Servers:
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -143,12 +143,12 @@ def says(node: Server, peer: str, why: str) -> bool:
 
 
 @pytest.mark.scenario("S57")
-async def test_a_node_joins_by_a_snapshot_and_the_cluster_is_what_it_says_and_not_what_a_file_says(
+async def test_node_joins_by_snapshot_and_membership_overrides_file(
     tmp_path: Path,
 ) -> None:
     first = ("n1", "n2", "n3")
     with capture_logs() as logs:
-        async with Composed(tmp_path, *first, "n4") as cluster:
+        async with Servers(tmp_path, *first, "n4") as cluster:
             for name in first:
                 cluster.write(name, first)
             cluster.write("n4", first, join=True)
@@ -166,7 +166,7 @@ async def test_a_node_joins_by_a_snapshot_and_the_cluster_is_what_it_says_and_no
                 await cluster.until(lambda: min(map(applied, cluster.nodes.values())) >= added["index"])
                 assert [line for line in logs if line["event"] == "state restored"]
                 assert (await client.submit(credit("op7"))).replayed
-                # A restart with the file of before: the cluster still has four members.
+                # After a restart with the old file, the cluster still has four members.
                 leader = cluster.leader()
                 assert leader is not None
                 follower = next(name for name in first if cluster.nodes[name] is not leader)
@@ -181,7 +181,7 @@ async def test_a_node_joins_by_a_snapshot_and_the_cluster_is_what_it_says_and_no
                 assert not (await client.submit(credit("after"))).replayed
                 await cluster.until(lambda: len({applied(node) for node in cluster.nodes.values()}) == 1)
                 assert len({node.machine.state_hash() for node in cluster.nodes.values()}) == 1
-                # And one that goes is not let in again.
+                # A removed node is not admitted again.
                 await client.call("member.remove", {"node": "n4"}, leader=True, idempotent=False)
                 await cluster.until(lambda: all("n4" not in cluster.nodes[name].transport.links() for name in first))
                 rafts = [cluster.nodes[name].loop.raft for name in first]
@@ -190,9 +190,9 @@ async def test_a_node_joins_by_a_snapshot_and_the_cluster_is_what_it_says_and_no
 
 
 @pytest.mark.scenario("S58")
-async def test_a_leader_that_is_stopped_has_handed_over_before_it_goes(tmp_path: Path) -> None:
+async def test_stopping_leader_hands_over_first(tmp_path: Path) -> None:
     names = ("n1", "n2", "n3")
-    async with Composed(tmp_path, *names) as cluster:
+    async with Servers(tmp_path, *names) as cluster:
         for name in names:
             cluster.write(name, names)
         await cluster.start(*names)
@@ -211,10 +211,10 @@ async def test_a_leader_that_is_stopped_has_handed_over_before_it_goes(tmp_path:
 
 
 @pytest.mark.scenario("S56")
-async def test_a_node_first_started_with_other_voters_is_kept_out_until_it_is_made_anew(tmp_path: Path) -> None:
-    """The remedy for BOOTSTRAP_MISMATCH: its file is corrected, its directory removed, its id kept."""
+async def test_node_with_other_initial_voters_is_refused_until_reset(tmp_path: Path) -> None:
+    """The remedy for BOOTSTRAP_MISMATCH: correct the node's file and remove its directory, but keep its id."""
     names = ("n1", "n2", "n3")
-    async with Composed(tmp_path, *names, "n4") as cluster:
+    async with Servers(tmp_path, *names, "n4") as cluster:
         cluster.write("n1", names)
         cluster.write("n3", names)
         cluster.write("n2", ("n2", "n3", "n4"))

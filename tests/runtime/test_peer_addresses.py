@@ -1,4 +1,4 @@
-"""Whom a node dials: the cluster's members and nobody else, at the addresses it knows (scenarios S02, S57)."""
+"""A node dials exactly the cluster's members, at the addresses that it knows."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ FILE = {"n2": "two:1", "n3": "three:1"}
 
 
 class Node:
-    """What is looked at of a core, and what the transport is told."""
+    """A fake Raft core that also records the calls to the transport's ``set_peers``."""
 
     def __init__(self, configuration: Configuration) -> None:
         self.node_id = "n1"
@@ -50,14 +50,14 @@ class Node:
         return set(self.told[-1][0])
 
 
-def test_the_members_are_the_clusters_and_the_addresses_first_the_files() -> None:
+def test_members_come_from_log_and_file_addresses_take_priority() -> None:
     known = Configuration(("n1", "n2", "n4"), addresses=(("n2", "old:1"), ("n4", "four:1")))
     node = Node(known)
     assert node.told == [({"n2": "two:1", "n4": "four:1"}, frozenset())]
 
 
 @pytest.mark.scenario("S57")
-def test_a_file_that_names_others_is_warned_about_once_and_not_followed() -> None:
+def test_file_with_other_peers_warns_once_and_is_ignored() -> None:
     node = Node(Configuration(("n1", "n2", "n4")))
     with capture_logs() as logs:
         node.peers.warn()
@@ -71,14 +71,14 @@ def test_a_file_that_names_others_is_warned_about_once_and_not_followed() -> Non
     assert not logs
 
 
-def test_a_node_without_members_dials_whom_its_file_names_until_it_has_been_added() -> None:
+def test_joining_node_dials_configured_peers() -> None:
     node = Node(Configuration(()))
     assert node.told == [(FILE, frozenset())]
     node.append(Configuration(("n2", "n4"), learners=("n1",), addresses=(("n4", "four:1"),)), 1)
     assert node.dials() == {"n2", "n4"}
 
 
-def test_a_new_member_is_dialled_as_soon_as_it_is_in_the_log_and_no_more_if_it_is_not_any_more() -> None:
+def test_member_is_dialled_while_it_is_in_the_log() -> None:
     before = Configuration(("n1", "n2", "n3"))
     node = Node(before)
     node.append(before._replace(learners=("n4",), addresses=(("n4", "four:1"),)), 5)
@@ -88,9 +88,9 @@ def test_a_new_member_is_dialled_as_soon_as_it_is_in_the_log_and_no_more_if_it_i
 
 
 @pytest.mark.scenario("S02")
-def test_a_removed_node_is_refused_once_that_is_committed_and_not_before_it_was_told() -> None:
+def test_removed_node_is_refused_after_commit_and_notification() -> None:
     node = Node(Configuration(("n1", "n2", "n3")))
-    node.departing = {"n3": 5}  # This node leads, and still has to tell it.
+    node.departing = {"n3": 5}  # This node leads, and still has to tell n3 of its removal.
     node.append(Configuration(("n1", "n2"), retired=("n3",)), 5)
     assert node.told[-1] == (FILE, frozenset()), "an uncommitted removal may be undone"
     node.commit(4)
@@ -103,7 +103,7 @@ def test_a_removed_node_is_refused_once_that_is_committed_and_not_before_it_was_
 
 
 @pytest.mark.scenario("S02")
-def test_a_leader_that_is_one_no_longer_leaves_that_to_its_successor() -> None:
+def test_deposed_leader_stops_dialling_departing_members() -> None:
     node = Node(Configuration(("n1", "n2", "n3")))
     node.departing = {"n3": 5}
     node.append(Configuration(("n1", "n2"), retired=("n3",)), 5)
@@ -114,7 +114,7 @@ def test_a_leader_that_is_one_no_longer_leaves_that_to_its_successor() -> None:
     assert node.told[-1] == ({"n2": "two:1"}, frozenset({"n3"}))
 
 
-def test_nothing_is_told_twice() -> None:
+def test_unchanged_peers_are_not_set_again() -> None:
     node = Node(Configuration(("n1", "n2", "n3")))
     for _ in range(3):
         node.peers.follow()

@@ -1,4 +1,4 @@
-"""Reloads, secrets from files and the check at start, on one composed node."""
+"""Reloads, secrets from files and the check at start, on a single node."""
 
 from __future__ import annotations
 
@@ -246,7 +246,7 @@ async def test_a_changed_secret_file_is_used_and_an_empty_one_is_not(alone):
 
 
 @pytest.mark.parametrize("required", [True, False])
-async def test_a_node_with_a_broken_handler_starts_and_says_so_before_it_leads(alone, monkeypatch, required):
+async def test_broken_handler_is_reported_before_node_leads(alone, monkeypatch, required):
     monkeypatch.setattr(reload, "RECHECK_S", 0.01)
     (alone.folder / "reloaded_handlers.py").write_text("import renamed_module\n" + HANDLERS)
     with capture_logs() as logs:

@@ -1,4 +1,4 @@
-"""A node with resources that are servers: composed from its file, submitted to, asked for its status."""
+"""A configured node executes commands on SQLite, PostgreSQL and Redis resources."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A node with a folder, an object or an API: composed from its file, submitted to, asked for its status."""
+"""A configured node executes commands on file, S3 and HTTP resources."""
 
 from __future__ import annotations
 

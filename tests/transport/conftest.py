@@ -1,4 +1,4 @@
-"""Every socket test runs on both event loops: by default on the one its subject ships with, in `endure` on the other.
+"""Every socket test runs on both event loops: by default on the production one, and in `endure` on the other.
 
 A node process runs on uvloop. The command line's client, the proxy and most host programs run on asyncio's loop.
 """

@@ -1,4 +1,4 @@
-"""Helpers that test_connection.py shares with other tests."""
+"""A fake asyncio transport, for testing connections without sockets."""
 
 from __future__ import annotations
 

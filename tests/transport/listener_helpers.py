@@ -1,4 +1,4 @@
-"""Helpers that test_listener.py shares with other tests."""
+"""A fake node with tight limits, for tests of the client port."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ def bodies(data: bytes) -> list[Any]:
     return [codec.decode_body(t, b) for t, b in FrameDecoder(1 << 26).feed(data)]
 
 
-class Guarded(FakeNode):
-    """A node with tight limits and a log that is kept."""
+class LimitedNode(FakeNode):
+    """A node with tight limits that records its log."""
 
     def __init__(self, **limits: Any) -> None:
         self.lines = Lines()
@@ -50,7 +50,7 @@ STRANGERS = {
 }
 
 
-async def self_of(node: FakeNode) -> list[Any]:
+async def connections_of(node: FakeNode) -> list[Any]:
     """The connections whose submissions the node has seen."""
     seen: list[Any] = []
     submit = node.submit

@@ -1,7 +1,7 @@
-"""The Transport port in memory: links that can be cut, and delivery when the world says so.
+"""An in-memory Transport for tests, with links that can be cut.
 
-For tests and simulation. Nothing happens by itself: :meth:`MemoryNetwork.deliver` hands over what is
-under way, in order for each pair, so that whoever drives the world decides what overtakes what.
+Messages move only when the test calls :meth:`MemoryNetwork.deliver`. They stay in order for each pair of nodes, and the
+test decides the order between pairs.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ class MemoryTransport:
         self._node_id = node_id
 
     def send(self, to: str, message: Message) -> None:
-        """Never blocks; drops when the link is cut, the peer unknown, or too much is under way."""
+        """Never blocks. Drops the message if the link is cut, the peer is unknown, or the queue is full."""
         self._network.put(self._node_id, to, message)
 
 
 class MemoryNetwork:
-    """Every node of a cluster and what is under way between them."""
+    """The nodes of a cluster, and the messages in transit between them."""
 
     def __init__(self, *, under_way_max: int = 1024) -> None:
         self._under_way_max = under_way_max
@@ -52,7 +52,7 @@ class MemoryNetwork:
         queue.append(message)
 
     def cut(self, one: str, other: str) -> None:
-        """Break the link both ways: what is under way is lost, and both ends are told."""
+        """Break the link both ways. Messages in transit are lost, and both ends are notified."""
         for pair in ((one, other), (other, one)):
             if pair not in self._cut:
                 self._cut.add(pair)
@@ -64,7 +64,7 @@ class MemoryNetwork:
 
     @property
     def under_way(self) -> list[tuple[str, str]]:
-        """The pairs between which a message is under way, in the order the first ones were sent."""
+        """The pairs of nodes with a message in transit, in the order of their first messages."""
         return [pair for pair, queue in self._queues.items() if queue]
 
     def deliver_one(self, source: str, to: str) -> None:
@@ -72,9 +72,9 @@ class MemoryNetwork:
         self._handlers[to].receive(source, self._queues[source, to].popleft())
 
     def deliver(self) -> int:
-        """Hand over everything under way now, and tell of broken links. Returns how much that was.
+        """Deliver all messages now in transit, and report broken links. Returns the number of deliveries.
 
-        What is sent by a receiver meanwhile stays under way.
+        Messages that a receiver sends meanwhile stay in transit.
         """
         count = 0
         while self._broken:

@@ -1,4 +1,4 @@
-"""Clusters of transports for tests: handlers that remember, in memory and on real sockets."""
+"""Clusters of transports with recording handlers, in memory and on real sockets."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from .samples import local_node
 from .world import DEADLINE_S, Changes, Lines, Proxy, unused_address
 
 LIMITS = PeerLimits(connect_timeout_s=1.0, ping_s=0.05, missed_pings_max=4, backoff_first_s=0.005, backoff_most_s=0.05)
-"""Short intervals, so that what takes seconds takes a fraction of one. No test asserts how long."""
+"""Short intervals keep the tests fast. No test asserts on elapsed time."""
 
 
 class Recorder:
-    """A :class:`PeerHandler` that remembers."""
+    """A :class:`PeerHandler` that records what it receives."""
 
     def __init__(self) -> None:
         self.received: list[tuple[str, Message]] = []
@@ -162,7 +162,7 @@ class SocketCluster:
 
 
 async def until(holds: Callable[[], Any], what: str) -> None:
-    """Wait for what no fake announces (the state inside a transport): look at it on every loop turn."""
+    """Poll a condition on every loop iteration. For state inside a transport, which no fake signals."""
     try:
         async with asyncio.timeout(DEADLINE_S):
             while not holds():  # noqa: ASYNC110 - nothing announces it

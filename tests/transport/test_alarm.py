@@ -1,4 +1,4 @@
-"""The alarm: the earliest moment asked for, once, and one timer whoever asks."""
+"""The alarm uses a single timer, and fires once at the earliest time that was set."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ MS = 1_000_000
 
 
 class Timers:
-    """Stands in for the loop's timers: fires when told."""
+    """Replaces the loop's timers with ones that the test fires."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now_ns = 0
@@ -38,7 +38,7 @@ class Timers:
         callback()
 
 
-def test_the_earliest_wins_and_there_is_one_timer(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_earliest_time_wins_with_one_timer(monkeypatch: pytest.MonkeyPatch) -> None:
     timers = Timers(monkeypatch)
     calls: list[int] = []
     alarm = Alarm(lambda: timers.now_ns, lambda: calls.append(1))
@@ -52,7 +52,7 @@ def test_the_earliest_wins_and_there_is_one_timer(monkeypatch: pytest.MonkeyPatc
     assert alarm.at_ns == NEVER
 
 
-def test_what_is_set_from_within_the_callback_is_one_timer_too(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_set_from_callback_uses_one_timer(monkeypatch: pytest.MonkeyPatch) -> None:
     timers = Timers(monkeypatch)
 
     def again() -> None:
@@ -66,7 +66,7 @@ def test_what_is_set_from_within_the_callback_is_one_timer_too(monkeypatch: pyte
         assert [delay for delay, _ in timers.pending] == [pytest.approx(0.09 + _SLACK_S)]
 
 
-def test_the_past_is_now(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_past_time_fires_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     timers = Timers(monkeypatch)
     timers.now_ns = 100 * MS
     alarm = Alarm(lambda: timers.now_ns, lambda: None)
@@ -74,7 +74,7 @@ def test_the_past_is_now(monkeypatch: pytest.MonkeyPatch) -> None:
     assert timers.pending[0][0] == 0
 
 
-def test_closed_it_never_calls_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_closed_alarm_never_fires(monkeypatch: pytest.MonkeyPatch) -> None:
     timers = Timers(monkeypatch)
     alarm = Alarm(lambda: timers.now_ns, lambda: None)
     alarm.set(10 * MS)

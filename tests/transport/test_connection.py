@@ -1,4 +1,4 @@
-"""How frames leave: one write a loop turn; how silence is counted; what a resolver may not hold up."""
+"""Framed connections: write batching, pings and the detection of silence."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def a_turn() -> None:
     await asyncio.sleep(0)
 
 
-async def test_the_first_frame_leaves_at_once_and_the_rest_of_the_turn_together() -> None:
+async def test_first_frame_is_sent_at_once_and_rest_batched() -> None:
     connection, transport = connected()
     for frame in (b"a", b"b", b"c"):
         connection.write(frame)
@@ -49,7 +49,7 @@ async def test_the_first_frame_leaves_at_once_and_the_rest_of_the_turn_together(
     assert transport.writes[-1] == b"d"
 
 
-async def test_what_is_gathered_is_bounded() -> None:
+async def test_write_batch_is_bounded() -> None:
     connection, transport = connected()
     big = b"x" * (GATHERED_BYTES_MAX // 2)
     for _ in range(10):
@@ -59,7 +59,7 @@ async def test_what_is_gathered_is_bounded() -> None:
     assert b"".join(transport.writes) == big * 10
 
 
-async def test_closing_sends_what_was_gathered_and_aborting_does_not() -> None:
+async def test_close_flushes_batch_and_abort_discards_it() -> None:
     connection, transport = connected()
     connection.write(b"a")
     connection.write(b"b")
@@ -83,7 +83,7 @@ async def test_a_connection_that_does_not_finish_closing_is_aborted_by_the_next_
     assert transport.aborted
 
 
-async def test_pings_are_answered_and_the_rest_is_passed_on_until_closed() -> None:
+async def test_pings_are_answered_and_other_frames_delivered() -> None:
     connection, transport = connected()
     call = encode_frame(35, b"\x93\x01\xa1m\x80")
     connection.data_received(encode_ping(7) + call * 5)
@@ -108,7 +108,7 @@ async def test_a_peer_that_pings_and_does_not_read_gets_one_pong_when_it_does() 
     assert transport.writes == [encode_pong(999), encode_pong(1000)]
 
 
-async def test_pongs_are_told_of_in_their_place() -> None:
+async def test_pongs_are_reported_in_stream_order() -> None:
     connection, _ = connected()
     connection.data_received(encode_pong(3) + encode_frame(35, b"\x93\x01\xa1m\x80"))
     assert [item if isinstance(item, str) else "frame" for item in connection.got] == ["pong 3", "frame"]

@@ -1,4 +1,4 @@
-"""A client between two incarnations of one cluster: whoever is left of the former one is not followed any more."""
+"""A client stops using nodes of an old cluster incarnation once it has seen a newer one."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .world import FakeNode
 
 
 class NodeOf(FakeNode):
-    """A node that takes every command, of one incarnation."""
+    """A node of a given incarnation that accepts every command."""
 
     def __init__(self, incarnation: int, node_id: str = "n1") -> None:
         self.incarnation = incarnation
@@ -31,11 +31,11 @@ def command(name: str) -> Command:
     return Command(name, "ledger", "credit", "", b"{}")
 
 
-async def test_a_client_leaves_the_former_incarnation_once_it_has_met_the_later_one() -> None:
+async def test_client_leaves_old_incarnation_after_seeing_new_one() -> None:
     async with NodeOf(1) as old, NodeOf(2, "n2") as new, Client([old.address, new.address], timeout_s=10) as client:
         await client.submit(command("before"))
         assert [len(node.submissions) for node in (old, new)] == [1, 0]
-        # Met by whatever is asked there.
+        # Any call to the new node reveals its incarnation.
         await client.call("status", {}, endpoint=new.address)
         await client.submit(command("after"))
         assert [len(node.submissions) for node in (old, new)] == [1, 1]
@@ -43,7 +43,7 @@ async def test_a_client_leaves_the_former_incarnation_once_it_has_met_the_later_
             await client.call("status", {}, endpoint=old.address)
 
 
-async def test_a_client_that_has_met_the_later_one_never_asks_the_former() -> None:
+async def test_client_never_returns_to_old_incarnation() -> None:
     async with NodeOf(1) as old, NodeOf(2, "n2") as new, Client([new.address, old.address], timeout_s=10) as client:
         await client.call("status", {}, endpoint=new.address)
         answers = await client.call_all("status", {})
@@ -56,6 +56,6 @@ async def test_a_client_that_has_met_the_later_one_never_asks_the_former() -> No
         assert (old.submissions, len(new.submissions)) == ([], 1)
 
 
-async def test_a_cluster_that_went_on_with_one_node_is_followed_from_the_start() -> None:
+async def test_new_client_accepts_later_incarnation() -> None:
     async with NodeOf(7) as node, Client([node.address], timeout_s=10) as client:
         assert (await client.submit(command("one"))).state == "succeeded"

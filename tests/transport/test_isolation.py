@@ -17,7 +17,7 @@ from fencepost.transport.wire.framing import BODY_BYTES_MAX, TRUNCATED, FrameDec
 from fencepost.transport.wire.oversized import split_oversized
 
 from ..damage import flipped
-from .listener_helpers import HELLO, Guarded, bodies, self_of
+from .listener_helpers import HELLO, LimitedNode, bodies, connections_of
 from .world import FakeNode, RawClient, command
 
 
@@ -48,7 +48,7 @@ def test_the_truncated_request_is_identified():
     assert split_oversized(codec.FrameType.CALL, codec.encode_call(5, "m", {"a": "x" * 500})[16:100]) == ([], 5)
 
 
-async def test_an_oversized_proposal_is_refused_and_its_neighbours_are_executed():
+async def test_oversized_proposal_is_refused_and_rest_of_batch_executed():
     batch = codec.encode_propose([ProposeRequest(1, b"before"), ProposeRequest(2, bytes(BODY_BYTES_MAX))])
     async with FakeNode() as node:
         raw = await RawClient.to(node.address)
@@ -88,9 +88,9 @@ async def test_a_reply_that_cannot_be_encoded_fails_its_call_only():
         assert node.gone == []
 
 
-async def test_a_reading_client_gets_more_answers_than_a_frame_or_its_buffer_holds():
+async def test_answers_larger_than_frame_or_buffer_are_delivered():
     result = bytes(1 << 20)
-    async with Guarded(unread_bytes_max=1 << 16, sweep_s=60) as node, Client([node.address]) as client:
+    async with LimitedNode(unread_bytes_max=1 << 16, sweep_s=60) as node, Client([node.address]) as client:
         node.script = lambda _node, _connection, request: done(request.request_id, result)
         answers = await asyncio.gather(*(client.submit(command(f"op-{number}")) for number in range(70)))
         assert all(answer.result == result for answer in answers)
@@ -102,7 +102,7 @@ async def test_answering_a_client_that_has_just_reset_its_connection_does_not_ra
     async with FakeNode(script=lambda *_: None) as node:
         with socket.create_connection(("127.0.0.1", int(node.address.rpartition(":")[2]))) as client:
             client.sendall(HELLO + codec.encode_submit([SubmitRequest(1, 2, b"")]))
-            [connection] = await self_of(node)
+            [connection] = await connections_of(node)
             client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         for request_id in range(5):
             connection.answer([done(request_id, bytes(2 << 20))])

@@ -1,4 +1,4 @@
-"""The client port: what strangers cost, what slow clients cost, and how it closes (S35, S37, S45)."""
+"""The client port: limits on unidentified connections and slow clients, and closing."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from fencepost.transport.wire import codec
 from fencepost.transport.wire.codec import Hello
 from fencepost.transport.wire.handshake import hello_of_client, hello_to_peer
 
-from .listener_helpers import HELLO, STRANGERS, Guarded, bodies, self_of
+from .listener_helpers import HELLO, STRANGERS, LimitedNode, bodies, connections_of
 from .peer_world import FakeResolver
 from .samples import local_node
 from .world import DEADLINE_S, FakeNode, RawClient, command, silent, unused_address
 
 
 @pytest.mark.parametrize("sent", STRANGERS.values(), ids=STRANGERS.keys())
-async def test_what_is_not_a_client_is_closed_and_others_are_served(sent: bytes) -> None:
-    async with Guarded() as node, Client([node.address]) as client:
+async def test_invalid_connection_is_closed_and_others_are_served(sent: bytes) -> None:
+    async with LimitedNode() as node, Client([node.address]) as client:
         raw = await RawClient.to(node.address)
         raw.send(sent)
         await raw.until_closed()
@@ -32,8 +32,8 @@ async def test_what_is_not_a_client_is_closed_and_others_are_served(sent: bytes)
 
 
 @pytest.mark.parametrize("sent", [b"", HELLO[:1], HELLO[:16], HELLO[:-1]])
-async def test_who_does_not_finish_the_handshake_is_closed_by_the_deadline(sent: bytes) -> None:
-    async with Guarded() as node:
+async def test_unfinished_handshake_times_out(sent: bytes) -> None:
+    async with LimitedNode() as node:
         raw = await RawClient.to(node.address)
         raw.send(sent)
         await raw.until_closed()
@@ -42,8 +42,8 @@ async def test_who_does_not_finish_the_handshake_is_closed_by_the_deadline(sent:
 
 
 @pytest.mark.scenario("S37")
-async def test_a_byte_now_and_then_does_not_put_off_the_deadline() -> None:
-    async with Guarded() as node:
+async def test_slow_handshake_does_not_extend_deadline() -> None:
+    async with LimitedNode() as node:
         raw = await RawClient.to(node.address)
         for at in range(len(HELLO) - 1):
             raw.send(HELLO[at : at + 1])
@@ -55,8 +55,8 @@ async def test_a_byte_now_and_then_does_not_put_off_the_deadline() -> None:
 
 
 @pytest.mark.scenario("S37")
-async def test_a_flood_of_garbage_leaves_one_line() -> None:
-    async with Guarded() as node:
+async def test_flood_of_garbage_logs_one_line() -> None:
+    async with LimitedNode() as node:
         for _ in range(50):
             raw = await RawClient.to(node.address)
             raw.send(b"GET / HTTP/1.0\r\n\r\n")
@@ -65,20 +65,20 @@ async def test_a_flood_of_garbage_leaves_one_line() -> None:
 
 
 @pytest.mark.scenario("S37")
-async def test_idle_strangers_make_room_for_clients() -> None:
-    async with Guarded(connections_max=8, sweep_s=60.0) as node:
+async def test_idle_handshakes_are_evicted_for_clients() -> None:
+    async with LimitedNode(connections_max=8, sweep_s=60.0) as node:
         idle = [await RawClient.to(node.address) for _ in range(40)]
         async with Client([node.address]) as client:
             assert (await client.submit(command())).index == 1
             assert len(node.listener.connections) <= 8
-            # The first of them had to go.
+            # The oldest idle connection was evicted.
             await idle[0].until_closed()
         for raw in idle:
             raw.close()
 
 
-async def test_known_clients_are_not_pushed_out() -> None:
-    async with Guarded(connections_max=1) as node, Client([node.address]) as client:
+async def test_established_clients_are_not_evicted() -> None:
+    async with LimitedNode(connections_max=1) as node, Client([node.address]) as client:
         await client.call("status", {})
         late = await RawClient.to(node.address)
         late.send(HELLO)
@@ -89,8 +89,8 @@ async def test_known_clients_are_not_pushed_out() -> None:
         assert (await client.submit(command())).index == 1
 
 
-async def test_a_silent_client_is_closed_and_its_handler_told_once() -> None:
-    async with Guarded(silent_sweeps=3) as node:
+async def test_silent_client_is_closed_and_reported_once() -> None:
+    async with LimitedNode(silent_sweeps=3) as node:
         raw = await RawClient.to(node.address)
         raw.send(HELLO)
         await raw.until_closed()
@@ -107,7 +107,7 @@ async def test_a_silent_client_is_closed_and_its_handler_told_once() -> None:
     ],
 )
 async def test_a_refusal_says_why_and_closes(hello: Hello, code: str, says: str) -> None:
-    async with Guarded() as node:
+    async with LimitedNode() as node:
         raw = await RawClient.to(node.address)
         raw.send(codec.encode_hello(hello))
         await raw.until_closed()
@@ -118,7 +118,7 @@ async def test_a_refusal_says_why_and_closes(hello: Hello, code: str, says: str)
 
 
 async def test_too_many_unanswered_requests_are_busy() -> None:
-    async with Guarded(unanswered_max=10) as node:
+    async with LimitedNode(unanswered_max=10) as node:
         node.script = silent
         raw = await RawClient.to(node.address)
         requests = [SubmitRequest(n, 2, b"") for n in range(6)]
@@ -134,25 +134,25 @@ async def test_too_many_unanswered_requests_are_busy() -> None:
 
 
 async def test_answers_make_room_for_more_requests() -> None:
-    async with Guarded(unanswered_max=10) as node, Client([node.address]) as client:
+    async with LimitedNode(unanswered_max=10) as node, Client([node.address]) as client:
         for number in range(100):
             assert (await client.submit(command(f"op-{number}"))).index == number + 1
-        assert len(node.submissions) == 100  # None was turned away and tried again.
+        assert len(node.submissions) == 100  # No submission was refused and retried.
 
 
 async def test_a_client_that_does_not_read_is_closed_and_others_are_served() -> None:
-    async with Guarded(unread_bytes_max=64 * 1024, handshake_sweeps=1000) as node, Client([node.address]) as client:
+    async with LimitedNode(unread_bytes_max=64 * 1024, handshake_sweeps=1000) as node, Client([node.address]) as client:
         raw = await RawClient.to(node.address)
         raw.send(HELLO + codec.encode_submit([SubmitRequest(1, 2, b"")]))
         node.once = [lambda *_: None]
-        [connection] = await self_of(node)
+        [connection] = await connections_of(node)
         assert raw.transport is not None
         raw.transport.pause_reading()
         big = Answer(1, AnswerStatus.DONE, 1, 1, False, "", b"x" * 1_000_000, "", "")
         for _ in range(100):
             connection.answer([big])
         await node.changes.until(lambda: node.gone)
-        connection.answer([big])  # Dropped: there is nobody any more.
+        connection.answer([big])  # The connection is closed, so the answer is dropped.
         connection.reply(1, {})
         assert node.lines.names() == ["client_does_not_read"]
         assert (await client.submit(command())).index == 1
@@ -184,7 +184,7 @@ async def test_closing_does_not_wait_for_anyone() -> None:
             await raw.until_closed()
 
 
-async def test_closing_before_starting_is_nothing() -> None:
+async def test_close_before_start_is_harmless() -> None:
     await FakeNode().listener.close()
 
 
@@ -198,7 +198,7 @@ async def test_an_address_in_use_is_a_configuration_error() -> None:
         await second.close()
 
 
-async def test_the_port_can_be_had_again_at_once() -> None:
+async def test_port_can_be_rebound_at_once() -> None:
     address = await unused_address()
     for _ in range(3):
         node = FakeNode()
@@ -207,7 +207,7 @@ async def test_the_port_can_be_had_again_at_once() -> None:
             assert (await client.submit(command())).index == 1
 
 
-async def test_an_address_that_is_not_there_yet_ends_with_a_code_that_supervisors_restart() -> None:
+async def test_unavailable_address_has_restartable_exit_code() -> None:
     for address in ("late.test:7001", "elsewhere.test:7001"):
         resolver = FakeResolver()
         resolver.table["elsewhere.test"] = [("192.0.2.1", 7001)]  # Reserved for documentation, so no machine has it.

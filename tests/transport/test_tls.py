@@ -242,7 +242,7 @@ async def test_an_endless_handshake_is_cut_off(pki, stack):
             assert await asyncio.wait_for(reader.read(), DEADLINE_S) == b""
 
 
-async def test_silent_connections_displace_each_other_and_not_an_older_handshake(pki, stack):
+async def test_silent_connections_are_evicted_before_older_handshake(pki, stack):
     async with TlsNode(pki.node()) as node:
         reader, writer = await connect(stack, node.address)
         writer.write(client_hello(pki.ca))
@@ -254,7 +254,7 @@ async def test_silent_connections_displace_each_other_and_not_an_older_handshake
         assert await node.ask(pki.client()) == {}
 
 
-async def test_hosts_take_turns_and_only_strangers_use_up_the_budget():
+async def test_hosts_take_turns_and_only_unauthenticated_clients_use_budget():
     queue, served = HandshakeQueue(cpu_s=itertools.count(0, 1000 * BURST_S).__next__), []
     for host, known in (("a", True), ("a", False), ("a", False), ("b", True)):
         queue.add(SimpleNamespace(host=host, known=known, steps=0, cost_s=0, step=lambda at=host: served.append(at)))

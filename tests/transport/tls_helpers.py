@@ -1,4 +1,4 @@
-"""Helpers that test_tls.py shares with other tests."""
+"""A fake node with TLS, and a connection that only performs the handshake."""
 
 from fencepost import Client
 from fencepost.raft.principal import ANONYMOUS, Principal
@@ -11,7 +11,7 @@ from .world import DEADLINE_S, FakeNode
 
 
 class TlsNode(FakeNode):
-    """Also the gate, which records what each connection presented."""
+    """A fake node that also acts as the access gate, and records the credentials of each connection."""
 
     def __init__(self, tls, **limits):
         super().__init__()

@@ -1,4 +1,4 @@
-"""Fakes around real sockets: a node's request handler, and a proxy that does what networks do."""
+"""Fakes around real sockets: a node's request handler, and a proxy that injects network faults."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from fencepost.transport.listener import ClientListener
 from .samples import local_node
 
 DEADLINE_S = 20.0
-"""Bounds a failing test only."""
+"""Only a failing test waits this long."""
 
 
 class Changes:
-    """Wait for a condition on something that says when it has changed."""
+    """Lets a test wait for a condition, which is checked again whenever a fake signals a change."""
 
     def __init__(self) -> None:
         self._event = asyncio.Event()
@@ -68,7 +68,7 @@ def follow(node: FakeNode, connection: Connection, request: SubmitRequest) -> An
 
 
 def silent(node: FakeNode, connection: Connection, request: SubmitRequest) -> Answer | None:
-    """Takes it and never answers."""
+    """A node that executes the request and never answers."""
     node.ledger.execute(decode_submission(request.data))
     return None
 
@@ -100,7 +100,7 @@ class FakeNode:
         self.gone: list[Connection] = []
         self.answer_calls = True
         self.silent_about: set[str] = set()
-        """Methods that are taken and never answered."""
+        """Calls of these methods are never answered."""
         self.changes = Changes()
         self.listener = self.make_listener("127.0.0.1:0")
 
@@ -187,7 +187,7 @@ class _Side(asyncio.Protocol):
         self.to_server = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.transport = cast(asyncio.Transport, transport)  # uvloop's are no instances of it
+        self.transport = cast(asyncio.Transport, transport)  # uvloop's transports do not inherit from this class.
         self.proxy.sides.add(self)
 
     def data_received(self, data: bytes) -> None:
@@ -200,7 +200,7 @@ class _Side(asyncio.Protocol):
 
 
 class Proxy:
-    """Stands between a client and a server: forwards, goes silent both ways, or eats replies."""
+    """A TCP proxy that can forward, go silent in both directions, or drop replies."""
 
     def __init__(self, target: str) -> None:
         host, _, port = target.rpartition(":")
@@ -208,7 +208,7 @@ class Proxy:
         self._server: asyncio.Server | None = None
         self.sides: set[_Side] = set()
         self.frozen = False
-        """Nothing passes in either direction, and nothing is closed: a stopped process, a dropping firewall."""
+        """If set, nothing is forwarded and nothing is closed, as with a stopped process or a dropping firewall."""
         self.reset_on_reply = False
         """The next bytes of the server are dropped and the connection is reset."""
         self.hold = False
@@ -216,7 +216,7 @@ class Proxy:
         self.refuse = False
         """New connections are reset."""
         self.trickle = 0
-        """When not 0: bytes to the server are kept, and so many of them pass with each ``drip``."""
+        """If not 0, bytes to the server are held back, and each ``drip`` releases this many."""
         self.connections = 0
         self.swallowed = 0
         self.changes = Changes()
@@ -290,7 +290,7 @@ class Proxy:
             self.arrived(side, data)
 
     def drip(self) -> None:
-        """Let ``trickle`` bytes of what was kept pass, in order."""
+        """Forward the next ``trickle`` bytes that were held back."""
         room = self.trickle
         while self._kept and room:
             side, data = self._kept[0]
@@ -318,7 +318,7 @@ class Proxy:
 
 
 class RawClient(asyncio.Protocol):
-    """A bare socket: sends what it is told and remembers what came."""
+    """A raw socket that sends the given bytes and records what it receives."""
 
     def __init__(self) -> None:
         self.data = b""
@@ -333,7 +333,7 @@ class RawClient(asyncio.Protocol):
         return raw
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.transport = cast(asyncio.Transport, transport)  # uvloop's are no instances of it
+        self.transport = cast(asyncio.Transport, transport)  # uvloop's transports do not inherit from this class.
 
     def data_received(self, data: bytes) -> None:
         self.data += data
@@ -357,7 +357,7 @@ class RawClient(asyncio.Protocol):
 
 
 class Lines:
-    """A log that remembers its warnings."""
+    """A logger that records its warnings."""
 
     def __init__(self) -> None:
         self.events: list[tuple[str, dict[str, Any]]] = []
@@ -374,9 +374,9 @@ def command(operation_id: str = "op-1", payload: bytes = b'{"cents":5}') -> Comm
 
 
 async def unused_address() -> str:
-    """An address of this machine where nobody listens, and nobody will who asks for any port.
+    """A loopback address on which nothing listens.
 
-    Below the range from which the system takes ports by itself, and never the same one twice.
+    The port is below the ephemeral range, so the system never assigns it, and no port is returned twice.
     """
     while True:
         port = _PORTS.pop()

@@ -53,14 +53,14 @@ class Sent:
 
 
 class Post:
-    """The other side, which knows keys. One for all nodes of a test."""
+    """A fake mail service that deduplicates by key. All nodes of a test share it."""
 
     def __init__(self) -> None:
         self.sent: dict[str, Mail] = {}
         self.calls: list[tuple[str, int]] = []
         self.threads: set[str] = set()
         self.gate = threading.Event()
-        """Who sends to ``held`` waits for it."""
+        """A mail to ``held`` blocks until this is set."""
 
     def send(self, context: EffectContext, mail: Mail) -> Sent:
         self.calls.append((context.operation_id, context.attempt))

@@ -1,4 +1,4 @@
-"""Embedded nodes that come and go while clients propose under ids: each is applied once, and every answer is true."""
+"""Nodes stop and start while clients propose with ids. Each id is applied once, and every answer is correct."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ THREE = ("n1", "n2", "n3")
 
 @pytest.mark.endure
 @pytest.mark.parametrize("seed", range(2))
-async def test_each_id_is_applied_once_whoever_goes(tmp_path: Path, seed: int) -> None:
-    """The seed decides who goes when; what the operating system makes of it is its own affair."""
+async def test_each_id_is_applied_once_while_nodes_restart(tmp_path: Path, seed: int) -> None:
+    """The seed decides which node stops when. Scheduling by the operating system still varies between runs."""
     chance = random.Random(seed)
     answers: dict[str, set[tuple[int, int]]] = {}
     async with counting(tmp_path, 3, snapshot_entries=200, retained_entries=20) as cluster:
@@ -34,7 +34,7 @@ async def test_each_id_is_applied_once_whoever_goes(tmp_path: Path, seed: int) -
             while not stop.is_set():
                 count += 1
                 id = f"{number}-{count}"
-                # Until it is answered, and sometimes once more.
+                # Retry until the proposal is answered, and sometimes repeat it once more.
                 for again in range(mine.randint(1, 2)):
                     answer: Applied[int] | None = None
                     while answer is None:
@@ -67,7 +67,7 @@ async def test_each_id_is_applied_once_whoever_goes(tmp_path: Path, seed: int) -
         stop.set()
         await asyncio.gather(*clients)
         assert all(len(each) == 1 for each in answers.values()), "an id was answered in two ways"
-        # A sum that went up by one for each: no result was given twice, and none is missing.
+        # Each proposal added one to the sum, so no result may be repeated or missing.
         results = Counter(result for each in answers.values() for _, result in each)
         assert sorted(results) == list(range(1, len(answers) + 1))
         for name in THREE:

@@ -1,4 +1,4 @@
-"""What an embedded node leaves behind in its program, and what the front door brings in: nothing that is not needed."""
+"""An embedded node leaves nothing behind in its host program, and importing the package loads little."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ from tests.waiting import eventually
 from .support import Add, Mail, Post, counting, mailing
 
 
-def of_the_process() -> dict[str, Any]:
-    """Settings that belong to the whole process, and so to the embedder."""
+def process_settings() -> dict[str, Any]:
+    """Process-wide settings, which only the host program may change."""
     return {
         "signals": {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGCHLD)},
         "switch interval": sys.getswitchinterval(),
@@ -37,15 +37,16 @@ def of_the_process() -> dict[str, Any]:
     }
 
 
-@pytest.mark.filterwarnings("ignore:.*get_event_loop_policy:DeprecationWarning")  # Read by this test alone.
-def test_nothing_is_left_of_three_nodes_and_nothing_of_the_process_is_changed(tmp_path: Path) -> None:
-    gc.unfreeze()  # What the suite has frozen would blur the count.
-    before = of_the_process()
+# Only this test reads the loop policy.
+@pytest.mark.filterwarnings("ignore:.*get_event_loop_policy:DeprecationWarning")
+def test_closed_nodes_leave_process_unchanged(tmp_path: Path) -> None:
+    gc.unfreeze()  # Objects frozen earlier in the suite would distort the count.
+    before = process_settings()
     threads = set(threading.enumerate())
     descriptors = set(os.listdir("/proc/self/fd")) if os.path.isdir("/proc/self/fd") else set()
 
     async def live() -> None:
-        entered = of_the_process()
+        entered = process_settings()
         outboxes = [mailing(Post()) for _ in range(3)]
         making = iter([outbox for outbox, _ in outboxes])
         async with counting(tmp_path, 3, outbox=lambda: next(making)) as cluster:
@@ -55,9 +56,9 @@ def test_nothing_is_left_of_three_nodes_and_nothing_of_the_process_is_changed(tm
                 await cluster.nodes[name].read(lambda: 1)
             outbox, send = outboxes[0]
             await (await outbox.submit(send, Mail("a", 1))).result()
-            assert of_the_process() == entered
+            assert process_settings() == entered
             entries, changes = cluster.nodes[leader].entries(), cluster.nodes[leader].leadership()
-            await anext(entries)  # Both are left in the middle, as a loop that is broken off leaves them.
+            await anext(entries)  # Both iterators are abandoned midway, as after a ``break``.
             await anext(changes)
             await cluster.stop("n1", "n2", "n3")
             await entries.aclose()
@@ -66,7 +67,7 @@ def test_nothing_is_left_of_three_nodes_and_nothing_of_the_process_is_changed(tm
 
     with asyncio.Runner() as runner:
         runner.run(live())
-    assert of_the_process() == before
+    assert process_settings() == before
     eventually(lambda: set(threading.enumerate()) <= threads, within_s=10, what="the end of every thread")
     if descriptors:
         assert set(os.listdir("/proc/self/fd")) <= descriptors
@@ -78,8 +79,8 @@ def loaded(program: str) -> set[str]:
     return set(done.stdout.split())
 
 
-def test_the_front_door_loads_no_command_line_and_no_library_of_a_resource() -> None:
-    """structlog loads rich by itself where that is installed; nothing of ours does."""
+def test_public_api_imports_no_cli_or_resource_library() -> None:
+    """structlog imports rich by itself if it is installed, so rich is allowed."""
     modules = loaded("from fencepost import *")
     assert "fencepost.runtime.embedding.node" in modules
     unwanted = {"click", "uvloop", "asyncpg", "redis", "starlette", "uvicorn", "fastapi", "prometheus_client"}
@@ -88,7 +89,7 @@ def test_the_front_door_loads_no_command_line_and_no_library_of_a_resource() -> 
     assert ("rich" in modules) <= ("rich" in loaded("import structlog"))
 
 
-def test_the_names_alone_load_nothing() -> None:
+def test_package_import_is_lazy() -> None:
     bare = loaded("pass")
     assert {name for name in loaded("import fencepost; dir(fencepost)") - bare if name.startswith("fencepost")} == {
         "fencepost"

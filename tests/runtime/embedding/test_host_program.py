@@ -73,7 +73,7 @@ async def test_a_leader_that_loses_its_quorum_cancels_its_async_handlers(tmp_pat
         assert await asyncio.to_thread(cancelled.wait, 20)
 
 
-async def test_an_oversized_proposal_leaves_its_neighbours_unharmed(tmp_path):
+async def test_oversized_proposal_fails_alone(tmp_path):
     async with counting(tmp_path) as cluster:
         proposals = [cluster.nodes["n1"].propose(Add(name, 1)) for name in ("a", "x" * (64 << 20), "a")]
         first, large, last = await asyncio.gather(*proposals, return_exceptions=True)

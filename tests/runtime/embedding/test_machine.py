@@ -1,4 +1,4 @@
-"""An embedder's machine behind its entries: recognised, applied, remembered, forgotten, saved."""
+"""The adapter around an application's state machine: deduplication, expiry of ids, snapshots and codecs."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def say(machine: EmbeddedMachine[Any, Any], index: int, data: bytes, time_ns: in
     return decode_result(machine.apply(entry(index, data, time_ns)))
 
 
-def test_a_command_under_one_id_is_applied_once_and_gives_its_first_result() -> None:
+def test_repeated_id_returns_first_result() -> None:
     counters = Counters()
     machine = embedded(counters)
     first = say(machine, 1, proposal("a", 5, "x"))
@@ -65,7 +65,7 @@ def test_a_command_under_one_id_is_applied_once_and_gives_its_first_result() -> 
     assert counters.applied == [1, 2]
 
 
-def test_without_an_id_nothing_is_recognised() -> None:
+def test_proposal_without_id_is_not_deduplicated() -> None:
     counters = Counters()
     machine = embedded(counters)
     say(machine, 1, proposal("a"))
@@ -83,7 +83,7 @@ def test_without_an_id_nothing_is_recognised() -> None:
         (Retention(ids=1, result_bytes=1, seconds=1), ["9"]),
     ],
 )
-def test_ids_are_forgotten_by_number_by_size_and_by_time(retention: Retention, left: list[str]) -> None:
+def test_ids_expire_by_count_size_and_age(retention: Retention, left: list[str]) -> None:
     machine = embedded()
     for number in range(1, 10):
         say(machine, number, proposal("a", 1, str(number), retention))
@@ -91,7 +91,7 @@ def test_ids_are_forgotten_by_number_by_size_and_by_time(retention: Retention, l
     assert machine.ids.forgotten_ns == (int(left[0]) - 1) * S
 
 
-def test_what_goes_with_the_proposal_decides_and_not_the_node() -> None:
+def test_retention_limits_come_from_the_proposal() -> None:
     machine = embedded()
     for number in range(1, 5):
         say(machine, number, proposal("a", 1, str(number)))
@@ -103,7 +103,7 @@ def seven(milliseconds: int) -> str:
     return str(uuid.UUID(int=milliseconds << 80 | 7 << 76 | 2 << 62 | 1))
 
 
-def test_an_id_that_tells_its_time_is_refused_once_it_may_have_been_forgotten() -> None:
+def test_expired_uuid7_is_refused() -> None:
     counters = Counters()
     machine = embedded(counters)
     one = Retention(ids=1)
@@ -112,14 +112,14 @@ def test_an_id_that_tells_its_time_is_refused_once_it_may_have_been_forgotten() 
     expired = say(machine, 3, proposal("a", 1, seven(1000), one))
     assert expired.status == Status.EXPIRED
     assert counters.values == {"a": 2}
-    # Others cannot be told from new ones, and one that is newer than all that was forgotten is new.
+    # An id without a timestamp counts as new, and so does one that is newer than every expired id.
     assert say(machine, 4, proposal("a", 1, "order-1", one)).status == Status.APPLIED
     assert say(machine, 5, proposal("a", 1, seven(9000), one)).status == Status.APPLIED
     fourth = str(uuid.UUID(int=1000 << 80 | 4 << 76 | 2 << 62 | 1))
     assert say(machine, 6, proposal("a", 1, fourth, one)).status == Status.APPLIED
 
 
-def test_an_id_of_a_clock_that_is_ahead_is_refused_once_it_was_forgotten_and_holds_up_nobody_for_long() -> None:
+def test_expired_id_from_fast_clock_blocks_new_ids_only_briefly() -> None:
     counters = Counters()
     machine = embedded(counters)
     one = Retention(ids=1)
@@ -145,7 +145,7 @@ NO_ENVELOPES = [
 
 
 @pytest.mark.parametrize("junk", NO_ENVELOPES)
-def test_junk_is_refused_before_the_log_and_ignored_in_it(junk: bytes) -> None:
+def test_invalid_proposal_is_refused_and_ignored_if_logged(junk: bytes) -> None:
     counters = Counters()
     machine = embedded(counters)
     with pytest.raises(CommandInvalid):
@@ -155,7 +155,7 @@ def test_junk_is_refused_before_the_log_and_ignored_in_it(junk: bytes) -> None:
 
 
 @given(st.binary(max_size=3), st.integers(0, 60), st.integers(0, 3))
-def test_whatever_passes_the_check_can_be_applied(noise: bytes, at: int, replaced: int) -> None:
+def test_accepted_proposal_can_be_applied(noise: bytes, at: int, replaced: int) -> None:
     machine, valid = embedded(), proposal("a", 1, "x")
     data = valid[:at] + noise + valid[at + replaced :]
     try:
@@ -165,7 +165,7 @@ def test_whatever_passes_the_check_can_be_applied(noise: bytes, at: int, replace
     assert say(machine, 1, data).status == Status.APPLIED
 
 
-def test_applied_entries_are_told_from_others_after_a_restore() -> None:
+def test_was_applied_works_after_restore() -> None:
     machine, three = embedded(), Retention(ids=3)
     entries = [proposal("a", 1, id, three) for id in ("p", "p", "q", "q", "r", "s", "r")] + [proposal("a")]
     for index, data in enumerate(entries, 1):
@@ -181,7 +181,7 @@ def test_applied_entries_are_told_from_others_after_a_restore() -> None:
     assert told() == [None, None, True, False, True, True, False, True]
 
 
-def test_what_the_machine_or_its_codec_raises_stops_the_node_and_says_where() -> None:
+def test_machine_or_codec_error_names_the_entry() -> None:
     machine = embedded()
     with pytest.raises(RuntimeError, match="cannot take it") as raised:
         machine.apply(entry(7, proposal("poison", 1, "x")))
@@ -192,7 +192,7 @@ def test_what_the_machine_or_its_codec_raises_stops_the_node_and_says_where() ->
 
 
 class Odd(Counters):
-    """Gives back what cannot be given out."""
+    """Returns results that cannot be sent to the caller."""
 
     def apply(self, index: int, term: int, command: Add) -> Any:
         super().apply(index, term, command)
@@ -200,7 +200,7 @@ class Odd(Counters):
 
 
 @pytest.mark.parametrize(("name", "why"), [("object", "encoded"), ("long", "bytes")])
-def test_a_result_that_cannot_be_given_out_does_not_undo_the_command(name: str, why: str) -> None:
+def test_unencodable_result_does_not_undo_command(name: str, why: str) -> None:
     odd = Odd()
     machine = embedded(odd)
     first, again = (say(machine, index, proposal(name, 1, "x")) for index in (1, 2))
@@ -213,10 +213,10 @@ def test_a_result_that_cannot_be_given_out_does_not_undo_the_command(name: str, 
 # -- snapshots --------------------------------------------------------------------------------------
 
 
-def test_a_snapshot_is_of_one_moment_and_carries_the_ids() -> None:
+def test_snapshot_is_consistent_and_includes_ids() -> None:
     counters = Counters()
     machine = embedded(counters)
-    for number in range(1, 2501):  # More than two parts of ids.
+    for number in range(1, 2501):  # Enough ids for more than two snapshot chunks.
         say(machine, number, proposal("a", 1, f"id-{number}"))
     captured = machine.snapshot()
     say(machine, 2501, proposal("a", 1, "later"))
@@ -231,7 +231,7 @@ def test_a_snapshot_is_of_one_moment_and_carries_the_ids() -> None:
     assert say(restored, 2501, proposal("a", 1, "id-1")).replayed
     assert say(restored, 2502, proposal("a", 2, "id-2")).status == Status.REUSED
     assert restored.applied == 2500
-    # The same from here on: nodes compare this.
+    # A restored machine must match the original, because nodes compare their states.
     again = embedded()
     again.restore(chunks)
     say(again, 2501, proposal("a", 1, "id-1"))
@@ -245,7 +245,7 @@ class Lazy(Counters):
         yield json.dumps(self.values).encode()
 
 
-def test_a_generator_function_is_drawn_before_the_state_changes() -> None:
+def test_generator_snapshot_is_consumed_immediately() -> None:
     machine = embedded(Lazy())
     say(machine, 1, proposal("a"))
     captured = machine.snapshot()
@@ -260,7 +260,7 @@ class Refusing(Counters):
         raise RuntimeError("not this one")
 
 
-def test_a_snapshot_that_cannot_be_read_leaves_everything_as_it_was() -> None:
+def test_unreadable_snapshot_leaves_state_unchanged() -> None:
     source = embedded()
     say(source, 1, proposal("a", 1, "x"))
     chunks = list(source.snapshot())
@@ -279,7 +279,7 @@ def test_a_snapshot_that_cannot_be_read_leaves_everything_as_it_was() -> None:
 
 
 class Large(Counters):
-    """Reads a snapshot before it is to be taken over."""
+    """Decodes a snapshot with ``prepare`` before it adopts it."""
 
     def prepare(self, chunks: Iterable[bytes]) -> dict[str, int]:
         return dict(json.loads(b"".join(chunks)))
@@ -292,7 +292,7 @@ class Large(Counters):
 
 
 @pytest.mark.parametrize("kind", [Counters, Large])
-def test_a_snapshot_is_read_before_it_is_taken_over(kind: type[Counters]) -> None:
+def test_snapshot_is_prepared_before_it_is_adopted(kind: type[Counters]) -> None:
     source = embedded()
     say(source, 1, proposal("a", 5, "x"))
     chunks = list(source.snapshot())
@@ -308,13 +308,13 @@ def test_a_snapshot_is_read_before_it_is_taken_over(kind: type[Counters]) -> Non
     assert prepared.ids.find("y") is not None, "to be freed elsewhere"
     prepared.discard()
     assert machine.ids.find("x") is not None
-    # This is how a node does it.
+    # A node restores a snapshot in these two steps.
     assert isinstance(machine, PreparingMachine)
     prepared.discard()
     assert prepared.state is None
 
 
-def test_a_node_that_had_no_machine_may_be_given_one_if_nothing_was_proposed() -> None:
+def test_machine_can_be_added_if_nothing_was_proposed() -> None:
     machine = embedded()
     plain = PlainLog()
     machine.restore(list(plain.snapshot()))
@@ -328,7 +328,7 @@ class Compared(Counters):
         return bytes([sum(self.values.values())])
 
 
-def test_a_machine_that_can_be_compared_is() -> None:
+def test_state_digest_includes_application_digest() -> None:
     left, right = embedded(Compared()), embedded(Compared())
     say(left, 1, proposal("a", 1))
     say(right, 1, proposal("a", 2))
@@ -361,7 +361,7 @@ def test_types_come_from_the_annotations_of_apply() -> None:
     assert commands.encode({"a": 1, "b": 2}) == commands.encode({"b": 2, "a": 1})
 
 
-def test_annotations_that_nobody_can_read_are_refused_rather_than_guessed() -> None:
+def test_unresolvable_annotations_are_refused() -> None:
     class Here:
         pass
 
@@ -373,7 +373,7 @@ def test_annotations_that_nobody_can_read_are_refused_rather_than_guessed() -> N
         codecs_of(Local())
 
 
-def test_ids_count_only_what_they_hold() -> None:
+def test_restored_results_count_towards_size_limit() -> None:
     ids = Ids([Remembered("a", b"", 1, 1, 1, 0, b"xx", ""), Remembered("b", b"", 2, 1, 2, 0, b"x", "")])
     ids.remember(Remembered("c", b"", 3, 1, 3, 0, b"", ""), Retention(result_bytes=1))
     assert [record.operation_id for record in ids.records()] == ["b", "c"]

@@ -61,7 +61,7 @@ def test_node_that_was_down_learns_of_its_removal(learner):
             await cluster.nodes["n3"].read(lambda: None)
             await cluster.stop("n3")
             await cluster.nodes["n1"].remove_member("n3")
-            await asyncio.sleep(5)  # Virtual time, in which the leader gives up telling it.
+            await asyncio.sleep(5)  # This is virtual time, during which the leader gives up notifying n3.
             await cluster.start("n3")
             await cluster.nodes["n3"].stopped()
             assert cluster.nodes["n3"].status.removed

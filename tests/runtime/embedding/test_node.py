@@ -1,4 +1,4 @@
-"""Embedded nodes in this process: proposals, reads, what is told, failing, closing."""
+"""Embedded nodes in this process: proposals, reads, subscriptions, failures and closing."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from .support import Add, Counters, counting
 THREE = ("n1", "n2", "n3")
 
 
-async def test_once_per_id_on_whatever_node_over_a_change_of_leader_a_restart_and_a_snapshot(tmp_path: Path) -> None:
+async def test_id_is_applied_once_across_failover_restart_and_snapshot(tmp_path: Path) -> None:
     async with counting(tmp_path, 3, snapshot_entries=20, retained_entries=5) as cluster:
         leader, follower = await cluster.leader(), await cluster.follower()
         first = await cluster.nodes[leader].propose(Add("a", 5), id="x")
@@ -47,12 +47,12 @@ async def test_once_per_id_on_whatever_node_over_a_change_of_leader_a_restart_an
         with pytest.raises(OperationIdReused, match=f"at index {first.index}"):
             await cluster.nodes[follower].propose(Add("a", 6), id="x")
 
-        # Its leader goes away without a word.
+        # The leader stops without handing over.
         await cluster.stop(leader, hand_over=False)
         after = await cluster.nodes[follower].propose(Add("a", 5), id="x")
         assert (after.result, after.index, after.replayed) == (5, first.index, True)
 
-        # What it has missed comes to it as a snapshot, ids and all, and then it leads itself.
+        # The old leader catches up from a snapshot, which includes the ids, and then leads again.
         missed = await cluster.nodes[follower].propose(Add("a", 7), id="y")
         for _ in range(60):
             await cluster.nodes[follower].propose(Add("b", 1))
@@ -64,7 +64,7 @@ async def test_once_per_id_on_whatever_node_over_a_change_of_leader_a_restart_an
         late = await node.propose(Add("a", 7), id="y")
         assert (late.result, late.index, late.replayed) == (12, missed.index, True)
 
-        # And all of them from the disk.
+        # All nodes restart from their disks.
         await cluster.stop(*THREE)
         await cluster.start(*THREE)
         with pytest.raises(OperationIdReused):
@@ -74,7 +74,7 @@ async def test_once_per_id_on_whatever_node_over_a_change_of_leader_a_restart_an
 
 
 class Plain:
-    """Says nothing of its types."""
+    """A state machine without type annotations."""
 
     def __init__(self) -> None:
         self.commands: list[Any] = []
@@ -90,7 +90,7 @@ class Plain:
 
 
 class Json:
-    """A codec of the embedder's."""
+    """A custom codec."""
 
     def encode(self, value: Any) -> bytes:
         return json.dumps(value).encode()
@@ -99,7 +99,7 @@ class Json:
         return json.loads(data)
 
 
-async def test_codecs_and_the_lease_are_the_embedders_choice(tmp_path: Path) -> None:
+async def test_custom_codecs_and_lease_reads(tmp_path: Path) -> None:
     settings = counting(tmp_path).settings_of("n1")
     plain = Plain()
     async with Node(settings, plain, commands=Json(), results=Json(), lease_reads=True) as node:
@@ -114,7 +114,7 @@ async def test_codecs_and_the_lease_are_the_embedders_choice(tmp_path: Path) -> 
         assert node._started.server.loop.raft.options.lease_reads
 
 
-async def test_what_is_forgotten_is_not_taken_for_new_where_the_id_tells(tmp_path: Path) -> None:
+async def test_expired_uuid7_is_not_applied_again(tmp_path: Path) -> None:
     async with counting(tmp_path, retention=Retention(ids=1, seconds=2**62)) as cluster:
         node = cluster.nodes[await cluster.leader()]
         old = "0190a000-0000-7000-8000-000000000001"
@@ -125,7 +125,7 @@ async def test_what_is_forgotten_is_not_taken_for_new_where_the_id_tells(tmp_pat
         assert cluster.machines["n1"].values == {"a": 2}
 
 
-async def test_what_does_not_fit_is_never_sent(tmp_path: Path) -> None:
+async def test_invalid_command_is_not_sent(tmp_path: Path) -> None:
     async with counting(tmp_path) as cluster:
         node = cluster.nodes[await cluster.leader()]
         before = node.status.commit_index
@@ -145,7 +145,7 @@ async def test_reads(tmp_path: Path) -> None:
         leader, follower = await cluster.leader(), await cluster.follower()
         for number in range(20):
             await cluster.nodes[leader].propose(Add("a", 1))
-            # What is applied is seen on the other nodes at once.
+            # A linearizable read on any node sees the write at once.
             for name in THREE:
                 value = partial(cluster.machines[name].values.get, "a")
                 assert await cluster.nodes[name].read(value) == number + 1
@@ -159,13 +159,13 @@ async def test_reads(tmp_path: Path) -> None:
         with pytest.raises(ConfigurationError, match="fresh"):
             await cluster.nodes[follower].read(lambda: 1, consistency="fresh")
 
-        # Whoever follows a leader and has what that has committed knows how old his state may be.
+        # A follower that has caught up with its leader knows the maximum age of its state.
         async def knows_its_age() -> bool:
             return cluster.nodes[follower].status.age_s is not None
 
         await eventually_async(knows_its_age, within_s=20, what="how old the state may be")
 
-        # Alone it can confirm nothing, and says so; what it has it gives only if that is asked for.
+        # Without a quorum, linearizable reads fail. Only an explicitly stale read succeeds.
         await cluster.stop(*[name for name in THREE if name != follower], hand_over=False)
         with pytest.raises(NoLeader, match="no quorum"):
             await cluster.nodes[follower].read(lambda: 1, timeout=0.3)
@@ -181,7 +181,7 @@ async def test_reads(tmp_path: Path) -> None:
             await cluster.nodes[follower].propose(Add("a", 1), timeout=0.5)
 
 
-async def test_entries_are_followed_from_the_disk_and_as_they_come(tmp_path: Path) -> None:
+async def test_entries_yields_stored_and_new_entries(tmp_path: Path) -> None:
     async with counting(tmp_path, 3) as cluster:
         leader, follower = await cluster.leader(), await cluster.follower()
         for number in range(3):
@@ -201,7 +201,7 @@ async def test_entries_are_followed_from_the_disk_and_as_they_come(tmp_path: Pat
             assert (await anext(entries)).command == Add("b", 1)
 
 
-async def test_entries_that_were_given_up_are_not_passed_over(tmp_path: Path) -> None:
+async def test_entries_raises_for_compacted_entries(tmp_path: Path) -> None:
     async with counting(tmp_path, snapshot_entries=10, retained_entries=0, segment_bytes=1 << 16) as cluster:
         node = cluster.nodes[await cluster.leader()]
         for _ in range(3):
@@ -221,24 +221,24 @@ async def test_entries_that_were_given_up_are_not_passed_over(tmp_path: Path) ->
         assert "were compacted" in error.message
 
 
-def knows_everything(node: Node[Add, int]) -> bool:
-    """It has applied an entry of its own term, and so all that was committed before."""
+def has_applied_own_term(node: Node[Add, int]) -> bool:
+    """Whether the node has applied an entry of its own term, and therefore all earlier committed entries."""
     loop = node._started.server.loop
     return loop.applier.last_applied >= loop.term_start_index() > 0
 
 
-async def test_a_new_leader_is_told_of_when_it_knows_everything(tmp_path: Path) -> None:
+async def test_new_leader_is_reported_after_applying_its_log(tmp_path: Path) -> None:
     async with counting(tmp_path) as cluster:
         assert (await cluster.nodes["n1"].led()).leads
-        assert knows_everything(cluster.nodes["n1"])
+        assert has_applied_own_term(cluster.nodes["n1"])
 
 
-async def test_leadership_is_told_once_it_can_be_acted_on(tmp_path: Path) -> None:
+async def test_leadership_is_reported_once_usable(tmp_path: Path) -> None:
     async with counting(tmp_path, 3) as cluster:
         leader, follower = await cluster.leader(), await cluster.follower()
         led = await cluster.nodes[leader].led()
         assert led.leads
-        assert knows_everything(cluster.nodes[leader])
+        assert has_applied_own_term(cluster.nodes[leader])
         assert led.holds()
         assert led.token is not None
         assert (led.token.incarnation, led.token.term) == (1, led.term)
@@ -247,7 +247,7 @@ async def test_leadership_is_told_once_it_can_be_acted_on(tmp_path: Path) -> Non
         async def follow() -> None:
             async for leadership in cluster.nodes[follower].leadership():
                 heard.append(leadership)
-                assert not leadership.leads or knows_everything(cluster.nodes[follower])
+                assert not leadership.leads or has_applied_own_term(cluster.nodes[follower])
 
         following = asyncio.create_task(follow())
         await cluster.transfer_leadership(follower)
@@ -260,18 +260,18 @@ async def test_leadership_is_told_once_it_can_be_acted_on(tmp_path: Path) -> Non
         assert new.leader == follower
         assert not led.holds(), "a leadership that has ended never holds again"
         await cluster.stop(follower)
-        await following  # It ends with the node.
+        await following  # The iterator ends when the node stops.
         assert not new.holds()
         assert not heard[-1].leads
 
 
-async def test_a_command_that_cannot_be_applied_stops_the_node_and_says_so_everywhere(tmp_path: Path) -> None:
+async def test_apply_error_stops_node_and_fails_all_calls(tmp_path: Path) -> None:
     cluster = counting(tmp_path)
     await cluster.start()
     node = cluster.nodes[await cluster.leader()]
     stopped = asyncio.create_task(node.stopped())
     with pytest.raises(OutcomeUnknown):
-        async with asyncio.timeout(20):  # At once, and not when its own time is over.
+        async with asyncio.timeout(20):  # The proposal must fail at once, not after its own timeout.
             await node.propose(Add("poison", 1), id="p", timeout=600)
     with pytest.raises(FencepostError, match="cannot take it") as told:
         await stopped
@@ -298,10 +298,10 @@ async def test_a_command_that_cannot_be_applied_stops_the_node_and_says_so_every
         assert (await node.propose(Add("poison", 1), id="p")).replayed
 
 
-# -- giving up, and closing in the middle -----------------------------------------------------------
+# -- cancellation and closing -----------------------------------------------------------------------
 
 
-async def test_whoever_is_cancelled_leaves_nothing_behind(tmp_path: Path) -> None:
+async def test_cancelled_proposals_leak_nothing(tmp_path: Path) -> None:
     async with counting(tmp_path, 3) as cluster:
         for name in (await cluster.leader(), await cluster.follower()):
             node = cluster.nodes[name]
@@ -311,7 +311,7 @@ async def test_whoever_is_cancelled_leaves_nothing_behind(tmp_path: Path) -> Non
                 task.cancel()
             answers = await asyncio.gather(*tasks, return_exceptions=True)
             assert all(isinstance(each, asyncio.CancelledError) for each in answers[::2])
-            # Given up is not called back: under the same id it is asked what became of it.
+            # Cancelling does not undo a proposal. Repeating it with the same id returns its outcome.
             for number in range(20):
                 await node.propose(Add("a", 1), id=f"{name}-{number}")
             reading = asyncio.create_task(node.read(lambda: 1))
@@ -324,7 +324,7 @@ async def test_whoever_is_cancelled_leaves_nothing_behind(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("hand_over", [True, pytest.param(False, marks=pytest.mark.endure)])
-async def test_closing_in_the_middle_ends_everything_with_the_truth(tmp_path: Path, hand_over: bool) -> None:
+async def test_close_fails_pending_calls_with_correct_outcome(tmp_path: Path, hand_over: bool) -> None:
     async with counting(tmp_path, 3) as cluster:
         leader = await cluster.leader()
         node = cluster.nodes[leader]
@@ -338,7 +338,7 @@ async def test_closing_in_the_middle_ends_everything_with_the_truth(tmp_path: Pa
             assert not isinstance(answer, BaseException) or isinstance(answer, FencepostError), repr(answer)
         with pytest.raises(FencepostError, match="closed"):
             await node.propose(Add("a", 1))
-        await node.close()  # Again: nothing.
+        await node.close()  # Closing twice is harmless.
 
         survivor = await cluster.leader()
         applied = set(await cluster.nodes[survivor].read(lambda: list(cluster.machines[survivor].applied)))
@@ -351,7 +351,7 @@ async def test_closing_in_the_middle_ends_everything_with_the_truth(tmp_path: Pa
         assert await cluster.nodes[survivor].read(lambda: cluster.machines[survivor].values) == {"a": 200}
 
 
-async def test_what_stands_in_the_log_when_a_node_is_closed_is_unknown(tmp_path: Path) -> None:
+async def test_uncommitted_proposal_is_unknown_after_close(tmp_path: Path) -> None:
     async with counting(tmp_path, 3) as cluster:
         leader = await cluster.leader()
         node = cluster.nodes[leader]
@@ -379,7 +379,7 @@ async def test_a_body_that_raises_closes_the_node_and_keeps_its_error(tmp_path: 
     with pytest.raises(ZeroDivisionError):
         async with Node(settings, Counters()):
             raise ZeroDivisionError
-    # The folder is free again.
+    # The data directory was released.
     async with Node(settings, Counters()) as node:
         assert (await node.led()).leads
 
@@ -408,7 +408,7 @@ async def test_a_node_is_entered_once_and_needs_a_machine_for_proposals(tmp_path
             await Node(settings).__aenter__()
 
 
-def test_what_an_outbox_remembers_is_as_in_a_file_unless_it_is_said(tmp_path: Path) -> None:
+def test_outbox_retention_defaults_match_the_file(tmp_path: Path) -> None:
     settings = counting(tmp_path).settings_of("n1")
     outbox = configuration_of(settings).outbox
     assert outbox == OutboxConfiguration()

@@ -1,4 +1,4 @@
-"""Typed effects of an embedder: what goes in, where handlers run, what comes back."""
+"""Typed effects in an embedded outbox: payloads, results, and the loops that handlers run on."""
 
 from __future__ import annotations
 
@@ -114,7 +114,7 @@ async def test_types_make_the_round_trip(tmp_path: Path) -> None:
             with pytest.raises(ResultLost, match="succeeded"):
                 await (await outbox.submit(effects["odd"], odd)).result()
 
-        # Its own policy and its own timeout: one attempt, without an answer, so nobody knows.
+        # This effect has its own policy and timeout. Its only attempt times out, so the outcome is unknown.
         before = len(seen)
         with pytest.raises(OutcomeUnknown, match="in doubt"):
             await (await outbox.submit(effects["once"], "x")).result()
@@ -133,16 +133,14 @@ async def test_types_make_the_round_trip(tmp_path: Path) -> None:
         ("nothing", None, "it is a NoneType"),
     ],
 )
-async def test_a_payload_that_does_not_fit_is_refused_before_anything_is_sent(
-    effect: str, payload: Any, why: str
-) -> None:
+async def test_invalid_payload_is_refused_before_sending(effect: str, payload: Any, why: str) -> None:
     _, effects = everything([])
     with pytest.raises(CommandInvalid, match=f"payload of effect '{effect}' does not fit") as refused:
         effects[effect].encode(payload)
     assert why in refused.value.message
 
 
-def test_a_payload_may_be_of_a_type_that_only_the_caller_knows() -> None:
+def test_payload_type_may_be_a_local_class() -> None:
     @dataclass
     class Local:
         name: str
@@ -172,7 +170,7 @@ def test_equal_payloads_are_equal_bytes() -> None:
     assert effects["row"].encode({"count": 1, "name": "a"}) == effects["row"].encode({"name": "a", "count": 1})
 
 
-async def test_once_over_nodes_and_leaders(tmp_path: Path) -> None:
+async def test_effect_runs_once_across_nodes_and_leaders(tmp_path: Path) -> None:
     post = Post()
     effects: dict[str, Any] = {}
 
@@ -187,7 +185,7 @@ async def test_once_over_nodes_and_leaders(tmp_path: Path) -> None:
             return cluster.outboxes[name], effects[str(id(cluster.outboxes[name]))]
 
         leader, follower = await cluster.leader(), await cluster.follower()
-        # Held until its leader is gone: the successor sends it under the same key.
+        # The handler blocks until its leader has stopped. The next leader sends the mail with the same key.
         outbox, send = sender(follower)
         handle = await outbox.submit(send, Mail("held", 5), id="m")
         await handle.committed()
@@ -214,7 +212,7 @@ async def test_once_over_nodes_and_leaders(tmp_path: Path) -> None:
         assert len(post.calls) == 2
 
 
-async def test_failures_say_what_became_of_it(tmp_path: Path) -> None:
+async def test_errors_report_the_outcome(tmp_path: Path) -> None:
     post = Post()
     outbox, send = mailing(post)
     async with counting(tmp_path, outbox=lambda: outbox) as cluster:
@@ -228,7 +226,7 @@ async def test_failures_say_what_became_of_it(tmp_path: Path) -> None:
             await handle.result(timeout=0.1)
         post.gate.set()
         assert (await handle.result()).text == "held 1"
-        # What another version submitted and this one cannot read is put off and never failed for it at once.
+        # A payload that this version cannot decode may come from another version, so it is retried, not failed.
         node = cluster.nodes["n1"]._running
         await node.submissions.submit(Command("old", "mail", "send", "", b'{"to":5}'), 1, None)  # type: ignore[arg-type]
         machine = node.server.machine
@@ -246,7 +244,7 @@ def _given(outbox: Outbox) -> Outbox:
 
 @pytest.fixture
 def elsewhere() -> Iterator[asyncio.AbstractEventLoop]:
-    """A loop that runs on a thread of the embedder's."""
+    """An event loop on another thread of the host program."""
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever, name="embedders-own")
     thread.start()
@@ -256,7 +254,7 @@ def elsewhere() -> Iterator[asyncio.AbstractEventLoop]:
     loop.close()
 
 
-async def test_handlers_run_where_the_embedder_says(tmp_path: Path, elsewhere: asyncio.AbstractEventLoop) -> None:
+async def test_handlers_run_on_the_chosen_loop(tmp_path: Path, elsewhere: asyncio.AbstractEventLoop) -> None:
     here = threading.current_thread().name
     choices: list[tuple[Any, str]] = [
         ("own", "fencepost-effects"),
@@ -275,8 +273,8 @@ async def test_handlers_run_where_the_embedder_says(tmp_path: Path, elsewhere: a
         Outbox(handlers_on="thread")  # type: ignore[arg-type]
 
 
-async def test_a_handler_that_blocks_holds_up_no_node(tmp_path: Path, elsewhere: asyncio.AbstractEventLoop) -> None:
-    """It blocks its loop until the node, on its own, has done something else."""
+async def test_blocking_handler_does_not_stall_node(tmp_path: Path, elsewhere: asyncio.AbstractEventLoop) -> None:
+    """The handler blocks its loop until the node has made progress on another one."""
     for number, choice in enumerate(("own", elsewhere)):
         post = Post()
         outbox, send = mailing(post, handlers_on=choice)
@@ -341,7 +339,7 @@ async def test_a_declared_retry_overrides_the_configuration_file_for_that_effect
     assert sys.modules.pop("closed_bank").calls == ["pay"] * 4 + ["refund"] * 2
 
 
-async def test_resources_of_a_file_are_served_too(tmp_path: Path) -> None:
+async def test_outbox_submits_to_configured_resources(tmp_path: Path) -> None:
     config = (
         '[resources.ledger]\nkind = "sqlite"\npath = "l.db"\nschema = "CREATE TABLE IF NOT EXISTS e(c INTEGER)"\n'
         'effects.credit.sql = "INSERT INTO e(c) VALUES (:c)"\n'
@@ -362,7 +360,7 @@ async def test_resources_of_a_file_are_served_too(tmp_path: Path) -> None:
         await Node(file, outbox=twice).__aenter__()
 
 
-def test_what_is_defined_wrongly_is_refused_at_once() -> None:
+def test_invalid_definitions_are_refused() -> None:
     outbox = Outbox()
     with pytest.raises(ConfigurationError, match="no handler resource 'mail'"):
         outbox.effect("send", resource="mail", payload=Mail)
@@ -379,7 +377,7 @@ def test_what_is_defined_wrongly_is_refused_at_once() -> None:
         outbox.declare("other", resource="mail", payload=Mail | Sent)  # type: ignore[arg-type]
 
 
-def test_a_claim_belongs_to_a_fenced_resource_of_handlers() -> None:
+def test_claim_hook_needs_fenced_handler_resource() -> None:
     outbox = Outbox()
     outbox.handlers("keyed", guarantee="keyed")
     outbox.handlers("mail", guarantee="fenced")
@@ -393,7 +391,7 @@ def test_a_claim_belongs_to_a_fenced_resource_of_handlers() -> None:
     assert outbox._described() != before, "nodes with and without it are told apart"
 
 
-async def test_a_claim_is_told_before_the_first_effect(tmp_path: Path) -> None:
+async def test_claim_hook_runs_before_first_effect(tmp_path: Path) -> None:
     told: list[tuple[str, FencingToken, str, str]] = []
 
     outbox = Outbox()
@@ -432,7 +430,7 @@ async def test_an_outbox_belongs_to_one_node_at_a_time(tmp_path: Path) -> None:
         assert await (await outbox.submit(send, Mail("a", 1))).result() == Sent("a 1", 1)
         handle = await outbox.submit(send, Mail("b", 1))
         await cluster.stop("n1")
-        # On its way when the node was closed: it ends, and says what is known of it.
+        # A submission in flight when the node closes ends with an error that states its outcome.
         (end,) = await asyncio.gather(handle.committed(), return_exceptions=True)
         assert isinstance(end, Committed) or (isinstance(end, FencepostError) and end.outcome in ("unknown", "retry"))
     async with counting(tmp_path / "1", outbox=lambda: outbox) as cluster:
@@ -440,7 +438,7 @@ async def test_an_outbox_belongs_to_one_node_at_a_time(tmp_path: Path) -> None:
         assert (await (await outbox.submit(send, Mail("a", 2), id="again")).result()).text == "a 2"
 
 
-def test_nodes_with_other_definitions_are_told_apart() -> None:
+def test_different_definitions_have_different_digests() -> None:
     def described(payload: Any) -> Any:
         outbox = Outbox()
         outbox.handlers("mail", guarantee="keyed")

@@ -43,7 +43,7 @@ async def test_node_starts_on_a_log_that_holds_bad_entries(tmp_path):
     async with Node(settings), cluster.client() as client:  # Without a state machine, it accepts any bytes.
         await client.propose(b"fpe!")
         undecodable = await client.propose(encode_envelope(Envelope("", None, b"\x01")))
-    # It may be a command of another version of the program, so it is not dropped without being asked to.
+    # The entry may be a command of another version of the program, so it is skipped only on request.
     with pytest.raises(FencepostError) as stopped:
         async with Node(settings, Counters()) as node:
             await node.stopped()

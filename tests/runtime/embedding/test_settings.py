@@ -48,7 +48,7 @@ def test_settings_that_cannot_work_are_refused(change, message):
 @pytest.mark.parametrize(
     "change", [{}, {"retention_s": 1}, {"heartbeat_s": 0.001}, {"segment_bytes": 4096}, {"snapshot_entries": 1e12}]
 )
-def test_settings_that_a_file_refuses_but_that_run_are_warned_about(change):
+def test_unsupported_but_workable_settings_warn(change):
     with capture_logs() as logs:
         Node(dataclasses.replace(SETTINGS, **change))
     assert [line["problem"].partition(":")[0] for line in logs] == list(change)
@@ -65,7 +65,7 @@ def test_durations_may_be_timedeltas():
     )
 
 
-async def test_limits_that_mean_for_ever_work(tmp_path):
+async def test_unlimited_values_are_accepted(tmp_path):
     retention = Retention(ids=10**30, seconds=math.inf)
     async with counting(tmp_path, retention_s=1e30, retention_count=10**30, retention=retention) as cluster:
         answers = [await cluster.nodes["n1"].propose(Add("a", 1), id="x", timeout_s=math.inf) for _ in range(2)]
@@ -101,7 +101,7 @@ async def refuse(context, payload):
 async def test_a_node_runs_with_the_extreme_value_of_every_setting(end, monkeypatch, tmp_path):
     (tmp_path / "refusing.py").write_text(f"from {__name__} import refuse\n")
     monkeypatch.syspath_prepend(tmp_path)
-    # These have rules of their own, or at their minimum leave no room for this test's commands and client.
+    # These have extra rules, or their minimum is too low for this test's commands and client.
     skipped = ("heartbeat", "election_timeout", *(("retention", "statement_timeout", "timeout") if end == 0 else ()))
     sections = [name for name in SECTIONS if name not in ("cluster", "node", "raft")]
     config = "".join(f"[{name}]\n{extremes(SECTIONS[name], end, skipped)}" for name in sections)

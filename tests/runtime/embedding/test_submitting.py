@@ -1,4 +1,4 @@
-"""What is said of a proposal whose first try may have been executed, and whose second never got to anybody."""
+"""The error of a proposal whose first try may have been executed, and whose second try was refused."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from fencepost.runtime.embedding.submitting import Submissions
 
 
 class LeaderThatIsReplaced:
-    """The node's own connection: it takes what it is given, leads no more, and cannot say what became of it."""
+    """A local connection whose node accepts a proposal, loses leadership, and reports an unknown outcome."""
 
     def __init__(self, raft: Any) -> None:
         self._raft = raft
@@ -39,7 +39,7 @@ class LeaderThatIsReplaced:
 
 
 class OthersThatRefuse:
-    """The client to whoever leads."""
+    """A client whose attempts to reach the leader are refused."""
 
     def __init__(self, error: FencepostError) -> None:
         self._error = error
@@ -68,11 +68,11 @@ async def proposed(second: FencepostError) -> object:
 
 @pytest.mark.scenario("S44")
 @pytest.mark.parametrize("refusal", [ClusterMismatch, PermissionDenied, CommandInvalid, OperationIdExpired])
-def test_who_refuses_a_connection_says_nothing_of_what_was_tried_before(refusal) -> None:
+def test_refused_connection_leaves_earlier_try_unknown(refusal) -> None:
     with pytest.raises(OutcomeUnknown, match="op-1 may have been executed"):
         asyncio.run(proposed(refusal("no")))
 
 
-def test_what_is_said_of_the_operation_itself_is_its_end() -> None:
+def test_error_about_the_command_overrides_unknown_try() -> None:
     with pytest.raises(OperationIdReused):
         asyncio.run(proposed(OperationIdReused("belongs to another command")))

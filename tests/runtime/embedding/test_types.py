@@ -1,4 +1,4 @@
-"""What a type checker says of an embedder's program: nothing, and the right thing where it is wrong."""
+"""mypy accepts a correct embedding program, and finds each mistake planted in it."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 
 from tests.project.tree import ROOT
 
-PROGRAM = ROOT / "tests" / "runtime" / "embedding" / "users_file.py"
+PROGRAM = ROOT / "tests" / "runtime" / "embedding" / "embedding_program.py"
 WRONG = {
     'node.propose(Put("a", 1), id="x")': ('node.propose("a", id="x")', "arg-type"),
     'outbox.submit(send, Mail("a")': ("outbox.submit(send, Sent(1)", "misc"),
@@ -29,7 +29,7 @@ WRONG = {
 
 
 def check(tmp_path: Path, *files: Path) -> str:
-    """What mypy says with an embedder's settings: strict, and the package found where it is installed."""
+    """mypy's output in strict mode, with the package imported as an application would import it."""
     (tmp_path / "mypy.ini").write_text(
         f"[mypy]\nstrict = True\npython_version = 3.11\nmypy_path = {ROOT / 'src'}\n"
         "[mypy-fencepost.*]\nfollow_imports = silent\n[mypy-msgpack.*,google_crc32c.*,asyncpg.*]\n"
@@ -48,7 +48,7 @@ def check(tmp_path: Path, *files: Path) -> str:
 
 
 @pytest.mark.endure
-def test_the_program_is_clean_and_each_mistake_in_it_is_found(tmp_path: Path) -> None:
+def test_mypy_accepts_program_and_finds_planted_mistakes(tmp_path: Path) -> None:
     source = PROGRAM.read_text(encoding="utf-8")
     right = tmp_path / "right.py"
     right.write_text(source)

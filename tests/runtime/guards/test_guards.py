@@ -112,7 +112,7 @@ async def test_asyncio_drivers(driver, url):
 
 
 @pytest.mark.requirement(51)
-def test_sqlite_keeps_a_successor_out_until_the_commit_and_unlocks_on_refusal(file):
+def test_sqlite_blocks_successor_until_commit_and_unlocks_on_refusal(file):
     with closing(sqlite3.connect(file)) as old, closing(sqlite3.connect(file, timeout=0)) as new:
         with old:
             guard(old, token(1))
@@ -135,7 +135,7 @@ def test_only_a_valid_scope_token_is_taken(file, shown):
         guard(connection, shown)
 
 
-def test_a_process_that_leads_nothing_has_no_token(monkeypatch):
+def test_environment_token_is_missing_without_a_scope(monkeypatch):
     monkeypatch.delenv("FENCEPOST_FENCING_TOKEN", raising=False)
     with pytest.raises(TokenMissing, match="FENCEPOST_FENCING_TOKEN"):
         environment_token()
@@ -143,7 +143,7 @@ def test_a_process_that_leads_nothing_has_no_token(monkeypatch):
 
 @pytest.mark.requirement(52)
 @pytest.mark.parametrize("kind", ["lite", pytest.param("pg", marks=endure)])
-def test_a_scope_neither_moves_nor_passes_the_fence_of_a_resource(kind, request):
+def test_scope_fence_is_independent_of_resource_fence(kind, request):
     db = request.getfixturevalue(kind)
     driver, place = (
         (with_sqlite3, db.subject.path) if kind == "lite" else (with_psycopg, request.getfixturevalue("url"))
@@ -173,7 +173,7 @@ def until_waiting(postgres, count):
 
 @pytest.mark.requirement(51)
 @endure
-def test_postgres_runs_one_holders_transactions_together_and_its_successor_next(url, postgres):
+def test_postgres_successor_waits_for_concurrent_holder_transactions(url, postgres):
     commit(url, token(1))
     with ThreadPoolExecutor() as threads, psycopg.connect(url) as old:
         guard(old, token(1))

@@ -38,7 +38,7 @@ async def reaches(http, key, state):
     await eventually_async(look, within_s=30, what=state)
 
 
-async def test_a_key_is_executed_once_whichever_way_it_is_sent(http):
+async def test_key_in_header_or_body_is_executed_once(http):
     first = await submit(http, '"a"', wait="done")
     assert (first.status_code, first.json()["state"], first.json()["replayed"]) == (200, "succeeded", False)
     for again in (await submit(http, "a"), await http.post("/v1/commands", json={**CREDIT, "id": "a"})):
@@ -172,7 +172,7 @@ async def test_dead_letters_are_redriven_resolved_and_discarded(http):
     assert problem(await http.post("/v1/commands/c/cancel")) == (409, "WRONG_STATE")
 
 
-async def test_invalid_requests_are_problems_and_commit_nothing(http):
+async def test_invalid_requests_return_problems_and_commit_nothing(http):
     tails = ('"paylod": 1', '"payload": NaN', '"payload": 1e999', '"payload": {"a": 1, "a": 2}', '"lane": "\\n"')
     tails += ('"payload": "\\ud800"', '"\\ud800": 1', '"id": "other"', '"deadline": "2030-01-01T00:00:00"')
     tails += ('"payload": {"a": 1, "a": "\\u003a"}', '"effect": "again"')
@@ -240,7 +240,7 @@ async def test_events_resume_after_any_id(http):
     assert (await http.get("/v1/events", headers={"Accept": "application/json"})).json()["activations"]
 
 
-async def test_a_foreign_page_can_neither_call_nor_read(http):
+async def test_cross_origin_requests_are_refused(http):
     foreign = [{"Origin": each} for each in ("http://foreign.test", "null", "http://127.0.0.1:1")]
     foreign += [{"Host": each, "Origin": f"http://{each}"} for each in ("foreign.test", "127.0.0.1.foreign.test:1")]
     for headers in (*foreign, {"Sec-Fetch-Site": "cross-site"}):
@@ -291,7 +291,7 @@ async def test_revocation_ends_a_waiting_submission(http):
         assert "revoked" in waiting.result().text
 
 
-async def test_a_repeated_head_skips_the_application_and_gets_the_same_responses(http):
+async def test_prepared_requests_get_the_same_responses(http):
     token = await http.cluster.token("shop", "submit:ledger")
     application, reached = http.node.http_port.app, []
     http.node.http_port.app = lambda *arguments: reached.append(1) or application(*arguments)

@@ -172,7 +172,7 @@ def flood_requests(token):
     }
 
 
-async def test_a_flood_costs_no_election(cluster):
+async def test_request_flood_causes_no_election(cluster):
     leader, _ = await cluster.roles()
     context, answered = ssl.create_default_context(cafile=cluster.credentials.ca), Counter()
     term, requests = (await cluster.ready())["term"], flood_requests(cluster.admin_token)

@@ -1,4 +1,4 @@
-"""What a proxy passes on and what it answers, in this process: headers, paths, lengths, and a fence file that fails."""
+"""What the proxy forwards and answers: headers, paths, lengths, and a fence file that fails."""
 
 from __future__ import annotations
 
@@ -77,13 +77,13 @@ async def between(tmp_path: Path, http_api: HttpApi) -> AsyncIterator[Between]:
 
 
 async def test_headers_pass_byte_by_byte_in_both_directions(between: Between) -> None:
-    """Bytes that are no ASCII must neither leave an operation in doubt that never was sent, nor an answer unheard."""
+    """Non-ASCII bytes in headers must not put an unsent request in doubt, or lose a response."""
     euro = "€".encode()
     answer = {"do": 400, "cents": 1, "headers": {"X-Name": euro.decode("latin-1"), "Content-Encoding": "gzip"}}
     given = {**SHOWN, "Idempotency-Key": "a"}
     headers = [(name.encode(), value.encode()) for name, value in given.items()] + [(b"X-Name", b"\xe9t\xe9")]
     asked = httpx.Request("POST", f"http://{between.server.address}/credits", json=answer, headers=headers)
-    # Not decoded here either: it says gzip and is none.
+    # Read the raw body: it is labelled gzip but is not compressed.
     for replayed in (False, True):
         response = await between.client.send(asked, stream=True)
         body = b"".join([part async for part in response.aiter_raw()])
@@ -94,7 +94,7 @@ async def test_headers_pass_byte_by_byte_in_both_directions(between: Between) ->
     assert between.heard()["x-name"] == "été"
 
 
-async def test_what_is_named_in_connection_stays_behind_except_what_makes_the_request(between: Between) -> None:
+async def test_connection_header_drops_only_optional_headers(between: Between) -> None:
     named = [("Connection", "X-Hop, keep-alive"), ("Connection", "X-Other, Idempotency-Key, X-Fencepost-Token")]
     others = [("X-Hop", "1"), ("X-Other", "2"), ("X-End", "3"), ("Keep-Alive", "timeout=5"), ("TE", "trailers")]
     assert (await between.ask("a", {"cents": 1}, [*named, *others])).status_code == 201
@@ -104,7 +104,7 @@ async def test_what_is_named_in_connection_stays_behind_except_what_makes_the_re
 
 
 @pytest.mark.parametrize("path", ["/v1/%2e%2e/admin", "/v1/%2E/"])
-async def test_no_path_leads_out_of_the_one_that_others_are_added_to(between: Between, path: str) -> None:
+async def test_path_cannot_escape_upstream_prefix(between: Between, path: str) -> None:
     asked = httpx.Request("POST", f"http://{between.server.address}/", headers={**SHOWN, "Idempotency-Key": "a"})
     asked.url = asked.url.copy_with(raw_path=path.encode())
     response = await between.client.send(asked)
@@ -112,19 +112,19 @@ async def test_no_path_leads_out_of_the_one_that_others_are_added_to(between: Be
     assert between.api.rows("requests") == []
 
 
-async def test_an_answer_to_head_claims_no_length_that_nobody_knows(between: Between) -> None:
+async def test_head_response_has_no_invented_length(between: Between) -> None:
     response = await between.client.head(f"http://{between.server.address}/operations/a")
     assert "content-length" not in response.headers
 
 
-async def test_a_fence_file_that_fails_is_told_by_the_proxy_and_nothing_is_sent(between: Between) -> None:
+async def test_fence_file_failure_is_reported_and_nothing_is_sent(between: Between) -> None:
     between.marks._connection.execute("DROP TABLE proxy_operations")
     response = await between.ask("a", {"cents": 1})
     assert (response.status_code, response.headers["x-fencepost-proxy"]) == (503, "RESOURCE_UNAVAILABLE")
     assert between.api.rows("requests") == []
 
 
-async def test_a_stale_leader_is_refused_even_where_that_cannot_be_counted(between: Between) -> None:
+async def test_stale_leader_is_refused_even_if_counting_fails(between: Between) -> None:
     claim = {**SHOWN, "X-Fencepost-Token": "1.2"}
     address = f"http://{between.server.address}/.fencepost/claim"
     assert (await between.client.post(address, headers=claim)).status_code == 200
@@ -134,14 +134,14 @@ async def test_a_stale_leader_is_refused_even_where_that_cannot_be_counted(betwe
 
 
 @pytest.mark.parametrize("place", ["nowhere", "folder"])
-def test_a_fence_that_cannot_be_opened_is_a_sentence(tmp_path: Path, place: str) -> None:
+def test_unopenable_fence_file_gives_clear_error(tmp_path: Path, place: str) -> None:
     (tmp_path / "folder" / "fence.db").mkdir(parents=True)
     with pytest.raises(ConfigurationError, match=r"fence\.db cannot be"):
         store_in(tmp_path / place)
 
 
-def test_to_tell_the_status_no_answer_is_read(tmp_path: Path) -> None:
-    """Anybody may ask for it, and all requests wait for the thread that reads it."""
+def test_status_does_not_scan_stored_responses(tmp_path: Path) -> None:
+    """Anyone may request the status, and computing it blocks the thread that all requests need."""
     steps: list[int] = []
 
     def told(store: ProxyStore) -> Any:
@@ -171,7 +171,7 @@ def test_to_tell_the_status_no_answer_is_read(tmp_path: Path) -> None:
     store.run_batch(works[10:])
     assert told(store) == {"marked": 2, "answered": 998, "doubt": 0}
     assert steps[1] <= steps[0] + 2
-    # Those of a file that is older are counted once.
+    # A file from before the counter existed has its responses counted once, when it is opened.
     store._connection.execute("DROP TABLE proxy_answers")
     store.close()
     store = store_in(tmp_path)
@@ -186,7 +186,7 @@ def test_to_tell_the_status_no_answer_is_read(tmp_path: Path) -> None:
 
 
 async def dots(between: Between) -> None:
-    await test_no_path_leads_out_of_the_one_that_others_are_added_to(between, "/v1/%2e%2e/admin")
+    await test_path_cannot_escape_upstream_prefix(between, "/v1/%2e%2e/admin")
 
 
 @pytest.mark.endure
@@ -200,18 +200,18 @@ async def dots(between: Between) -> None:
          "dropped = _DROPPED_FROM_ANSWERS | named | {'content-encoding'}",
          test_headers_pass_byte_by_byte_in_both_directions),
         (FencedProxy._send, '",".join(lines)', "lines[0]",
-         test_what_is_named_in_connection_stays_behind_except_what_makes_the_request),
+         test_connection_header_drops_only_optional_headers),
         (FencedProxy._send, " - _KEPT", "",
-         test_what_is_named_in_connection_stays_behind_except_what_makes_the_request),
+         test_connection_header_drops_only_optional_headers),
         (FencedProxy._send, ' or name.startswith("x-fencepost-")', "",
-         test_what_is_named_in_connection_stays_behind_except_what_makes_the_request),
+         test_connection_header_drops_only_optional_headers),
         (FencedProxy.__call__, 'if not {".", ".."}', 'if 0 and not {".", ".."}', dots),
         (FencedProxy.__call__, "except sqlite3.Error as error:", "except ZeroDivisionError as error:",
-         test_a_fence_file_that_fails_is_told_by_the_proxy_and_nothing_is_sent),
+         test_fence_file_failure_is_reported_and_nothing_is_sent),
         (FencedProxy.__call__, "contextlib.suppress(sqlite3.Error)", "contextlib.suppress(ZeroDivisionError)",
-         test_a_stale_leader_is_refused_even_where_that_cannot_be_counted),
+         test_stale_leader_is_refused_even_if_counting_fails),
         (HttpAnswer.raw_headers, 'method != "HEAD"', "True",
-         test_an_answer_to_head_claims_no_length_that_nobody_knows),
+         test_head_response_has_no_invented_length),
     ],
 )  # fmt: skip
 async def test_a_planted_fault_is_seen(
@@ -233,10 +233,10 @@ def test_a_planted_fault_in_the_counts_is_seen(
     tmp_path: Path, function: Callable[..., Any], line: str, fault: str
 ) -> None:
     with planted(function, line, fault), pytest.raises((Exception, pytest.fail.Exception)):
-        test_to_tell_the_status_no_answer_is_read(tmp_path)
+        test_status_does_not_scan_stored_responses(tmp_path)
 
 
-async def test_neither_a_rate_limit_nor_its_cookie_is_kept(between):
+async def test_rate_limit_response_and_its_cookie_are_not_stored(between):
     order = {"do": 403, "headers": {"Retry-After": "1", "Set-Cookie": "session=1; Path=/"}}
     for _ in range(2):
         assert (await between.ask("a", order)).status_code == 403

@@ -65,7 +65,7 @@ async def test_a_command_commits_with_its_transaction(shop, driver):
 
 @only_postgres
 @pytest.mark.parametrize("driver", [drivers.with_asyncpg, drivers.with_async_psycopg, drivers.with_async_sqlalchemy])
-async def test_the_async_form(shop, driver):
+async def test_enqueue_async(shop, driver):
     with pytest.raises(ConfigurationError, match="autocommit"):
         async with driver(shop.url, autocommit=True) as connection:
             await enqueue_async(connection, "cards", "charge")
@@ -98,7 +98,7 @@ def test_an_invalid_command_is_refused_before_the_connection_is_used(arguments, 
     "text",
     ["2031-01-31 12:00:00.25", "2031-01-31t12:00:00.250z", " 2031-01-31T13:00:00.25+01:00 ", "1927627200.250000"],
 )
-def test_forms_of_a_time(text):
+def test_time_column_formats(text):
     assert command_of(Row(1, 1, "a", "r", "e", "", "{}", text)).not_before_ns == DUE_NS
 
 
@@ -147,7 +147,7 @@ async def test_an_old_table_works_and_is_migrated_under_a_running_relay(shop):
 
 
 @only_sqlite
-async def test_the_printed_migration(shop, tmp_path):
+async def test_printed_migration_adds_the_columns(shop, tmp_path):
     as_before_0_3(shop)
     async with shop.node():
         printed = await asyncio.to_thread(

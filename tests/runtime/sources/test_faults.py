@@ -53,7 +53,7 @@ class Run:
         return number
 
     def write(self, connection, transactions):
-        """A lane passes between connections, one transaction at a time. Every third is rolled back."""
+        """Write each lane from changing connections, one transaction at a time. Every third is rolled back."""
         for transaction in transactions:
             lane, commits = self.lanes.get(), transaction % 3 > 0
             connection.execute("BEGIN")

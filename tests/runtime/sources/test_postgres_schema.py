@@ -114,7 +114,7 @@ async def test_a_trigger_that_keeps_rows_is_reported(shop):
 
 
 @pytest.mark.parametrize("role", ["", "ROLE owner"], ids=["writable role", "read-only role"])
-async def test_an_idle_source_notices_that_its_server_is_retired(postgres, shop, role):
+async def test_idle_source_notices_read_only_server(postgres, shop, role):
     with read_only(postgres, role):
         async with shop.node():
             shop.insert(1)

@@ -32,7 +32,7 @@ sql = "INSERT INTO books VALUES (:operation_id)"
 """
 
 
-async def test_a_bad_row_holds_only_its_lane_until_it_is_repaired(shop):
+async def test_bad_row_blocks_only_its_lane_until_repaired(shop):
     cases = [
         ("COMMAND_INVALID", {"payload": '{"a": 1, "a": 2}'}),
         ("COMMAND_INVALID", {"payload": "[1e999]"}),
@@ -74,7 +74,7 @@ async def test_a_bad_row_holds_only_its_lane_until_it_is_repaired(shop):
         assert (await shop.status(backlog=0, refused=0, oldest_s=0))["health"]["state"] == "ok"
 
 
-async def test_bad_rows_without_a_lane_hold_nothing(shop):
+async def test_bad_rows_without_lane_block_nothing(shop):
     shop.fill(11, lane="", resource="crads")
     shop.insert(0, lane="", effect="chrage")
     shop.insert(0, lane="".join(map(str, range(3000))))
@@ -148,7 +148,7 @@ async def test_two_relays_deliver_once_and_in_order(shop):
     assert shop.charged == list(range(50))
 
 
-async def test_a_leader_that_defines_the_effect_retries_its_rows_into_the_same_database(shop):
+async def test_refused_rows_are_retried_once_their_effect_is_defined(shop):
     shop.execute("CREATE TABLE books(id text)")
     shop.insert("{}", resource="books", operation_id="early")
     async with shop.node():
@@ -199,7 +199,7 @@ async def test_stuck_lanes_leave_room_for_the_other_rows_of_their_resource(shop,
 
 
 @only_sqlite
-async def test_an_expired_id_is_refused_and_holds_its_lane(shop, monkeypatch):
+async def test_expired_id_is_refused_and_blocks_its_lane(shop, monkeypatch):
     initialise = state.OutboxState.__init__
 
     def with_forgotten_ids(self, *arguments, **options):
@@ -273,7 +273,7 @@ async def test_truncating_and_restoring_under_a_running_relay(shop):
 
 
 @only_postgres
-async def test_locked_rows_delay_nobody_and_keep_their_lanes_in_order(shop):
+async def test_locked_rows_cause_no_delay_and_keep_lane_order(shop):
     shop.insert(1)
     shop.insert(3, lane="b", effect="chrage")
     holder = shop.connect()
@@ -291,7 +291,7 @@ async def test_locked_rows_delay_nobody_and_keep_their_lanes_in_order(shop):
 
 
 @only_postgres
-async def test_an_outage_costs_no_leadership_and_shows_no_password(postgres, shop, monkeypatch, caplog):
+async def test_outage_keeps_leadership_and_hides_password(postgres, shop, monkeypatch, caplog):
     monkeypatch.setenv("SHOP_URL", shop.url.replace("owner@", "owner:hunter2@"))
     async with shop.node(keys='kind = "postgres"\nurl_env = "SHOP_URL"\n'):
         await shop.status(state="active")

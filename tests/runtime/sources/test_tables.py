@@ -176,7 +176,7 @@ async def test_writers_notify_only_an_idle_relay(shop, table, paused):
 
 
 @only_postgres
-async def test_an_open_transaction_does_not_leave_other_rows_to_the_next_poll(shop, table):
+async def test_open_transaction_does_not_delay_other_rows(shop, table):
     with shop.connection.transaction():
         shop.insert(1)
         shop.insert(2, on=shop.connect())

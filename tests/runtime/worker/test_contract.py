@@ -48,7 +48,7 @@ class Served(handlers.LedgerWorld):
         self.owner = ("", "")
 
     def check_owner(self, context: Any) -> None:
-        """What a target with a claim hook compares besides the token."""
+        """Check the cluster and holder, as a target with a claim hook does in addition to the token."""
         cluster, holder = self.owner
         if cluster not in ("", context.cluster_id):
             raise WrongCluster(f"it belongs to {cluster}")

@@ -123,7 +123,7 @@ async def test_deploy_and_crash_of_a_worker(tmp_path: Path) -> None:
 def test_worker_refuses_to_start(tmp_path: Path, source: str, listen: str, message: str) -> None:
     (tmp_path / "effects.py").write_text(source)
     environment = {name: value for name, value in os.environ.items() if not name.startswith("FENCEPOST_")}
-    with socket.create_server(("127.0.0.1", 0)) as taken:  # So even a faulty worker cannot listen.
+    with socket.create_server(("127.0.0.1", 0)) as taken:  # The port is taken, so even a faulty worker cannot listen.
         command = worker_command(listen.replace("PORT", str(taken.getsockname()[1])))
         done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=60)
     assert (done.returncode, message in " ".join(done.stderr.split())) == (2, True), done.stderr

@@ -1,4 +1,4 @@
-"""The kind `service` with a worker: handlers mean the same, and only a worker's reply is believed."""
+"""A `service` resource with a worker: handlers behave as in a node, and only a worker's own reply counts."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ async def test_rejected_token_reaches_the_leader(rejection: type[Exception]) -> 
             await execute(resource)
 
 
-async def test_absence_is_final_only_after_a_claim_hook() -> None:
+async def test_not_applied_is_final_only_after_claim_hook() -> None:
     for hook, final in ((None, False), (lambda _: None, True), (raising(OSError("down")), None)):
         outbox = outbox_of(echo, "fenced")
         if hook:
@@ -144,7 +144,7 @@ async def test_late_result_goes_to_the_next_attempt() -> None:
     assert calls == [1]
 
 
-async def test_query_settles_naked_crash_and_passed_horizon() -> None:
+async def test_query_settles_crash_of_naked_effect_and_passed_horizon() -> None:
     outbox = outbox_of(raising(OSError()), query=lambda _, payload: payload)
     async with service(outbox, "naked") as resource:
         assert (await execute(resource, 7))[:2] == (AttemptStatus.SUCCEEDED, b"7")
@@ -197,7 +197,7 @@ async def test_missing_effect_waits_and_is_named_until_deployed(monkeypatch: pyt
     ],
     ids=lambda value: str(value)[:40],
 )
-async def test_balancers_answer_is_unknown_and_later_commands_wait(status: int, body: str) -> None:
+async def test_load_balancer_error_is_unknown_and_later_commands_wait(status: int, body: str) -> None:
     actions = []
 
     async def balancer(scope: Any, receive: Any, send: Any) -> None:

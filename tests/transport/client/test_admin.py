@@ -100,7 +100,7 @@ async def test_a_command_takes_datetimes_and_timedeltas(client):
         assert (await client.call("scope.get", {"scope": "jobs"}))["ttl_s"] == 60
 
 
-def test_an_unreadable_reply_is_that_nodes_error_and_leaves_a_change_unknown(cluster):
+def test_unreadable_reply_is_an_error_and_leaves_change_unknown(cluster):
     cluster.tap.rewrite = {"status": lambda body: body | {"pid": "?"}, "resource.claim": lambda body: {}}
     (error,) = cluster.client.ask_all(GetStatus()).values()
     assert "$.pid" in error.message

@@ -1,4 +1,4 @@
-"""Questions to nodes, and many submissions through a window."""
+"""Admin calls to nodes, and ``submit_many``."""
 
 from __future__ import annotations
 
@@ -31,20 +31,20 @@ def client_of(*addresses: str, timeout_s: float = DEADLINE_S) -> Client:
 # -- calls ----------------------------------------------------------------------------------------
 
 
-async def test_a_call_brings_the_body() -> None:
+async def test_call_returns_reply_body() -> None:
     async with FakeNode() as node, client_of(node.address) as client:
         body = await client.call("command.get", {"id": "a", "limit": 3})
         assert body == {"method": "command.get", "parameters": {"id": "a", "limit": 3}, "node_id": "n1"}
 
 
-async def test_a_call_brings_the_error_of_the_node() -> None:
+async def test_call_raises_node_error() -> None:
     async with FakeNode() as node, client_of(node.address) as client:
         with pytest.raises(FencepostError, match="failed on purpose") as caught:
             await client.call("fail", {})
         assert caught.value.next_step == "nothing"
 
 
-async def test_calls_side_by_side_do_not_mix() -> None:
+async def test_concurrent_calls_get_their_own_replies() -> None:
     async with FakeNode() as node, client_of(node.address) as client:
         bodies = await asyncio.gather(*(client.call("m", {"n": n}) for n in range(50)))
         assert [body["parameters"]["n"] for body in bodies] == list(range(50))
@@ -56,7 +56,7 @@ async def test_a_call_goes_to_the_first_that_answers() -> None:
         assert (await client.call("m", {}))["node_id"] == "n1"
 
 
-async def test_a_call_to_one_endpoint_goes_there_or_nowhere() -> None:
+async def test_call_to_one_endpoint_does_not_fail_over() -> None:
     dead = await unused_address()
     async with FakeNode("n1") as one, FakeNode("n2") as two, client_of(one.address, two.address, dead) as client:
         assert (await client.call("m", {}, endpoint=two.address))["node_id"] == "n2"
@@ -67,7 +67,7 @@ async def test_a_call_to_one_endpoint_goes_there_or_nowhere() -> None:
             await client.call("m", {}, endpoint="nonsense")
 
 
-async def test_nobody_there_is_said_at_once() -> None:
+async def test_unreachable_cluster_fails_call_at_once() -> None:
     addresses = [await unused_address() for _ in range(2)]
     async with client_of(*addresses) as client:
         with pytest.raises(NoEndpoint) as caught:
@@ -75,7 +75,7 @@ async def test_nobody_there_is_said_at_once() -> None:
         assert list(caught.value.tried) == [f"{address}  connection refused" for address in addresses]
 
 
-async def test_a_lost_call_is_asked_again_elsewhere() -> None:
+async def test_lost_call_is_retried_on_another_node() -> None:
     async with (
         FakeNode("n1") as one,
         FakeNode("n2") as two,
@@ -88,7 +88,7 @@ async def test_a_lost_call_is_asked_again_elsewhere() -> None:
         assert ("m", {"again": True}) in one.calls
 
 
-async def test_a_lost_call_that_changes_something_is_unknown() -> None:
+async def test_lost_write_call_has_unknown_outcome() -> None:
     async with (
         FakeNode("n1") as one,
         FakeNode("n2") as two,
@@ -103,14 +103,14 @@ async def test_a_lost_call_that_changes_something_is_unknown() -> None:
 
 
 @pytest.mark.parametrize(("idempotent", "error"), [(True, NoEndpoint), (False, OutcomeUnknown)])
-async def test_a_call_that_is_not_answered_ends(idempotent: bool, error: type[Exception]) -> None:
+async def test_unanswered_call_times_out(idempotent: bool, error: type[Exception]) -> None:
     async with FakeNode() as node, client_of(node.address) as client:
         node.answer_calls = False
         with pytest.raises(error, match=r"within 0\.2 s"):
             await client.call("m", {}, timeout_s=0.2, idempotent=idempotent)
 
 
-async def test_a_call_to_a_stopped_node_ends_by_silence() -> None:
+async def test_call_to_silent_node_fails() -> None:
     async with FakeNode() as node, Proxy(node.address) as proxy, client_of(proxy.address) as client:
         await client.call("m", {})
         proxy.frozen = True
@@ -118,7 +118,7 @@ async def test_a_call_to_a_stopped_node_ends_by_silence() -> None:
             await client.call("m", {}, endpoint=proxy.address)
 
 
-async def test_a_handshake_that_is_given_up_leaves_no_socket() -> None:
+async def test_abandoned_handshake_closes_socket() -> None:
     async with Proxy("127.0.0.1:1") as proxy:
         proxy.hold = True
         async with Client([proxy.address], connect_timeout_s=0.05) as client:
@@ -127,7 +127,7 @@ async def test_a_handshake_that_is_given_up_leaves_no_socket() -> None:
             await until(lambda: proxy.connections and not proxy.sides, "the socket is closed")
 
 
-async def test_the_leader_is_found_by_what_nodes_say() -> None:
+async def test_leader_is_found_from_node_status() -> None:
     async with FakeNode("n1") as follower, FakeNode("n2") as leader:
         follower.hint = leader.address
         leader.role = "leader"
@@ -135,9 +135,9 @@ async def test_the_leader_is_found_by_what_nodes_say() -> None:
             assert (await client.call("m", {}, leader=True))["node_id"] == "n2"
 
 
-async def test_no_leader_to_call_is_no_leader() -> None:
+async def test_call_without_leader_raises_no_leader() -> None:
     async with FakeNode("n1") as one, FakeNode("n2") as two:
-        one.hint = two.address  # Which does not lead any more.
+        one.hint = two.address  # That node no longer leads.
         async with client_of(one.address, two.address, timeout_s=0.4) as client:
             with pytest.raises(NoLeader):
                 await client.call("m", {}, leader=True)
@@ -146,8 +146,8 @@ async def test_no_leader_to_call_is_no_leader() -> None:
             await client.call("m", {}, leader=True)
 
 
-async def test_while_nodes_name_a_leader_that_has_died_the_next_one_is_waited_for() -> None:
-    """They are up, and name it until they have missed it: no reason to say that no endpoint could be reached."""
+async def test_call_waits_for_new_leader_while_dead_one_is_named() -> None:
+    """Followers name the dead leader until they time out. They are reachable, so NO_ENDPOINT would be wrong."""
     dead = await unused_address()
     async with FakeNode("n1") as one, FakeNode("n2") as two:
         one.hint = two.hint = dead
@@ -158,7 +158,7 @@ async def test_while_nodes_name_a_leader_that_has_died_the_next_one_is_waited_fo
             assert (await asked)["node_id"] == "n2"
 
 
-async def test_what_was_never_sent_was_certainly_not_carried_out() -> None:
+async def test_unsent_call_is_reported_as_not_executed() -> None:
     async with FakeNode("n1") as node, client_of(node.address) as client:
         with pytest.raises(NoLeader, match="no leader answered"):
             await client.call("m", {}, leader=True, idempotent=False, timeout_s=0.3)
@@ -169,7 +169,7 @@ async def test_what_was_never_sent_was_certainly_not_carried_out() -> None:
             await client.call("m", {}, leader=True, idempotent=False, timeout_s=0.3)
 
 
-async def test_all_are_asked_and_each_answers_for_itself() -> None:
+async def test_call_all_returns_each_reply_or_error() -> None:
     dead = await unused_address()
     async with FakeNode("n1") as one, FakeNode("n2") as two, client_of(one.address, dead, two.address) as client:
         answers: dict[str, Any] = await client.call_all("m", {})
@@ -178,7 +178,7 @@ async def test_all_are_asked_and_each_answers_for_itself() -> None:
         assert isinstance(answers[dead], NoEndpoint)
 
 
-# -- many -----------------------------------------------------------------------------------------
+# -- submit_many ----------------------------------------------------------------------------------
 
 
 async def test_many_are_submitted_within_the_window() -> None:
@@ -205,7 +205,7 @@ async def test_an_async_source_is_read_while_answers_come() -> None:
         async def source() -> AsyncIterator[Command]:
             for number in range(5):
                 yield command(f"op-{number}")
-                # The next one comes only after this one's answer has been handed out.
+                # Produce the next command only after this one's answer has been yielded.
                 await answered.until(lambda number=number: len(taken) > number)  # type: ignore[misc]
 
         async for c, _ in client.submit_many(source()):
@@ -225,7 +225,7 @@ async def test_a_bad_command_among_many_is_yielded_with_its_error() -> None:
         assert [type(results[name]).__name__ for name in "abc"] == ["Answer", "OperationIdReused", "Answer"]
 
 
-async def test_an_error_of_the_source_comes_after_what_it_gave() -> None:
+async def test_source_error_is_raised_after_earlier_results() -> None:
     async with FakeNode() as node, client_of(node.address) as client:
 
         def source() -> Iterator[Command]:
@@ -244,7 +244,7 @@ async def test_an_error_of_the_source_comes_after_what_it_gave() -> None:
                 await anext(stream)
 
 
-async def test_leaving_early_gives_up_the_rest() -> None:
+async def test_leaving_early_cancels_pending_commands() -> None:
     async with FakeNode() as node, client_of(node.address) as client:
         node.once = [done]
         node.script = silent
@@ -263,6 +263,6 @@ async def test_leaving_early_gives_up_the_rest() -> None:
         assert not [request for request in client._engines.current()._table.values() if not request.future.done()]
 
 
-async def test_no_commands_are_no_answers() -> None:
+async def test_empty_source_yields_nothing() -> None:
     async with client_of(await unused_address()) as client:
         assert [x async for x in client.submit_many([])] == []

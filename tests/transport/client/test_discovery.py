@@ -77,7 +77,7 @@ async def test_late_submissions_move_to_a_new_leader_and_proposals_do_not():
         await old.changes.until(lambda: old.proposals)
         submissions = asyncio.gather(*(client.submit(command(name)) for name in "abc"))
         await old.changes.until(lambda: len(old.calls) >= 2)
-        assert (len(old.submissions), new.calls) == (3, [])  # A slow effect troubles no other node.
+        assert (len(old.submissions), new.calls) == (3, [])  # A slow effect causes no calls to other nodes.
         old.confirmed, new.role, new.term = False, "leader", old.term + 1
         await submissions
         assert (new.ledger.effects, new.proposals) == (["a", "b", "c"], [])
@@ -85,7 +85,7 @@ async def test_late_submissions_move_to_a_new_leader_and_proposals_do_not():
         await proposal
 
 
-async def test_a_bad_proposal_is_refused_before_sending_and_its_neighbours_succeed():
+async def test_bad_proposal_is_refused_without_affecting_others():
     async with FakeNode() as node, client_of(node.address) as client:
         proposals = map(client.propose, (b"a", bytes(64 << 20), "text", b"b"))
         results = await asyncio.gather(*proposals, return_exceptions=True)
@@ -93,7 +93,7 @@ async def test_a_bad_proposal_is_refused_before_sending_and_its_neighbours_succe
         assert node.proposals == [b"a", b"b"]
 
 
-async def test_a_uuid_is_an_id_and_a_dict_a_payload():
+async def test_uuid_id_and_dict_payload_are_accepted():
     name = uuid.UUID(int=7)
     async with FakeNode() as node, client_of(node.address) as client:
         node.role = "leader"

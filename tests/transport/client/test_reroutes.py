@@ -1,4 +1,4 @@
-"""What a change of leader costs a client: counted once for each, and no more than it waited."""
+"""A client counts each change of leader once, and measures only the time that it waited."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ S = 1_000_000_000
 
 
 @pytest.mark.requirement(105)
-def test_the_time_is_that_between_the_answers_of_two_nodes() -> None:
+def test_reroute_time_spans_answers_of_two_nodes() -> None:
     found = Reroutes()
     found.answered("n1", 0, 1 * S)
     found.answered("n1", 1 * S, 5 * S)
@@ -24,13 +24,13 @@ def test_the_time_is_that_between_the_answers_of_two_nodes() -> None:
     found.answered("n2", 4 * S, 7 * S)
     assert (found.count, found.last_s, found.longest_s) == (1, 2.0, 2.0)
     found.answered("n2", 7 * S, 20 * S)
-    # Nobody asked for anything in between: only from the question on.
+    # The client was idle in between, so the time counts from its next request.
     found.answered("n1", 30 * S, 31 * S)
     assert (found.count, found.last_s, found.longest_s) == (2, 1.0, 2.0)
 
 
 @pytest.mark.requirement(84)
-async def test_a_client_that_is_sent_to_another_node_counts_one() -> None:
+async def test_redirect_counts_as_one_reroute() -> None:
     ledger = Ledger()
     async with (
         FakeNode("n1", ledger=ledger) as old,

@@ -1,4 +1,4 @@
-"""The client's promises, each on real sockets (docs/lifecycle.md)."""
+"""The client's guarantees (docs/lifecycle.md), on real sockets."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ async def test_a_submission_is_answered() -> None:
         assert [first.wait, second.wait] == [Wait.COMMITTED, Wait.DONE]
 
 
-async def test_what_is_asked_in_one_turn_leaves_in_one_frame() -> None:
+async def test_requests_of_one_loop_iteration_share_a_frame() -> None:
     async with FakeNode() as node, client_of(node.address) as client:
         await client.call("status", {})
         answers = await asyncio.gather(*(client.submit(command(f"op-{n}")) for n in range(100)))
@@ -81,7 +81,7 @@ async def test_a_burst_is_sent_in_order_as_each_frame_fills() -> None:
         assert [len(frame) for frame in node.frames] == [FLUSH_REQUESTS, FLUSH_REQUESTS, 1]
 
 
-async def test_large_payloads_leave_in_several_frames() -> None:
+async def test_large_payloads_are_split_across_frames() -> None:
     async with FakeNode() as node, client_of(node.address) as client:
         payload = b"x" * (1 << 20)
         await asyncio.gather(*(client.submit(command(f"op-{n}", payload)) for n in range(10)))
@@ -89,14 +89,14 @@ async def test_large_payloads_leave_in_several_frames() -> None:
         assert 1 < len(node.frames) <= 6
 
 
-async def test_a_failed_command_is_an_answer() -> None:
+async def test_failed_command_returns_answer_without_raising() -> None:
     script = answering(AnswerStatus.DONE, "COMMAND_FAILED", "no such account")
     async with FakeNode(script=script) as node, client_of(node.address) as client:
         answer = await client.submit(command())
         assert (answer.code, answer.detail) == ("COMMAND_FAILED", "no such account")
 
 
-async def test_a_refusal_is_the_error_of_its_code() -> None:
+async def test_refusal_raises_error_class_of_its_code() -> None:
     script = answering(AnswerStatus.REFUSED, "OPERATION_ID_REUSED", "op-1 was used with another payload")
     async with FakeNode(script=script) as node, client_of(node.address) as client:
         with pytest.raises(OperationIdReused, match="another payload") as caught:
@@ -106,7 +106,7 @@ async def test_a_refusal_is_the_error_of_its_code() -> None:
         assert caught.value.next_step == "fencepost command show op-1"
 
 
-async def test_an_unknown_refusal_is_still_a_refusal() -> None:
+async def test_refusal_with_unknown_code_keeps_its_outcome() -> None:
     script = answering(AnswerStatus.REFUSED, "FROM_THE_FUTURE")
     async with FakeNode(script=script) as node, client_of(node.address) as client:
         with pytest.raises(FencepostError, match="FROM_THE_FUTURE") as caught:
@@ -154,13 +154,13 @@ async def test_an_election_is_waited_out() -> None:
         assert (await asked).status == AnswerStatus.DONE
 
 
-async def test_nodes_that_name_one_another_are_not_stormed() -> None:
+async def test_circular_hints_are_retried_with_backoff() -> None:
     async with FakeNode("n1", script=follow) as one, FakeNode("n2", script=follow) as two:
         one.hint, two.hint = two.address, one.address
         async with client_of(one.address, two.address, timeout_s=1.0) as client:
             with pytest.raises(NoLeader):
                 await client.submit(command())
-        # At least 50 ms lie between two tries, but for the first ones.
+        # After the first few tries, the client pauses at least 50 ms between them.
         assert 3 <= len(one.frames) + len(two.frames) <= 30
 
 
@@ -179,14 +179,14 @@ async def test_no_leader_says_what_each_endpoint_answered() -> None:
         assert f"{dead}  connection refused" in caught.value.tried
 
 
-async def test_what_is_certain_is_not_made_uncertain_by_a_last_try() -> None:
+async def test_no_retry_starts_just_before_deadline() -> None:
     class Impatient:
         def between(self, low: int, high: int) -> int:
             return low
 
-    # It tries again every 10 ms, so that a last try would surely be made.
+    # The client retries every 10 ms, so it would certainly try just before the deadline if that were allowed.
     async with FakeNode(script=BUSY) as node, Client([node.address], randomness=Impatient()) as client:
-        # Until shortly before the deadline it is BUSY; then a node that takes it and never answers.
+        # The node answers BUSY until shortly before the deadline, and then accepts requests without answering.
         started = asyncio.get_running_loop().time()
 
         def later(node: FakeNode, connection: Connection, request: SubmitRequest) -> Answer | None:
@@ -198,7 +198,7 @@ async def test_what_is_certain_is_not_made_uncertain_by_a_last_try() -> None:
             await client.submit(command(), timeout_s=1.0)
 
 
-async def test_nobody_there_is_no_endpoint() -> None:
+async def test_unreachable_cluster_raises_no_endpoint() -> None:
     addresses = [await unused_address() for _ in range(3)]
     async with client_of(*addresses, timeout_s=0.5) as client:
         with pytest.raises(NoEndpoint, match="nothing was committed") as caught:
@@ -207,15 +207,15 @@ async def test_nobody_there_is_no_endpoint() -> None:
         assert caught.value.exit_code == 3
 
 
-async def test_nobody_there_may_be_said_before_the_timeout() -> None:
+async def test_unreachable_after_fails_before_timeout() -> None:
     async with Client([await unused_address()], sweep_s=0.02, unreachable_after_s=0.1) as client:
-        # Its timeout is half a minute, longer than any test waits.
+        # The client's default timeout is 30 s, longer than this test waits.
         async with asyncio.timeout(DEADLINE_S):
             with pytest.raises(NoEndpoint, match=r"for 0\.1 s"):
                 await client.submit(command())
 
 
-async def test_a_name_that_does_not_resolve_is_an_endpoint_that_is_down() -> None:
+async def test_unresolvable_name_counts_as_down() -> None:
     async with FakeNode() as node, client_of("no-such-host.invalid:7101", node.address) as client:
         assert (await client.submit(command())).index == 1
 
@@ -235,7 +235,7 @@ async def test_a_node_that_comes_back_is_used_again() -> None:
 
 
 @pytest.mark.parametrize("script", [BUSY, LOST, UNKNOWN])
-async def test_what_may_be_tried_again_is_tried_again_with_the_same_id(script: object) -> None:
+async def test_retry_uses_same_id(script: object) -> None:
     async with FakeNode() as node, client_of(node.address) as client:
         node.once = [script, script]  # type: ignore[list-item]
         answer = await client.submit(command())
@@ -253,7 +253,7 @@ async def test_what_may_be_tried_again_is_tried_again_with_the_same_id(script: o
         (silent, OutcomeUnknown, Outcome.UNKNOWN),
     ],
 )
-async def test_the_deadline_says_what_is_known(script: object, error: type[Exception], outcome: Outcome) -> None:
+async def test_timeout_error_reports_known_outcome(script: object, error: type[Exception], outcome: Outcome) -> None:
     async with FakeNode(script=script) as node, client_of(node.address, timeout_s=0.4) as client:  # type: ignore[arg-type]
         with pytest.raises(error) as caught:
             await client.submit(command())
@@ -261,7 +261,7 @@ async def test_the_deadline_says_what_is_known(script: object, error: type[Excep
         assert caught.value.tried  # type: ignore[attr-defined]
 
 
-async def test_once_unknown_a_later_no_does_not_make_it_certain() -> None:
+async def test_unknown_outcome_survives_later_refusal() -> None:
     async with FakeNode(script=follow) as node, client_of(node.address, timeout_s=0.6) as client:
         node.once = [UNKNOWN]
         with pytest.raises(OutcomeUnknown) as caught:
@@ -271,8 +271,8 @@ async def test_once_unknown_a_later_no_does_not_make_it_certain() -> None:
         assert caught.value.exit_code == 5
 
 
-async def test_a_command_in_doubt_is_told_at_once() -> None:
-    """The leader knows that nobody knows; the client neither asks again nor waits out its deadline."""
+async def test_command_in_doubt_fails_at_once() -> None:
+    """The outcome is unknown to the whole cluster, so the client neither retries nor waits for its deadline."""
 
     def in_doubt(node: FakeNode, connection: Connection, request: SubmitRequest) -> Answer:
         state = CommandState.IN_DOUBT.value
@@ -286,9 +286,11 @@ async def test_a_command_in_doubt_is_told_at_once() -> None:
         assert len(node.submissions) == 1
 
 
-async def test_a_node_that_does_not_know_is_not_asked_for_ever() -> None:
-    """A node that was cut off holds the running command and joins whoever asks for it, but hears no
-    outcome. Another node leads, and knows."""
+async def test_client_leaves_node_that_answers_unknown() -> None:
+    """A partitioned node still has the running command but never learns its outcome.
+
+    The client must move on to the new leader, which knows it.
+    """
     async with FakeNode("n1", script=UNKNOWN) as cut_off, FakeNode("n2", ledger=cut_off.ledger) as leader:
         async with client_of(cut_off.address, leader.address, timeout_s=5.0) as client:
             assert (await client.submit(command())).status == AnswerStatus.DONE
@@ -296,15 +298,15 @@ async def test_a_node_that_does_not_know_is_not_asked_for_ever() -> None:
 
 
 @pytest.mark.parametrize("operation_id", ["order 7; reboot", "it's", "$(id)"])
-async def test_the_command_to_type_next_can_be_typed_as_it_stands(operation_id: str) -> None:
+async def test_suggested_command_is_shell_quoted(operation_id: str) -> None:
     async with FakeNode(script=UNKNOWN) as node, client_of(node.address, timeout_s=0.3) as client:
         with pytest.raises(OutcomeUnknown) as caught:
             await client.submit(command(operation_id))
         assert shlex.split(caught.value.next_step) == ["fencepost", "command", "show", operation_id]
 
 
-async def test_timeouts_of_different_lengths_are_kept_apart() -> None:
-    # A sweep an hour from now: only the shorter deadline can bring it forward.
+async def test_each_request_has_its_own_timeout() -> None:
+    # The next sweep is in an hour, so only the shorter deadline can trigger an earlier one.
     async with FakeNode(script=silent) as node, client_of(node.address, sweep_s=3600.0) as client:
         long = asyncio.ensure_future(client.submit(command("long"), timeout_s=3600.0))
         await node.changes.until(lambda: node.frames)
@@ -315,11 +317,11 @@ async def test_timeouts_of_different_lengths_are_kept_apart() -> None:
         long.cancel()
 
 
-# -- lost replies (S32) ---------------------------------------------------------------------------
+# -- lost replies ---------------------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S32")
-async def test_a_lost_reply_is_asked_for_again_and_executed_once() -> None:
+async def test_lost_reply_is_retried_and_executed_once() -> None:
     async with FakeNode() as node, Proxy(node.address) as proxy, client_of(proxy.address) as client:
         await client.submit(command("before"))
         proxy.reset_on_reply = True
@@ -329,8 +331,8 @@ async def test_a_lost_reply_is_asked_for_again_and_executed_once() -> None:
         assert [request.data for request in node.submissions[1:]] == [encode(command("op-1"))] * 2
 
 
-async def test_after_a_lost_reply_a_later_no_does_not_make_it_certain() -> None:
-    """The dangerous lie: "not committed, safe to retry" about a command that was executed."""
+async def test_lost_reply_stays_unknown_after_later_refusal() -> None:
+    """The client must never report "not committed, safe to retry" for a command that was executed."""
     async with FakeNode() as node, Proxy(node.address) as proxy, client_of(proxy.address, timeout_s=0.6) as client:
         await client.call("status", {})
         node.once, node.script = [done], follow
@@ -384,7 +386,7 @@ async def test_when_every_reply_is_lost_the_outcome_is_unknown() -> None:
 # -- a stopped leader -----------------------------------------------------------------------------
 
 
-async def test_a_stopped_leader_is_left_although_its_sockets_stay_open() -> None:
+async def test_client_leaves_frozen_leader() -> None:
     ledger = Ledger()
     async with (
         FakeNode("n1", ledger=ledger) as old,
@@ -394,7 +396,7 @@ async def test_a_stopped_leader_is_left_although_its_sockets_stay_open() -> None
     ):
         await client.submit(command("before"))
         proxy.frozen = True
-        new.hint = proxy.address  # It has not noticed yet, and names the one that is stopped.
+        new.hint = proxy.address  # This node has not noticed yet, and still names the stopped leader.
         asked = [asyncio.ensure_future(client.submit(command(f"op-{n}"))) for n in range(10)]
         await new.changes.until(lambda: len(new.frames) >= 2, "the other node is asked")
         new.script = done
@@ -403,25 +405,25 @@ async def test_a_stopped_leader_is_left_although_its_sockets_stay_open() -> None
         assert sorted(ledger.effects) == sorted(["before", *(f"op-{n}" for n in range(10))])
 
 
-async def test_a_slow_answer_is_no_silence() -> None:
+async def test_slow_answer_does_not_drop_connection() -> None:
     async with FakeNode(script=silent) as node, client_of(node.address, sweep_s=0.02) as client:
         asked = asyncio.ensure_future(client.submit(command(), timeout_s=0.5))
         with pytest.raises(OutcomeUnknown, match="has not answered within"):
             await asked
-        # Pings were answered all the while: one connection, one frame.
+        # The node answered pings throughout, so the request was sent only once.
         assert len(node.frames) == 1
         assert node.gone == []
 
 
-async def test_an_endpoint_that_takes_the_connection_and_says_nothing_does_not_hold_up_the_others() -> None:
+async def test_silent_endpoint_does_not_delay_others() -> None:
     async with FakeNode() as node, Proxy(node.address) as proxy:
         proxy.frozen = True
-        # The connect itself would take an hour to fail: the other endpoint is tried beside it.
+        # Connecting would take an hour to time out, so the other endpoint must be tried in parallel.
         async with Client([proxy.address, node.address], connect_timeout_s=3600.0) as client:
             assert (await client.submit(command())).index == 1
 
 
-# -- ends -----------------------------------------------------------------------------------------
+# -- cancellation and closing ---------------------------------------------------------------------
 
 
 async def test_cancelling_one_submitter_leaves_the_others() -> None:
@@ -435,7 +437,7 @@ async def test_cancelling_one_submitter_leaves_the_others() -> None:
         assert first.cancelled()
 
 
-async def test_nothing_is_left_in_the_table() -> None:
+async def test_finished_requests_leave_the_table() -> None:
     async with FakeNode() as node, client_of(node.address, sweep_s=0.01) as client:
         node.once = [silent, BUSY, UNKNOWN]
         cancelled = asyncio.ensure_future(client.submit(command("x")))
@@ -448,7 +450,7 @@ async def test_nothing_is_left_in_the_table() -> None:
         assert not engine._delayed
 
 
-async def test_one_sweep_serves_everything(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_all_requests_share_one_sweep_timer(monkeypatch: pytest.MonkeyPatch) -> None:
     sweeps = 0
     sweep = Engine._sweep
 
@@ -462,7 +464,7 @@ async def test_one_sweep_serves_everything(monkeypatch: pytest.MonkeyPatch) -> N
         with pytest.raises(NoLeader):
             await client.submit(command())
         assert node.calls
-    # A timer never fires early, so there cannot be more, but for the one that a deadline brings forward.
+    # Timers never fire early, so the only extra sweep is the one that the deadline triggers.
     assert 3 <= sweeps <= 0.5 / 0.02 + 2
 
 
@@ -498,7 +500,7 @@ async def test_closing_while_connecting_does_not_hang() -> None:
         assert caught.value.outcome is Outcome.RETRY
 
 
-# -- refused at the door --------------------------------------------------------------------------
+# -- refused handshakes ---------------------------------------------------------------------------
 
 
 async def test_another_cluster_is_refused_at_once() -> None:
@@ -511,7 +513,7 @@ async def test_another_cluster_is_refused_at_once() -> None:
 
 
 @pytest.mark.parametrize("addresses", [[], ["nonsense"], ["host:port"], ["::1:7101"], ["host:99999"]])
-def test_addresses_that_are_none(addresses: list[str]) -> None:
+def test_invalid_addresses_are_refused(addresses: list[str]) -> None:
     with pytest.raises(ConfigurationError):
         Client(addresses)
 
@@ -526,5 +528,5 @@ def test_addresses_that_are_none(addresses: list[str]) -> None:
         ({"node": "n2", "heard_s_ago": "long"}, "no leader known"),
     ],
 )
-def test_the_last_leader_is_named_where_it_is_known(last: object, said: str) -> None:
+def test_error_names_last_known_leader(last: object, said: str) -> None:
     assert last_leader_of({"last_leader": last}) == said

@@ -28,7 +28,7 @@ def frequent_sweeps(monkeypatch):
     monkeypatch.setattr(http_port, "SWEEP_S", 0.01)
 
 
-class Told(NamedTuple):
+class Response(NamedTuple):
     status: int
     headers: dict[str, str]
     body: bytes
@@ -54,16 +54,16 @@ async def serving(**settings: int) -> AsyncIterator[HttpPort]:
         await server.close()
 
 
-async def read_answer(reader: asyncio.StreamReader, *, body: bool = True) -> Told:
+async def read_answer(reader: asyncio.StreamReader, *, body: bool = True) -> Response:
     head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
     line, *lines = head.strip().split("\r\n")
     headers = dict(each.lower().split(": ", 1) for each in lines)
     length = int(headers.get("content-length", "0")) if body else 0
-    return Told(int(line.split()[1]), headers, await reader.readexactly(length))
+    return Response(int(line.split()[1]), headers, await reader.readexactly(length))
 
 
-async def send(server: HttpPort, data: bytes) -> tuple[Told, bytes]:
-    """The first answer, and what came after it until the connection was closed."""
+async def send(server: HttpPort, data: bytes) -> tuple[Response, bytes]:
+    """Send a request. Returns the first response, and all bytes after it until the connection closed."""
     reader, writer = await asyncio.open_connection(*parse_address(server.address))
     try:
         writer.write(data)
@@ -89,11 +89,11 @@ async def over(server: HttpPort) -> bool:
 
 async def gone(writer: asyncio.StreamWriter) -> None:
     writer.close()
-    with suppress(ConnectionError):  # The server has cut it.
+    with suppress(ConnectionError):  # The server may have reset the connection.
         await writer.wait_closed()
 
 
-async def test_requests_of_one_connection_are_answered_in_order_however_they_arrive() -> None:
+async def test_pipelined_requests_are_answered_in_order() -> None:
     async with serving(body_bytes_max=100) as server:
         reader, writer = await asyncio.open_connection(*parse_address(server.address))
         first = b"POST /a HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\nhello"
@@ -134,9 +134,7 @@ async def test_requests_of_one_connection_are_answered_in_order_however_they_arr
         (b"GET / HTTP/1.1\r\nHost: x\r\nA: " + b"b" * http_connection.HEAD_BYTES_MAX, 431),
     ],
 )
-async def test_what_cannot_be_read_in_one_way_only_is_refused_and_the_connection_closed(
-    data: bytes, status: int
-) -> None:
+async def test_ambiguous_request_is_refused_and_connection_closed(data: bytes, status: int) -> None:
     async with serving(body_bytes_max=100) as server:
         told, rest = await send(server, data)
         assert (told.status, rest) == (status, b"")
@@ -145,8 +143,8 @@ async def test_what_cannot_be_read_in_one_way_only_is_refused_and_the_connection
         assert json.loads(told.body)["code"] == "FRAME_INVALID"
 
 
-async def test_who_sends_too_much_hears_so_while_still_sending(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Closing on what was not read would be a reset, which takes the refusal from the client as well."""
+async def test_oversized_request_gets_error_while_still_sending(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Closing with unread input would reset the connection, and the client would lose the error response."""
     monkeypatch.setattr(http_connection, "LINGER_S", 30.0)
     async with serving(body_bytes_max=100) as server:
         async with connected(server) as (reader, writer):
@@ -157,7 +155,7 @@ async def test_who_sends_too_much_hears_so_while_still_sending(monkeypatch: pyte
         await eventually_async(partial(over, server), within_s=5, what="the connection is over")
 
 
-async def test_who_never_stops_sending_is_cut(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_endless_sender_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_connection, "LINGER_S", 0.05)
     async with serving(body_bytes_max=100) as server, connected(server) as (reader, writer):
         writer.write(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 101\r\n\r\n")
@@ -165,13 +163,13 @@ async def test_who_never_stops_sending_is_cut(monkeypatch: pytest.MonkeyPatch) -
         await eventually_async(partial(over, server), within_s=5, what="the connection is cut")
 
 
-async def test_an_answer_without_content_has_no_length_and_no_character_breaks_it() -> None:
+async def test_empty_response_has_no_length_and_headers_are_sanitised() -> None:
     async with serving() as server:
         told, _ = await send(server, b"GET /nothing HTTP/1.1\r\nHost: x\r\n\r\n")
         assert (told.status, told.headers) == (204, {"x-name": "?"})
 
 
-async def test_a_body_that_waits_to_be_asked_for_is_asked_for() -> None:
+async def test_expect_100_continue_is_answered() -> None:
     async with serving(body_bytes_max=100) as server:
         reader, writer = await asyncio.open_connection(*parse_address(server.address))
         writer.write(b"POST /a HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\n")
@@ -182,7 +180,7 @@ async def test_a_body_that_waits_to_be_asked_for_is_asked_for() -> None:
         await writer.wait_closed()
 
 
-async def test_a_handler_that_raises_costs_one_answer() -> None:
+async def test_handler_error_fails_only_its_request() -> None:
     async with serving() as server:
         reader, writer = await asyncio.open_connection(*parse_address(server.address))
         writer.write(b"GET /raises HTTP/1.1\r\nHost: x\r\n\r\nGET /b HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -192,7 +190,7 @@ async def test_a_handler_that_raises_costs_one_answer() -> None:
         await writer.wait_closed()
 
 
-async def test_half_a_request_does_not_stay_and_neither_does_silence(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_incomplete_requests_and_idle_connections_time_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_connection, "REQUEST_TIMEOUT_S", 0.05)
     monkeypatch.setattr(http_connection, "IDLE_TIMEOUT_S", 0.05)
     async with serving() as server:
@@ -222,7 +220,7 @@ async def test_idle_connections_cannot_keep_a_probe_out() -> None:
     ("host", "exposed"),
     [("127.0.0.1", False), pytest.param("0.0.0.0", True, marks=pytest.mark.endure), ("127.0.0.9", False)],
 )
-async def test_it_knows_whether_other_machines_reach_it(request, host: str, exposed: bool) -> None:
+async def test_port_knows_whether_it_is_exposed(request, host: str, exposed: bool) -> None:
     if exposed and not in_own_network(request):
         return
     server = HttpPort(f"{host}:0", buffered(echo))
@@ -234,7 +232,7 @@ async def test_it_knows_whether_other_machines_reach_it(request, host: str, expo
         await server.close()
 
 
-async def test_an_address_in_use_is_a_sentence_and_closing_does_not_wait_for_idle_clients() -> None:
+async def test_address_in_use_is_reported_and_close_skips_idle_clients() -> None:
     async with serving() as server:
         with pytest.raises(ConfigurationError, match="cannot listen on"):
             await HttpPort(server.address, buffered(echo)).start()
@@ -251,9 +249,9 @@ async def test_an_address_in_use_is_a_sentence_and_closing_does_not_wait_for_idl
     ("function", "line", "fault", "test"),
     [
         (http_connection.HttpConnection._reject, "self._receiving = True", "pass",
-         test_who_sends_too_much_hears_so_while_still_sending),
+         test_oversized_request_gets_error_while_still_sending),
         (HttpAnswer.raw_headers, "self.status not in (204, 304)", "True",
-         test_an_answer_without_content_has_no_length_and_no_character_breaks_it),
+         test_empty_response_has_no_length_and_headers_are_sanitised),
     ],
 )  # fmt: skip
 @pytest.mark.endure

@@ -1,4 +1,4 @@
-"""What supervisors, load balancers and scrapers hear from a node."""
+"""The probes that supervisors and load balancers call."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def ask() -> Asked:
     return Asked()
 
 
-async def test_liveness_does_not_ask_for_a_leader_and_readiness_does(ask: Asked) -> None:
+async def test_readiness_needs_leader_but_liveness_does_not(ask: Asked) -> None:
     ask.view.at = LeaderInfo("n1", 3, "", "", False)
     ask.view.found["leader"] = Check(False, "knows no leader")
     assert (await ask("/livez"))[0] == 200
@@ -52,7 +52,7 @@ async def test_liveness_does_not_ask_for_a_leader_and_readiness_does(ask: Asked)
     assert (await ask("/leader"))[:2][1]["code"] == "NO_LEADER"
 
 
-async def test_only_a_leader_with_its_lease_is_one_for_a_load_balancer(ask: Asked) -> None:
+async def test_leader_probe_needs_valid_lease(ask: Asked) -> None:
     assert (await ask("/leader"))[:2] == (200, {"leader": "n1", "term": 3, "address": "127.0.0.1:7101"})
     ask.view.at = ask.view.at._replace(leads=False)
     assert (await ask("/leader"))[:2][0] == 503

@@ -1,4 +1,4 @@
-"""Copies of one data directory, and nodes of another incarnation: told apart and refused (S21, S57)."""
+"""Handshakes detect and refuse copies of a data directory, and nodes of another incarnation."""
 
 from __future__ import annotations
 
@@ -39,9 +39,7 @@ def meet(known: PeerIdentities, node: LocalNode, *, dialled: bool = False) -> No
 @pytest.mark.scenario("S57")
 @pytest.mark.parametrize("first_dialled", [False, True])
 @pytest.mark.parametrize("second_dialled", [False, True])
-def test_a_second_process_over_a_copy_is_refused_and_the_first_goes_on(
-    first_dialled: bool, second_dialled: bool
-) -> None:
+def test_second_process_on_copied_directory_is_refused(first_dialled: bool, second_dialled: bool) -> None:
     known = identities()
     meet(known, n2(6, "aaaa"), dialled=first_dialled)
     with capture_logs() as lines:
@@ -54,7 +52,7 @@ def test_a_second_process_over_a_copy_is_refused_and_the_first_goes_on(
     meet(known, n2(6, "aaaa"), dialled=second_dialled)
 
 
-def test_a_restart_is_no_copy() -> None:
+def test_restart_is_not_taken_for_copy() -> None:
     known = identities()
     for boot, process in ((1, "aaaa"), (2, "bbbb"), (7, "cccc"), (7, "cccc")):
         meet(known, n2(boot, process))
@@ -62,28 +60,28 @@ def test_a_restart_is_no_copy() -> None:
 
 @pytest.mark.scenario("S21")
 def test_an_older_copy_of_the_directory_is_refused() -> None:
-    """A machine that was rolled back: it has forgotten how often it was opened since."""
+    """A machine that was rolled back presents a lower boot number than the peer has already seen."""
     known = identities()
     meet(known, n2(7, "aaaa"))
     with pytest.raises(DirectoryCopied, match="an older copy of its data directory"):
         meet(known, n2(5, "bbbb"))
 
 
-def test_a_copy_that_was_started_more_often_makes_the_other_one_the_older() -> None:
+def test_lower_boot_is_refused_after_higher_one() -> None:
     known = identities()
     meet(known, n2(6, "aaaa"))
-    meet(known, n2(7, "bbbb"))  # As a restart would come.
+    meet(known, n2(7, "bbbb"))  # This looks like a restart.
     with pytest.raises(DirectoryCopied):
         meet(known, n2(6, "aaaa"))
 
 
-def test_who_does_not_say_which_process_it_is_is_judged_by_the_rest_alone() -> None:
+def test_peer_without_process_id_skips_copy_check() -> None:
     known = identities()
     meet(known, n2(6, "aaaa"))
     meet(known, n2(0, ""))
 
 
-def test_clients_are_not_told() -> None:
+def test_clients_get_no_process_identity() -> None:
     welcome = welcome_to_client(n2(6, "aaaa"))
     assert (welcome.boot, welcome.process) == (0, "")
 
@@ -96,7 +94,7 @@ def test_clients_are_not_told() -> None:
         ({"instance_id": "other"}, InstanceChanged),
     ],
 )
-def test_each_reason_has_a_code_of_its_own(changed: dict[str, object], kind: type[HandshakeRefused]) -> None:
+def test_each_refusal_has_its_own_code(changed: dict[str, object], kind: type[HandshakeRefused]) -> None:
     known = identities()
     meet(known, n2(1, "aaaa"))
     for dialled in (False, True):

@@ -1,4 +1,4 @@
-"""The transport between nodes on real sockets: silence, strangers, moved addresses, closing."""
+"""The transport between nodes on real sockets: silent peers, refused handshakes, name resolution and closing."""
 
 from __future__ import annotations
 
@@ -37,11 +37,11 @@ def pings(link: PeerLink) -> int:
     return link.connection.queues.pings
 
 
-# -- silence (S35) --------------------------------------------------------------------------------
+# -- silent peers ---------------------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S35")
-async def test_a_silent_peer_is_closed_bounded_and_disturbs_nobody() -> None:
+async def test_silent_peer_is_disconnected_without_affecting_others() -> None:
     limits = LIMITS._replace(queue_bytes_max=256 * 1024, write_buffer_bytes=64 * 1024, missed_pings_max=20)
     async with SocketCluster(limits=limits) as cluster:
         await cluster.connected()
@@ -67,7 +67,7 @@ async def test_a_silent_peer_is_closed_bounded_and_disturbs_nobody() -> None:
         assert n1.links()["n2"].connected
         assert n1.links()["n2"].dropped == 0
         assert cluster.handlers["n1"].unreachable_peers.count("n2") == 0
-        # Healed, it is met again without anyone's help.
+        # Once the link is healed, the peers reconnect by themselves.
         for pair in (("n1", "n3"), ("n3", "n1")):
             cluster.proxies[pair].frozen = False
         await until(lambda: cluster.is_connected("n1", "n3"), "n3 met again")
@@ -80,7 +80,7 @@ async def test_idle_links_that_go_silent_are_closed_at_both_ends() -> None:
         cluster.proxies["n1", "n2"].frozen = True
         await cluster.handlers["n1"].changes.until(lambda: cluster.handlers["n1"].unreachable_peers)
         assert "without an answer" in cluster.transport("n1").links()["n2"].last_error
-        # The end that only receives on it notices too, and drops its half.
+        # The receiving end notices the silence too, and closes its side.
         table = cluster.transport("n2")._arrived
         await until(lambda: "n1" not in table, "the receiving end closed")
 
@@ -95,7 +95,7 @@ async def test_idle_links_stay_open() -> None:
         assert cluster.handlers["n1"].unreachable_peers == []
 
 
-async def test_a_long_frame_on_a_slow_link_is_no_silence() -> None:
+async def test_long_frame_on_slow_link_does_not_time_out() -> None:
     async with SocketCluster(2) as cluster:
         await cluster.connected()
         proxy = cluster.proxies["n1", "n2"]
@@ -134,14 +134,14 @@ async def test_a_full_link_keeps_only_the_newest_heartbeat() -> None:
         for number in range(1000):
             n1.send("n2", BEAT._replace(sent_at=number))
         assert len(connection.queues.urgent) == 1
-        # What still waits when the connection goes is counted as dropped.
+        # Messages still queued when the connection ends are counted as dropped.
         before = n1.links()["n2"].dropped
         proxy.reset()
         await cluster.handlers["n1"].changes.until(lambda: cluster.handlers["n1"].unreachable_peers)
         assert n1.links()["n2"].dropped == before + 1
 
 
-async def test_what_waited_for_a_slow_peer_arrives_in_order_once_it_reads() -> None:
+async def test_queued_messages_arrive_in_order() -> None:
     limits = LIMITS._replace(write_buffer_bytes=1024, ping_s=30.0)
     async with SocketCluster(2, limits=limits) as cluster:
         await cluster.connected()
@@ -163,7 +163,7 @@ async def test_what_waited_for_a_slow_peer_arrives_in_order_once_it_reads() -> N
         assert n1.links()["n2"].dropped == 0
 
 
-async def test_a_queue_that_overflows_is_dropped_and_the_node_is_told_while_the_link_stays() -> None:
+async def test_queue_overflow_is_reported_and_keeps_connection() -> None:
     limits = LIMITS._replace(write_buffer_bytes=1024, queue_count_max=3, ping_s=30.0)
     async with SocketCluster(2, limits=limits) as cluster:
         await cluster.connected()
@@ -176,13 +176,13 @@ async def test_a_queue_that_overflows_is_dropped_and_the_node_is_told_while_the_
         while not n1.links()["n2"].dropped:
             n1.send("n2", big)
             await asyncio.sleep(0)
-        # Not from within ``send``, but soon.
+        # The handler is notified after ``send`` has returned.
         await handler.changes.until(lambda: handler.unreachable_peers)
         assert n1.links()["n2"].dropped == 4
         assert n1._links["n2"].connection is connection
 
 
-# -- who may come in (S21, S37, S38) ----------------------------------------------------------------
+# -- admitting peers ------------------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S38")
@@ -195,7 +195,7 @@ async def test_a_queue_that_overflows_is_dropped_and_the_node_is_told_while_the_
         ({"bootstrap_voters": ("n2", "n3", "n4")}, "n1, n2, n3, and node n2 with others"),
     ],
 )
-async def test_who_does_not_belong_hears_why_and_no_message_passes(changes: dict[str, Any], says: str) -> None:
+async def test_foreign_node_is_refused_with_reason(changes: dict[str, Any], says: str) -> None:
     one, two = await unused_address(), await unused_address()
     handlers = Recorder(), Recorder()
     stranger = local_node("n2")._replace(**changes)
@@ -219,7 +219,7 @@ async def test_who_does_not_belong_hears_why_and_no_message_passes(changes: dict
 
 
 @pytest.mark.scenario("S21")
-async def test_a_peer_that_lost_what_it_had_acknowledged_is_cut_off_hears_why_and_fails_and_may_come_again() -> None:
+async def test_peer_that_lost_acknowledged_entries_is_refused_once_and_fails() -> None:
     lost = AcknowledgedLost("entries up to 50 are gone", next_step="replace it")
     failures: list[BaseException] = []
     one, two = await unused_address(), await unused_address()
@@ -239,7 +239,7 @@ async def test_a_peer_that_lost_what_it_had_acknowledged_is_cut_off_hears_why_an
         (told,) = failures
         assert isinstance(told, AcknowledgedLost)
         assert (told.message, told.next_step, told.code) == (lost.message, lost.next_step, "ACKNOWLEDGED_LOST")
-        # It was told once; a process that comes after it is judged by what it has.
+        # The refusal applies once. The next process is judged by its own log.
         await until(connected, "connected again")
         assert len(failures) == 1
     finally:
@@ -247,7 +247,7 @@ async def test_a_peer_that_lost_what_it_had_acknowledged_is_cut_off_hears_why_an
         await follower.close()
 
 
-async def test_other_refusals_end_nobody() -> None:
+async def test_other_refusals_do_not_stop_node() -> None:
     failures: list[BaseException] = []
     one, two = await unused_address(), await unused_address()
     first = transport_of(local_node("n1"), one, {})
@@ -262,7 +262,7 @@ async def test_other_refusals_end_nobody() -> None:
         await other.close()
 
 
-async def test_the_first_meeting_is_remembered_before_anything_passes() -> None:
+async def test_instance_is_persisted_before_first_message() -> None:
     remembered: dict[str, str] = {}
     async with SocketCluster(2, remember_instance=remembered.__setitem__) as cluster:
         await cluster.connected()
@@ -270,8 +270,8 @@ async def test_the_first_meeting_is_remembered_before_anything_passes() -> None:
 
 
 @pytest.mark.parametrize(("kind", "final"), [(StorageFull, False), (StorageError, True)])
-async def test_a_peer_that_cannot_be_remembered_is_not_let_in(kind: type[StorageError], final: bool) -> None:
-    """And a disk that failed ends the node: the next try might pass without the disk knowing (S12)."""
+async def test_peer_is_refused_if_instance_cannot_be_persisted(kind: type[StorageError], final: bool) -> None:
+    """A disk failure also stops the node, because a retry could succeed without the data being durable."""
     failures: list[BaseException] = []
 
     def fail(node_id: str, instance_id: str) -> None:
@@ -285,7 +285,7 @@ async def test_a_peer_that_cannot_be_remembered_is_not_let_in(kind: type[Storage
 
 
 @pytest.mark.parametrize("sent", STRANGERS.values(), ids=STRANGERS.keys())
-async def test_strangers_on_the_peer_port_are_closed(sent: bytes) -> None:
+async def test_garbage_on_peer_port_closes_connection(sent: bytes) -> None:
     handler, lines = Recorder(), Lines()
     transport = transport_of(local_node("n1"), "127.0.0.1:0", {"n2": await unused_address()}, handler, log=lines)
     await transport.start()
@@ -299,7 +299,7 @@ async def test_strangers_on_the_peer_port_are_closed(sent: bytes) -> None:
         await transport.close()
 
 
-async def test_idle_strangers_are_closed_and_a_client_is_sent_to_the_other_port() -> None:
+async def test_idle_connections_are_closed_and_clients_redirected() -> None:
     lines = Lines()
     transport = transport_of(local_node("n1"), "127.0.0.1:0", {}, log=lines)
     await transport.start()
@@ -358,7 +358,7 @@ async def test_the_client_address_of_a_peer_is_learned() -> None:
         assert n1.client_address("n9") == ""
 
 
-# -- names and first dials (S39, S43) ---------------------------------------------------------------
+# -- name resolution and first connections --------------------------------------------------------
 
 
 @pytest.mark.scenario("S39")
@@ -371,13 +371,13 @@ async def test_names_are_resolved_at_every_dial() -> None:
     await one.start()
     two = transport_of(local_node("n2"), address, {"n1": one.address}, handler)
     try:
-        # The name does not resolve: the peer is down, and this node is up all the same.
+        # The name does not resolve, so the peer counts as down and this node keeps running.
         await until(lambda: resolver.asked.count("two.example") >= 3, "three dials")
         assert "does not resolve" in one.links()["n2"].last_error
         await two.start()
         resolver.table["two.example"] = [("127.0.0.1", port)]
         await until(lambda: one.links()["n2"].connected, "connected when the name appeared")
-        # It moves: another port under the same name, and the first address of two is dead.
+        # The peer moves to another port under the same name, and the first of the name's two addresses is dead.
         await two.close()
         dead, moved = await unused_address(), await unused_address()
         two = transport_of(local_node("n2"), moved, {"n1": one.address}, handler)
@@ -392,7 +392,7 @@ async def test_names_are_resolved_at_every_dial() -> None:
 
 
 @pytest.mark.scenario("S39")
-async def test_a_peer_that_starts_late_is_met() -> None:
+async def test_peer_that_starts_late_is_connected() -> None:
     one_address, two_address = await unused_address(), await unused_address()
     one = transport_of(local_node("n1"), one_address, {"n2": two_address})
     await one.start()
@@ -407,8 +407,8 @@ async def test_a_peer_that_starts_late_is_met() -> None:
         await two.close()
 
 
-async def test_a_peer_that_dials_ends_the_back_off() -> None:
-    # With a back-off of hours only the other's dial can bring this link up within the test.
+async def test_incoming_connection_skips_backoff() -> None:
+    # The backoff lasts hours, so only the peer's own connection can trigger a redial during the test.
     hours = LIMITS._replace(backoff_first_s=7200.0, backoff_most_s=7200.0)
     one_address, two_address = await unused_address(), await unused_address()
     one = transport_of(local_node("n1"), one_address, {"n2": two_address}, limits=hours)
@@ -445,7 +445,7 @@ async def test_a_full_default_executor_delays_no_dial() -> None:
         await asyncio.gather(*sleepers)
 
 
-async def test_look_ups_of_one_name_share_a_thread_and_hang_nobody_else() -> None:
+async def test_lookups_of_one_name_share_thread_and_block_no_others() -> None:
     release = threading.Event()
     calls: list[str] = []
 
@@ -490,7 +490,7 @@ async def test_a_message_for_several_peers_is_encoded_once(monkeypatch: pytest.M
         assert encoded == [first, equal]
 
 
-async def test_nothing_is_encoded_for_a_peer_that_is_away(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_nothing_is_encoded_for_disconnected_peer(monkeypatch: pytest.MonkeyPatch) -> None:
     transport = transport_of(local_node("n1"), "127.0.0.1:0", {"n2": await unused_address()})
     await transport.start()
     monkeypatch.setattr(peers, "encode_message", None)
@@ -500,11 +500,11 @@ async def test_nothing_is_encoded_for_a_peer_that_is_away(monkeypatch: pytest.Mo
     await transport.close()
 
 
-# -- ends (S41, S45) --------------------------------------------------------------------------------
+# -- closing and failures -------------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S45")
-async def test_closing_waits_for_nobody() -> None:
+async def test_close_does_not_wait_for_peers() -> None:
     async with SocketCluster() as cluster:
         await cluster.connected()
         for proxy in cluster.proxies.values():
@@ -516,13 +516,13 @@ async def test_closing_waits_for_nobody() -> None:
             await n1.close()
             await stranger.until_closed()
         assert not n1._tasks
-        # Its own end is no broken link.
+        # Closing the transport does not report its links as broken.
         assert cluster.handlers["n1"].unreachable_peers == []
 
 
 @pytest.mark.parametrize("turns", range(5))
-async def test_a_port_that_closes_while_somebody_comes_loses_no_socket(turns: int) -> None:
-    """However far the accepting has got. A socket that is lost is a warning, and a warning a failure."""
+async def test_closing_port_while_accepting_leaks_no_socket(turns: int) -> None:
+    """Close at every stage of accepting. A leaked socket raises a warning, which fails the test."""
     transport = transport_of(local_node("n1"), "127.0.0.1:0", {})
     await transport.start()
     host, _, port = transport.address.rpartition(":")
@@ -536,7 +536,7 @@ async def test_a_port_that_closes_while_somebody_comes_loses_no_socket(turns: in
             assert stranger.recv(1) == b""
 
 
-async def test_who_comes_in_after_the_port_has_closed_is_closed_too() -> None:
+async def test_connection_accepted_after_close_is_closed() -> None:
     transport = transport_of(local_node("n1"), "127.0.0.1:0", {})
     await transport.start()
     late = PeerConnection(transport._port, transport, LIMITS)
@@ -557,7 +557,7 @@ async def test_closing_in_the_middle_of_a_dial() -> None:
             await transport.close()
 
 
-async def test_a_handshake_that_is_given_up_leaves_no_socket() -> None:
+async def test_abandoned_handshake_closes_socket() -> None:
     once = LIMITS._replace(connect_timeout_s=0.05, backoff_first_s=7200.0, backoff_most_s=7200.0)
     async with Proxy("127.0.0.1:1") as proxy:
         proxy.hold = True
@@ -569,7 +569,7 @@ async def test_a_handshake_that_is_given_up_leaves_no_socket() -> None:
 
 
 @pytest.mark.scenario("S41")
-async def test_a_link_task_that_dies_does_not_die_unseen() -> None:
+async def test_link_task_crash_is_reported() -> None:
     class Broken:
         async def resolve(self, host: str, port: int) -> list[tuple[str, int]]:
             if host != "127.0.0.1":
@@ -586,7 +586,7 @@ async def test_a_link_task_that_dies_does_not_die_unseen() -> None:
     await transport.close()
 
 
-async def test_an_exception_of_the_handler_is_loud(asyncio_complaints: list[str]) -> None:
+async def test_handler_exception_is_reported(asyncio_complaints: list[str]) -> None:
     class Broken(Recorder):
         def receive(self, source: str, message: Any) -> None:
             raise ZeroDivisionError("a bug in the node")

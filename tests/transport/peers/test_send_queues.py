@@ -1,4 +1,4 @@
-"""The bounded lanes of one peer (scenarios S35, S36)."""
+"""The bounded send queues of one peer."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_one_frame_larger_than_the_queue_fits_alone() -> None:
     assert q.take() == [b"x" * 1000]
 
 
-def test_after_a_drop_a_heartbeat_is_not_taken_for_the_one_before_it() -> None:
+def test_heartbeat_after_overflow_is_not_coalesced() -> None:
     q = queue()
     q.add(b"beat1", heartbeat=True)
     q.clear()
@@ -66,11 +66,11 @@ def test_after_a_drop_a_heartbeat_is_not_taken_for_the_one_before_it() -> None:
     assert q.take() == [b"beat2"]
 
 
-# -- two lanes (S36) --------------------------------------------------------------------------------
+# -- the urgent and the bulk queue together -------------------------------------------------------
 
 
 class FakeWire:
-    """Remembers what was written; pings stand as ``ping 1``."""
+    """Records what was written. A ping is recorded as ``ping 1``."""
 
     def __init__(self) -> None:
         self.full = False
@@ -88,7 +88,7 @@ def lanes() -> tuple[SendQueues, FakeWire]:
     return SendQueues(wire, bytes_max=100, count_max=4), wire
 
 
-def test_a_part_is_written_at_once_with_a_question_behind_it() -> None:
+def test_chunk_is_written_at_once_followed_by_ping() -> None:
     out, wire = lanes()
     assert out.send_bulk(b"part1") == 0
     assert wire.written == [b"part1", b"ping 1"]
@@ -96,12 +96,12 @@ def test_a_part_is_written_at_once_with_a_question_behind_it() -> None:
 
 
 @pytest.mark.requirement(90)
-def test_the_next_part_waits_until_this_one_was_read_and_nothing_urgent_waits_for_it() -> None:
+def test_next_chunk_waits_for_pong_but_urgent_frames_do_not() -> None:
     out, wire = lanes()
     out.ping()
     out.send_bulk(b"part1")
     out.send_bulk(b"part2")
-    for number in (0, 1):  # A sign of life, and the answer to a question from before.
+    for number in (0, 1):  # Neither an unsolicited pong nor the pong of an earlier ping releases the chunk.
         out.ponged(number)
     out.send(b"urgent", heartbeat=False)
     assert wire.written == [b"ping 1", b"part1", b"ping 2", b"urgent"]
@@ -111,7 +111,7 @@ def test_the_next_part_waits_until_this_one_was_read_and_nothing_urgent_waits_fo
     assert out.queued_bytes == 0
 
 
-def test_the_answer_to_a_later_question_tells_as_much() -> None:
+def test_pong_of_later_ping_releases_chunk() -> None:
     out, wire = lanes()
     out.send_bulk(b"part1")
     out.send_bulk(b"part2")
@@ -120,7 +120,7 @@ def test_the_answer_to_a_later_question_tells_as_much() -> None:
     assert wire.written == [b"part1", b"ping 1", b"ping 2", b"part2", b"ping 3"]
 
 
-def test_a_newer_part_takes_the_place_of_one_that_waits() -> None:
+def test_newer_chunk_replaces_queued_one() -> None:
     out, wire = lanes()
     out.send_bulk(b"part1")
     assert [out.send_bulk(part) for part in (b"part2", b"part3", b"part4")] == [0, 1, 1]
@@ -129,7 +129,7 @@ def test_a_newer_part_takes_the_place_of_one_that_waits() -> None:
     assert wire.written == [b"part1", b"ping 1", b"part4", b"ping 2"]
 
 
-def test_what_is_urgent_goes_before_a_part_when_the_wire_takes_more_again() -> None:
+def test_urgent_frames_precede_chunk_after_drain() -> None:
     out, wire = lanes()
     wire.full = True
     out.send_bulk(b"part")
@@ -141,7 +141,7 @@ def test_what_is_urgent_goes_before_a_part_when_the_wire_takes_more_again() -> N
     assert wire.written == [b"entries", b"beat", b"part", b"ping 1"]
 
 
-def test_a_full_wire_holds_back_a_part_even_when_the_one_before_it_was_read() -> None:
+def test_full_write_buffer_holds_back_chunk() -> None:
     out, wire = lanes()
     out.send_bulk(b"part1")
     out.send_bulk(b"part2")
@@ -153,7 +153,7 @@ def test_a_full_wire_holds_back_a_part_even_when_the_one_before_it_was_read() ->
     assert wire.written == [b"part1", b"ping 1", b"part2", b"ping 2"]
 
 
-def test_no_room_for_what_is_urgent_costs_no_part_and_no_part_takes_its_room() -> None:
+def test_urgent_and_bulk_queues_have_separate_limits() -> None:
     out, wire = lanes()
     wire.full = True
     out.send_bulk(b"p" * 1000)
@@ -164,7 +164,7 @@ def test_no_room_for_what_is_urgent_costs_no_part_and_no_part_takes_its_room() -
     assert wire.written == [b"p" * 1000, b"ping 1"]
 
 
-def test_clearing_drops_both_lanes() -> None:
+def test_clear_drops_both_queues() -> None:
     out, wire = lanes()
     wire.full = True
     out.send_bulk(b"part")

@@ -1,4 +1,4 @@
-"""Peers that come, go and move while a node runs, and members it has not heard of yet."""
+"""Peers that are added, removed and moved while a node runs, and members that it does not know yet."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Nodes:
         self.lines = Lines()
 
     async def start(self, name: str, *peers: str, **arguments: Any) -> PeerTransport:
-        """Start a node that dials ``peers``, which have been given an address before."""
+        """Start a node that dials ``peers``, whose addresses must already be assigned."""
         about = ("instance_id", "cluster_id", "bootstrap_voters")
         changes = {key: arguments.pop(key) for key in about if key in arguments}
         if name not in self.addresses:
@@ -75,7 +75,7 @@ def link_tasks() -> set[str]:
 
 
 async def gets(handler: Recorder, source: str, send: Callable[[], None]) -> None:
-    """Send until something arrives: what is sent into a connection that is just being made may be lost."""
+    """Send until a message arrives, because messages may be lost while the connection is being made."""
     before = len(handler.of(source))
 
     def arrived() -> bool:
@@ -95,7 +95,7 @@ async def nodes() -> AsyncIterator[Nodes]:
             await made.close()
 
 
-# -- who comes --------------------------------------------------------------------------------------
+# -- added peers ----------------------------------------------------------------------------------
 
 
 async def test_a_new_peer_is_dialled_and_the_others_are_left_alone(nodes: Nodes) -> None:
@@ -111,7 +111,7 @@ async def test_a_new_peer_is_dialled_and_the_others_are_left_alone(nodes: Nodes)
     assert nodes.handlers["n1"].unreachable_peers == []
 
 
-async def test_the_list_may_name_this_node_and_say_nothing_new(nodes: Nodes) -> None:
+async def test_unchanged_list_including_this_node_has_no_effect(nodes: Nodes) -> None:
     one, _ = await nodes.pair()
     links = dict(one._links)
     for _ in range(3):
@@ -121,8 +121,8 @@ async def test_the_list_may_name_this_node_and_say_nothing_new(nodes: Nodes) -> 
 
 
 @pytest.mark.scenario("S39")
-async def test_what_is_no_address_is_a_peer_that_is_down(nodes: Nodes) -> None:
-    """It may stand in the log: no reason for a node to fail, nor for its other peers to be missed."""
+async def test_invalid_address_counts_as_peer_down(nodes: Nodes) -> None:
+    """An invalid address may be in the log. It must not stop the node or affect its other peers."""
     one, _ = await nodes.pair()
     one.set_peers({"n2": nodes.addresses["n2"], "n3": "nowhere", "n4": "a:b:c"})
     await until(lambda: all(one.links()[peer].last_error for peer in ("n3", "n4")), "said of both")
@@ -134,12 +134,12 @@ async def test_what_is_no_address_is_a_peer_that_is_down(nodes: Nodes) -> None:
     await until(lambda: is_up(one, "n3") and is_up(three, "n1"), "met once it is one")
 
 
-def test_what_is_no_address_in_the_configuration_is_refused_at_once() -> None:
+def test_invalid_configured_address_is_refused() -> None:
     with pytest.raises(ConfigurationError, match="'nowhere' is not an address"):
         transport_of(local_node("n1"), "127.0.0.1:0", {"n2": "nowhere"})
 
 
-async def test_before_the_start_it_only_says_whom_to_dial(nodes: Nodes) -> None:
+async def test_set_peers_before_start_does_not_dial(nodes: Nodes) -> None:
     two = await nodes.start("n2")
     one = transport_of(local_node("n1"), "127.0.0.1:0", {"n9": "127.0.0.1:1"})
     one.set_peers({"n2": nodes.addresses["n2"], "n3": "nowhere"})
@@ -153,11 +153,11 @@ async def test_before_the_start_it_only_says_whom_to_dial(nodes: Nodes) -> None:
     await until(lambda: not two._arrived, "gone")
 
 
-# -- who goes ---------------------------------------------------------------------------------------
+# -- removed peers --------------------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S38")
-async def test_a_peer_that_is_gone_is_left_without_a_task_or_a_socket_and_refused(nodes: Nodes) -> None:
+async def test_removed_peer_is_disconnected_and_refused(nodes: Nodes) -> None:
     one, two = await nodes.pair()
     await nodes.start("n3")
     one.set_peers({name: nodes.addresses[name] for name in ("n2", "n3")})
@@ -195,7 +195,7 @@ async def test_the_refusal_has_a_code() -> None:
         await transport.close()
 
 
-async def test_what_was_said_last_to_a_peer_that_is_gone_still_arrives(nodes: Nodes) -> None:
+async def test_last_messages_to_removed_peer_arrive(nodes: Nodes) -> None:
     one, _ = await nodes.pair()
     last = [AppendEntries(1, 0, 0, 0, n, [Entry(1, 1, 2, 1, b"x" * 100_000)]) for n in range(5)]
     for message in last:
@@ -206,7 +206,7 @@ async def test_what_was_said_last_to_a_peer_that_is_gone_still_arrives(nodes: No
 
 
 @pytest.mark.parametrize("closed", [False, True], ids=["while the node runs on", "as the node closes"])
-async def test_a_gone_peer_that_does_not_read_is_not_waited_for(nodes: Nodes, closed: bool) -> None:
+async def test_removed_peer_that_does_not_read_is_dropped(nodes: Nodes, closed: bool) -> None:
     nodes.addresses["n2"] = await unused_address()
     await nodes.start("n2")
     async with Proxy(nodes.addresses["n2"]) as proxy:
@@ -229,7 +229,7 @@ async def test_a_gone_peer_that_does_not_read_is_not_waited_for(nodes: Nodes, cl
     assert link_tasks() == set()
 
 
-async def test_a_peer_may_go_in_the_middle_of_a_dial() -> None:
+async def test_peer_can_be_removed_during_dial() -> None:
     async with Proxy("127.0.0.1:1") as proxy:
         proxy.hold = True
         transport = transport_of(local_node("n1"), "127.0.0.1:0", {"n2": proxy.address})
@@ -241,7 +241,7 @@ async def test_a_peer_may_go_in_the_middle_of_a_dial() -> None:
 
 
 @pytest.mark.scenario("S21")
-async def test_a_peer_that_is_named_again_is_known_as_the_instance_it_was(nodes: Nodes) -> None:
+async def test_readded_peer_must_have_same_instance(nodes: Nodes) -> None:
     one, two = await nodes.pair()
     one.set_peers({})
     await until(lambda: "not a member" in two.links()["n1"].last_error, "refused")
@@ -256,8 +256,8 @@ async def test_a_peer_that_is_named_again_is_known_as_the_instance_it_was(nodes:
     assert not is_up(one, "n2")
 
 
-async def test_only_who_is_retired_is_refused_where_the_caller_knows_it(nodes: Nodes) -> None:
-    """A change that is not committed may be undone: who is no peer for now may yet lead this node."""
+async def test_only_retired_peers_are_refused(nodes: Nodes) -> None:
+    """An uncommitted removal may be undone, and the removed peer may still become this node's leader."""
     one, two = await nodes.pair()
     one.set_peers({}, retired=())
     await until(lambda: list(one.links()) == [] and is_up(two, "n1"), "n1 dials nobody, and is dialled")
@@ -266,7 +266,7 @@ async def test_only_who_is_retired_is_refused_where_the_caller_knows_it(nodes: N
     await until(lambda: "not a member" in two.links()["n1"].last_error, "refused")
     one.set_peers({}, retired=())
     await until(lambda: is_up(two, "n1"), "not any more")
-    # Removed in what is committed, a member in what is not: it is named, and that counts.
+    # A node that is retired but also listed as a peer is admitted.
     arrived = one._arrived["n2"]
     one.set_peers(nodes.addresses, retired=("n2",))
     await until(lambda: is_up(one, "n2"), "dialled")
@@ -274,7 +274,7 @@ async def test_only_who_is_retired_is_refused_where_the_caller_knows_it(nodes: N
     assert not arrived.closed
 
 
-# -- who moves (S39) --------------------------------------------------------------------------------
+# -- moved peers ----------------------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S39")
@@ -286,7 +286,7 @@ async def test_a_peer_with_another_address_is_dialled_there(nodes: Nodes) -> Non
     async with Proxy(nodes.addresses["n2"]) as proxy:
         one.set_peers({"n2": proxy.address})
         assert before.connection is None
-        # What is known of the peer does not depend on where it is.
+        # The peer's client address is kept when it moves.
         assert one.client_address("n2") == local_node("n2").client_address
         assert one.links()["n2"].dropped == 3
         await until(lambda: is_up(one, "n2") and proxy.connections == 1, "connected through the proxy")
@@ -302,8 +302,8 @@ async def test_a_peer_with_another_address_is_dialled_there(nodes: Nodes) -> Non
 
 
 @pytest.mark.scenario("S39")
-async def test_a_node_that_joins_is_reached_by_members_it_does_not_know_and_answers_them(nodes: Nodes) -> None:
-    """n4 is told of n1 alone, and n2 leads."""
+async def test_joining_node_answers_unknown_members(nodes: Nodes) -> None:
+    """n4 knows only n1, and n2 is the leader."""
     remembered: dict[str, str] = {}
     await nodes.start("n1")
     four = await nodes.start("n4", "n1", remember_instance=remembered.__setitem__)
@@ -316,7 +316,7 @@ async def test_a_node_that_joins_is_reached_by_members_it_does_not_know_and_answ
     await nodes.handlers["n4"].changes.until(lambda: nodes.handlers["n4"].of("n2") == [BEAT])
     four.send("n2", ANSWER)
     await nodes.handlers["n2"].changes.until(lambda: nodes.handlers["n2"].of("n4") == [ANSWER])
-    # It dials n2 when it is told where that is, and then answers on what it dialled.
+    # n4 dials n2 once it learns the address, and then answers on that connection.
     assert "fencepost-peer-n2" not in link_tasks()
     four.set_peers({name: nodes.addresses[name] for name in ("n1", "n2")})
     await until(lambda: is_up(four, "n2"), "n4 dials n2")
@@ -346,22 +346,22 @@ async def test_an_unknown_node_of_another_cluster_or_with_another_disk_is_refuse
     assert one._arrived == {}
 
 
-async def test_an_unknown_node_that_was_first_started_with_other_voters_is_refused_and_not_remembered(
+async def test_unknown_node_with_other_initial_voters_is_refused(
     nodes: Nodes,
 ) -> None:
-    """It may be of no list of peers: n2 was meant to be started with n1, n2, n3, and its file named n2, n3, n4."""
+    """The bootstrap check also applies to a node that is not in this node's list of peers."""
     remembered: dict[str, str] = {}
     await nodes.start("n1", bootstrap_voters=("n1", "n2", "n3"), remember_instance=remembered.__setitem__)
     four = await nodes.start("n4", "n1", bootstrap_voters=("n2", "n3", "n4"))
     await until(lambda: "n1, n2, n3, and node n4 with others" in four.links()["n1"].last_error, "refused")
-    # One that joined is let in by both.
+    # Both admit a node that joined later.
     five = await nodes.start("n5", "n1", "n4")
     await until(lambda: is_up(five, "n1") and is_up(five, "n4"), "n5 comes")
     assert list(remembered) == ["n5"]
     assert "peer_refused" in nodes.lines.names()
 
 
-async def test_a_broken_way_back_is_told(nodes: Nodes) -> None:
+async def test_broken_reply_connection_is_reported(nodes: Nodes) -> None:
     one = await nodes.start("n1")
     nine = await nodes.start("n9", "n1")
     await until(lambda: is_up(nine, "n1"), "n9 comes")
@@ -372,7 +372,7 @@ async def test_a_broken_way_back_is_told(nodes: Nodes) -> None:
     one.send("n9", BEAT)
 
 
-async def test_the_way_back_is_bounded_and_carries_snapshots_behind_heartbeats(nodes: Nodes) -> None:
+async def test_reply_queue_is_bounded_and_prefers_heartbeats(nodes: Nodes) -> None:
     limits = LIMITS._replace(ping_s=30.0, queue_bytes_max=256 * 1024, write_buffer_bytes=64 * 1024)
     nodes.addresses["n1"] = await unused_address()
     one = await nodes.start("n1", limits=limits)
@@ -384,12 +384,12 @@ async def test_the_way_back_is_bounded_and_carries_snapshots_behind_heartbeats(n
         for number in range(5):
             one.send("n9", InstallSnapshot(1, SNAPSHOT, number, bytes(1_000_000), 1))
             one.send("n9", BEAT._replace(sent_at=number))
-        # The first part, the heartbeats beside it, and the newest of the parts that waited for it.
+        # Expect the first chunk, the heartbeats, and only the newest of the queued chunks.
         await handler.changes.until(lambda: len(handler.received) == 7)
         got = [message for _, message in handler.received]
         assert [message.offset for message in got if isinstance(message, InstallSnapshot)] == [0, 4]
         assert isinstance(got[-1], InstallSnapshot)
-        # It reads no more: what waits is bounded, and dropped as a whole.
+        # The peer stops reading. The queue is bounded, and is dropped as a whole on overflow.
         proxy.frozen = True
         proxy.stop_reading()
         told = nodes.handlers["n1"].unreachable_peers

@@ -1,4 +1,4 @@
-"""Digests of the state go only to peers that take them: one of an earlier version would hang up over them."""
+"""State digests go only to peers that support them, because an earlier version would close the connection."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ AFTER = TimeoutNow(7)
 
 @pytest.fixture
 def earlier(monkeypatch: pytest.MonkeyPatch) -> None:
-    """n2 says nothing of digests, as a node of the version before does."""
+    """Make n2 omit support for digests from its handshake, as an earlier version does."""
     hello, welcome = handshake.hello_to_peer, handshake.welcome_to_peer
 
     def said(body: Any, node_id: str) -> Any:
@@ -33,7 +33,7 @@ def earlier(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def exchange() -> dict[str, list[Any]]:
-    """What n2 and n3 get of the messages that n1 sends to both."""
+    """Send the same messages from n1 to n2 and n3, and return what each receives."""
     async with SocketCluster() as cluster:
         await cluster.connected()
         for peer in ("n2", "n3"):
@@ -44,12 +44,12 @@ async def exchange() -> dict[str, list[Any]]:
         return {peer: handlers[peer].of("n1") for peer in ("n2", "n3")}
 
 
-async def test_a_peer_of_this_version_gets_them() -> None:
+async def test_current_peer_receives_digests() -> None:
     assert await exchange() == {"n2": [DIGEST, AFTER], "n3": [DIGEST, AFTER]}
 
 
 @pytest.mark.usefixtures("earlier")
-async def test_a_peer_of_an_earlier_version_gets_everything_else() -> None:
+async def test_older_peer_receives_everything_but_digests() -> None:
     assert await exchange() == {"n2": [AFTER], "n3": [DIGEST, AFTER]}
 
 

@@ -1,4 +1,4 @@
-"""Bodies: a round trip for each frame type, and nothing of another shape."""
+"""Frame bodies: each type survives a round trip, and malformed bodies are refused."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from ..samples import BODIES, ENTRIES, SNAPSHOT
 
 encode = msgspec.msgpack.encode
 LABEL: list[Any] = [9, 2, 1, [["n1"]], 3, 100, 7]
-"""A snapshot's, as it is on the wire."""
+"""A snapshot label in its wire form."""
 
 
 def body_of(frame: bytes) -> tuple[int, bytes]:
@@ -111,7 +111,7 @@ def test_one_wrong_field_is_refused(frame_type: FrameType, good: list[Any], at: 
 
 @pytest.mark.parametrize(("frame_type", "value", "frame"), BODIES)
 def test_a_damaged_body_is_refused_or_has_its_shape(frame_type: FrameType, value: Any, frame: bytes) -> None:
-    """Whatever a body holds, there is nothing between a value of its type and FrameInvalid."""
+    """A damaged body either decodes to a value of its type or raises FrameInvalid."""
     random = Random(f"{frame_type.name} {len(frame)}")
     _, body = body_of(frame)
     refused = 0
@@ -131,7 +131,7 @@ def test_a_damaged_body_is_refused_or_has_its_shape(frame_type: FrameType, value
     assert refused
 
 
-def test_the_largest_part_of_a_snapshot_of_a_large_cluster_fits_into_a_frame() -> None:
+def test_largest_snapshot_chunk_fits_into_frame() -> None:
     members = [f"{number:02d}-{'m' * 60}" for number in range(64)]
     configuration = Configuration(
         voters=tuple(members[:32]),
@@ -148,7 +148,7 @@ def test_the_largest_part_of_a_snapshot_of_a_large_cluster_fits_into_a_frame() -
     assert decode_body(decoded.type, decoded.body) == message
 
 
-def test_a_larger_part_is_not_sent() -> None:
+def test_oversized_chunk_is_not_sent() -> None:
     with pytest.raises(TransportError, match="limit is 4194304 bytes") as caught:
         codec.encode_message(InstallSnapshot(1, SNAPSHOT, 0, b"x" * (CHUNK_BYTES_MAX + 1), 1))
     assert caught.value.next_step
@@ -168,13 +168,13 @@ def test_an_unknown_type_is_refused_with_a_next_step() -> None:
     assert caught.value.next_step
 
 
-def test_a_newer_handshake_may_carry_more() -> None:
+def test_handshake_may_have_unknown_fields() -> None:
     body = encode({"version": 2, "role": "peer", "something_new": [1, 2]})
     assert decode_body(FrameType.HELLO, body).version == 2
 
 
 @pytest.mark.parametrize("kind", [kind for kind in all_errors().values() if kind.__module__.endswith("core.errors")])
-def test_errors_arrive_as_what_they_were(kind: type[FencepostError]) -> None:
+def test_errors_keep_their_class(kind: type[FencepostError]) -> None:
     sent = kind("why", tried=["a  refused"], next_step="do this")
     _, body = body_of(encode_reply_error(4, sent))
     reply = decode_body(FrameType.REPLY_ERROR, body)
@@ -190,7 +190,7 @@ def test_an_error_of_a_newer_node_keeps_its_outcome() -> None:
     assert "BRAND_NEW" in error.message
 
 
-def test_an_outcome_given_to_one_error_survives() -> None:
+def test_overridden_outcome_survives_round_trip() -> None:
     error = NoLeader("x", outcome=Outcome.UNKNOWN)
     _, body = body_of(encode_reply_error(1, error))
     assert error_of(decode_body(FrameType.REPLY_ERROR, body).error).outcome is Outcome.UNKNOWN

@@ -1,4 +1,4 @@
-"""Framing: the same frames however the stream is cut, and nothing but frames (scenario S37)."""
+"""Framing yields the same frames however the stream is split, and refuses everything else."""
 
 from __future__ import annotations
 
@@ -58,10 +58,10 @@ def test_a_flipped_bit_never_gives_another_frame() -> None:
         damaged = bytearray(STREAM)
         damaged[bit // 8] ^= 1 << bit % 8
         frames, failure = decode([bytes(damaged)])
-        # Frames before the damage are good; none of the damaged frame or after it.
+        # The frames before the damage are returned; the damaged frame and later ones are not.
         untouched = sum(start + HEADER_BYTES + len(f.body) <= bit // 8 for start, f in zip(starts, FRAMES, strict=True))
         assert frames == FRAMES[:untouched], bit
-        # Only a length that grew, and not above the limit, is waited for.
+        # The decoder may keep waiting only if the damage increased a length field within the limit.
         assert failure is not None or bit // 8 in of_lengths, bit
 
 
@@ -84,7 +84,7 @@ def test_seeded_garbage_is_refused_and_never_a_frame() -> None:
         assert frames == []
 
 
-def test_garbage_behind_a_good_start_is_refused_and_never_a_frame() -> None:
+def test_garbage_after_valid_prefix_is_refused() -> None:
     random = Random(38)
     refused = 0
     for _ in range(2_000):
@@ -112,7 +112,7 @@ def test_the_limit_is_exact_and_can_be_raised() -> None:
     assert decode([larger], limit=len(body) + 1) == ([Frame(1, body + b"b")], None)
 
 
-def test_what_is_held_is_bounded_by_the_limit() -> None:
+def test_buffer_is_bounded_by_limit() -> None:
     decoder = FrameDecoder(limit=1000)
     decoder.feed(encode_frame(1, b"x" * 1000)[:-1])
     assert decoder.held_bytes == HEADER_BYTES + 999
@@ -131,11 +131,11 @@ def test_what_is_held_is_bounded_by_the_limit() -> None:
         (b"\x00" * 16, "not a fencepost frame"),
     ],
 )
-def test_strangers_are_refused_with_a_guess(stranger: bytes, says: str) -> None:
+def test_foreign_protocol_is_refused_and_named(stranger: bytes, says: str) -> None:
     _, failure = decode([stranger])
     assert failure is not None
     assert says in failure.message
-    # And no later than at their first byte, when it comes alone.
+    # The first byte alone is enough for the refusal.
     assert decode([stranger[:1]])[1] is not None
 
 
@@ -155,7 +155,7 @@ def test_another_group_is_refused() -> None:
     assert "group 1" in failure.message
 
 
-def test_good_frames_before_a_bad_one_are_kept_and_the_failure_stays() -> None:
+def test_frames_before_invalid_one_are_returned_and_failure_persists() -> None:
     decoder = FrameDecoder()
     assert decoder.feed(STREAM + b"GET /") == FRAMES
     assert decoder.failure is not None

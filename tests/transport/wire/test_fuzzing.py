@@ -103,7 +103,7 @@ class Socket(asyncio.Transport):
 
 
 @pytest.mark.parametrize("secure", [False, True], ids=["plain", "tls"])
-async def test_handshakes_end_cleanly_and_tls_admits_no_stranger(tmp_path, seed, rounds, secure):
+async def test_mutated_handshakes_end_cleanly_and_cannot_bypass_tls(tmp_path, seed, rounds, secure):
     rng, pki, node = random.Random(seed), Pki(tmp_path), FakeNode()
     tls = pki.node() if secure else None
     anonymous, tls_hello = Files(pki.ca, None, None).context(server=False), client_hello(pki.ca)

@@ -1,4 +1,4 @@
-"""The handshake's table: who is let in, and each reason for which one is not (scenarios S21, S38)."""
+"""Which handshakes are accepted, and each reason for refusing one."""
 
 from __future__ import annotations
 
@@ -46,12 +46,12 @@ def check_hello(hello: Hello) -> None:
     check_peer_hello(N1, hello, peers=("n2", "n3"), known_instances=KNOWN)
 
 
-def test_a_peer_is_let_in() -> None:
+def test_known_peer_is_admitted() -> None:
     check_hello(hello_to_peer(N2, "n1"))
     check_welcome(N1, "n2", welcome_to_peer(N2), known_instances=KNOWN)
 
 
-def test_a_peer_that_was_never_met_is_let_in() -> None:
+def test_new_peer_is_admitted() -> None:
     check_peer_hello(N1, hello_to_peer(N2, "n1"), peers=("n2",), known_instances={})
     check_welcome(N1, "n2", welcome_to_peer(N2), known_instances={})
 
@@ -86,15 +86,15 @@ def test_refusals_of_a_peer_that_answers(changes: dict[str, Any], says: str) -> 
         check_welcome(N1, "n2", welcome, known_instances=KNOWN)
 
 
-def test_a_member_that_is_not_in_the_list_of_peers_is_let_in() -> None:
-    """Who is a member stands in the log, which may yet have to come from it."""
+def test_unlisted_member_is_admitted() -> None:
+    """Membership is in the log, which this node may first have to receive from the unknown member."""
     hello = hello_to_peer(local_node("n9"), "n1")
     check_peer_hello(N1, hello, peers=(), known_instances={})
     check_peer_hello(N1, hello, peers=("n2",), known_instances={"n9": "instance-of-n9"})
 
 
 @pytest.mark.scenario("S21")
-def test_a_node_that_is_not_in_the_list_and_comes_with_another_disk_is_refused() -> None:
+def test_unlisted_node_with_another_disk_is_refused() -> None:
     hello = hello_to_peer(local_node("n9"), "n1")
     with pytest.raises(HandshakeRefused, match="disk was wiped or replaced") as caught:
         check_peer_hello(N1, hello, peers=("n2",), known_instances={"n9": "other"})
@@ -104,7 +104,7 @@ def test_a_node_that_is_not_in_the_list_and_comes_with_another_disk_is_refused()
     assert "never a member" not in caught.value.next_step
 
 
-def test_a_node_that_was_removed_is_refused_as_such_unless_it_is_named_again() -> None:
+def test_removed_node_is_refused_unless_listed_again() -> None:
     hello = hello_to_peer(N2, "n1")
     with pytest.raises(NotAMember, match="n2 is not a member of cluster 'cluster-a'") as caught:
         check_peer_hello(N1, hello, peers=("n3",), known_instances=KNOWN, retired=("n2",))
@@ -120,14 +120,14 @@ FIRST = N1._replace(bootstrap_voters=("n1", "n2", "n3"))
 
 @pytest.mark.scenario("S38")
 @pytest.mark.parametrize("voters", [("n2", "n3", "n4"), ("n1", "n2"), ("n1", "n2", "n3", "n4"), ("n2",)])
-def test_nodes_that_were_first_started_with_different_voters_refuse_each_other(voters: tuple[str, ...]) -> None:
+def test_different_initial_voters_are_refused(voters: tuple[str, ...]) -> None:
     other = N2._replace(bootstrap_voters=voters)
     with pytest.raises(BootstrapMismatch, match="n1, n2, n3, and node n2 with others") as caught:
         check_peer_hello(FIRST, hello_to_peer(other, "n1"), peers=("n2", "n3"), known_instances={})
     assert (caught.value.code, caught.value.outcome) == ("BOOTSTRAP_MISMATCH", Outcome.REFUSED)
     with pytest.raises(BootstrapMismatch, match="n1, n2, n3, and node n2 with others"):
         check_welcome(FIRST, "n2", welcome_to_peer(other), known_instances={})
-    # And the other way round: whoever dials.
+    # The refusal does not depend on which node dials.
     with pytest.raises(BootstrapMismatch, match="and node n1 with others"):
         check_peer_hello(other, hello_to_peer(FIRST, "n2"), peers=(), known_instances={})
     with pytest.raises(BootstrapMismatch, match="and node n1 with others"):
@@ -137,20 +137,20 @@ def test_nodes_that_were_first_started_with_different_voters_refuse_each_other(v
 @pytest.mark.parametrize(
     ("one", "other"),
     [
-        (("n1", "n2", "n3"), ("n3", "n1", "n2")),  # Order says nothing.
+        (("n1", "n2", "n3"), ("n3", "n1", "n2")),  # Order does not matter.
         (("n1", "n2", "n3"), ()),  # The other one joined.
         ((), ("n2", "n3", "n4")),
         ((), ()),
     ],
 )
-def test_the_same_voters_and_nodes_that_joined_are_let_in(one: tuple[str, ...], other: tuple[str, ...]) -> None:
+def test_same_voters_and_joined_nodes_are_admitted(one: tuple[str, ...], other: tuple[str, ...]) -> None:
     here, there = N1._replace(bootstrap_voters=one), N2._replace(bootstrap_voters=other)
     check_peer_hello(here, hello_to_peer(there, "n1"), peers=(), known_instances={})
     check_welcome(here, "n2", welcome_to_peer(there), known_instances={})
 
 
-def test_a_hello_and_a_welcome_that_do_not_speak_of_voters_are_read_as_of_a_node_that_joined() -> None:
-    """So says a node of a version that has no such field; and one that has it may be read by that version."""
+def test_missing_bootstrap_digest_means_joined_node() -> None:
+    """Older versions omit the field, and must be able to read a handshake that has it."""
     for sent in (hello_to_peer(FIRST, "n2"), welcome_to_peer(FIRST)):
         fields = msgspec.msgpack.decode(msgspec.msgpack.encode(sent))
         assert len(bytes.fromhex(fields.pop("bootstrap_digest"))) == 16
@@ -158,24 +158,24 @@ def test_a_hello_and_a_welcome_that_do_not_speak_of_voters_are_read_as_of_a_node
         assert read == msgspec.structs.replace(sent, bootstrap_digest="")
 
 
-def test_the_digest_is_what_it_was() -> None:
-    """Two versions must agree on it. BLAKE2b of 16 bytes of the text `n1 n2 n3`, worked out apart from this program."""
+def test_bootstrap_digest_is_stable() -> None:
+    """All versions must agree on the digest: 16 bytes of BLAKE2b of `n1 n2 n3`, computed independently."""
     assert FIRST.bootstrap_digest == "81d73b4220601f6ecc00c89a1c5d15a1"
 
 
-def test_another_disk_is_named_before_other_voters() -> None:
-    """A directory that was wiped and made anew from another file: what is lost matters more than the list."""
+def test_changed_disk_is_reported_before_other_voters() -> None:
+    """If a directory was wiped and recreated with other voters, the lost data is the more important error."""
     other = N2._replace(instance_id="other", bootstrap_voters=("n2", "n4"))
     with pytest.raises(HandshakeRefused, match="disk was wiped or replaced"):
         check_peer_hello(FIRST, hello_to_peer(other, "n1"), peers=("n2",), known_instances=KNOWN)
 
 
-def test_a_client_is_told_nothing_of_voters() -> None:
+def test_clients_get_no_bootstrap_digest() -> None:
     assert welcome_to_client(FIRST).bootstrap_digest == ""
 
 
-def test_the_wrong_port_is_named_before_the_version() -> None:
-    """Peers and clients count their versions apart: one compared with the other would say nothing."""
+def test_wrong_port_is_reported_before_version() -> None:
+    """Peers and clients have separate protocol versions, so comparing them would give a misleading error."""
     assert PEER_VERSION != CLIENT_VERSION
     with pytest.raises(HandshakeRefused, match="peer port of node n1, but a client connected"):
         check_hello(hello_of_client())
@@ -183,7 +183,7 @@ def test_the_wrong_port_is_named_before_the_version() -> None:
         check_client_hello(N1, hello_to_peer(N2, "n1"))
 
 
-def test_a_client_is_let_in_with_and_without_a_cluster() -> None:
+def test_client_is_admitted_with_or_without_cluster_id() -> None:
     check_client_hello(N1, hello_of_client())
     check_client_hello(N1, hello_of_client("cluster-a"))
     check_welcome_to_client("", welcome_to_client(N1))

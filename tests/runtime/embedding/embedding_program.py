@@ -1,4 +1,4 @@
-"""A program as an embedder writes it. Only its types are looked at (`test_types.py`)."""
+"""An embedding program that test_types.py type-checks. It is never run."""
 
 from __future__ import annotations
 

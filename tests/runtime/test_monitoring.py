@@ -1,4 +1,4 @@
-"""What one composed node says over HTTP, and the line that it writes for every command that ended."""
+"""The probes and metrics of one node, and the line that it logs for each finished command."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def credit(operation_id: str, cents: int = 1) -> Command:
 
 
 def samples(text: str) -> dict[tuple[str, tuple[str, ...]], float]:
-    """By name and label values, as a scraper reads them."""
+    """The metric values, by name and label values."""
     return {
         (sample.name, tuple(sample.labels.values())): sample.value
         for family in text_string_to_metric_families(text)
@@ -63,7 +63,7 @@ def samples(text: str) -> dict[tuple[str, tuple[str, ...]], float]:
 
 
 @pytest.mark.requirement(66, 70, 95, 96, 99, 100)
-async def test_a_leader_is_ready_says_so_and_counts_what_it_did(tmp_path: Path) -> None:
+async def test_leader_is_ready_and_reports_metrics(tmp_path: Path) -> None:
     configuration = configured(tmp_path)
     node = Server(configuration)
     with capture_logs() as logs:
@@ -89,7 +89,7 @@ async def test_a_leader_is_ready_says_so_and_counts_what_it_did(tmp_path: Path) 
                 for name in ("misspelt", "made-up"):
                     await client.submit(credit(name)._replace(resource=name), wait=Wait.COMMITTED)
                 scraped = samples((await http.get("/metrics")).text)
-                # About to stop: not ready any more, although it leads and everything is active.
+                # A draining node is not ready, although it leads and its resources are active.
                 node.service.stop_admitting()
                 leaving = await http.get("/readyz")
                 assert leaving.status_code == 503
@@ -101,7 +101,7 @@ async def test_a_leader_is_ready_says_so_and_counts_what_it_did(tmp_path: Path) 
     assert scraped["fencepost_term", ()] == 1
     assert scraped["fencepost_commands", ("ledger", "succeeded")] == 1
     assert scraped["fencepost_commands", ("ledger", "failed")] == 1
-    # Whoever invents names makes no series.
+    # Unknown resource names share one label, so clients cannot create new series.
     assert scraped["fencepost_commands", ("(elsewhere)", "committed")] == 2
     assert scraped["fencepost_oldest_pending_seconds", ("(elsewhere)",)] >= 0
     assert not [labels for _, labels in scraped if "misspelt" in labels]
@@ -148,7 +148,7 @@ def check_line(line: Mapping[str, Any]) -> tuple[str, str, str]:
 
 
 @pytest.mark.requirement(66)
-async def test_a_node_without_a_quorum_lives_and_is_not_ready(tmp_path: Path) -> None:
+async def test_node_without_quorum_is_live_but_not_ready(tmp_path: Path) -> None:
     others = free_peer_addresses(["n2", "n3"])
     configuration = configured(tmp_path, peers="\n".join(f'{name} = "{each}"' for name, each in others.items()))
     node = Server(configuration)
@@ -169,7 +169,7 @@ async def test_a_node_without_a_quorum_lives_and_is_not_ready(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize(("setting", "written"), [("unsuccessful", {"bad"}), ("none", set())])
-async def test_lines_of_commands_can_be_had_for_what_went_wrong_only_or_not_at_all(
+async def test_command_log_can_be_limited_to_failures_or_disabled(
     tmp_path: Path, setting: str, written: set[str]
 ) -> None:
     configuration = configured(tmp_path, node=f'log_commands = "{setting}"')
@@ -188,7 +188,7 @@ async def test_lines_of_commands_can_be_had_for_what_went_wrong_only_or_not_at_a
 
 
 @pytest.mark.requirement(103)
-async def test_a_mode_is_shown_and_taken_further_by_command_and_seen_in_the_metrics(tmp_path: Path) -> None:
+async def test_fence_mode_is_shown_changed_and_exported(tmp_path: Path) -> None:
     configuration = configured(tmp_path)
     node = Server(configuration)
     with capture_logs():  # The command runs in this process, and its stdout is read.
@@ -220,7 +220,7 @@ async def modes_of(node: Server, configuration: NodeConfiguration, tmp_path: Pat
             assert scraped["fencepost_fence_mode", ("observe", "ledger")] == 1
             assert scraped["fencepost_unfenced_total", ("ledger",)] == 1
             assert scraped["fencepost_would_reject_total", ("ledger",)] == 1
-            assert (await mode("enforce"))[0] == 6  # A day without one is asked for.
+            assert (await mode("enforce"))[0] == 6  # By default, enforcing requires a day without unfenced writes.
             code, body = await mode("enforce", "--after", "0s")
             assert (code, body["mode"]) == (0, "enforce")
             with closing(sqlite3.connect(tmp_path / "ledger.db")) as beside, pytest.raises(sqlite3.IntegrityError):
@@ -231,10 +231,10 @@ async def modes_of(node: Server, configuration: NodeConfiguration, tmp_path: Pat
         await node.close()
 
 
-async def test_what_has_ended_is_forgotten_as_the_file_says_and_status_and_metrics_show_it(tmp_path: Path) -> None:
+async def test_retention_setting_applies_and_is_reported(tmp_path: Path) -> None:
     configuration = configured(tmp_path, more='[outbox]\nretention = "10m"\nretention_count = 5\n')
     assert configuration.outbox.retention_ns == 600_000_000_000
-    # Nobody waits for ten minutes, which is the least that a file may say.
+    # Bypass the file's minimum of ten minutes, to keep the test short.
     configuration = replace(configuration, outbox=replace(configuration.outbox, retention_ns=200_000_000))
     node = Server(configuration)
     with capture_logs():

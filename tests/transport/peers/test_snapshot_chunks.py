@@ -1,4 +1,4 @@
-"""Snapshots on the way to one peer delay no heartbeat, neither its own nor another's (scenario S36)."""
+"""Sending a snapshot to one peer does not delay heartbeats to that peer or to others."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ CHUNKS = 64
 DATA = bytes(CHUNK_BYTES)
 BEAT = AppendEntries(1, 0, 0, 0, 0, [])
 PATIENT = LIMITS._replace(ping_s=30.0)
-"""No ping falls into the test by chance."""
+"""The ping interval is so long that no ping occurs during a test."""
 
 
 def chunk(number: int) -> InstallSnapshot:
@@ -30,7 +30,7 @@ def chunks_of(handler: Recorder) -> int:
 
 
 def under_way_bytes(proxy: Proxy) -> int:
-    """What has left the sender and not come to the receiver."""
+    """The bytes that the sender has written and the receiver has not yet received."""
     return sum(len(data) for _, data in proxy._kept)
 
 
@@ -75,7 +75,7 @@ async def test_no_heartbeat_waits_for_more_than_one_chunk_however_slow_the_reade
             highest = max(highest, under_way_bytes(proxy) + n1.links()["n2"].queued_bytes)
             proxy.drip()
         assert check_delays(slow, chunks_when_sent) > CHUNKS, "the reader was not slow"
-        # One on its way, one that waits, and what is small.
+        # One chunk in transit, one queued, and some small messages.
         assert highest < 2 * CHUNK_BYTES + 256 * 1024
         assert [message.sent_at for _, message in other.received] == list(range(len(chunks_when_sent)))  # type: ignore[union-attr]
         dropped = n1.links()["n2"].dropped
@@ -85,7 +85,7 @@ async def test_no_heartbeat_waits_for_more_than_one_chunk_however_slow_the_reade
 
 @pytest.mark.scenario("S36")
 async def test_chunks_at_full_speed_delay_no_heartbeat() -> None:
-    """64 MiB as fast as it goes, the next chunk on the arrival of the one before."""
+    """Send 64 MiB at full speed, each chunk as soon as the previous one has arrived."""
     async with SocketCluster(limits=PATIENT) as cluster:
         await cluster.connected()
         n1, receiver = cluster.transport("n1"), cluster.handlers["n2"]
@@ -106,7 +106,7 @@ async def test_chunks_at_full_speed_delay_no_heartbeat() -> None:
 
 
 @pytest.mark.scenario("S36")
-async def test_chunks_to_a_peer_that_does_not_read_are_bounded_and_gone_with_the_link() -> None:
+async def test_chunks_to_stalled_peer_are_bounded_and_freed() -> None:
     limits: PeerLimits = PATIENT._replace(write_buffer_bytes=64 * 1024)
     async with SocketCluster(2, limits=limits) as cluster:
         await cluster.connected()
@@ -126,8 +126,8 @@ async def test_chunks_to_a_peer_that_does_not_read_are_bounded_and_gone_with_the
         assert n1.links()["n2"].queued_bytes == 0
 
 
-async def test_a_chunk_is_kept_no_longer_than_it_takes_to_send_it() -> None:
-    """Messages for several peers are kept encoded; a megabyte for one of them is not."""
+async def test_sent_chunk_is_not_cached() -> None:
+    """Messages for several peers are cached in encoded form, but a large chunk for one peer must not be."""
     async with SocketCluster(2, limits=PATIENT) as cluster:
         await cluster.connected()
         n1, receiver = cluster.transport("n1"), cluster.handlers["n2"]

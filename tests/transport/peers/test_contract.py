@@ -1,4 +1,4 @@
-"""What every Transport owes the node: one suite, run in memory and on real sockets."""
+"""The contract of every Transport, tested in memory and on real sockets."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def test_every_message_arrives_as_it_was_sent(cluster: Cluster) -> None:
     got = cluster.handlers["n2"].received
     await cluster.until(lambda: len(got) == len(MESSAGES), "all messages")
     assert {source for source, _ in got} == {"n1"}
-    # Parts of snapshots may be overtaken; the order of the others is theirs alone.
+    # Other messages may overtake snapshot chunks, so order is checked within each of the two groups.
     for bulk in (False, True):
         arrived = [message for _, message in got if isinstance(message, InstallSnapshot) is bulk]
         sent = [message for message in MESSAGES if isinstance(message, InstallSnapshot) is bulk]
@@ -44,7 +44,7 @@ async def test_one_message_object_for_several_peers(cluster: Cluster) -> None:
     assert cluster.handlers["n1"].received == []
 
 
-async def test_order_is_kept_between_two(cluster: Cluster) -> None:
+async def test_order_is_kept_between_two_nodes(cluster: Cluster) -> None:
     messages: list[Message] = [PreVote(n, n, n, n) for n in range(500)]
     for message in messages:
         cluster.transport("n1").send("n2", message)
@@ -64,7 +64,7 @@ async def test_both_directions_and_all_pairs(cluster: Cluster) -> None:
         assert all(message.round == int(name[1:]) for _, message in handler.received)  # type: ignore[union-attr]
 
 
-async def test_a_cut_link_drops_and_tells_both_ends_and_the_others_go_on(cluster: Cluster) -> None:
+async def test_cut_link_drops_messages_and_notifies_both_ends(cluster: Cluster) -> None:
     await cluster.cut("n1", "n2")
     assert "n2" in cluster.handlers["n1"].unreachable_peers
     assert "n1" in cluster.handlers["n2"].unreachable_peers
@@ -75,11 +75,11 @@ async def test_a_cut_link_drops_and_tells_both_ends_and_the_others_go_on(cluster
     await cluster.heal("n1", "n2")
     cluster.transport("n1").send("n2", PreVote(3, 3, 3, 3))
     await cluster.until(lambda: cluster.handlers["n2"].received, "the message after healing")
-    # What was sent into the cut is gone; it does not come late.
+    # A message sent while the link was cut is lost, and does not arrive late.
     assert cluster.handlers["n2"].received == [("n1", PreVote(3, 3, 3, 3))]
 
 
-async def test_sending_to_nobody_or_oneself_is_dropped(cluster: Cluster) -> None:
+async def test_message_to_unknown_peer_or_self_is_dropped(cluster: Cluster) -> None:
     cluster.transport("n1").send("n9", PreVote(1, 1, 1, 1))
     cluster.transport("n1").send("n1", PreVote(1, 1, 1, 1))
     cluster.transport("n1").send("n2", PreVote(2, 2, 2, 2))

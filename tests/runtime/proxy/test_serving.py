@@ -1,4 +1,4 @@
-"""A fence in front of an API that has none: a real proxy process between us and a real API process."""
+"""A real proxy process in front of a real API process that has no fence of its own."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ pytestmark = pytest.mark.servers
 
 
 class Proxy:
-    """One process, and requests to it."""
+    """A proxy process, with methods that send requests to it."""
 
     def __init__(self, folder: Path, api: HttpApi) -> None:
         self.folder = folder
@@ -95,7 +95,7 @@ class Proxy:
         return (await self.client.get("/.fencepost/status")).json()
 
     def sent(self) -> int:
-        """How often anything that changes something reached the API."""
+        """The number of write requests that reached the API."""
         return sum(1 for path, _ in self.api.rows("requests") if path == "/credits")
 
     def held(self) -> None:
@@ -114,14 +114,14 @@ def shown(term: int) -> dict[str, str]:
 
 
 def code(response: httpx.Response) -> tuple[int, str]:
-    """Of an answer of the proxy's own."""
+    """The status and error code of a response that the proxy itself generated."""
     assert response.headers["content-type"] == "application/problem+json"
     assert response.headers["x-fencepost-proxy"] == response.json()["code"]
     return response.status_code, response.json()["code"]
 
 
 def refused(process: Popen[bytes]) -> bytes:
-    """What a proxy that must not start says."""
+    """The error output of a proxy that refuses to start."""
     try:
         _, said = process.communicate(timeout=20)
     finally:
@@ -143,12 +143,12 @@ async def proxy(tmp_path: Path, http_api: HttpApi) -> AsyncIterator[Proxy]:
 # -- the fence ----------------------------------------------------------------------------------------
 
 
-async def test_a_lower_token_is_refused_whatever_it_asks_and_also_after_a_crash(proxy: Proxy) -> None:
+async def test_lower_token_is_refused_also_after_crash(proxy: Proxy) -> None:
     proxy.start()
     first = await proxy.post("a", term=2)
     assert (first.status_code, first.json()) == (201, {"place": 1})
     assert code(await proxy.post("b", term=1)) == (412, "STALE_LEADER")
-    # A stale leader that asks about what is done must hear that it is stale.
+    # A stale leader is refused even if it repeats a request that has completed.
     assert code(await proxy.post("a", term=1)) == (412, "STALE_LEADER")
     assert code(await proxy.post("a", term=3, cluster="other")) == (403, "WRONG_CLUSTER")
     assert (await proxy.claim(5)).json()["previous"] == "1.2"
@@ -165,7 +165,7 @@ async def test_a_lower_token_is_refused_whatever_it_asks_and_also_after_a_crash(
     assert (status["token"], status["refused"], status["operations"]["answered"]) == ("1.5", 6, 2)
 
 
-async def test_without_a_token_nothing_is_changed_and_everything_can_be_read(proxy: Proxy) -> None:
+async def test_requests_without_token_can_only_read(proxy: Proxy) -> None:
     proxy.start()
     assert code(await proxy.post("a", term=0)) == (428, "TOKEN_MISSING")
     assert code(await proxy.post("", term=1)) == (400, "COMMAND_INVALID")
@@ -179,8 +179,8 @@ async def test_without_a_token_nothing_is_changed_and_everything_can_be_read(pro
 
 
 @pytest.mark.requirement(55)
-async def test_what_a_higher_token_asks_comes_after_everything_of_lower_ones(proxy: Proxy) -> None:
-    """At the API too: what a former leader has on its way is over before the new leader's claim is answered."""
+async def test_higher_token_waits_for_requests_with_lower_tokens(proxy: Proxy) -> None:
+    """A deposed leader's requests in flight finish at the API before the new leader's claim is answered."""
     proxy.start()
     under_way = asyncio.create_task(proxy.post("old", term=1, do="hold"))
     await asyncio.to_thread(proxy.held)
@@ -206,7 +206,7 @@ async def test_what_a_higher_token_asks_comes_after_everything_of_lower_ones(pro
 
 @pytest.mark.requirement(6)
 @pytest.mark.endure
-async def test_each_scope_has_its_own_fence_also_in_a_file_from_before_scopes(proxy: Proxy) -> None:
+async def test_each_scope_has_own_fence_also_in_old_file(proxy: Proxy) -> None:
     async def post(name, index, scope="é/1", cluster="shop", changed=None, **order):
         headers = proxy_headers(ScopeToken(cluster, scope, 1, index), name) | (changed or {})
         return (await proxy.client.post("/credits", headers=headers, json={"cents": 1, **order})).status_code
@@ -220,7 +220,7 @@ async def test_each_scope_has_its_own_fence_also_in_a_file_from_before_scopes(pr
     held = asyncio.create_task(post("held", 2, "other", do="hold"))
     await asyncio.to_thread(proxy.held)
     assert [await post("a", 40), await post("a", 41), await post("b", 41)] == [201] * 3
-    assert not held.done()  # Another scope's lower token delays nobody.
+    assert not held.done()  # A lower token of another scope causes no delay.
     proxy.go()
     assert await held == 201
     assert await post("c", 40) == await post("c", 40, changed={"X-Fencepost-Scope": "é%2f1".encode()}) == 412
@@ -235,7 +235,7 @@ async def test_each_scope_has_its_own_fence_also_in_a_file_from_before_scopes(pr
 # -- repeats ------------------------------------------------------------------------------------------
 
 
-async def test_a_repeat_hears_the_first_answer_and_the_api_hears_nothing(proxy: Proxy) -> None:
+async def test_repeat_replays_response_without_calling_api(proxy: Proxy) -> None:
     proxy.start()
     first, again = await proxy.post("a"), await proxy.post("a", term=2)
     assert (again.status_code, again.content) == (first.status_code, first.content)
@@ -251,7 +251,7 @@ async def test_a_repeat_hears_the_first_answer_and_the_api_hears_nothing(proxy: 
     assert proxy.sent() == 2
 
 
-async def test_what_is_under_way_is_not_sent_twice(proxy: Proxy) -> None:
+async def test_request_in_flight_is_not_sent_twice(proxy: Proxy) -> None:
     proxy.start()
     under_way = asyncio.create_task(proxy.post("a", do="hold"))
     await asyncio.to_thread(proxy.held)
@@ -263,7 +263,7 @@ async def test_what_is_under_way_is_not_sent_twice(proxy: Proxy) -> None:
 
 
 @pytest.mark.parametrize("status", [429, 503])
-async def test_an_answer_is_kept_unless_it_says_that_nothing_was_done(proxy: Proxy, status: int) -> None:
+async def test_response_is_stored_unless_request_was_not_executed(proxy: Proxy, status: int) -> None:
     proxy.start()
     for _ in range(2):
         assert (await proxy.post("a", do=status)).status_code == status
@@ -274,7 +274,7 @@ async def test_an_answer_is_kept_unless_it_says_that_nothing_was_done(proxy: Pro
 
 
 @pytest.mark.parametrize("keyed", [False, True])
-async def test_killed_between_mark_and_answer_it_says_that_it_does_not_know(proxy: Proxy, keyed: bool) -> None:
+async def test_crash_before_response_leaves_request_in_doubt(proxy: Proxy, keyed: bool) -> None:
     proxy.start(upstream_keyed=str(keyed).lower())
     cut = asyncio.create_task(proxy.post("a", do="hold"))
     await asyncio.to_thread(proxy.held)
@@ -291,7 +291,7 @@ async def test_killed_between_mark_and_answer_it_says_that_it_does_not_know(prox
         assert code(await proxy.post("a", do="hold")) == (504, "OUTCOME_UNKNOWN")
         assert proxy.sent() == 1
         return
-    # The API knows its key: it is asked again under it, and does it once.
+    # The API deduplicates by key, so the request is resent and takes effect once.
     assert (await proxy.post("a", do="hold")).status_code == 409
     proxy.go()
     eventually(lambda: proxy.api.rows("effects") == ["a"], within_s=10, what="the effect")
@@ -303,7 +303,7 @@ async def test_killed_between_mark_and_answer_it_says_that_it_does_not_know(prox
     assert proxy.api.rows("effects") == ["a"]
 
 
-async def test_an_api_that_dies_after_the_effect_leaves_a_doubt_and_one_that_is_away_none(proxy: Proxy) -> None:
+async def test_api_crash_leaves_doubt_but_unreachable_api_does_not(proxy: Proxy) -> None:
     proxy.start()
     assert code(await proxy.post("a", do="die-after")) == (504, "OUTCOME_UNKNOWN")
     proxy.api.end()
@@ -317,21 +317,21 @@ async def test_an_api_that_dies_after_the_effect_leaves_a_doubt_and_one_that_is_
     assert proxy.sent() == 2
 
 
-async def test_a_doubt_stays_one_although_sending_it_again_was_not_possible(proxy: Proxy) -> None:
+async def test_request_stays_in_doubt_if_resend_fails(proxy: Proxy) -> None:
     proxy.start(upstream_keyed="true")
     assert code(await proxy.post("a", do="die-after")) == (504, "OUTCOME_UNKNOWN")
     proxy.api.end()
     assert code(await proxy.post("a", do="die-after")) == (503, "RESOURCE_UNAVAILABLE")
     assert (await proxy.status())["operations"] == {"marked": 0, "answered": 0, "doubt": 1}
     proxy.kill()
-    # Past the horizon the key may be forgotten: it is not sent again.
+    # After the horizon the API may have forgotten the key, so the request is not resent.
     proxy.start(upstream_keyed="true", horizon='"1us"')
     proxy.api.start_blocking()
     assert code(await proxy.post("a", do="die-after")) == (504, "OUTCOME_UNKNOWN")
     assert (proxy.sent(), proxy.api.rows("effects")) == (1, ["a"])
 
 
-async def test_a_frozen_proxy_is_nobodys_successor_and_judges_anew_when_it_wakes(proxy: Proxy) -> None:
+async def test_frozen_proxy_keeps_its_lock_and_checks_tokens_on_resume(proxy: Proxy) -> None:
     proxy.start()
     assert (await proxy.claim(1)).status_code == 200
     process = proxy.process
@@ -340,20 +340,21 @@ async def test_a_frozen_proxy_is_nobodys_successor_and_judges_anew_when_it_wakes
     try:
         second = start("proxy", "--config", str(proxy.write(listen=f'"127.0.0.1:{free_port()}"')))
         assert b"one proxy at a time" in await asyncio.to_thread(refused, second)
-        # Both wait in its sockets; the claim is read first.
+        # Both requests wait in the frozen proxy's sockets.
         claim = asyncio.create_task(proxy.claim(2))
         stale = asyncio.create_task(proxy.post("late", term=1))
     finally:
         os.kill(process.pid, signal.SIGCONT)
     assert (await claim).status_code == 200
     late = await stale
-    assert late.status_code in (201, 412)  # Whichever was read first;
-    assert code(await proxy.post("later", term=1)) == (412, "STALE_LEADER")  # and from here on there is no doubt.
+    assert late.status_code in (201, 412)  # It depends on which request the proxy reads first.
+    # Any later request with the old token is refused.
+    assert code(await proxy.post("later", term=1)) == (412, "STALE_LEADER")
     assert proxy.sent() == (1 if late.status_code == 201 else 0)
 
 
 @pytest.mark.endure
-async def test_a_proxy_that_is_stopped_lets_what_is_under_way_be_answered(proxy: Proxy) -> None:
+async def test_stopping_proxy_finishes_requests_in_flight(proxy: Proxy) -> None:
     proxy.start()
     held = asyncio.create_task(proxy.post("a", do="hold"))
     await asyncio.to_thread(proxy.held)
@@ -364,7 +365,7 @@ async def test_a_proxy_that_is_stopped_lets_what_is_under_way_be_answered(proxy:
     async def turned_away() -> bool:
         return (await proxy.post("b")).status_code == 503
 
-    # Its stop is heard of by others; the one under way is not cut.
+    # New requests are refused, while the one in flight continues.
     await eventually_async(turned_away, within_s=10, what="the proxy takes no more")
     proxy.go()
     assert (await held).status_code == 201
@@ -381,7 +382,7 @@ async def test_a_proxy_that_is_stopped_lets_what_is_under_way_be_answered(proxy:
 
 
 @pytest.mark.requirement(103, 113)
-async def test_observing_lets_everything_pass_and_counts_and_never_comes_back(proxy: Proxy) -> None:
+async def test_observe_mode_only_counts_and_cannot_be_restored(proxy: Proxy) -> None:
     proxy.start(mode='"observe"')
     assert (await proxy.claim(2)).json()["mode"] == "observe"
     assert (await proxy.post("", term=0)).status_code == 201
@@ -411,14 +412,14 @@ async def test_observing_lets_everything_pass_and_counts_and_never_comes_back(pr
         ),
     ],
 )
-def test_a_wrong_file_is_told_where(tmp_path: Path, text: str, problem: str) -> None:
+def test_configuration_errors_name_their_location(tmp_path: Path, text: str, problem: str) -> None:
     (tmp_path / "proxy.toml").write_text(text)
     with pytest.raises(ConfigurationError) as raised:
         load_proxy(tmp_path / "proxy.toml", {})
     assert any(problem in line for line in raised.value.tried)
 
 
-# -- a resource through it -----------------------------------------------------------------------------
+# -- an HTTP resource that uses the proxy --------------------------------------------------------------
 
 
 @pytest.fixture
@@ -437,7 +438,7 @@ async def one(resource: HttpResource, term: int, operation_id: str, effect: str 
 
 
 @pytest.mark.parametrize("keyed", [False, True])
-async def test_a_resource_through_it_is_refused_when_it_is_stale_and_says_what_it_can_promise(
+async def test_proxied_resource_is_fenced_and_reports_its_guarantee(
     proxy: Proxy, resources: list[HttpResource], keyed: bool
 ) -> None:
     proxy.start(upstream_keyed=str(keyed).lower())
@@ -458,7 +459,7 @@ async def test_a_resource_through_it_is_refused_when_it_is_stale_and_says_what_i
         replayed = await one(new, 2, "a")
         assert (replayed.status, replayed.replayed) == (AttemptStatus.SUCCEEDED, True)
         assert proxy.api.rows("effects") == ["a"]
-        # An answer that never came: with a query the API decides, without one nobody does.
+        # If the response is lost, a query to the API settles the outcome. Without a query it stays unknown.
         settled: AttemptOutcome = await one(new, 2, "c", do="die-after")
         proxy.api.end()
         proxy.api.start_blocking()
@@ -474,7 +475,7 @@ async def test_a_resource_through_it_is_refused_when_it_is_stale_and_says_what_i
             assert settled.status is AttemptStatus.UNKNOWN
             assert (await one(new, 2, "c", do="die-after")).status is AttemptStatus.SUCCEEDED
         assert proxy.api.rows("effects") == ["a", "c"] + ([] if keyed else ["d"])
-        # That nobody listens behind the proxy is no fault of a command.
+        # An API that is down must not count as a failure of the command.
         proxy.api.end()
         with pytest.raises(ResourceUnavailable, match="RESOURCE_UNAVAILABLE") as away:
             await one(new, 2, "e")
@@ -490,9 +491,7 @@ async def test_a_resource_through_it_is_refused_when_it_is_stale_and_says_what_i
 
 
 @pytest.mark.requirement(103)
-async def test_a_resource_tells_the_mode_of_its_proxy_and_where_it_is_changed(
-    proxy: Proxy, resources: list[HttpResource]
-) -> None:
+async def test_resource_reports_proxy_mode_and_where_to_change_it(proxy: Proxy, resources: list[HttpResource]) -> None:
     proxy.start(mode='"observe"')
     (resource, _) = resources
     plain = HttpResource("plain", proxy.api.url, {}, cluster_id="shop")
@@ -542,10 +541,10 @@ async def test_a_planted_fault_in_the_mode_of_a_proxy_is_seen(
     proxy: Proxy, resources: list[HttpResource], function: Callable[..., Any], line: str, fault: str
 ) -> None:
     with planted(function, line, fault), pytest.raises((Exception, pytest.fail.Exception)):
-        await test_a_resource_tells_the_mode_of_its_proxy_and_where_it_is_changed(proxy, resources)
+        await test_resource_reports_proxy_mode_and_where_to_change_it(proxy, resources)
 
 
-async def test_a_resource_is_told_of_another_cluster_and_of_what_is_no_proxy(proxy: Proxy) -> None:
+async def test_resource_detects_wrong_cluster_and_missing_proxy(proxy: Proxy) -> None:
     proxy.start()
     stranger = HttpResource("payments", proxy.url, {}, cluster_id="other", proxied=True)
     direct = HttpResource("payments", proxy.api.url, {}, cluster_id="shop", proxied=True)
