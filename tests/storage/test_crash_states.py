@@ -140,7 +140,7 @@ def hunt(seeds: range, steps: int) -> list[str]:
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name)
 @pytest.mark.endure
 def test_the_exploration_finds(fault: Mutant) -> None:
-    with planted(fault.function, fault.line, fault.fault):
+    with fault.plant():
         assert hunt(range(1, 6), STEPS), fault.name
 
 

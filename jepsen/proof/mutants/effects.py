@@ -67,6 +67,9 @@ MUTANTS = (
         policy.judge,
         "elif status == AttemptStatus.UNKNOWN and guarantee is Guarantee.NAKED:",
         "elif False:",
+    )._replace(
+        # The dispatcher checks the same rule again before it repeats a command.
+        also=((Dispatcher._why_not, "self._resource.guarantee is Guarantee.NAKED", "False"),)
     ),
     _mutant(
         "more effects run at once than the resource takes",

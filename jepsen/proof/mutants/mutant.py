@@ -2,29 +2,67 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from types import ModuleType
 from typing import Any, NamedTuple
 
-from ..planting import planted
+from ..planting import NotPlanted, planted
 
 Check = Callable[[], object]
-"""Raises AssertionError if what it looks at does not do what it must."""
+"""Raises AssertionError if the code that it checks misbehaves."""
+
+
+class Constant(NamedTuple):
+    """A module-level string, such as an SQL statement."""
+
+    module: ModuleType
+    name: str
+
+    @contextmanager
+    def planted(self, line: str, fault: str) -> Iterator[None]:
+        """Replace ``line`` by ``fault`` in the string while the block runs."""
+        text: str = getattr(self.module, self.name)
+        if line not in text:
+            raise NotPlanted(f"{self.name} does not contain {line!r}")
+        setattr(self.module, self.name, text.replace(line, fault))
+        try:
+            yield
+        finally:
+            setattr(self.module, self.name, text)
+
+
+Target = Callable[..., Any] | Constant
 
 
 class Mutant(NamedTuple):
+    """A fault: ``line`` of ``target`` is replaced by ``fault``. By default, simulated runs must catch it."""
+
     name: str
     area: str
-    function: Callable[..., Any]
+    target: Target
     line: str
     fault: str
     sees: Check | None = None
-    """What must fail under the fault, and passes without it. None: seeds are run until one fails."""
+    """A check that must fail with the fault and pass without it. If None, seeds are run until one fails."""
     hides: tuple[str, str] | None = None
-    """For a mutant of a property: the property's name, and a mutant of the product that it then fails to report."""
+    """For a fault in a property: the property's name, and a fault in the product that it then fails to report."""
+    also: tuple[tuple[Target, str, str], ...] = ()
+    """More replacements of the same form, for a rule that the product enforces in several places."""
+    tests: tuple[str, ...] = ()
+    """Pytest node ids, without parameters. At least one of their cases must fail with the fault."""
+    violates: str = ""
+    """If set, the test must fail because the property of this name is violated."""
 
-    def plant(self) -> Any:
-        """A context manager that applies the fault."""
-        return planted(self.function, self.line, self.fault)
+    @contextmanager
+    def plant(self) -> Iterator[None]:
+        """Apply the fault while the block runs."""
+        with ExitStack() as stack:
+            for target, line, fault in ((self.target, self.line, self.fault), *self.also):
+                stack.enter_context(
+                    target.planted(line, fault) if isinstance(target, Constant) else planted(target, line, fault)
+                )
+            yield
 
 
 def mutants_of(area: str) -> Callable[..., Mutant]:
@@ -33,13 +71,13 @@ def mutants_of(area: str) -> Callable[..., Mutant]:
 
 
 class Trial(NamedTuple):
-    """One hunt for one mutant."""
+    """The result of one search for one mutant."""
 
     mutant: str
     seeds: int
-    """How many were run, the one that caught it included."""
+    """The number of seeds that were run, including the one that caught the mutant."""
     about: str
-    """What the seed that caught it violated; empty if none did."""
+    """The property that the last seed violated; empty if the mutant was not caught."""
 
     @property
     def caught(self) -> bool:

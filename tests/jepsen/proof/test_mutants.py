@@ -33,10 +33,10 @@ def test_every_area_has_mutants() -> None:
 
 @pytest.mark.parametrize("mutant", MUTANTS.values(), ids=lambda mutant: mutant.name)
 def test_mutated_line_is_present_and_compiles(mutant: Mutant) -> None:
-    before = mutant.function.__code__
+    before = mutant.target.__code__
     with mutant.plant():
-        assert mutant.function.__code__ is not before
-    assert mutant.function.__code__ is before
+        assert mutant.target.__code__ is not before
+    assert mutant.target.__code__ is before
 
 
 CHECKED = [mutant for mutant in MUTANTS.values() if mutant.area == "checkers"]
