@@ -87,7 +87,8 @@ async def test_payloads_and_results_are_exact(payload: bytes, result: bytes) -> 
         (SystemExit(3), (AttemptStatus.UNKNOWN, "SystemExit: 3", 0)),
     ],
 )
-async def test_exceptions_become_outcomes(error: BaseException, expected: tuple[Any, ...]) -> None:
+async def test_exceptions_become_outcomes(error: BaseException, expected: tuple[Any, ...], caplog) -> None:
+    caplog.set_level("CRITICAL", "fencepost")  # pytest-xdist cannot send a captured traceback with a lone surrogate.
     async with service(outbox_of(raising(error))) as resource:
         outcome = await execute(resource)
     assert (outcome.status, outcome.error, outcome.pause_ns) == expected
