@@ -442,7 +442,7 @@ class Dispatcher:
                 and command.token == self._authority.token
                 for command, attempt in zip(batch.commands, batch.attempts, strict=True)
             )
-            if live and self.paused:
+            if live and (self.paused or not self.throttle.may_send(len(batch.commands), self._cluster_time_ns())):
                 self._give_back(batch, "")
             elif live:
                 self._execute(batch)

@@ -77,7 +77,7 @@ class HealthTracker:
         self.last_error, self._remedy, self._error_ns, self._checked_ns = error, remedy, now_ns, now_ns
 
     def update(self, now_ns: int, *, paused: bool, failing: bool, held: bool, waiting: bool) -> None:
-        """``failing``: nothing gets through. ``held``: the target asked for a pause. ``waiting``: commands wait."""
+        """``failing``: nothing gets through. ``held``: commands are held back. ``waiting``: commands wait."""
         recent = [each for each in self._seconds if each.number > now_ns // SECOND - RECENT_S]
         attempts, transient = sum(each.attempts for each in recent), sum(each.transient for each in recent)
         share = DEGRADED_SHARE if self.state is HealthState.OK else DEGRADED_SHARE / 2

@@ -8,7 +8,7 @@ from functools import partial
 from itertools import takewhile
 from typing import Any
 
-from ..api.health import Health
+from ..api.health import Health, HealthState
 from ..core.command_state import CommandState
 from ..core.errors import DuplicateGeneration, FencepostError, StaleLeader, WrongCluster
 from ..logs import get_logger
@@ -193,11 +193,16 @@ class ResourceSession:
         self._backlog_watch.check()
         throttle, waiting = self.dispatcher.throttle, bool(self._context.machine.pending.get(self.name))
         unreachable = bool(self.last_error) and not self._is_active()
+        oldest = oldest_due(self._context.machine.pending.get(self.name, {}).values(), now_ns)
+        undefined = oldest.effect if oldest and oldest.effect not in self.resource.effects else ""
+        if undefined and self.dispatcher.health.state is HealthState.OK:
+            error = f"commands wait for the effect {undefined!r}, which the leader does not define"
+            self.dispatcher.health.note_error(error, "define the effect and reload, or cancel the commands", now_ns)
         self.dispatcher.health.update(
             now_ns,
             paused=self.dispatcher.paused,
             failing=unreachable or (waiting and len(throttle.failing) > 1 and now_ns >= throttle.held_until_ns),
-            held=now_ns < throttle.held_until_ns,
+            held=now_ns < throttle.held_until_ns or bool(undefined),
             waiting=waiting,
         )
 

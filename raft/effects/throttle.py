@@ -25,6 +25,8 @@ PROBE_MIN_NS = SECOND // 2
 PROBE_MAX_NS = 4 * SECOND
 HOLD_MAX_NS = 60 * SECOND
 """A longer ``Retry-After`` may concern one customer only, so after this long another command probes."""
+LATENESS_NS = SECOND // 10
+"""How much the time from a dispatch to its commit may vary before the rate limit sends the attempt back."""
 FAILED_KEPT = 10_000
 UNLIMITED = 1 << 30
 
@@ -43,6 +45,8 @@ class Throttle:
         self._interval_ns, self._burst = policy.interval_ns, policy.burst
         self._empty_at_ns = now_ns
         """When the token bucket was or will be empty. It starts so, because a predecessor may just have used it up."""
+        self._sent_empty_at_ns = now_ns - LATENESS_NS
+        """The same for the bucket of :meth:`may_send`."""
         self.held_until_ns = 0
         """The end of the latest ``Retry-After``."""
         self.backing_off = False
@@ -81,6 +85,18 @@ class Throttle:
         if self.backing_off:
             self.probes += 1
             self._probe_at_ns = now_ns + min(PROBE_MIN_NS << min(self.probes, 8), PROBE_MAX_NS)
+
+    def may_send(self, commands: int, now_ns: int) -> bool:
+        """Check the rate again for a call that has waited for its dispatch entry, and count it if it may go.
+
+        After a stall of the log, the entries of all the calls that were started meanwhile commit together.
+        """
+        full_ns = now_ns - self._burst * self._interval_ns - LATENESS_NS
+        empty_at_ns = max(self._sent_empty_at_ns, full_ns) + commands * self._interval_ns
+        if self._interval_ns and empty_at_ns > now_ns:
+            return False
+        self._sent_empty_at_ns = empty_at_ns
+        return True
 
     def reconfigure(self, policy: DispatchPolicy, now_ns: int) -> None:
         """The resource was reloaded. That may have cured a failure, but does not lift a ``Retry-After``."""

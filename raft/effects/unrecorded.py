@@ -4,7 +4,8 @@ A leader proposes these entries before any claim, expiry or cancellation of its 
 
 Below feature level 3 there is no entry for this. The leader then records an attempt that it does not execute, with an
 unknown outcome. That is impossible once a command's deadline has passed, so such a command waits, neither expired nor
-cancelled, until the level is raised. Dead letters are only marked then, too.
+cancelled, until the level is raised. Dead letters are only marked then, too. So is a command that is due only by a
+clock that is ahead of cluster time, unless it has been dispatched by then.
 """
 
 from __future__ import annotations
@@ -114,7 +115,7 @@ class UnrecordedAttempts:
         return [Dispatch(name, token, attempts), Outcome(name, token, outcomes)]
 
     def _marked(self, commands: list[CommandRecord]) -> None:
-        held = {each.index: each for each in commands if each.deadline_ns and self._start.inherited(each)}
+        held = {each.index: each for each in commands if self._start.inherited(each)}
         self._released([each for each in commands if each.index not in held])
         if held:
             self._held |= held

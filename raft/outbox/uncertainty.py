@@ -18,6 +18,7 @@ from .bookkeeping import begin_change, finish_change, is_current
 from .codec import Uncertain
 from .operator_requests import waits_for_its_dispatch, was_fenced
 from .record import AT_REST, TERMINAL, CommandRecord
+from .revival import REVIVAL_LEVEL, may_be_revived
 from .state import OutboxState
 from .transitions import TRANSITIONS, Trigger
 
@@ -74,6 +75,8 @@ def may_have_been_applied(state: OutboxState, command: CommandRecord, start: Inc
     """Whether an attempt with an unknown outcome may have taken effect. ``term`` is the current term."""
     if command.maybe_applied or start.inherited(command):
         return True
+    if state.level >= REVIVAL_LEVEL and may_be_revived(command) and command.token is not None:
+        return command.token.incarnation < start.incarnation  # That incarnation may have redriven it.
     if command.state in TERMINAL:
         return False
     if command.state in (CommandState.DISPATCHED, CommandState.IN_DOUBT):

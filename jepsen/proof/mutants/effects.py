@@ -99,7 +99,7 @@ MUTANTS = (
     _mutant(
         "an attempt that waited for its dispatch ignores a pause",
         Dispatcher.dispatched,
-        "live and self.paused",
+        "self.paused",
         "False",
     ),
     _mutant("attempts do not count against the rate", Throttle.started, "commands * self._interval_ns", "0"),

@@ -192,3 +192,28 @@ def test_a_pause_survives_failover_and_restart():
         world.reply(world.leader(), "resource.resume", name="ledger")
         world.settle()
         assert world.error(world.leader(), "resource.pause", name="typo").code == "NOT_FOUND"
+
+
+def test_a_stalled_log_does_not_bunch_up_attempts():
+    with Provider(interval_ns=S // 20) as world:
+        world.order(30)
+        world.advance(0.5)
+        for node in world.up():
+            node.stall_log()
+        world.advance(0.28)
+        for node in world.up():
+            node.resume_log()
+        world.settle()
+        assert len(world.calls) == 30
+        assert max(sum(first <= each < first + S // 100 for each in world.calls) for first in world.calls) <= 3
+
+
+def test_a_resource_is_degraded_while_commands_wait_for_an_undefined_effect():
+    with Provider() as world:
+        world.order(1, effect="refund")
+        world.advance(1)
+        assert world.health()["state"] == "degraded"
+        assert "'refund'" in world.health()["last_error"]
+        world.reply(world.leader(), "command.cancel", id="o0")
+        world.advance(1)
+        assert world.health()["state"] == "ok"

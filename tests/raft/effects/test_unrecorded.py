@@ -5,7 +5,8 @@ import pytest
 from fencepost.jepsen.sim import node as sim_node
 from fencepost.jepsen.sim.node import DATA_DIRECTORY
 from fencepost.raft.effects.policy import DispatchPolicy
-from fencepost.raft.handlers import Retryable
+from fencepost.raft.handlers import Permanent, Retryable
+from fencepost.raft.node.loop import RaftLoop
 from fencepost.raft.outbox.codec import Command, encode
 from fencepost.raft.outbox.state import EVENTS_KEPT
 from fencepost.raft.ports import AnswerStatus, Guarantee, SubmitRequest, Wait
@@ -209,3 +210,27 @@ def test_a_deadline_that_passes_while_a_query_is_recorded_still_expires():
         world.advance(2)
         assert "retry-wait" in [row.state for row in command.rows]
         assert command.state == "dead"
+
+
+def test_a_restored_failure_may_have_been_redriven():
+    def missing_at_first(attempt):
+        if attempt.number == 1:
+            raise Permanent("HTTP 404")
+        return b"1"
+
+    with World(ResourceSpec(effects={"credit": missing_at_first})) as world:
+        old = world.lead("n1")
+        world.done(old, "a")
+        assert not world.reply(old, "command.get", id="a")["may_have_been_applied"]
+        new = lose_the_next_seconds(world, lambda: world.reply(old, "command.redrive", id="a"))
+        assert executed(world) == ["a"]
+        assert world.reply(new, "command.get", id="a")["may_have_been_applied"]
+
+
+def test_a_command_that_is_due_by_a_later_clock_is_uncertain(level, monkeypatch):
+    monkeypatch.setattr(RaftLoop, "time_uncertainty_ns", lambda self: 60 * S)
+    with World(ResourceSpec(guarantee=Guarantee.NAKED)) as world:
+        schedule(world, world.lead("n1"), "a", in_s=30)
+        new = lose_the_next_seconds(world)
+        world.reply(new, "cluster.upgrade")
+        world.until(lambda: new.record("a").state == "in-doubt")
