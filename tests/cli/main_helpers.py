@@ -1,4 +1,4 @@
-"""Helpers that test_main.py shares with other tests."""
+"""Extracts the examples from a command's help."""
 
 from __future__ import annotations
 

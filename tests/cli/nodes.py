@@ -50,7 +50,7 @@ _RECIPES = {
 
 
 class Cluster:
-    """A context manager. The leader is elected by the test, and keeps its place however slow the machine is.
+    """A context manager. The test elects the leader, which stays leader however slow the machine is.
 
     With ``handlers`` there are two more resources, ``bank`` and ``mail``, on which :meth:`add` brings a command into
     any state. ``spare`` nodes get addresses and a file, and wait to be added once they are started.

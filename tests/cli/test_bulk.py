@@ -45,14 +45,14 @@ def counts(body: dict[str, Any]) -> dict[str, int]:
     return {fate: body[fate] for fate in FATES if body[fate]}
 
 
-def test_real_webhooks_once_and_again(cluster: Cluster, data_folder: Path) -> None:
+def test_real_webhooks_are_applied_once_and_then_replayed(cluster: Cluster, data_folder: Path) -> None:
     source = f"@{data_folder / 'webhooks.jsonl'}"
     fields = ("--id-field", "delivery", "--lane-field", "payload.repository.full_name")
     rows = [json.loads(line) for line in (data_folder / "webhooks.jsonl").read_text().splitlines()]
     distinct = dict.fromkeys(row["delivery"] for row in rows)
 
     code, body = bulk(cluster, source, *fields)
-    # Five deliveries stand in the file twice, byte for byte: the second one is the same operation.
+    # Five deliveries appear twice in the file, byte for byte: the second is the same operation.
     assert (code, counts(body)) == (0, {"done": len(distinct), "replayed": len(rows) - len(distinct)})
     assert body["lines"] == body["submitted"] == len(rows) == 329
 
@@ -71,7 +71,7 @@ def test_real_webhooks_once_and_again(cluster: Cluster, data_folder: Path) -> No
 
 def test_order_within_a_lane_survives_refusals(cluster: Cluster, tmp_path: Path) -> None:
     rows = [{"id": f"{lane}{number}", "lane": lane} for number in range(8) for lane in "ab"]
-    # The first of a lane is turned away three times: what follows must not overtake it.
+    # The first command of a lane is refused three times. The following ones must not overtake it.
     lost = (AnswerStatus.RETRY, "LEADERSHIP_LOST")
     cluster.tap.turned_away = {"a0": [lost] * 3, "a3": [lost], "b1": [lost] * 2}
     code, body = bulk(cluster, write(tmp_path / "rows", rows), "--lane-field", "lane")
@@ -81,7 +81,7 @@ def test_order_within_a_lane_survives_refusals(cluster: Cluster, tmp_path: Path)
     assert cluster.tap.turned_away == {"a0": [], "a3": [], "b1": []}
 
 
-def test_lane_mates_do_not_wait_for_execution(cluster: Cluster, tmp_path: Path) -> None:
+def test_commands_of_one_lane_do_not_wait_for_execution(cluster: Cluster, tmp_path: Path) -> None:
     cluster.held.add("m0")
     source = write(tmp_path / "rows", [{"id": f"m{number}", "lane": "m"} for number in range(3)])
     process = start("submit", "bank", "pay", "--bulk", source, "--lane-field", "lane", "--endpoints", cluster.endpoints)
@@ -93,7 +93,7 @@ def test_lane_mates_do_not_wait_for_execution(cluster: Cluster, tmp_path: Path) 
     assert b"\ndone           3\n" in stdout
 
 
-def test_malformed_lines_are_refused_and_the_others_go_on(cluster: Cluster, tmp_path: Path) -> None:
+def test_malformed_lines_are_refused_and_the_others_are_submitted(cluster: Cluster, tmp_path: Path) -> None:
     rows = [{"id": "a"}, "{", {"no": "id"}, {"id": True}, "", {"id": 7}, {"id": None}, {"id": ["x"]}]
     source = write(tmp_path / "rows", rows)
     code, body = bulk(cluster, source)
@@ -110,7 +110,7 @@ def test_malformed_lines_are_refused_and_the_others_go_on(cluster: Cluster, tmp_
     assert "warning: line 3: refused: COMMAND_INVALID: the line has no 'id', where --id-field looks " in result.stderr
 
 
-def test_not_utf8_and_a_byte_order_mark(cluster: Cluster, tmp_path: Path) -> None:
+def test_invalid_utf8_and_a_byte_order_mark(cluster: Cluster, tmp_path: Path) -> None:
     (tmp_path / "rows").write_bytes(b'\xef\xbb\xbf{"id": "bom"}\n{"id": "\xff"}\n')
     code, body = bulk(cluster, f"@{tmp_path}/rows")
     assert (code, counts(body), cluster.ids()) == (2, {"done": 1, "refused": 1}, ["bom"])
@@ -147,7 +147,7 @@ def test_stop_on_error(cluster: Cluster, tmp_path: Path) -> None:
     assert cluster.ids() == ["before"]
 
 
-def test_an_unanswered_command_holds_its_lane(cluster: Cluster, tmp_path: Path) -> None:
+def test_an_unanswered_command_blocks_its_lane(cluster: Cluster, tmp_path: Path) -> None:
     cluster.tap.unanswered.add("u1")
     rows = [{"id": f"u{number}", "lane": "u"} for number in range(4)]
     bulk(cluster, write(tmp_path / "rows", rows[:1]), "--lane-field", "lane")  # Without the short timeout.
@@ -161,12 +161,12 @@ def test_an_unanswered_command_holds_its_lane(cluster: Cluster, tmp_path: Path) 
     assert cluster.ids(lane="u") == ["u0", "u1", "u2", "u3"]
 
 
-def test_the_run_stops_when_the_cluster_is_away(leaderless: Cluster, tmp_path: Path) -> None:
+def test_the_run_stops_when_the_cluster_is_unreachable(leaderless: Cluster, tmp_path: Path) -> None:
     rows = [{"id": f"{number}"} for number in range(20)]
     source = write(tmp_path / "rows", rows)
     code, body = bulk(leaderless, source, "--window", "4", "--timeout", "300ms")
     assert code == 4
-    # Those in the window had their time; nobody waits for the rest one after another.
+    # The commands in the window have timed out. The rest do not each get a timeout of their own.
     assert counts(body)["not_submitted"] == body["lines"] < 20
     assert "NO_LEADER" in body["stopped"]
     result = run(
@@ -187,10 +187,10 @@ def test_the_run_stops_when_the_cluster_is_away(leaderless: Cluster, tmp_path: P
     assert result.stderr.count("not submitted: NO_ENDPOINT") == 1, "once, not for each line under way"
 
 
-def test_a_cluster_that_refuses_the_client_refuses_no_command(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_refused_client_is_not_reported_as_refused_commands(cluster: Cluster, tmp_path: Path) -> None:
     source = write(tmp_path / "rows", [{"id": f"{number}"} for number in range(20)])
     submit = ("submit", "ledger", "credit", "--bulk", source, "--endpoints", cluster.endpoints, "--window", "4")
-    # In a process of its own: the nodes of this one log that they turned somebody away.
+    # In a separate process, because the nodes in this one log the refusal.
     process = start(*submit, "-o", "json", FENCEPOST_CLUSTER_ID="other")
     body = json.loads(process.communicate(timeout=20)[0])
     assert (process.returncode, cluster.ids()) == (3, [])
@@ -198,7 +198,7 @@ def test_a_cluster_that_refuses_the_client_refuses_no_command(cluster: Cluster, 
     assert "CLUSTER_MISMATCH" in body["stopped"]
 
 
-def test_a_resume_file_skips_what_has_ended(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_resume_file_skips_finished_commands(cluster: Cluster, tmp_path: Path) -> None:
     source = write(tmp_path / "rows", [{"id": "r1"}, {"id": "r2"}, {"id": "r3"}])
     journal = tmp_path / "journal"
     bulk(cluster, write(tmp_path / "first", [{"id": "r1"}, {"id": "r2"}]), "--resume-file", str(journal))
@@ -214,8 +214,8 @@ def test_a_resume_file_skips_what_has_ended(cluster: Cluster, tmp_path: Path) ->
     assert (code, body["conflicts"]) == (6, 1)
 
 
-def test_a_resume_file_holds_no_more_than_outcomes(cluster: Cluster, tmp_path: Path) -> None:
-    """Committed is not ended: a later run that waits for the outcome must ask for it."""
+def test_a_resume_file_records_only_final_outcomes(cluster: Cluster, tmp_path: Path) -> None:
+    """Committed is not finished: a later run that waits for the outcome must ask for it."""
     source, journal = write(tmp_path / "rows", [{"id": "o1"}, {"id": "o2"}]), tmp_path / "journal"
     code, _ = bulk(cluster, source, "--resume-file", str(journal), "--wait", "committed")
     assert (code, len(journal.read_text().splitlines())) == (0, 1)
@@ -224,7 +224,7 @@ def test_a_resume_file_holds_no_more_than_outcomes(cluster: Cluster, tmp_path: P
     assert len(journal.read_text().splitlines()) == 3
 
 
-def test_a_resume_file_that_is_something_else_is_left_alone(cluster: Cluster, tmp_path: Path) -> None:
+def test_an_unrelated_file_is_not_used_as_a_resume_file(cluster: Cluster, tmp_path: Path) -> None:
     source = write(tmp_path / "rows", [{"id": "a"}])
     for text in ("precious\n", "precious", '{"fencepost": "bulk-journal", "version": 2}\n'):
         (tmp_path / "other").write_text(text)
@@ -270,7 +270,7 @@ def test_lines_from_a_pipe_are_submitted_as_they_come(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
-def test_interrupted_it_still_sums_up(cluster: Cluster, tmp_path: Path, number: int, code: int) -> None:
+def test_an_interrupted_run_still_prints_its_summary(cluster: Cluster, tmp_path: Path, number: int, code: int) -> None:
     cluster.held.add(f"slow{code}")
     process = start("submit", "bank", "pay", "--bulk", "-", "--endpoints", cluster.endpoints, "-ojson", "--window=1")
     assert process.stdin is not None
@@ -312,7 +312,7 @@ async def test_progress_as_lines(tmp_path: Path, capsys: pytest.CaptureFixture[s
         async with progress_display(Renderer(), summary, stream, line_every_s=0):
             for _ in range(3):
                 await asyncio.sleep(0)
-        assert stream.read(2) == b"{}"  # counting its lines has used up nothing
+        assert stream.read(2) == b"{}"  # counting the lines has not consumed the stream
     assert capsys.readouterr().err.splitlines()[0] == "2 of 3 lines: 1 done, 1 refused"
 
 

@@ -42,7 +42,7 @@ def test_an_old_authority_stays_while_a_certificate_needs_it():
     assert certificates("renew ca --finish") == [new]
 
 
-def test_mistakes_are_named_and_write_nothing():
+def test_invalid_arguments_are_named_and_nothing_is_written():
     before = certificates("show")
     for line, cause in {
         "cert issue admin --role read": "exists",

@@ -1,4 +1,4 @@
-"""``fencepost check``: each question with a yes and with a no, and what it says then."""
+"""``fencepost check``: each check when it passes and when it fails."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from .running import error_of, run, run_json
 
 
 def rows(cluster: Cluster, *words: str) -> tuple[int, dict[str, tuple[bool, str]]]:
-    """The exit code, and what was found by name."""
+    """The exit code, and the findings by name."""
     code, body = run_json("check", *words, "--endpoints", cluster.endpoints, "--timeout", "20s")
     assert body["kind"] == "Check"
     assert body["ok"] == (code == 0)
     return code, {row["name"]: (row["ok"], row["found"]) for row in body["items"]}
 
 
-def test_live_asks_for_processes_and_for_nothing_else(trio: Cluster, leaderless: Cluster) -> None:
+def test_live_requires_only_running_processes(trio: Cluster, leaderless: Cluster) -> None:
     code, found = rows(trio, "live")
     assert (code, len(found)) == (0, 3)
     code, found = rows(leaderless, "live")
@@ -72,7 +72,7 @@ def test_ready_needs_the_required_resources_only(tmp_path: Path) -> None:
         assert (code, found["ledger"][0], "missing" in found["ledger"][1]) == (8, False, True)
 
 
-def test_lag_is_of_every_member_as_its_leader_knows_it(trio: Cluster, degraded: Cluster) -> None:
+def test_lag_uses_the_leaders_view_of_every_member(trio: Cluster, degraded: Cluster) -> None:
     trio.settle()
     code, found = rows(trio, "lag", "--entries", "0")
     assert (code, found["n2"]) == (0, (True, "leads; lacks 0 entries"))
@@ -90,20 +90,20 @@ def test_lag_is_of_every_member_as_its_leader_knows_it(trio: Cluster, degraded: 
     assert (code, found["n1"]) == (8, (False, "heard 0.1 s ago; lacks 7 entries"))
 
 
-def test_whether_a_node_can_be_spared(trio: Cluster, degraded: Cluster) -> None:
+def test_a_node_can_be_spared_only_if_a_majority_remains(trio: Cluster, degraded: Cluster) -> None:
     code, found = rows(trio, "quorum-critical", "n3")
     assert (code, found) == (0, {"voters": (True, "2 of 3 without it, 2 needed")})
     code, found = rows(trio, "quorum-critical", "n2")
     assert (code, found["leader"][0]) == (0, True), "leading is no reason, and is said"
     code, found = rows(degraded, "quorum-critical", "n1")
     assert (code, found["voters"]) == (8, (False, "1 of 3 without it, 2 needed"))
-    # What is away already is not needed.
+    # A node that is already down is not needed.
     assert rows(degraded, "quorum-critical", "n3")[0] == 0
     result = run("check", "quorum-critical", "n9", "--endpoints", trio.endpoints)
     assert (result.exit_code, "n9 is not a member" in result.stderr) == (7, True)
 
 
-def test_while_members_change_a_node_may_be_needed_by_the_old_ones_alone(degraded: Cluster) -> None:
+def test_during_a_membership_change_the_old_majority_may_need_a_node(degraded: Cluster) -> None:
     def joint(body: dict[str, Any]) -> dict[str, Any]:
         body["members"] += [body["members"][0] | {"node": node} for node in ("n4", "n5")]
         body["configuration"] |= {"voters": ["n2", "n4", "n5"], "outgoing": ["n1", "n2", "n3"], "joint": True}
@@ -116,7 +116,7 @@ def test_while_members_change_a_node_may_be_needed_by_the_old_ones_alone(degrade
     assert found["outgoing"] == (False, "1 of 3 without it, 2 needed")
 
 
-def test_fences_stand_at_the_leaders_token(tmp_path: Path) -> None:
+def test_fences_must_be_at_the_leaders_token(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster, closing(sqlite3.connect(tmp_path / "ledger.db")) as ledger:
         assert rows(cluster, "fences") == (0, {"ledger": (True, f"1.1, held by {cluster.nodes['n1'].effects.holder}")})
         cluster.tap.rewrite["resource.fences"] = lambda body: {

@@ -1,4 +1,4 @@
-"""Where the client commands have their settings from."""
+"""Where the client commands get their settings."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_a_context_may_be_a_file_and_the_user_has_one(tmp_path: Path) -> None:
         ({"context": "./none.toml"}, {}, "cannot read"),
     ],
 )
-def test_settings_that_are_wrong_name_their_source(
+def test_invalid_settings_name_their_source(
     tmp_path: Path, flags: dict[str, str], variables: dict[str, str], says: str
 ) -> None:
     (tmp_path / "fencepost.toml").write_text("[contexts.far]\n")

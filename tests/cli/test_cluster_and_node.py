@@ -91,8 +91,8 @@ def test_cluster_init_writes_what_node_start_reads(tmp_path: Path, monkeypatch: 
         ("[resources.x\n", "is not TOML"),
     ],
 )
-def test_cluster_init_takes_resources_and_nothing_else(tmp_path: Path, text: str, says: str) -> None:
-    """A node's own file was taken and made files that no node could read."""
+def test_cluster_init_accepts_only_resource_definitions(tmp_path: Path, text: str, says: str) -> None:
+    """Regression: a node's own file was accepted, and produced files that no node could read."""
     (tmp_path / "resources.toml").write_text(text)
     init = ("cluster", "init", "--nodes", "n1=127.0.0.1:7001", "--out", str(tmp_path / "out"))
     result = run(*init, "--resources", str(tmp_path / "resources.toml"))
@@ -102,7 +102,7 @@ def test_cluster_init_takes_resources_and_nothing_else(tmp_path: Path, text: str
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "[::]"])
-def test_cluster_init_refuses_an_address_that_nobody_can_dial(tmp_path: Path, host: str) -> None:
+def test_cluster_init_refuses_an_address_that_cannot_be_dialled(tmp_path: Path, host: str) -> None:
     result = run("cluster", "init", "--nodes", f"n1={host}:7001", "--out", str(tmp_path / "out"))
     assert result.exit_code == 2
     assert f"n1={host}:7001: the other nodes cannot dial that" in result.stderr
@@ -133,8 +133,8 @@ def test_cluster_init_names_each_bad_node(tmp_path: Path) -> None:
 
 
 @pytest.mark.scenario("S57")
-def test_check_config_knows_whose_directory_it_is(tmp_path: Path) -> None:
-    """S57: the file names a directory that another node has made. Said before anything is started."""
+def test_check_config_notices_another_nodes_data_directory(tmp_path: Path) -> None:
+    """This is reported before anything is started."""
     path = tmp_path / "n1.toml"
     path.write_text(GOOD)
     mine = tomllib.loads(GOOD)

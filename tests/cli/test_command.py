@@ -38,7 +38,7 @@ def ids(cluster: Cluster, *more: str) -> list[str]:
 def test_list_follows_pages_and_filters(filled: Cluster) -> None:
     assert ids(filled) == [f"op-{number}" for number in range(5)]
     assert ids(filled, "--lane", "x") == ["op-1", "op-3"]
-    # The first pages hold nothing that matches; the list goes on.
+    # The first pages have no match, and the listing continues.
     assert ids(filled, "--state", "failed") == ["op-3"]
     assert ids(filled, "--resource", "other") == []
     assert ids(filled, "--after-index", str(filled.get("op-2")["index"])) == ["op-3", "op-4"]
@@ -70,25 +70,25 @@ def test_list_filters_by_id_error_and_time(filled: Cluster, ignored: set[str], m
     assert (result.exit_code, "--since: 'yesterday' is not a time" in result.stderr) == (2, True)
 
 
-def test_list_says_that_there_is_more(filled: Cluster) -> None:
+def test_list_reports_when_it_is_truncated(filled: Cluster) -> None:
     third = filled.get("op-2")["index"]
     result = run("command", "list", "--limit", "3", "--endpoints", filled.endpoints)
     assert result.stdout.splitlines()[-1] == f"more: --after-index {third}"
     _, body = run_json("command", "list", "--limit", "3", "--endpoints", filled.endpoints)
     assert body["next_after_index"] == third
-    # Rows alone cannot say so themselves.
+    # A format with only rows cannot show that.
     for format, lines in (("tsv", 4), ("jsonl", 3)):
         result = run("command", "list", "--limit", "3", "--endpoints", filled.endpoints, "-o", format)
         assert len(result.stdout.splitlines()) == lines
         assert f"more: --after-index {third}" in result.stderr
 
 
-def test_times_in_tsv_are_for_programs(filled: Cluster) -> None:
+def test_times_in_tsv_are_machine_readable(filled: Cluster) -> None:
     result = run("command", "list", "--limit", "1", "--endpoints", filled.endpoints, "-o", "tsv")
     assert f"\t{submitted(filled, 'op-0')}\t" in result.stdout
 
 
-def test_a_cell_is_one_line_and_does_not_speak_to_the_terminal(cluster: Cluster) -> None:
+def test_a_cell_has_no_newlines_or_terminal_escapes(cluster: Cluster) -> None:
     cluster.add("dead", "op-3", payload={"error": "first\nsecond \x1b[2J"})
     result = run("command", "show", "op-3", "--endpoints", cluster.endpoints)
     assert r"error first\nsecond \x1b[2J" in re.sub(" +", " ", result.stdout)
@@ -114,7 +114,7 @@ def test_show_history(filled: Cluster) -> None:
     assert [line.split("\t")[2] for line in tsv.splitlines()] == ["state", "committed", "dispatched", "failed"]
 
 
-def test_an_unknown_id_is_7(cluster: Cluster) -> None:
+def test_an_unknown_id_exits_with_7(cluster: Cluster) -> None:
     result = run("command", "show", "nobody", "--endpoints", cluster.endpoints, "-o", "json")
     assert (result.exit_code, error_of(result)["code"]) == (7, "NOT_FOUND")
     assert run("command", "watch", "nobody", "--endpoints", cluster.endpoints).exit_code == 7

@@ -61,12 +61,12 @@ SHOWN: list[tuple[OutboxEntry, str]] = [
 ]
 
 
-def test_no_kind_of_entry_is_left_out() -> None:
+def test_every_kind_of_entry_is_covered() -> None:
     assert {type(entry) for entry, _ in SHOWN} == set(get_args(OutboxEntry))
 
 
 @pytest.mark.parametrize(("entry", "line"), SHOWN, ids=[type(entry).__name__ for entry, _ in SHOWN])
-def test_an_entry_in_a_line_and_with_all_that_it_holds(entry: OutboxEntry, line: str) -> None:
+def test_an_entry_has_a_summary_and_a_full_form(entry: OutboxEntry, line: str) -> None:
     row = entry_json(Entry(7, 3, int(EntryKind.OUTBOX), 1, encode(entry)))
     assert summary(row) == line
     content = json.loads(json.dumps(row["content"]))

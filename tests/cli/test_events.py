@@ -1,4 +1,4 @@
-"""``fencepost cluster events``: what is in the log and what nodes remember, as one story."""
+"""``fencepost cluster events``: events from the log and from the nodes' memory, merged."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .nodes import THREE, Cluster, unused_address
 from .running import run, run_json, start
 
 
-def test_events_of_the_log_and_of_every_node_in_the_order_of_their_times(tmp_path: Path) -> None:
+def test_events_of_the_log_and_all_nodes_are_sorted_by_time(tmp_path: Path) -> None:
     with Cluster(tmp_path, THREE, spare=("n4",)) as cluster:
         cluster.call("member.add", node="n4", address=cluster.peers["n4"], learner=True)
         cluster.call("cluster.transfer_leader", target="n1")
@@ -57,14 +57,14 @@ def test_refused_tokens_and_commands_taken_over_are_counted(degraded: Cluster) -
     assert {"its token was refused 2 times", "token 1.1, 3 taken over, 1 in doubt"} <= details
 
 
-def test_who_does_not_answer_is_named(degraded: Cluster) -> None:
+def test_unreachable_nodes_are_named(degraded: Cluster) -> None:
     result = run("cluster", "events", "--endpoints", degraded.endpoints)
     assert result.exit_code == 0
     assert f"warning: {degraded.addresses['n3']} does not answer; its events are missing" in result.stderr
     assert run("cluster", "events", "--endpoints", unused_address()).exit_code == 3
 
 
-def test_an_election_counts_once_with_the_stages_that_came_last() -> None:
+def test_an_election_appears_once_with_its_latest_stages() -> None:
     def election(index: int, term: str, *stages: str) -> Election:
         return Election(index, index, "n1", Token("1", term), [Stage(stage, 1.0) for stage in stages])
 
@@ -75,11 +75,11 @@ def test_an_election_counts_once_with_the_stages_that_came_last() -> None:
         (2, 5, "elect 1.000 s, first-effect 1.000 s"),
         (4, 9, "elect 1.000 s"),
     ]
-    # With a stage more it is another row: whoever follows is shown it.
+    # A new stage makes it a new row, which --follow prints.
     assert set(found) & set(merged({"a": behind})) == set()
 
 
-def test_whoever_follows_is_shown_each_event_once(tmp_path: Path) -> None:
+def test_follow_prints_each_event_once(tmp_path: Path) -> None:
     with Cluster(tmp_path, spare=("n2", "n3")) as cluster:
         cluster.settle()
         arguments = ("--interval", "10ms", "--endpoints", cluster.endpoints, "-o", "jsonl")

@@ -27,7 +27,7 @@ def unused_below_ephemeral() -> int:
     raise AssertionError("no free ports")
 
 
-async def test_a_reserved_port_is_nobody_elses_and_a_node_can_listen_there(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_reserved_port_is_exclusive_and_a_node_can_listen_on_it(monkeypatch: pytest.MonkeyPatch) -> None:
     first = unused_below_ephemeral()
     monkeypatch.setattr(local_cluster, "_PORTS", range(first, first + 2))
     with contextlib.ExitStack() as one, contextlib.ExitStack() as other:

@@ -1,4 +1,4 @@
-"""``log verify|tail|get``: entries by content, damage by place, and nothing changed."""
+"""``log verify|tail|get``: they show entries, locate damage and change nothing."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 # -- verify -----------------------------------------------------------------------------------------
 
 
-def test_a_sound_directory_is_described(folder: Path) -> None:
+def test_an_intact_directory_is_described(folder: Path) -> None:
     before = {path: path.read_bytes() for path in (folder / "n1").rglob("*") if path.is_file()}
     code, body = run_json("log", "verify", "n1")
     assert code == 0
@@ -67,7 +67,7 @@ def test_damage_of_a_small_file_is_found_too(folder: Path, name: str) -> None:
     assert (result.exit_code, str(path) in error_of(result)["message"]) == (8, True)
 
 
-def test_a_directory_that_is_none_and_one_that_is_halfway(folder: Path) -> None:
+def test_an_invalid_or_half_written_directory_is_reported(folder: Path) -> None:
     assert "DIRECTORY_MISMATCH" in run("log", "verify", ".").stderr
     (folder / "n1" / "recovering").write_bytes(b"")
     assert "DIRECTORY_UNFINISHED" in run("log", "verify", "n1").stderr
@@ -102,14 +102,14 @@ def test_entries_are_shown_by_content(folder: Path) -> None:
     assert {line[2] for line in lines[1:]} == {"2025-10-09T08:53:20.000Z"}
 
 
-def test_the_last_ones_are_shown(folder: Path) -> None:
+def test_tail_shows_the_last_entries(folder: Path) -> None:
     code, body = run_json("log", "tail", "-n", "2", "--data-dir", "n1")
     assert code == 0
     assert [(row["index"], row["committed"]) for row in body["items"]] == [(5, True), (6, None)]
     assert run_json("log", "tail", "-n", "0", "--data-dir", "n1")[1]["items"] == []
 
 
-def test_a_node_is_asked_for_what_is_committed(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_running_node_returns_committed_entries(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("fencepost.raft.node.admin.log.PAGE_ENTRIES", 2)
     last = cluster.settle()
     code, body = run_json("log", "tail", "-n", "4", "--endpoints", cluster.endpoints)
@@ -117,7 +117,7 @@ def test_a_node_is_asked_for_what_is_committed(cluster: Cluster, monkeypatch: py
     assert [(row["index"], row["committed"]) for row in body["items"]] == [(last + at, True) for at in (-3, -2, -1, 0)]
 
 
-def test_one_entry_with_all_that_is_in_it(cluster: Cluster) -> None:
+def test_get_shows_the_whole_entry(cluster: Cluster) -> None:
     where = ("--endpoints", cluster.endpoints)
     run("submit", "ledger", "credit", '{"cents": 5}', "--id", "order-1", "--lane", "alice", *where)
     command = cluster.get("order-1")
@@ -163,7 +163,7 @@ def test_every_kind_of_entry_is_shown_and_unknown_ones_are_no_error(
     assert (result.exit_code, content in result.stdout) == (0, True), result.stdout
 
 
-def test_what_was_given_up_is_said(tmp_path: Path) -> None:
+def test_compacted_entries_are_reported(tmp_path: Path) -> None:
     directory = DataDirectory.open(tmp_path / "n1", cluster_id="c1", node_id="n1", voters=("n1",))
     store, _ = FileLogStore.open(directory)
     store.start_stepped(lambda sequence: None, lambda error: None)
@@ -180,7 +180,7 @@ def test_what_was_given_up_is_said(tmp_path: Path) -> None:
     assert "none, the log continues after 40" in run("log", "verify", str(tmp_path / "n1")).stdout
 
 
-def test_following_shows_what_comes(folder: Path) -> None:
+def test_follow_shows_new_entries(folder: Path) -> None:
     process = start("log", "tail", "--data-dir", "n1", "-n", "1", "--follow", "-o", "jsonl", cwd=folder)
     try:
         assert process.stdout is not None

@@ -38,7 +38,7 @@ from .running import PROGRAM, SOURCES, environment, error_of, run, run_json, sta
 
 
 def every_command() -> Iterator[tuple[tuple[str, ...], click.Command]]:
-    """Every command and group but the demo, which is tested where it lives."""
+    """Every command and group except the demo, which has its own tests."""
 
     def walk(path: tuple[str, ...], found: click.Command) -> Iterator[tuple[tuple[str, ...], click.Command]]:
         yield path, found
@@ -71,7 +71,7 @@ SPECIFIED = {
 }  # fmt: skip
 
 
-def test_the_commands_of_this_version_are_there() -> None:
+def test_the_expected_commands_exist() -> None:
     assert {" ".join(path) for path, found in every_command() if not isinstance(found, FencepostGroup)} == SPECIFIED
 
 
@@ -258,7 +258,7 @@ def test_usage_errors() -> None:
 
 
 @pytest.mark.parametrize("flags", [("-o", "json"), ("-ojson",), ("--output=json",), ("--output", "jsonl")])
-def test_errors_are_json_where_json_was_asked_for(flags: tuple[str, ...]) -> None:
+def test_errors_are_json_with_json_output(flags: tuple[str, ...]) -> None:
     for arguments in ((*flags, "stauts"), ("explain", "NOPE", *flags), ("status", "--endpoints", "x", *flags)):
         result = run(*arguments)
         document = json.loads(result.stderr)
@@ -284,7 +284,7 @@ def test_a_future_time_is_not_shown_as_past():
     assert [Renderer().time(time.time_ns() + days * day_ns) for days in (-5, 5)] == ["5 d ago", "in 5 d"]
 
 
-def test_an_endpoint_that_was_not_typed_says_where_it_came_from() -> None:
+def test_an_endpoint_from_the_settings_names_its_source() -> None:
     result = run("status", "--timeout", "200ms", FENCEPOST_ENDPOINTS=unused_address())
     assert "\n  (endpoints from environment FENCEPOST_ENDPOINTS; --endpoints names others)\n" in result.stderr
 
@@ -299,7 +299,7 @@ def test_a_missing_majority_names_the_node_to_start(
         assert result.stderr.splitlines()[-1] == (
             "  2 of 3 endpoints do not answer and a majority needs 2. Start one:  fencepost node start --config n2.toml"
         )
-    # With a majority up the cause is another.
+    # With a majority running, the cause is something else.
     result = run("submit", "ledger", "credit", "--endpoints", leaderless.endpoints, "--timeout", "300ms")
     assert "Start one" not in result.stderr
 
@@ -311,7 +311,7 @@ def test_colour_only_where_it_is_wanted() -> None:
     assert "\x1b[" not in run("explain").stdout
 
 
-def test_a_bug_is_1_and_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_internal_error_exits_with_1(monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(_: str) -> None:
         raise ZeroDivisionError("oops")
 
@@ -327,7 +327,7 @@ def test_a_bug_is_1_and_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def every_error() -> Iterator[type[FencepostError]]:
-    """Every error class of the package, those of the parts included."""
+    """Every error class of the package and its subpackages."""
     for module in ("raft.handlers", "transport.client.api", "transport.peers.network", "storage.log.store"):
         __import__(f"fencepost.{module}")
     stack: list[type[FencepostError]] = [FencepostError]
@@ -418,7 +418,7 @@ def test_submit_starts_without_the_slow_imports(shop: Cluster) -> None:
     assert [name for name in loaded if re.match(rf"({libraries}|fencepost\.({parts}))\b", name)] == []
 
 
-def test_the_proof_is_loaded_by_its_command_alone() -> None:
+def test_only_the_demo_imports_the_proof() -> None:
     script = (
         "import sys; from fencepost.cli.main import fencepost; "
         "[fencepost.main([*words.split(), '--help'], standalone_mode=False) for words in sys.argv[1:]]; "

@@ -1,4 +1,4 @@
-"""``member config``: a new node's file, made from one that is there and from what the cluster knows."""
+"""``member config``: a new node's file, derived from an existing one and from the cluster's members."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def config(cluster: Cluster, tmp_path: Path, *more: str, node: str = "n4") -> tu
     return (*words, *out, *more, "--endpoints", cluster.endpoints)
 
 
-def test_the_file_is_that_of_the_other_node_but_for_what_is_its_own(trio: Cluster, tmp_path: Path) -> None:
+def test_the_file_differs_only_in_the_nodes_own_settings(trio: Cluster, tmp_path: Path) -> None:
     other = load(like(tmp_path))
     result = run(*config(trio, tmp_path))
     assert result.exit_code == 0, result.stderr
@@ -69,7 +69,7 @@ def test_a_wildcard_address_is_not_handed_out(trio, tmp_path):
 
 
 @pytest.mark.scenario("S57")
-def test_the_peers_are_those_of_the_cluster_and_not_of_the_file(trio: Cluster, tmp_path: Path) -> None:
+def test_the_peers_come_from_the_cluster_and_not_from_the_file(trio: Cluster, tmp_path: Path) -> None:
     like(tmp_path, GOOD.replace("n3 =", "n9 =") + SHARED)
     _, body = run_json(*config(trio, tmp_path, "--client", "127.0.0.1:8000"))
     assert (body["kind"], body["node"], body["file"]) == ("MemberConfig", "n4", str(tmp_path / "n4.toml"))
@@ -78,7 +78,7 @@ def test_the_peers_are_those_of_the_cluster_and_not_of_the_file(trio: Cluster, t
     assert found.node.client == "127.0.0.1:8000"
 
 
-def test_nothing_is_overwritten_and_nobody_gets_a_file_twice(trio: Cluster, tmp_path: Path) -> None:
+def test_nothing_is_overwritten_and_no_node_gets_a_second_file(trio: Cluster, tmp_path: Path) -> None:
     like(tmp_path)
     (tmp_path / "n4.toml").write_text("mine")
     result = run(*config(trio, tmp_path))
@@ -92,8 +92,8 @@ def test_nothing_is_overwritten_and_nobody_gets_a_file_twice(trio: Cluster, tmp_
     assert not (tmp_path / "n6.toml").exists()
 
 
-def test_a_path_that_leads_elsewhere_is_said(trio: Cluster, tmp_path: Path) -> None:
-    """Every node has to reach the same database; a relative path counts from the file."""
+def test_a_relative_path_that_changes_meaning_is_reported(trio: Cluster, tmp_path: Path) -> None:
+    """Every node must reach the same database, and a relative path starts at the file."""
     like(tmp_path)
     result = run(*config(trio, tmp_path, "--out", str(tmp_path / "elsewhere" / "n4.toml")))
     assert result.exit_code == 0
@@ -112,7 +112,7 @@ def test_a_path_that_leads_elsewhere_is_said(trio: Cluster, tmp_path: Path) -> N
         ("limits = {}\n" + GOOD, None),
     ],
 )
-def test_what_is_taken_over(tmp_path: Path, text: str, shared: str | None) -> None:
+def test_settings_are_copied_from_the_source_file(tmp_path: Path, text: str, shared: str | None) -> None:
     path = like(tmp_path, text)
     if shared is None:
         with pytest.raises(ConfigurationError, match="cannot tell the tables of this node from the others"):

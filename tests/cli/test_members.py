@@ -44,12 +44,12 @@ def configuration(cluster: Cluster) -> dict[str, Any]:
 # -- list -------------------------------------------------------------------------------------------
 
 
-def test_list_does_not_count_a_voter_that_is_gone_as_spare(degraded: Cluster) -> None:
+def test_list_does_not_count_an_unreachable_voter_as_spare(degraded: Cluster) -> None:
     last_line = run(*at(degraded, "member", "list")).stdout.splitlines()[-1]
     assert last_line == "3 voters, a majority is 2; n3 does not answer: none may be lost"
 
 
-def test_list_says_who_is_there_and_how_far(own: Cluster) -> None:
+def test_list_shows_members_and_their_progress(own: Cluster) -> None:
     run(*at(own, "member", "add", "n4", own.peers["n4"], "--learner"))
     last, peers = own.settle(), own.peers
     own.until(lambda: own.nodes["n2"].loop.raft.progress["n1"].match_index == last, "n1 has answered")
@@ -75,7 +75,7 @@ def test_list_says_who_is_there_and_how_far(own: Cluster) -> None:
     ]  # fmt: skip
 
 
-def test_without_a_leader_the_list_has_to_be_asked_for_by_name(leaderless: Cluster, trio: Cluster) -> None:
+def test_without_a_leader_a_stale_list_must_be_requested(leaderless: Cluster, trio: Cluster) -> None:
     result = run(*at(leaderless, "member", "list", "--timeout", "300ms"))
     assert (result.exit_code, "fencepost member list --stale" in result.stderr) == (4, True)
     stale = run(*at(leaderless, "member", "list", "--stale"))
@@ -85,7 +85,7 @@ def test_without_a_leader_the_list_has_to_be_asked_for_by_name(leaderless: Clust
     assert run("member", "list", "--endpoints", unused_address()).exit_code == 3
 
 
-def test_a_joint_configuration_and_former_members_are_said(trio: Cluster) -> None:
+def test_list_shows_a_joint_configuration_and_former_members(trio: Cluster) -> None:
     joint = {"voters": ["n1", "n4"], "outgoing": ["n1", "n2", "n3"], "retired": ["n0"], "joint": True}
     trio.tap.rewrite["member.list"] = lambda body: body | {"configuration": body["configuration"] | joint}
     lines = run(*at(trio, "member", "list")).stdout.splitlines()
@@ -116,7 +116,7 @@ def test_add_makes_a_learner_first_and_then_a_voter(own: Cluster) -> None:
 
 
 @pytest.mark.scenario("S28")
-def test_a_node_that_does_not_start_stays_a_learner_and_that_is_said(own: Cluster) -> None:
+def test_a_node_that_does_not_start_is_reported_and_stays_a_learner(own: Cluster) -> None:
     own.tap.node_timeouts_s["member.promote"] = 0.05
     result = run(*at(own, "member", "add", "n4", own.peers["n4"], "-o", "json"))
     error = error_of(result)
@@ -132,7 +132,7 @@ def test_a_node_that_does_not_start_stays_a_learner_and_that_is_said(own: Cluste
     assert (code, body["action"], body["part"], body["configuration"]["voters"][-1]) == (0, "promote", "voter", "n4")
 
 
-def test_half_an_addition_is_not_called_uncommitted(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_partial_addition_is_not_reported_as_uncommitted(capsys: pytest.CaptureFixture[str]) -> None:
     Renderer().error(NotPromoted("n4 is a learner and not yet a voter"))
     assert "nothing was committed" not in capsys.readouterr().err
 
@@ -158,13 +158,13 @@ def test_a_dry_run_changes_nothing(own: Cluster) -> None:
         (("n4", "0.0.0.0:7004"), "the other nodes cannot dial that"),
     ],
 )
-def test_what_cannot_be_a_member_is_usage(trio: Cluster, words: tuple[str, str], says: str) -> None:
+def test_an_invalid_member_is_a_usage_error(trio: Cluster, words: tuple[str, str], says: str) -> None:
     result = run(*at(trio, "member", "add", *words))
     assert (result.exit_code, says in result.stderr, "nothing was sent" in result.stderr) == (2, True, True)
     assert trio.tap.sent(*CHANGES) == []
 
 
-def test_a_change_that_leads_nowhere_is_a_conflict(own: Cluster) -> None:
+def test_an_impossible_change_is_a_conflict(own: Cluster) -> None:
     run(*at(own, "member", "remove", "n1", "--yes"))
     result = run(*at(own, "member", "add", "n1", own.peers["n1"]))
     assert result.exit_code == 6
@@ -187,7 +187,7 @@ def test_remove_has_to_be_confirmed(trio: Cluster) -> None:
 
 
 @pytest.mark.parametrize(("typed", "code", "left"), [("y", 0, 2), ("n", 130, 3)])
-def test_at_a_terminal_it_asks(own: Cluster, typed: str, code: int, left: int) -> None:
+def test_remove_asks_at_a_terminal(own: Cluster, typed: str, code: int, left: int) -> None:
     ours, theirs = pty.openpty()
     command = [*PROGRAM, *at(own, "member", "remove", "n1")]
     process = subprocess.Popen(
@@ -203,7 +203,7 @@ def test_at_a_terminal_it_asks(own: Cluster, typed: str, code: int, left: int) -
     assert len(configuration(own)["voters"]) == left
 
 
-def test_a_leader_hands_over_before_it_goes(own: Cluster) -> None:
+def test_a_leader_hands_over_before_it_is_removed(own: Cluster) -> None:
     result = run(*at(own, "member", "remove", "n2", "--yes"))
     assert result.exit_code == 0, result.stderr
     assert "warning: n2 is the leader, and transfers leadership first" in result.stderr
@@ -234,20 +234,20 @@ def said_of(node: str, *members: Member, quiet: str = "") -> str:
     return "; ".join(consequences(members, Membership.of(Configuration(voters)), node))
 
 
-def test_what_a_removal_would_cost_is_said() -> None:
+def test_remove_reports_its_effect_on_the_majority() -> None:
     three = [member("n1", leader=True), member("n2"), member("n3")]
     assert "no further failure can be tolerated: 2 of 2 voters are needed" in said_of("n3", *three)
     assert "NOTHING COULD BE COMMITTED: of the voters left, n1, n3, a majority of 2 is needed, and n3 does not" in (
         said_of("n2", *three, quiet="n3")
     )
-    # The one that is away is the one to remove: two that answer are a majority of two.
+    # The unreachable node is the one being removed, so the other two still form a majority.
     assert "NOTHING" not in said_of("n3", *three, quiet="n3")
-    # It is connected and has said nothing for a while: frozen.
+    # It is connected but has been silent for a while, like a frozen process.
     frozen = [member("n1", leader=True), member("n2", heard=60.0), member("n3")]
     assert "n2 does not answer" in said_of("n3", *frozen)
     four = [*[member(f"n{number}") for number in (2, 3, 4)], member("n1", leader=True)]
     assert said_of("n4", *four) == "n4 is removed permanently: its id cannot be reused"
-    # A learner is in no majority.
+    # A learner does not count towards a majority.
     assert said_of("n4", *three, member("n4", "learner", heard=None)).count(";") == 0
 
 
@@ -261,12 +261,12 @@ def test_transfer_leader(own: Cluster) -> None:
     own.settle()
     leader, *rest = run(*at(own, "cluster", "transfer-leader")).stdout.splitlines()[:3]
     assert (leader in ("leader   n1", "leader   n2"), rest) == (True, ["term     3", "before   n3"])
-    # It leads already: nothing to do, and no error in a script.
+    # It is already the leader, so there is nothing to do and a script does not fail.
     assert run(*at(own, "cluster", "transfer-leader", leader[-2:])).exit_code == 0
     assert own.call("status")["term"] == 3
 
 
-def test_a_transfer_that_does_not_succeed_says_that_the_leader_goes_on(degraded: Cluster) -> None:
+def test_a_failed_transfer_reports_that_the_leader_stays(degraded: Cluster) -> None:
     result = run(*at(degraded, "cluster", "transfer-leader", "n3"))
     assert result.exit_code == 4
     assert result.stderr.startswith("error TRANSFER_REFUSED: n3 ")

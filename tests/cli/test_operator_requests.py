@@ -47,7 +47,7 @@ def test_a_cancel_says_whether_it_is_certain(cluster: Cluster) -> None:
         ),
     ],
 )
-def test_a_decision_is_the_leaders_to_carry_out(
+def test_a_request_is_carried_out_by_the_leader(
     cluster: Cluster, state: str, arguments: tuple[str, ...], did: str, asked: dict[str, object]
 ) -> None:
     cluster.add(state, arguments[1])
@@ -58,7 +58,7 @@ def test_a_decision_is_the_leaders_to_carry_out(
 
 
 @pytest.mark.parametrize("word", ["cancel", "redrive", "discard"])
-def test_what_is_in_another_state_is_6_and_nothing_was_changed(cluster: Cluster, word: str) -> None:
+def test_a_command_in_the_wrong_state_exits_with_6_and_is_unchanged(cluster: Cluster, word: str) -> None:
     cluster.add("succeeded", "over")
     result = run("command", word, "over", "--endpoints", cluster.endpoints, "-o", "json")
     assert (result.exit_code, error_of(result)["code"], error_of(result)["outcome"]) == (6, "WRONG_STATE", "refused")
@@ -67,7 +67,7 @@ def test_what_is_in_another_state_is_6_and_nothing_was_changed(cluster: Cluster,
 @pytest.mark.parametrize(
     "arguments", [("--as", "done"), ("--note", "x"), ("--as", "perhaps", "--note", "x")], ids=["note", "as", "word"]
 )
-def test_a_resolution_needs_a_word_and_a_note(cluster: Cluster, arguments: tuple[str, ...]) -> None:
+def test_resolve_needs_an_outcome_and_a_note(cluster: Cluster, arguments: tuple[str, ...]) -> None:
     assert run("command", "resolve", "a", *arguments, "--endpoints", cluster.endpoints).exit_code == 2
     assert not cluster.tap.sent("command.resolve")
 
@@ -80,7 +80,7 @@ def test_resources_are_listed_and_claimed(cluster: Cluster) -> None:
     assert run("resource", "claim", "nothing", "--endpoints", cluster.endpoints).exit_code == 7
 
 
-def test_a_submission_takes_its_times_along(cluster: Cluster) -> None:
+def test_a_submission_carries_its_times(cluster: Cluster) -> None:
     before_ns = time.time_ns()
     arguments = ("--not-before", "+10m", "--deadline", "2099-01-01T00:00Z", "--endpoints", cluster.endpoints)
     assert run("submit", "ledger", "credit", "--id", "later", "--wait", "committed", *arguments).exit_code == 0
@@ -100,7 +100,7 @@ def test_a_submission_takes_its_times_along(cluster: Cluster) -> None:
         ("--bulk", "-", "--deadline", "+1h"),
     ],
 )
-def test_a_time_that_is_none_is_2_and_nothing_was_sent(cluster: Cluster, arguments: tuple[str, ...]) -> None:
+def test_an_invalid_time_exits_with_2_and_sends_nothing(cluster: Cluster, arguments: tuple[str, ...]) -> None:
     result = run("submit", "ledger", "credit", *arguments, "--endpoints", cluster.endpoints)
     assert result.exit_code == 2
     assert not cluster.tap.submissions
@@ -121,7 +121,7 @@ def test_a_time_that_is_none_is_2_and_nothing_was_sent(cluster: Cluster, argumen
         ("1970-01-03 01:00z", 176_400 * S),
     ],
 )
-def test_forms_of_a_time(text: str, ns: int) -> None:
+def test_accepted_time_formats(text: str, ns: int) -> None:
     assert parse_time(text, 10_000 * S) == ns
 
 

@@ -1,4 +1,4 @@
-"""``cluster recover --unsafe``: what it says, what it asks, and what it leaves."""
+"""``cluster recover --unsafe``: its output, its confirmation and its result."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def files(path: Path) -> dict[Path, bytes]:
         ((*RECOVER, "--nodes", "n2"), "--nodes is invalid"),
     ],
 )
-def test_nothing_is_done_unasked(folder: Path, arguments: tuple[str, ...], says: str) -> None:
+def test_nothing_is_done_without_confirmation(folder: Path, arguments: tuple[str, ...], says: str) -> None:
     before = files(folder / "n1")
     result = run(*arguments)
     assert (result.exit_code, says in result.stderr) == (2, True), result.stderr
@@ -57,7 +57,7 @@ def test_a_dry_run_says_what_may_be_lost_and_changes_nothing(folder: Path) -> No
     assert files(folder / "n1") == before
 
 
-def test_the_node_goes_on_alone(folder: Path) -> None:
+def test_the_node_becomes_the_only_voter(folder: Path) -> None:
     result = run(*RECOVER, "--yes")
     assert result.exit_code == 0
     assert "including acknowledged commands" in result.stderr, "it is said, asked or not"
@@ -75,7 +75,7 @@ def test_the_cluster_id_has_to_be_typed(folder: Path, monkeypatch: pytest.Monkey
     assert check_directory(folder / "n1").identity.incarnation == 2
 
 
-def test_others_may_follow_as_learners(folder: Path) -> None:
+def test_other_nodes_may_stay_as_learners(folder: Path) -> None:
     nodes = "n1=127.0.0.1:7001,n2=127.0.0.1:7002"
     result = run(*RECOVER, "--yes", "--nodes", nodes)
     assert (result.exit_code, "fencepost member promote n2" in result.stdout) == (0, True)
@@ -94,7 +94,7 @@ def test_a_running_node_is_left_alone(folder: Path) -> None:
     assert check_directory(folder / "n1").identity.incarnation == 1
 
 
-def test_the_incarnation_may_be_given_and_never_falls(folder: Path) -> None:
+def test_the_incarnation_may_be_given_but_never_decreases(folder: Path) -> None:
     assert run(*RECOVER, "--yes", "--incarnation", "7").exit_code == 0
     assert check_directory(folder / "n1").identity.incarnation == 7
     result = run(*RECOVER, "--yes", "--incarnation", "7")
@@ -108,7 +108,7 @@ def test_the_incarnation_may_be_given_and_never_falls(folder: Path) -> None:
         (b"voters n2 n3\nlearners n1", "n1 was not a voter: prefer a node that was one"),
     ],
 )
-def test_it_warns_where_another_way_is_better(folder: Path, configuration: bytes, says: str) -> None:
+def test_it_warns_when_there_is_a_safer_way(folder: Path, configuration: bytes, says: str) -> None:
     rows = [*outbox_entries()[:2], Entry(3, 3, int(EntryKind.CONFIGURATION), START_NS + 3, configuration)]
     make_directory(folder / "other", rows, commit_index=3)
     result = run("cluster", "recover", "--unsafe", "--data-dir", "other", "--dry-run")

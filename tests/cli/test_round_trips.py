@@ -1,4 +1,4 @@
-"""Values through every entrance of a real node, to a handler and back."""
+"""Values through every API of a real node, to a handler and back."""
 
 import asyncio
 import os

@@ -39,7 +39,7 @@ def contents(path: Path) -> bytes:
 # -- save -------------------------------------------------------------------------------------------
 
 
-def test_the_leader_is_asked_and_all_parts_are_taken(folder: Path, trio: Cluster) -> None:
+def test_save_fetches_all_parts_from_the_leader(folder: Path, trio: Cluster) -> None:
     for _ in range(3):  # They stay in the state with their payloads, which makes it larger than one part.
         run("submit", "ledger", "undefined", f'"{"x" * 500_000}"', "--wait", "committed", "--endpoints", trio.endpoints)
     last = trio.settle()
@@ -57,13 +57,13 @@ def state_of(cluster: Cluster) -> bytes:
     return b"".join(cluster.do(cluster.nodes["n2"].applier.capture))
 
 
-def test_another_node_may_be_asked(folder: Path, trio: Cluster) -> None:
+def test_save_may_ask_another_node(folder: Path, trio: Cluster) -> None:
     source = trio.addresses["n3"]
     code, body = run_json("snapshot", "save", "a.snapshot", "--endpoints", trio.endpoints, "--from", source)
     assert (code, body["node"]) == (0, "n3")
 
 
-def test_a_file_that_is_there_is_replaced_only_by_force(folder: Path, trio: Cluster) -> None:
+def test_an_existing_file_is_replaced_only_with_force(folder: Path, trio: Cluster) -> None:
     (folder / "a.snapshot").write_text("mine")
     save = ("snapshot", "save", "a.snapshot", "--endpoints", trio.endpoints)
     result = run(*save)
@@ -73,18 +73,18 @@ def test_a_file_that_is_there_is_replaced_only_by_force(folder: Path, trio: Clus
     assert contents(folder / "a.snapshot") == state_of(trio)
 
 
-def test_a_cluster_without_a_leader_gives_nothing(folder: Path, leaderless: Cluster) -> None:
+def test_save_fails_without_a_leader(folder: Path, leaderless: Cluster) -> None:
     result = run("snapshot", "save", "a.snapshot", "--endpoints", leaderless.endpoints, "--timeout", "300ms")
     assert (result.exit_code, "NO_LEADER" in result.stderr) == (4, True)
     assert list(folder.iterdir()) == []
 
 
-def test_a_folder_that_is_not_there_is_named(folder: Path, trio: Cluster) -> None:
+def test_a_missing_folder_is_named(folder: Path, trio: Cluster) -> None:
     result = run("snapshot", "save", "away/a.snapshot", "--endpoints", trio.endpoints)
     assert (result.exit_code, f"{folder}/away" in result.stderr) == (1, True)
 
 
-def test_a_stopped_node_is_read_up_to_what_it_knew_to_be_committed(folder: Path) -> None:
+def test_a_stopped_node_is_read_up_to_its_commit_index(folder: Path) -> None:
     make_directory(folder / "n1")
     before = {path: path.read_bytes() for path in (folder / "n1").rglob("*") if path.is_file()}
     result = run("snapshot", "save", "a.snapshot", "--data-dir", "n1")
@@ -94,7 +94,7 @@ def test_a_stopped_node_is_read_up_to_what_it_knew_to_be_committed(folder: Path)
     assert {path: path.read_bytes() for path in (folder / "n1").rglob("*") if path.is_file()} == before
 
 
-def test_what_can_be_no_source_is_refused(folder: Path) -> None:
+def test_an_invalid_source_is_refused(folder: Path) -> None:
     result = run("snapshot", "save", "a.snapshot", "--data-dir", ".")
     assert (result.exit_code, "DIRECTORY_MISMATCH" in result.stderr) == (2, True)
     make_directory(folder / "n1", commit_index=0)
@@ -108,7 +108,7 @@ def test_what_can_be_no_source_is_refused(folder: Path) -> None:
 # -- inspect ----------------------------------------------------------------------------------------
 
 
-def test_inspect_shows_whose_it_is_and_what_is_in_it(backup: Path) -> None:
+def test_inspect_shows_the_cluster_and_the_contents(backup: Path) -> None:
     code, body = run_json("snapshot", "inspect", str(backup))
     assert code == 0
     assert body["commands"] == {"ledger": {"succeeded": 1}}
@@ -136,7 +136,7 @@ def test_a_snapshot_without_commands_says_so(folder: Path) -> None:
     ],
 )
 @pytest.mark.parametrize("command", ["inspect", "restore"])
-def test_a_file_that_is_not_sound_is_refused(
+def test_a_damaged_file_is_refused(
     backup: Path, folder: Path, command: str, change: object, code: str, exit_code: int
 ) -> None:
     assert callable(change)
@@ -147,13 +147,13 @@ def test_a_file_that_is_not_sound_is_refused(
     assert not (folder / "new" / "identity").exists()
 
 
-def test_a_file_that_is_not_there(folder: Path) -> None:
+def test_a_missing_file_is_reported(folder: Path) -> None:
     result = run("snapshot", "inspect", "b.snapshot")
     assert (result.exit_code, "NOT_FOUND" in result.stderr) == (7, True)
 
 
-def test_contents_that_are_whole_and_no_state_are_refused(backup: Path) -> None:
-    """What the checksum cannot see: a sealed file whose contents nobody can read."""
+def test_undecodable_contents_are_refused(backup: Path) -> None:
+    """The checksum is valid, so only decoding can find this."""
     label = read_backup(RealDisk(), backup).label
     snapshot = label.snapshot._replace(size_bytes=5, checksum=google_crc32c.value(b"12345"))
     backup.write_bytes(encode_backup_header(label._replace(snapshot=snapshot)) + b"12345")
@@ -164,7 +164,7 @@ def test_contents_that_are_whole_and_no_state_are_refused(backup: Path) -> None:
 # -- restore ----------------------------------------------------------------------------------------
 
 
-def test_every_node_of_a_restored_cluster_ends_alike(backup: Path, folder: Path) -> None:
+def test_every_restored_node_has_the_same_state(backup: Path, folder: Path) -> None:
     nodes = "n1=127.0.0.1:7001,n9=127.0.0.1:7009"
     code, body = run_json("snapshot", "restore", "b.snapshot", "one", "--node", "n1", "--nodes", nodes)
     assert code == 0
@@ -183,14 +183,14 @@ def test_every_node_of_a_restored_cluster_ends_alike(backup: Path, folder: Path)
 
 
 @pytest.mark.scenario("S56")
-def test_a_restore_over_something_is_refused(backup: Path, folder: Path) -> None:
+def test_restore_refuses_a_non_empty_directory(backup: Path, folder: Path) -> None:
     for where in ("n1", "."):
         result = run("snapshot", "restore", "b.snapshot", where, "--node", "n1", "-o", "json")
         assert (result.exit_code, error_of(result)["code"]) == (2, "DIRECTORY_OCCUPIED")
     assert check_directory(folder / "n1").identity.incarnation == 1
 
 
-def test_the_incarnation_may_be_given_and_never_falls(backup: Path, folder: Path) -> None:
+def test_the_incarnation_may_be_given_but_never_decreases(backup: Path, folder: Path) -> None:
     assert run("snapshot", "restore", "b.snapshot", "a", "--node", "n1", "--incarnation", "5").exit_code == 0
     assert check_directory(folder / "a").identity.incarnation == 5
     assert run("snapshot", "save", "again.snapshot", "--data-dir", "a").exit_code == 0
@@ -200,7 +200,7 @@ def test_the_incarnation_may_be_given_and_never_falls(backup: Path, folder: Path
     assert (code, body["incarnation"]) == (0, 6)
 
 
-def test_a_node_that_is_no_member_is_refused(backup: Path, folder: Path) -> None:
+def test_restore_refuses_a_node_that_is_not_a_member(backup: Path, folder: Path) -> None:
     result = run("snapshot", "restore", "b.snapshot", "new", "--node", "n7")
     assert (result.exit_code, "n7 is not a member of the restored cluster, n1, n2, n3" in result.stderr) == (
         2,
@@ -210,7 +210,7 @@ def test_a_node_that_is_no_member_is_refused(backup: Path, folder: Path) -> None
 
 
 def test_a_snapshot_of_an_entry_that_this_version_cannot_apply_is_not_saved(folder: Path) -> None:
-    """S55: the state without it would be another state."""
+    """Skipping the entry would save a different state."""
     rows = [*outbox_entries()[:2], Entry(3, 3, int(EntryKind.OUTBOX), START_NS + 3, b"\x09\x09")]
     make_directory(folder / "n1", rows, commit_index=3)
     result = run("snapshot", "save", "a.snapshot", "--data-dir", "n1", "-o", "json")
@@ -218,7 +218,7 @@ def test_a_snapshot_of_an_entry_that_this_version_cannot_apply_is_not_saved(fold
     assert not (folder / "a.snapshot").exists()
 
 
-def test_a_configuration_in_the_log_is_the_one_of_the_snapshot(folder: Path) -> None:
+def test_the_snapshot_takes_its_configuration_from_the_log(folder: Path) -> None:
     rows = [
         *outbox_entries()[:2],
         Entry(3, 3, int(EntryKind.CONFIGURATION), START_NS + 3, b"voters n1 n2"),

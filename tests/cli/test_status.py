@@ -42,7 +42,7 @@ def test_the_table_and_the_json(trio: Cluster) -> None:
     assert body["warnings"] == []
 
 
-def test_tsv_and_jsonl_have_a_row_a_node(trio: Cluster) -> None:
+def test_tsv_and_jsonl_have_one_row_per_node(trio: Cluster) -> None:
     tsv = run("status", "--endpoints", trio.endpoints, "-o", "tsv").stdout.splitlines()
     assert [line.split("\t")[1] for line in tsv] == ["node", "n1", "n2", "n3"]
     rows = [
@@ -51,7 +51,7 @@ def test_tsv_and_jsonl_have_a_row_a_node(trio: Cluster) -> None:
     assert [(row["apiVersion"], row["node"]) for row in rows] == [("fencepost/v1", node) for node in ("n1", "n2", "n3")]
 
 
-def test_no_leader_is_4_and_no_endpoint_is_3(leaderless: Cluster) -> None:
+def test_no_leader_exits_with_4_and_no_endpoint_with_3(leaderless: Cluster) -> None:
     result = run("status", "--endpoints", leaderless.endpoints, "-o", "json")
     assert result.exit_code == 4
     assert json.loads(result.stdout)["leader"] is None
@@ -105,7 +105,7 @@ def test_commands_for_a_resource_that_is_not_defined_are_counted_and_named(node:
     assert (row["pending"], row["error"]) == (3, "legder: not defined here, and 1 waiting for it")
 
 
-def test_what_is_confirmed(node: MakeStatus) -> None:
+def test_a_leader_is_confirmed_by_a_majority_or_its_lease(node: MakeStatus) -> None:
     def leader(**answers: Any) -> tuple[Any, ...] | None:
         found = leader_of({f"{name}:1": answer for name, answer in answers.items()})
         return found and (found.node, found.term, found.confirmed, found.gone)
@@ -113,14 +113,14 @@ def test_what_is_confirmed(node: MakeStatus) -> None:
     away = NoEndpoint("connection refused")
     leads = node("n1", "leader", 5, "n1")
     assert leader(n1=leads, n2=node("n2", "follower", 5, "n1")) == ("n1", 5, True, False)
-    # Alone it is believed only when it heard a quorum within its lease.
+    # Its own word counts only if it has heard from a quorum within its lease.
     assert leader(n1=leads, n2=away) == ("n1", 5, False, False)
     assert leader(n1=node("n1", "leader", 5, "n1", confirmed=True), n2=away) == ("n1", 5, True, False)
     # Followers may go on naming a leader that has died.
     assert leader(n1=away, n2=node("n2", "follower", 5, "n1"), n3=node("n3", "follower", 5, "n1")) == (
         "n1", 5, False, True,
     )  # fmt: skip
-    # A frozen leader that wakes still believes in itself; the others have moved on.
+    # A frozen leader that wakes still considers itself leader, though the others have elected a new one.
     assert leader(n1=leads, n2=node("n2", "leader", 6, "n2"), n3=node("n3", "follower", 6, "n2")) == (
         "n2", 6, True, False,
     )  # fmt: skip
@@ -128,7 +128,7 @@ def test_what_is_confirmed(node: MakeStatus) -> None:
     assert leader(n2=node("n2", "candidate", 6, "")) is None
 
 
-def test_while_a_change_of_members_is_under_way_both_majorities_have_to_name_the_leader(node: MakeStatus) -> None:
+def test_during_a_membership_change_both_majorities_must_name_the_leader(node: MakeStatus) -> None:
     joint = {"voters": ["n1", "n4", "n5"], "outgoing": ["n1", "n2", "n3"], "joint": True}
 
     def confirmed(*names: str) -> bool:
@@ -146,7 +146,7 @@ def test_while_a_change_of_members_is_under_way_both_majorities_have_to_name_the
     ]
 
 
-def test_what_a_node_is_beside_its_role(node: MakeStatus) -> None:
+def test_the_role_shows_a_nodes_membership(node: MakeStatus) -> None:
     more = {"voters": ["n1", "n2"], "learners": ["n4"]}
     body = summarise(
         {
@@ -161,11 +161,11 @@ def test_what_a_node_is_beside_its_role(node: MakeStatus) -> None:
     assert parts == {"n1": None, "n2": None, "n3": "no member", "n4": "learner", "n5": "waiting"}
     assert body["members"] == {"voters": ["n1", "n2"], "outgoing": [], "learners": ["n4"], "joint": False}
     assert list(member_lines(node("n1", "leader", 5, "n1", **more))) == ["learners, which do not vote: n4"]
-    # A node that waits alone is none that has been removed.
+    # A node that is waiting to be added has not been removed.
     assert summarise({"n5:1": node("n5", "follower", 0, "", voters=[])})["nodes"][0]["part"] == "waiting"
 
 
-def test_who_is_sent_a_snapshot_and_who_was_not_asked(trio: Cluster) -> None:
+def test_snapshot_transfers_and_members_that_were_not_asked_are_shown(trio: Cluster) -> None:
     snapshot = {"last_index": 1200, "size_bytes": 4_000_000, "received_bytes": 1_000_000}
     absent = unused_address()
 
@@ -184,12 +184,12 @@ def test_who_is_sent_a_snapshot_and_who_was_not_asked(trio: Cluster) -> None:
     _, body = run_json("status", "--endpoints", trio.endpoints)
     assert body["nodes"][0]["snapshot_index"] == 1200
     assert body["nodes"][1]["peers"]["n4"]["snapshot"] == snapshot
-    # Whoever was asked and did not answer is listed anyway.
+    # A node that was asked and did not answer is still listed.
     away = f"{trio.endpoints},{absent}"
     assert "not among the endpoints" not in run("status", "--endpoints", away).stderr
 
 
-def test_a_node_that_found_another_state_elsewhere_says_so(node: MakeStatus) -> None:
+def test_a_node_whose_state_diverged_is_reported(node: MakeStatus) -> None:
     digest = {"index": 3000, "digests": {"2": "01ab"}, "agreed_index": 2000, "differences": 0}
     quiet = node("n1", "leader", 7, "n1", state_digest=digest)
     loud = node("n2", "follower", 7, "n1", state_digest=digest | {"differences": 2})
@@ -203,7 +203,7 @@ def outbox(**more: int) -> dict[str, int]:
     return {"operations": 0, "forgotten": 0, "retention_ns": 0, "retention_count": 0} | more
 
 
-def test_what_is_remembered_is_that_of_whoever_has_applied_most(node: MakeStatus) -> None:
+def test_retention_comes_from_the_node_that_has_applied_most(node: MakeStatus) -> None:
     behind = node("n1", "leader", 7, "n1", outbox=outbox(operations=1))
     ahead = node("n2", "follower", 7, "n1", outbox=outbox(operations=1234, forgotten=5), applied_index=9)
     body = to_wire(summarise({"n1:1": behind, "n2:1": ahead}))
@@ -220,7 +220,7 @@ def test_what_is_remembered_is_that_of_whoever_has_applied_most(node: MakeStatus
         ({"retention_ns": 90_000_000_000, "retention_count": 1_000_000}, "90s or 1,000,000 finished commands"),
     ],
 )
-def test_what_is_remembered_stands_in_a_line(
+def test_retention_is_shown_in_one_line(
     node: MakeStatus, retention: dict[str, int], said: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     found = outbox(operations=1234, forgotten=5, **retention)
@@ -228,7 +228,7 @@ def test_what_is_remembered_stands_in_a_line(
     assert f"commands: 1,234 remembered, 5 forgotten; retention {said}" in capsys.readouterr().out.splitlines()
 
 
-def test_nodes_that_want_to_remember_for_different_times_are_a_warning(node: MakeStatus) -> None:
+def test_differing_retention_settings_are_a_warning(node: MakeStatus) -> None:
     def wants(name: str, window_ns: int, ended_max: int) -> Status:
         return node(name, "follower", 7, "n1", retention_wanted={"window_ns": window_ns, "ended_max": ended_max})
 
@@ -241,7 +241,7 @@ def test_nodes_that_want_to_remember_for_different_times_are_a_warning(node: Mak
 
 
 @pytest.mark.scenario("S49")
-def test_nodes_that_wait_for_different_times_are_a_warning(node: MakeStatus) -> None:
+def test_differing_timeouts_are_a_warning(node: MakeStatus) -> None:
     def waits(name: str, election_timeout_ms: int) -> Status:
         timing = {"heartbeat_ns": 100_000_000, "election_timeout_ns": election_timeout_ms * 1_000_000}
         return node(name, "follower", 7, "n1", timing=timing)
@@ -264,7 +264,7 @@ def test_an_unconfirmed_leader_is_labelled(trio: Cluster) -> None:
 
 
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
-def test_watch_goes_on_until_a_signal(trio: Cluster, number: int, code: int) -> None:
+def test_watch_runs_until_a_signal(trio: Cluster, number: int, code: int) -> None:
     process = start("status", "--watch", "--interval", "10ms", "--endpoints", trio.endpoints, "-o", "jsonl")
     assert process.stdout is not None
     seen = [json.loads(process.stdout.readline())["node"] for _ in range(7)]
@@ -313,7 +313,7 @@ def test_wait_for_applied_waits_for_a_learner_but_not_for_a_removed_node(tmp_pat
 
 
 @pytest.mark.requirement(65, 66)
-def test_wait_says_what_keeps_a_resource_from_being_active_and_sees_it_end(tmp_path: Path) -> None:
+def test_wait_reports_why_a_resource_is_inactive_and_ends_when_it_is_active(tmp_path: Path) -> None:
     with Cluster(tmp_path, definitions=LEDGER.replace("ledger.db", "later/ledger.db")) as cluster:
         wait = ("wait", "--for", "ready", "--endpoints", cluster.endpoints)
         result = run(*wait, "--timeout", "300ms")
@@ -328,7 +328,7 @@ def test_wait_says_what_keeps_a_resource_from_being_active_and_sees_it_end(tmp_p
         assert (process.returncode, found) == (0, "leader n1 in term 1; ledger:active"), "past trouble is not shown"
 
 
-def test_a_frozen_node_does_not_eat_the_time(trio: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_frozen_node_does_not_use_up_the_timeout(trio: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("fencepost.cli.commands.wait.STATUS_TIMEOUT_S", 0.2)
     trio.tap.frozen.add("n3")
     code, body = run_json("wait", "--for", "ready", "--endpoints", trio.endpoints, "--timeout", "60s")
@@ -349,7 +349,7 @@ def test_wait_for_a_command(trio: Cluster) -> None:
     assert "command=a:b:dead can no longer hold; command a:b is succeeded" in result.stderr
 
 
-def test_wait_for_a_state_that_is_none() -> None:
+def test_wait_refuses_an_unknown_state() -> None:
     result = run("wait", "--for", "command=a:succeded", "--endpoints", unused_address())
     assert result.exit_code == 2
     assert "no state 'succeded'; did you mean 'succeeded'?" in result.stderr
@@ -361,7 +361,7 @@ def test_wait_without_a_leader_or_endpoint(leaderless: Cluster) -> None:
 
 
 @pytest.mark.parametrize("text", ["lead", "applied=x", "applied=", "command=x", "command=:done", "command", "ready=1"])
-def test_wait_for_something_else_is_usage(text: str) -> None:
+def test_an_unknown_condition_is_a_usage_error(text: str) -> None:
     result = run("wait", "--for", text)
     assert (result.exit_code, "write leader, ready, node=ID:caught-up, applied=N" in result.stderr) == (2, True)
 

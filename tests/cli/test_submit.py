@@ -18,7 +18,7 @@ from .nodes import Cluster, unused_address
 from .running import error_of, run, run_json, start
 
 
-def test_a_command_is_done_and_its_id_was_said_before(trio: Cluster) -> None:
+def test_the_id_is_printed_before_the_command_finishes(trio: Cluster) -> None:
     result = run("submit", "ledger", "credit", '{"b": 1, "a": 2}', "--endpoints", trio.endpoints, "-o", "json")
     assert result.exit_code == 0, result.stderr
     said = json.loads(result.stderr)
@@ -69,7 +69,7 @@ def test_a_failed_command_says_that_it_was_committed(cluster: Cluster) -> None:
     assert "NOT NULL constraint failed" in error["message"]
 
 
-def test_the_command_to_type_next_can_be_typed_as_it_stands(cluster: Cluster) -> None:
+def test_the_suggested_command_works_as_printed(cluster: Cluster) -> None:
     result = run("submit", "ledger", "debit", "--id", "it's; reboot", "--endpoints", cluster.endpoints, "-o", "json")
     assert shlex.split(error_of(result)["next"]) == ["fencepost", "command", "show", "it's; reboot", "--history"]
 
@@ -134,8 +134,8 @@ def test_no_answer_is_unknown_and_names_the_follow_up(cluster: Cluster) -> None:
     assert "fencepost command show op-9" in result.stderr
 
 
-def test_a_command_that_waits_says_for_what(cluster: Cluster) -> None:
-    """A misspelt effect is committed and waits; the one who misspelt it has to hear that."""
+def test_a_waiting_command_reports_why(cluster: Cluster) -> None:
+    """A command with a misspelt effect is committed and waits, so its submitter must be told."""
     submit = ("submit", "ledger", "credti", "--endpoints", cluster.endpoints, "--id", "misspelt")
     index = run_json(*submit, "--wait", "committed")[1]["index"]
     result = run(*submit, "--timeout", "300ms")
@@ -182,7 +182,7 @@ def test_a_signal_while_reading_stdin(number: int, code: int) -> None:
     assert stdout + stderr.strip() == b""
 
 
-def test_options_of_bulk_and_of_one_do_not_mix() -> None:
+def test_bulk_and_single_options_cannot_be_mixed() -> None:
     result = run("submit", "ledger", "credit", "@x", "--bulk", "--id", "a")
     assert (result.exit_code, "--id: only without --bulk" in result.stderr) == (2, True)
     result = run("submit", "ledger", "credit", "--id-field", "a")

@@ -44,7 +44,7 @@ def stored(folder: Path) -> int:
     try:
         with closing(sqlite3.connect(f"file:{folder}/deliveries.db?mode=ro", uri=True)) as database:
             return int(database.execute("SELECT count(*) FROM deliveries").fetchone()[0])
-    except sqlite3.OperationalError:  # not made yet, or just being written to
+    except sqlite3.OperationalError:  # not created yet, or being written
         return 0
 
 

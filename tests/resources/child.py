@@ -1,11 +1,10 @@
-"""A leader in a process of its own, told by its standard input and heard on its standard output.
+"""A leader in a separate process, controlled through stdin and reporting on stdout.
 
-    python child.py PATH TERM HOLDER MODE [FIRST LAST]
+Usage: ``python child.py PATH TERM HOLDER MODE [FIRST LAST]``. It executes operations FIRST to LAST in batches of ten.
 
-Modes: ``between`` stops inside the transaction, after the effects and before COMMIT; ``think``
-stops in the declared pause, before the transaction; ``plain`` stops nowhere. At a stop it says so
-and goes on at the next line of input. ``limited`` runs out of room for its files half-way, says so
-and tries again with room. Operations FIRST to LAST are executed in batches of ten.
+``between`` stops after the effects and before COMMIT, ``think`` stops in the pause before the transaction, and
+``plain`` does not stop. It reports each stop and continues at the next line of input. ``limited`` runs out of disk
+space halfway, reports that and retries with space.
 """
 
 from __future__ import annotations
@@ -40,7 +39,7 @@ def stop(text: str) -> None:
 
 
 class StopsBetween(SqliteResource):
-    """Stops where effect and dedupe are written and not committed."""
+    """Stops after writing the effect and its record, before committing."""
 
     def _record(self, *arguments: Any) -> None:
         super()._record(*arguments)

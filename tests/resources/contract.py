@@ -1,4 +1,4 @@
-"""The conformance suite of a fenced resource. Subclassed once for the fake and once for the real thing."""
+"""The contract tests of a fenced resource, subclassed for the fake and for each real store."""
 
 from __future__ import annotations
 
@@ -22,12 +22,11 @@ NOT_ATTEMPTED = AttemptStatus.NOT_ATTEMPTED
 
 
 class FencedContract(QueryContract):
-    """The rules of the fence (docs/guarantees.md), one by one. ``old`` and ``new`` are
-    two nodes' handles on one world."""
+    """The rules of the fence in docs/guarantees.md. ``old`` and ``new`` are two nodes' handles on one store."""
 
     @pytest_asyncio.fixture
     async def nodes(self, subject: Subject) -> AsyncIterator[Nodes]:
-        """Makes an open node; each is closed at the end, and the ledger must then be without fault."""
+        """Opens a node. At the end each is closed, and the ledger must pass the audit."""
         opened: list[Resource] = []
 
         async def make(name: str = "ledger", cluster_id: str = "cluster") -> Resource:
@@ -45,7 +44,7 @@ class FencedContract(QueryContract):
                 accepted = [each.operation_id for each in subject.ledger().operations if each.resource == name]
                 assert subject.world(name) == accepted, "dedupe and effect do not agree"
 
-    async def test_says_what_it_is(self, nodes: Nodes) -> None:
+    async def test_reports_its_properties(self, nodes: Nodes) -> None:
         resource = await nodes()
         assert resource.guarantee is Guarantee.FENCED
         assert resource.effects == frozenset({"credit"})
@@ -55,7 +54,7 @@ class FencedContract(QueryContract):
 
     # -- claim ---------------------------------------------------------------------------------------
 
-    async def test_claim_returns_what_stood_before(self, nodes: Nodes) -> None:
+    async def test_claim_returns_the_previous_fence(self, nodes: Nodes) -> None:
         resource = await nodes()
         assert await resource.claim(token(3), "n1") is None
         assert await resource.claim(token(5), "n2") == Fence(token(3), "n1")
@@ -74,7 +73,7 @@ class FencedContract(QueryContract):
         assert await (await nodes()).fence() == Fence(token(3), "n1")
 
     @pytest.mark.requirement(102)
-    async def test_lower_claim_is_stale_and_on_record(self, subject: Subject, nodes: Nodes) -> None:
+    async def test_a_lower_claim_is_refused_and_recorded(self, subject: Subject, nodes: Nodes) -> None:
         resource = await nodes()
         await resource.claim(token(5), "n2")
         with pytest.raises(StaleLeader, match=r"1\.3.*1\.5"):
@@ -89,7 +88,7 @@ class FencedContract(QueryContract):
     @pytest.mark.scenario("S48")
     @pytest.mark.requirement(8, 12, 25, 28, 32, 49, 50, 71)
     async def test_stale_after_newer(self, subject: Subject, nodes: Nodes) -> None:
-        """S48: 34 writes, 33 is refused, 35 is accepted."""
+        """34 writes, 33 is refused, 35 is accepted."""
         old, new = await nodes(), await nodes()
         await new.execute(token(34), "n2", [attempt("a", 1)])
         with pytest.raises(StaleLeader):
@@ -101,7 +100,7 @@ class FencedContract(QueryContract):
 
     @pytest.mark.requirement(25)
     async def test_stale_after_a_claim_alone(self, subject: Subject, nodes: Nodes) -> None:
-        """Between the new leader's claim and its first effect, the old one is refused already."""
+        """The old leader is refused even before the new leader's first effect."""
         old, new = await nodes(), await nodes()
         await old.claim(token(1), "n1")
         await old.execute(token(1), "n1", [attempt("a", 1)])
@@ -110,14 +109,14 @@ class FencedContract(QueryContract):
             await old.execute(token(1), "n1", [attempt("b", 2)])
         assert subject.world() == ["a"]
 
-    async def test_a_stale_leader_that_asks_about_a_finished_operation_hears_stale(self, nodes: Nodes) -> None:
+    async def test_a_stale_leader_is_refused_even_for_a_finished_operation(self, nodes: Nodes) -> None:
         old, new = await nodes(), await nodes()
         await old.execute(token(1), "n1", [attempt("a", 1)])
         await new.claim(token(2), "n2")
         with pytest.raises(StaleLeader):
             await old.execute(token(1), "n1", [attempt("a", 1)])
 
-    async def test_a_stale_leader_with_a_malformed_attempt_hears_stale(self, nodes: Nodes) -> None:
+    async def test_a_stale_leader_is_refused_even_for_a_malformed_attempt(self, nodes: Nodes) -> None:
         resource = await nodes()
         await resource.claim(token(2), "n2")
         with pytest.raises(StaleLeader):
@@ -140,7 +139,7 @@ class FencedContract(QueryContract):
             await resource.claim(token(1), "n1")
 
     @pytest.mark.requirement(23, 120)
-    async def test_equal_token_of_another_holder(self, subject: Subject, nodes: Nodes) -> None:
+    async def test_an_equal_token_of_another_holder_is_refused(self, subject: Subject, nodes: Nodes) -> None:
         resource, other = await nodes(), await nodes()
         await resource.claim(token(4), "n1")
         with pytest.raises(DuplicateGeneration):
@@ -159,7 +158,7 @@ class FencedContract(QueryContract):
         with pytest.raises(StaleLeader):
             await resource.execute(token(10), "n1", [attempt("a")])
 
-    async def test_wrong_cluster_is_no_comparison(self, subject: Subject, nodes: Nodes) -> None:
+    async def test_a_token_of_another_cluster_is_not_compared(self, subject: Subject, nodes: Nodes) -> None:
         resource, foreign = await nodes(), await nodes(cluster_id="another")
         await resource.claim(token(1), "n1")
         for term in (0, 1, 9):
@@ -195,7 +194,7 @@ class FencedContract(QueryContract):
 
     @pytest.mark.scenario("S34", "S50")
     async def test_same_id_from_two_leaders(self, subject: Subject, nodes: Nodes) -> None:
-        """S50: the effect took place and its leader died before the outcome was committed."""
+        """The effect was applied, and its leader died before the outcome was committed."""
         old, new = await nodes(), await nodes()
         (first,) = await old.execute(token(1), "n1", [attempt("a", 1)])
         await new.claim(token(2), "n2")
@@ -204,7 +203,7 @@ class FencedContract(QueryContract):
         assert subject.world() == ["a"]
 
     async def test_two_attempts_in_one_term(self, subject: Subject, nodes: Nodes) -> None:
-        """Rule 6: the token alone does not tell a hung first attempt from the second."""
+        """The token alone cannot distinguish a hung first attempt from the second."""
         resource = await nodes()
         await resource.execute(token(1), "n1", [attempt("a", 1, number=2)])
         (hung,) = await resource.execute(token(1), "n1", [attempt("a", 1, number=1)])
@@ -238,7 +237,7 @@ class FencedContract(QueryContract):
 
     @pytest.mark.scenario("S51")
     async def test_one_failure_stops_its_lane_and_nothing_else(self, subject: Subject, nodes: Nodes) -> None:
-        """S51, S52."""
+        """Later commands of that lane are not attempted, and other lanes are unaffected."""
         resource = await nodes()
         outcomes = await resource.execute(
             token(1),
@@ -264,7 +263,7 @@ class FencedContract(QueryContract):
         assert subject.world() == ["k1", "j1", "x"]
 
     async def test_a_failed_attempt_leaves_the_id_free(self, subject: Subject, nodes: Nodes) -> None:
-        """Failure is the log's to remember; the resource remembers what it did."""
+        """The log records failures. The resource records only what it applied."""
         resource = await nodes()
         (failed,) = await resource.execute(token(1), "n1", [attempt("a", 1, cents=-1)])
         (done,) = await resource.execute(token(1), "n1", [attempt("a", 1, cents=1, number=2)])
@@ -273,7 +272,7 @@ class FencedContract(QueryContract):
 
     @pytest.mark.scenario("S52")
     async def test_a_lane_never_goes_back(self, subject: Subject, nodes: Nodes) -> None:
-        """The hung attempt of a command that was given up wakes after its lane went on."""
+        """The hung attempt of an abandoned command resumes after its lane has moved on."""
         resource = await nodes()
         await resource.execute(token(1), "n1", [attempt("later", 7, lane="k")])
         late, other, free = await resource.execute(
@@ -297,7 +296,7 @@ class FencedContract(QueryContract):
         assert [outcome.replayed for outcome in outcomes] == [True, True, True, False, False]
         assert subject.world() == ["k1", "k2", "k3", "k4", "k5"]
 
-    async def test_a_restored_cluster_counts_its_indexes_anew(self, subject: Subject, nodes: Nodes) -> None:
+    async def test_a_restored_cluster_restarts_its_indexes(self, subject: Subject, nodes: Nodes) -> None:
         resource = await nodes()
         await resource.execute(token(9), "n1", [attempt("before", 100, lane="k")])
         (after,) = await resource.execute(token(1, incarnation=2), "n1", [attempt("after", 40, lane="k")])
@@ -320,7 +319,7 @@ class FencedContract(QueryContract):
     @pytest.mark.requirement(2, 24, 51)
     @pytest.mark.parametrize("order", ["old first", "new first"])
     async def test_old_and_new_leader_at_once(self, subject: Subject, nodes: Nodes, order: str) -> None:
-        """S48: both orders, and whatever happens in between."""
+        """Either order, and any interleaving."""
         old, new = await nodes(), await nodes()
         batch = [attempt(f"a{index}", index) for index in range(1, 20)]
         calls = [old.execute(token(1), "n1", batch), new.execute(token(2), "n2", batch)]
@@ -337,9 +336,9 @@ class FencedContract(QueryContract):
     @pytest.mark.requirement(37, 125)
     @pytest.mark.parametrize("seed", range(8))
     async def test_random_leaders(self, subject: Subject, nodes: Nodes, seed: int) -> None:
-        """Leaders of any token with any mixture of new, repeated, failing and overtaken attempts.
+        """Leaders with random tokens send a mix of new, repeated, failing and overtaken attempts.
 
-        The fixture's end checks the ledger; here is checked that what succeeded stays as it was.
+        The fixture audits the ledger at the end. This test checks that successful results never change.
         """
         chance = random.Random(seed)
         handles = [await nodes(), await nodes(), await nodes()]

@@ -1,4 +1,4 @@
-"""The conformance suite's world in a folder of files."""
+"""The contract tests' subject for a file resource."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from fencepost.resources.file.adapter import FileEffect, FileResource
 class FileSubject:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        # A folder stands where the file of a negative number would go: after the line was appended.
+        # A folder is in the place of a negative number's file, so the effect fails after the line was appended.
         for name in ("ledger", "mail"):
             (folder / f"seen-{name}" / "-1").mkdir(parents=True)
 

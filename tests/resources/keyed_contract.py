@@ -1,4 +1,4 @@
-"""The conformance suite of a keyed resource. Subclassed once for the fake and once for each real thing."""
+"""The contract tests of a keyed resource, subclassed for the fake and for each real target."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ FAILED = AttemptStatus.FAILED
 
 class KeyedSubject(Protocol):
     def node(self) -> Resource:
-        """Another node's resource over the same world; not opened."""
+        """Another node's resource on the same target, not yet opened."""
 
     def world(self) -> list[str]:
-        """Operation ids in the order in which their effects took place, one an effect."""
+        """The operation id of each applied effect, in order."""
 
 
 async def one(resource: Resource, by: FencingToken, each: Attempt) -> AttemptOutcome:
@@ -36,7 +36,7 @@ async def one(resource: Resource, by: FencingToken, each: Attempt) -> AttemptOut
 
 
 class KeyedContract:
-    """What a keyed resource promises: an operation id takes effect once, whoever sends it and however often."""
+    """An operation id takes effect once, whichever node sends it and however often."""
 
     @pytest_asyncio.fixture
     async def nodes(self, subject: KeyedSubject) -> AsyncIterator[Nodes]:
@@ -54,7 +54,7 @@ class KeyedContract:
             await resource.close()
         assert len(subject.world()) == len(set(subject.world())), "an operation took effect twice"
 
-    async def test_says_what_it_is(self, nodes: Nodes) -> None:
+    async def test_reports_its_properties(self, nodes: Nodes) -> None:
         resource = await nodes()
         assert resource.guarantee is Guarantee.KEYED
         assert resource.effects == frozenset({"credit"})
@@ -69,7 +69,7 @@ class KeyedContract:
         assert subject.world() == ["a", "b"]
 
     async def test_the_same_id_from_two_leaders(self, subject: KeyedSubject, nodes: Nodes) -> None:
-        """S50: the effect took place and its leader died before the outcome was committed."""
+        """The effect was applied, and its leader died before the outcome was committed."""
         old, new = await nodes(), await nodes()
         first = await one(old, token(1), attempt("a", 1))
         await new.claim(token(2), "n2")
@@ -94,7 +94,7 @@ class KeyedContract:
         assert other.error
         assert subject.world() == ["a"]
 
-    async def test_what_is_refused_has_no_effect(self, subject: KeyedSubject, nodes: Nodes) -> None:
+    async def test_a_refused_operation_has_no_effect(self, subject: KeyedSubject, nodes: Nodes) -> None:
         resource = await nodes()
         outcome = await one(resource, token(1), attempt("a", 1, cents=-1))
         assert (outcome.status, outcome.result) == (FAILED, b"")

@@ -1,4 +1,4 @@
-"""Helpers that test_places.py shares with other tests."""
+"""Checks of how a resource treats old operations that are queried, or redriven at a new log position."""
 
 from __future__ import annotations
 
@@ -40,11 +40,11 @@ async def forgets(subject: Subject, resource: object) -> None:
         assert await opened.query(attempt("never", 110, lane="k")) == NOT_APPLIED
         (again,) = await opened.execute(token(2), "n2", [attempt("k2", 20, cents=2, lane="k", number=2)])
         assert again.status is AttemptStatus.DOUBT
-        # At a new place it is a new command: why nobody may redrive what may have been applied.
+        # At a new position it is a new command. That is why one that may have been applied must not be redriven.
         (moved,) = await opened.execute(token(2), "n2", [attempt("k2", 120, cents=2, lane="k", number=3)])
         assert (moved.status, moved.replayed) == (AttemptStatus.SUCCEEDED, False)
         assert subject.world().count("k2") == 2
-        # An index of another incarnation says nothing about the place of what was forgotten.
+        # An index of another incarnation cannot be compared with the positions of forgotten operations.
         await opened.claim(token(1, incarnation=2), "n2")
         assert await opened.query(attempt("never", 130, lane="k")) == UNKNOWN
         assert (await opened.query(attempt("k10", 100, cents=10, lane="k"))).found is Found.APPLIED

@@ -1,4 +1,4 @@
-"""Helpers that test_pruning.py shares with other tests."""
+"""Checks of ledger pruning that apply to every prunable resource."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ async def check_fence_and_incarnation(subject: Subject) -> None:
             await old.forget(token(1), "n1", 100, 256)
         assert kept(subject) == ["a", "b"]
         assert [each.token for each in subject.ledger().refusals] == [token(1)]
-        # Restored from a backup: what it did before is no longer in its log, and its indexes begin anew.
+        # Restored from a backup: its log has lost the earlier operations, and its indexes restart.
         restored = token(1, incarnation=2)
         await new.claim(restored, "n2")
         await new.execute(restored, "n2", [attempt("c", 1), attempt("d", 2), attempt("e", 3)])

@@ -1,4 +1,4 @@
-"""The part of the conformance suite that is about being asked what has become of an operation."""
+"""The contract tests for querying whether an operation was applied."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ async def ask(resource: Resource, each: Attempt) -> Answered:
 
 
 class QueryContract:
-    """A fenced resource knows what was applied; that nothing was, it says from behind its own claim alone."""
+    """A fenced resource knows what was applied. It reports an absence only to the holder of its fence."""
 
-    async def test_who_has_claimed_nothing_is_told_nothing(self, nodes: Nodes) -> None:
+    async def test_a_query_needs_a_claim(self, nodes: Nodes) -> None:
         old, new = await nodes(), await nodes()
         assert await ask(new, attempt("a")) == Answered(Found.UNKNOWN)
         await old.claim(token(1), "n1")
         await old.execute(token(1), "n1", [attempt("a")])
         assert await ask(new, attempt("a")) == Answered(Found.UNKNOWN)
 
-    async def test_what_was_applied_is_told_with_its_first_result(self, nodes: Nodes) -> None:
+    async def test_an_applied_operation_returns_its_first_result(self, nodes: Nodes) -> None:
         old, new = await nodes(), await nodes()
         await old.claim(token(1), "n1")
         first, *_ = await old.execute(token(1), "n1", [attempt("a", 1, lane="k"), attempt("b", 2), attempt("c", 3)])
@@ -42,7 +42,7 @@ class QueryContract:
         assert (again.replayed, again.result) == (True, first.result)
 
     @pytest.mark.scenario("S50")
-    async def test_that_nothing_was_applied_stays_true_of_every_older_leader(
+    async def test_an_absent_operation_cannot_be_applied_by_an_older_leader(
         self, subject: Subject, nodes: Nodes
     ) -> None:
         old, new = await nodes(), await nodes()
@@ -56,7 +56,7 @@ class QueryContract:
         assert await ask(new, attempt("a", lane="k")) == NOT_APPLIED
         assert subject.world() == []
 
-    async def test_who_is_no_longer_the_holder_hears_stale(self, nodes: Nodes) -> None:
+    async def test_a_former_holders_query_is_refused_as_stale(self, nodes: Nodes) -> None:
         old, new = await nodes(), await nodes()
         await old.claim(token(1), "n1")
         await old.execute(token(1), "n1", [attempt("a")])
@@ -65,7 +65,7 @@ class QueryContract:
             with pytest.raises(StaleLeader):
                 await ask(old, each)
 
-    async def test_what_was_refused_or_overtaken_was_not_applied(self, nodes: Nodes) -> None:
+    async def test_a_refused_or_overtaken_operation_is_not_applied(self, nodes: Nodes) -> None:
         resource = await nodes()
         await resource.claim(token(1), "n1")
         await resource.execute(token(1), "n1", [attempt("a", 1, cents=-1), attempt("b", 3, lane="k")])
@@ -74,13 +74,13 @@ class QueryContract:
         assert await ask(resource, attempt("a", 1, cents=-1)) == NOT_APPLIED
         assert await ask(resource, attempt("c", 2, lane="k")) == NOT_APPLIED
 
-    async def test_another_command_under_its_id_is_not_it(self, nodes: Nodes) -> None:
+    async def test_another_command_with_the_same_id_does_not_count(self, nodes: Nodes) -> None:
         resource = await nodes()
         await resource.claim(token(1), "n1")
         await resource.execute(token(1), "n1", [attempt("a", cents=1)])
         assert await ask(resource, attempt("a", cents=2)) == NOT_APPLIED
 
-    async def test_asking_does_nothing_but_look(self, subject: Subject, nodes: Nodes) -> None:
+    async def test_a_query_changes_nothing(self, subject: Subject, nodes: Nodes) -> None:
         old, new = await nodes(), await nodes()
         await old.claim(token(1), "n1")
         await old.execute(token(1), "n1", [attempt("a", lane="k")])
@@ -94,7 +94,7 @@ class QueryContract:
         assert subject.world() == ["a"]
         assert await new.fence() == Fence(token(2), "n2")
 
-    async def test_one_resource_of_a_store_says_nothing_of_another(self, nodes: Nodes) -> None:
+    async def test_a_query_ignores_other_resources_of_the_store(self, nodes: Nodes) -> None:
         ledger, mail = await nodes("ledger"), await nodes("mail")
         await ledger.claim(token(1), "n1")
         await mail.claim(token(2), "n2")
@@ -102,7 +102,7 @@ class QueryContract:
         assert await ask(ledger, attempt("a")) == NOT_APPLIED
         assert (await ask(mail, attempt("a"))).found is Found.APPLIED
 
-    async def test_what_is_redriven_runs_at_its_new_place_and_nowhere_else(
+    async def test_a_redriven_operation_runs_only_at_its_new_position(
         self, subject: Subject, nodes: Nodes
     ) -> None:
         resource = await nodes()

@@ -1,4 +1,4 @@
-"""The conformance suite's world in an S3 bucket."""
+"""The contract tests' subject for an S3 resource."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The conformance suite's worlds inside servers."""
+"""The contract tests' subjects for resources in database servers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the conformance suite is run on: one world, any number of nodes that reach into it."""
+"""The subjects of the contract tests: one store, and any number of nodes that use it."""
 
 from __future__ import annotations
 
@@ -47,10 +47,10 @@ def attempt_of(
 
 class Subject(Protocol):
     def node(self, name: str = "ledger", cluster_id: str = "cluster") -> Resource:
-        """Another node's resource over the same world; not opened."""
+        """Another node's resource on the same store, not yet opened."""
 
     def world(self, name: str = "ledger") -> list[str]:
-        """Operation ids in the order in which their effects took place, one an effect."""
+        """The operation id of each applied effect, in order."""
 
     def ledger(self) -> Ledger: ...
 
@@ -83,7 +83,7 @@ class SqliteSubject:
         return SqliteResource(name, self.path, effects, cluster_id=cluster_id, schema=SCHEMA)
 
     def guarded(self, mode: FenceMode) -> SqliteSubject:
-        """The same, where writes without a token are looked for from the start."""
+        """The same, with the guard on from the start."""
         with closing(sqlite3.connect(self.path, isolation_level=None)) as connection:
             for statement in (SCHEMA, *TABLES, *GUARD_TABLES):
                 connection.execute(statement)

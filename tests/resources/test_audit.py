@@ -1,4 +1,4 @@
-"""The audit finds what it is there for: in ledgers of faulty resources, and in each rule by itself."""
+"""The audit finds violations in the ledgers of faulty resources, and each of its rules works alone."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class WithoutFence(SqliteResource):
 
 
 class WithoutDedupe(SqliteResource):
-    """Planted fault: finds nothing that was applied before."""
+    """Planted fault: never finds an earlier application."""
 
     def _known(self, connection: sqlite3.Connection, attempts: Sequence[Attempt]) -> dict[str, Known]:
         connection.execute("DROP INDEX IF EXISTS fencepost_operations_by_id")
@@ -93,7 +93,7 @@ async def test_a_second_effect_past_a_missing_dedupe_is_found(path: Path) -> Non
 
 
 async def test_the_index_alone_keeps_an_operation_from_being_accepted_twice(path: Path) -> None:
-    """The second line of defence, with the first one taken away."""
+    """The unique index is the second line of defence. Here the first is removed."""
 
     class WithoutLookUp(SqliteResource):
         def _known(self, connection: sqlite3.Connection, attempts: Sequence[Attempt]) -> dict[str, Known]:
@@ -161,7 +161,7 @@ def test_a_fence_that_was_lowered_by_hand_is_found() -> None:
 
 
 @pytest.mark.parametrize("content", [None, b"", b"no database at all, and long enough to be looked at" * 20])
-def test_what_is_no_ledger_is_not_without_fault(path: Path, content: bytes | None) -> None:
+def test_a_file_without_a_ledger_does_not_pass(path: Path, content: bytes | None) -> None:
     if content is not None:
         path.write_bytes(content)
     with pytest.raises(CheckFailed):

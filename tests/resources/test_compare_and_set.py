@@ -1,4 +1,4 @@
-"""A document that can only be replaced as it was read: every sequence of mishaps, and each operation done once."""
+"""A document with conditional replacement applies each operation once, under every sequence of faults."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ MISHAPS = ("none", "lost", "lost and done", "lost, done and overwritten", "lost 
 
 
 class Store:
-    """A document, and what befalls each replacement of it in turn."""
+    """A document, and the fault that each successive replacement meets."""
 
     def __init__(self, mishaps: tuple[str, ...] = ()) -> None:
         self.data: bytes | None = None
@@ -31,7 +31,7 @@ class Store:
         self.data, self.version = data, self.version + 1
 
     def other(self) -> None:
-        """Somebody else's write, by the rules."""
+        """A valid write by another node."""
         state = json.loads(self.data or b"[]")
         self.put(json.dumps([*state, f"other{self.version}"]).encode(), str(self.version) if self.data else "")
 
@@ -54,7 +54,7 @@ class Store:
         if mishap == "overtaken":
             self.other()
         if mishap == "lost and done late":
-            # It is still on its way when the document is read again.
+            # The write is still in flight when the document is read again.
             self.late.append((data, before))
             raise AnswerLost(mishap)
         if mishap != "lost":
@@ -90,7 +90,7 @@ async def tell(document: CompareAndSet, word: str) -> str | Outcome:
 
 
 @pytest.mark.parametrize("length", [1, 2, 3, 4])
-async def test_every_sequence_of_mishaps(length: int) -> None:
+async def test_every_sequence_of_faults(length: int) -> None:
     for mishaps in itertools.product(MISHAPS, repeat=length):
         store = Store(mishaps)
         document = CompareAndSet(store, _at_once)
@@ -99,7 +99,7 @@ async def test_every_sequence_of_mishaps(length: int) -> None:
                 told = await tell(document, word)
                 if told in ("applied", "replayed"):
                     break
-                # A lost write and a reading that fails: nobody knows, whatever the reading says of itself.
+                # After a lost write and a failed read, the outcome is unknown whatever the read's error says.
                 assert told is Outcome.UNKNOWN
             else:
                 raise AssertionError(f"{word} never came through {mishaps}")
@@ -107,7 +107,7 @@ async def test_every_sequence_of_mishaps(length: int) -> None:
         assert done == ["a", "b"], mishaps
 
 
-async def test_without_mishap_one_reading_serves_many_writes() -> None:
+async def test_without_faults_one_read_serves_many_writes() -> None:
     store = Store()
     document = CompareAndSet(store, _at_once)
     for word in "abc":
@@ -115,8 +115,8 @@ async def test_without_mishap_one_reading_serves_many_writes() -> None:
     assert store.reads == 1
 
 
-async def test_what_is_not_written_is_answered_from_a_fresh_reading() -> None:
-    """The last state that this process knows may be old: by it alone nobody is told anything."""
+async def test_an_answer_without_a_write_needs_a_fresh_read() -> None:
+    """The cached state may be out of date, so it is never the only basis of an answer."""
     store = Store()
     document = CompareAndSet(store, _at_once)
     await document.change(apply("a"), "it")
@@ -131,7 +131,7 @@ async def test_what_is_not_written_is_answered_from_a_fresh_reading() -> None:
     assert seen[-1] == store.data
 
 
-async def test_a_refusal_is_one_of_the_document_as_it_is() -> None:
+async def test_a_refusal_is_based_on_the_current_document() -> None:
     store = Store()
     document = CompareAndSet(store, _at_once)
     await document.change(apply("a"), "it")
@@ -144,7 +144,7 @@ async def test_a_refusal_is_one_of_the_document_as_it_is() -> None:
         await document.change(refuse, "it")
 
 
-async def test_it_gives_up_after_a_while_and_says_what_is_known() -> None:
+async def test_it_gives_up_eventually_and_reports_what_is_known() -> None:
     for mishap, outcome in (("overtaken", Outcome.RETRY), ("lost", Outcome.UNKNOWN)):
         store = Store((mishap,) * TRIES_MAX)
         store.other()

@@ -1,4 +1,4 @@
-"""The conformance suite, on the resource in memory and on SQLite."""
+"""The contract tests on the in-memory resource and on SQLite."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class TestSqliteObserving(FencedContract):
 
 
 class TestSqliteEnforcing(FencedContract):
-    """Nothing that passes the fence is refused for it."""
+    """The guard refuses nothing that passes the fence."""
 
     @pytest.fixture
     def subject(self, memory_path: Path) -> SqliteSubject:

@@ -1,4 +1,4 @@
-"""The conformance suite of keyed resources: in memory, Python functions, an HTTP API in a process of its own."""
+"""The keyed contract tests on the in-memory resource, Python handlers and an HTTP API."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the resource in memory has beyond the contract: other guarantees, a gate, an outage."""
+"""The in-memory resource's extras: other guarantees, a gate and an outage."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from fencepost.raft.ports import Attempt, AttemptStatus, Guarantee
 from .subjects import attempt, token
 
 
-async def test_keyed_recognises_and_does_not_compare() -> None:
+async def test_keyed_deduplicates_and_ignores_tokens() -> None:
     resource = FakeResource(guarantee=Guarantee.KEYED)
     await resource.claim(token(2), "n2")
     (first,) = await resource.execute(token(2), "n2", [attempt("a")])
@@ -23,7 +23,7 @@ async def test_keyed_recognises_and_does_not_compare() -> None:
     assert resource.store.effects == [("ledger", "a")]
 
 
-async def test_naked_does_it_again() -> None:
+async def test_naked_repeats_the_effect() -> None:
     resource = FakeResource(guarantee=Guarantee.NAKED)
     for _ in range(2):
         await resource.execute(token(1), "n1", [attempt("a")])

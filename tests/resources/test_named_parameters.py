@@ -1,4 +1,4 @@
-"""Named parameters become numbers, and nothing that only looks like one does."""
+"""Named parameters become numbered ones, and text that only looks like a parameter is left alone."""
 
 from __future__ import annotations
 

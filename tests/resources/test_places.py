@@ -1,4 +1,4 @@
-"""Resources that keep the latest operations only, asked about older ones, and given them again at a new place."""
+"""Resources that keep only recent operations, when an older one is queried or redriven."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ async def test_a_redis_resource_keeps_everything(redis: RedisServer) -> None:
 
 
 @pytest.mark.servers
-async def test_a_redis_resource_that_forgets_after_a_while_says_of_nothing_that_it_was_not_applied(
+async def test_a_redis_resource_with_expiry_never_reports_an_absence(
     redis: RedisServer,
 ) -> None:
     subject = RedisSubject(redis)
@@ -88,7 +88,7 @@ async def test_a_redis_resource_that_forgets_after_a_while_says_of_nothing_that_
 
 
 @pytest.mark.servers
-async def test_what_a_redis_server_may_forget_it_does_not_call_final(redis: RedisServer) -> None:
+async def test_absence_is_not_final_on_a_redis_server_that_may_lose_data(redis: RedisServer) -> None:
     resource = RedisSubject(redis).node()
     await resource.open()
     redis.call("CONFIG", "SET", "appendfsync", "everysec")

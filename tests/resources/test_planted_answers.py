@@ -40,17 +40,17 @@ async def opened(subject: Any) -> AsyncIterator[Callable[..., Awaitable[Resource
 
 async def asked_by_a_stale_leader(folder: Path) -> None:
     async with opened(SqliteSubject(folder)) as nodes:
-        await QueryContract().test_who_is_no_longer_the_holder_hears_stale(nodes)
+        await QueryContract().test_a_former_holders_query_is_refused_as_stale(nodes)
 
 
 async def asked_without_a_claim(folder: Path) -> None:
     async with opened(SqliteSubject(folder)) as nodes:
-        await QueryContract().test_who_has_claimed_nothing_is_told_nothing(nodes)
+        await QueryContract().test_a_query_needs_a_claim(nodes)
 
 
 async def asked_about_another_command(folder: Path) -> None:
     async with opened(SqliteSubject(folder)) as nodes:
-        await QueryContract().test_another_command_under_its_id_is_not_it(nodes)
+        await QueryContract().test_another_command_with_the_same_id_does_not_count(nodes)
 
 
 async def asked_about_what_is_forgotten(folder: Path) -> None:

@@ -91,7 +91,7 @@ def world(path: Path) -> list[str]:
 
 
 def accepted(path: Path) -> list[str]:
-    """What the ledger says, after it was found to be without fault and to agree with the effects."""
+    """The ledger's contents, after checking that it passes the audit and matches the effects."""
     ledger = read_ledger(path)
     assert check_ledger(ledger) == []
     operations = [each.operation_id for each in ledger.operations]
@@ -105,8 +105,8 @@ def here(path: Path) -> SqliteResource:
     )
 
 
-async def test_killed_before_commit_nothing_is_there(leaders: Leaders) -> None:
-    """S48, S50: fence, dedupe and effect are one. Killed in between, none of them happened."""
+async def test_a_kill_before_commit_leaves_nothing(leaders: Leaders) -> None:
+    """Fence, record and effect are one transaction, so a kill in between leaves none of them."""
     leader = leaders.start(7, "between")
     assert [leader.hears(), leader.hears()] == ["claimed", "between"]
     leader.kill()
@@ -120,8 +120,8 @@ async def test_killed_before_commit_nothing_is_there(leaders: Leaders) -> None:
     assert accepted(leaders.path) == [f"a{index}" for index in range(1, 11)]
 
 
-async def test_killed_after_commit_everything_is_there(leaders: Leaders) -> None:
-    """The effect took place and nobody was told: the successor gets the first result."""
+async def test_a_kill_after_commit_keeps_everything(leaders: Leaders) -> None:
+    """The effect was applied but not reported. The successor gets the first result."""
     leader = leaders.start(7, "between", last=20)
     assert [leader.hears(), leader.hears()] == ["claimed", "between"]
     leader.go_on()
@@ -138,7 +138,7 @@ async def test_killed_after_commit_everything_is_there(leaders: Leaders) -> None
 
 
 async def test_a_holder_frozen_inside_its_transaction_is_reported_and_harmless(leaders: Leaders) -> None:
-    """SQLite's own limit: the write lock of a frozen process is nobody else's until it is gone."""
+    """A limit of SQLite: a frozen process keeps the write lock until it ends."""
     frozen = leaders.start(1, "between")
     assert [frozen.hears(), frozen.hears()] == ["claimed", "between"]
     frozen.signal(signal.SIGSTOP)
@@ -155,7 +155,7 @@ async def test_a_holder_frozen_inside_its_transaction_is_reported_and_harmless(l
 
 @pytest.mark.requirement(71)
 async def test_a_leader_frozen_in_its_effect_is_refused_by_the_ledger(leaders: Leaders) -> None:
-    """S47, with a real SIGSTOP."""
+    """With a real SIGSTOP."""
     old = leaders.start(1, "think")
     assert [old.hears(), old.hears()] == ["claimed", "thinking"]
     old.signal(signal.SIGSTOP)
@@ -189,7 +189,7 @@ async def test_a_leader_that_commits_first_is_recognised(leaders: Leaders) -> No
 @pytest.mark.requirement(79)
 @pytest.mark.parametrize("seed", range(3))
 def test_old_and_new_leader_hammer_one_file(leaders: Leaders, seed: int) -> None:
-    """S48: the same 300 operations from two processes, the newer one joining at some point."""
+    """Two processes execute the same 300 operations, and the newer one joins midway."""
     old = leaders.start(1, last=300)
     for _ in range(random.Random(seed).randrange(1, 25)):
         old.hears()
@@ -202,7 +202,7 @@ def test_old_and_new_leader_hammer_one_file(leaders: Leaders, seed: int) -> None
 
 @pytest.mark.parametrize("seed", range(4))
 def test_killed_at_any_moment(leaders: Leaders, seed: int) -> None:
-    """Leader after leader, each killed after a few answers: what was answered is there, nothing twice."""
+    """Successive leaders are killed after a few answers. Every answered operation is applied exactly once."""
     chance = random.Random(seed)
     answered: set[str] = set()
     for term in range(1, 5):
@@ -217,8 +217,8 @@ def test_killed_at_any_moment(leaders: Leaders, seed: int) -> None:
     assert accepted(leaders.path) == [f"a{index}" for index in range(1, 401)]
 
 
-def test_no_room_for_the_commit_leaves_whole_batches_and_no_others(leaders: Leaders) -> None:
-    """The disk fills up at COMMIT, where SQLite writes: what was not answered may be asked again."""
+def test_a_full_disk_at_commit_leaves_only_whole_batches(leaders: Leaders) -> None:
+    """The disk fills up at COMMIT, when SQLite writes. Unanswered operations can be retried."""
     told = leaders.start(1, "limited", last=200).rest()
     answered = " ".join(told[: told.index("full, unknown")]).count("SUCCEEDED")
     assert 0 < answered < 200, "the limit must strike half-way"

@@ -1,4 +1,4 @@
-"""Rows of operations that the cluster has forgotten are given up, on real files and servers."""
+"""Rows of operations that the cluster has forgotten are pruned, on real files and servers."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def test_postgres_fence(postgres: PostgresServer) -> None:
 
 @pytest.mark.servers
 @pytest.mark.endure
-async def test_postgres_lanes_keep_what_their_marks_say(postgres: PostgresServer) -> None:
+async def test_postgres_ordered_lanes_keep_their_latest_rows(postgres: PostgresServer) -> None:
     subject = PostgresSubject(postgres, Dedupe.ORDERED_LANE)
     async with claimed(subject.node()) as (resource,):
         for number in range(1, 6):
@@ -55,7 +55,7 @@ async def test_postgres_lanes_keep_what_their_marks_say(postgres: PostgresServer
         assert kept(subject) == ["k1", "k2", "k3", "k4", "k5", "a5"]
 
 
-async def test_a_file_that_somebody_holds_forgets_later(tmp_path: Path) -> None:
+async def test_a_locked_file_is_pruned_later(tmp_path: Path) -> None:
     subject = SqliteSubject(tmp_path)
     resource = SqliteResource(
         "ledger",
@@ -78,8 +78,8 @@ async def test_a_file_that_somebody_holds_forgets_later(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_whatever_the_order_and_the_limit_everything_below_goes_and_nothing_else(seed: int) -> None:
-    """Operations are accepted nearly in the order of the log: lanes wait, letters are redriven."""
+def test_exactly_the_rows_below_the_index_are_pruned_in_any_order(seed: int) -> None:
+    """Operations are accepted only roughly in log order, because lanes wait and dead letters are redriven."""
     chance = random.Random(seed)
     indexes = sorted(range(1, 200), key=lambda index: index + chance.choice([0, 0, 0, 20, 60]))
     rows = {place: Row(place, chance.random() < 0.8, index) for place, index in enumerate(indexes, 1)}

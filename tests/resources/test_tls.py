@@ -1,4 +1,4 @@
-"""A private authority and a client certificate for S3, Redis, NATS and the proxy. See also test_http_settings.py."""
+"""A private CA and a client certificate for S3, Redis, NATS and the proxy. See also http/test_settings.py."""
 
 import ssl
 

@@ -1,4 +1,4 @@
-"""A way to a server that can be cut at a chosen moment."""
+"""A TCP relay to a server that can be cut at a chosen moment."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ from contextlib import asynccontextmanager
 
 
 class Way:
-    """Passes everything on in both directions until a request holds ``word``; then both ends are hung up, with the
-    request passed on before that (``delivered``) or not. Once."""
+    """Relays both directions until a request first contains ``word``, and then closes both ends.
+
+    With ``delivered``, that request still reaches the server.
+    """
 
     def __init__(self, port: int) -> None:
         self._port = port
@@ -39,7 +41,7 @@ class Way:
                     if self.delivered:
                         onward.write(data)
                         await onward.drain()
-                        await there.read(1)  # The server has answered, and nobody hears it.
+                        await there.read(1)  # The server has answered, and the answer is dropped.
                     break
                 onward.write(data)
                 await onward.drain()

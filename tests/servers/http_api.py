@@ -1,4 +1,4 @@
-"""An HTTP API of our own in a process of its own, on a free port, that keeps its keys in a folder."""
+"""A test HTTP API in a separate process, which keeps its idempotency keys in a folder."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class HttpApi(ApiServer):
         return [json.loads(line) for line in path.read_text().splitlines()] if path.exists() else []
 
     def says(self, status: int, body: Any) -> None:
-        """Whatever it is asked about an operation."""
+        """Set the answer to every query about an operation."""
         (self.folder / "says").write_text(json.dumps([status, body]))
 
 
@@ -39,7 +39,7 @@ def http_api_server() -> Iterator[HttpApi]:
 
 @pytest.fixture
 def http_api(http_api_server: HttpApi) -> HttpApi:
-    """The API with nothing in it, running."""
+    """The running API, emptied."""
     api = http_api_server
     for path in api.folder.iterdir():
         path.unlink()

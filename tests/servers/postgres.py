@@ -1,4 +1,4 @@
-"""A PostgreSQL server of our own, on a free port of this machine, in a folder that goes with it."""
+"""A PostgreSQL server for tests, on a free local port and in a temporary folder."""
 
 from __future__ import annotations
 

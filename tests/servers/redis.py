@@ -1,4 +1,4 @@
-"""A Redis or Valkey server of our own, on a free port of this machine, in a folder that goes with it."""
+"""A Redis or Valkey server for tests, on a free local port and in a temporary folder."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An S3 server of our own, on a free port of this machine, whose objects go with it."""
+"""An in-memory S3 server for tests, on a free local port."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class S3Server(Server):
     def call(self, method: str, path: str, body: bytes = b"") -> tuple[int, bytes]:
         connection = HTTPConnection("127.0.0.1", self.port, timeout=30)
         try:
-            # Objects are private: somebody has to ask, though nobody looks at the signature.
+            # Objects are private, so a request needs an Authorization header, though its signature is not checked.
             scope = "key/20260101/us-east-1/s3/aws4_request"
             named = {"Authorization": f"AWS4-HMAC-SHA256 Credential={scope}, SignedHeaders=host, Signature=0"}
             connection.request(method, path, body, named)

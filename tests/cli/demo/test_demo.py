@@ -1,7 +1,6 @@
-"""The demo is honest: it succeeds when every promise holds, and fails, naming what is wrong, when one
-is broken on purpose.
+"""The demo succeeds when every guarantee holds, and names the cause when one is broken on purpose.
 
-The runs take their time waiting for elections and thinking, so they are played side by side, once.
+The runs mostly wait for elections and pauses, so they are all started together, once.
 """
 
 from __future__ import annotations
@@ -139,7 +138,7 @@ async def test_every_scenario_with_three_and_five_nodes(tmp_path: Path, scenario
 
 @pytest.mark.requirement(4, 14, 59, 114)
 @pytest.mark.endure
-def test_without_the_fence_the_verdict_fails_and_names_the_fence(runs: dict[str, Run]) -> None:
+def test_without_the_fence_the_demo_fails_and_names_the_fence(runs: dict[str, Run]) -> None:
     broken = runs["no fence"]
     assert broken.code == 8, broken.text
     assert "verdict: FAILED" in broken.flat
@@ -150,15 +149,15 @@ def test_without_the_fence_the_verdict_fails_and_names_the_fence(runs: dict[str,
 
 
 @pytest.mark.endure
-def test_a_fence_that_lets_the_late_write_in_quietly_is_not_taken_for_a_refusal(runs: dict[str, Run]) -> None:
-    """The dedupe catches the late write, so every sum is right: nothing was shown all the same."""
+def test_a_late_write_that_passes_the_fence_is_not_counted_as_refused(runs: dict[str, Run]) -> None:
+    """Deduplication catches the late write, so the sums are right, but the fence has not been demonstrated."""
     broken = runs["quiet fence"]
     assert broken.code == 8, broken.text
     assert "the ledger has no record of refusing it" in broken.flat
 
 
 @pytest.mark.endure
-def test_without_dedupe_the_verdict_fails_and_names_the_payment(runs: dict[str, Run]) -> None:
+def test_without_dedupe_the_demo_fails_and_names_the_payment(runs: dict[str, Run]) -> None:
     broken = runs["no dedupe"]
     assert broken.code == 8, broken.text
     assert "took effect 2 times" in broken.flat
@@ -177,7 +176,7 @@ def _command_line(process: Path) -> str:
         return ""
 
 
-async def test_a_folder_with_something_in_it_is_left_alone(tmp_path: Path) -> None:
+async def test_a_non_empty_folder_is_left_alone(tmp_path: Path) -> None:
     (tmp_path / "mine").write_text("mine")
     refused = await _command(tmp_path, "demo", "--keep", str(tmp_path))
     assert refused.code == 2
@@ -185,7 +184,7 @@ async def test_a_folder_with_something_in_it_is_left_alone(tmp_path: Path) -> No
     assert [path.name for path in tmp_path.iterdir()] == ["mine"]
 
 
-# -- the proof itself, on evidence that was tampered with ----------------------------------------------
+# -- the proof, on altered evidence --
 
 
 @pytest.fixture(scope="module")
@@ -197,33 +196,33 @@ def _wrong(evidence: Evidence) -> str:
     return "\n".join(problem for finding in prove(evidence) for problem in finding.problems)
 
 
-def test_sound_evidence_proves_everything(evidence: Evidence) -> None:
+def test_valid_evidence_passes_every_check(evidence: Evidence) -> None:
     assert all(finding.holds for finding in prove(evidence))
     assert len(evidence.submitted) > 50
     assert not Finding("x", ["y"]).holds
 
 
-def test_a_payment_missing_in_the_ledger(evidence: Evidence) -> None:
+def test_a_payment_missing_from_the_ledger_is_found(evidence: Evidence) -> None:
     gone = evidence.entries[5].operation_id
     wrong = _wrong(replace(evidence, entries=[entry for entry in evidence.entries if entry.operation_id != gone]))
     assert f"{gone} took effect 0 times" in wrong
     assert "are in the ledger" in wrong
 
 
-def test_a_payment_twice_in_the_ledger(evidence: Evidence) -> None:
+def test_a_duplicate_payment_is_found(evidence: Evidence) -> None:
     assert f"{evidence.entries[3].operation_id} took effect 2 times" in _wrong(
         replace(evidence, entries=[*evidence.entries, evidence.entries[3]])
     )
 
 
-def test_a_payment_nobody_submitted(evidence: Evidence) -> None:
+def test_a_payment_that_was_never_submitted_is_found(evidence: Evidence) -> None:
     foreign = evidence.entries[0]._replace(operation_id="pay-9999")
     assert "'pay-9999' is in the ledger but was never submitted" in _wrong(
         replace(evidence, entries=[*evidence.entries, foreign])
     )
 
 
-def test_cents_that_changed(evidence: Evidence) -> None:
+def test_a_changed_amount_is_found(evidence: Evidence) -> None:
     changed = evidence.entries[0]._replace(cents=evidence.entries[0].cents + 1)
     assert f"{changed.operation_id} was submitted as" in _wrong(
         replace(evidence, entries=[changed, *evidence.entries[1:]])
@@ -231,7 +230,7 @@ def test_cents_that_changed(evidence: Evidence) -> None:
 
 
 @pytest.mark.requirement(125)
-def test_a_lower_token_after_a_higher_one(evidence: Evidence) -> None:
+def test_a_lower_token_after_a_higher_one_is_found(evidence: Evidence) -> None:
     last = evidence.ledger.operations[-1]
     ledger = evidence.ledger._replace(
         operations=[*evidence.ledger.operations[:-1], last._replace(token=FencingToken(1, last.token.term - 1))]
@@ -240,35 +239,35 @@ def test_a_lower_token_after_a_higher_one(evidence: Evidence) -> None:
 
 
 @pytest.mark.parametrize("change", [{"digest": b"other"}, {"log_index": 1}, {"result": b"other"}])
-def test_a_ledger_row_that_is_not_what_the_log_says(evidence: Evidence, change: dict[str, Any]) -> None:
+def test_a_ledger_row_that_differs_from_the_log_is_found(evidence: Evidence, change: dict[str, Any]) -> None:
     row = evidence.ledger.operations[10]
     operations = [*evidence.ledger.operations]
     operations[10] = row._replace(**change)
     assert row.operation_id in _wrong(replace(evidence, ledger=evidence.ledger._replace(operations=operations)))
 
 
-def test_an_accepted_row_that_was_never_committed(evidence: Evidence) -> None:
+def test_an_accepted_row_that_was_never_committed_is_found(evidence: Evidence) -> None:
     last = evidence.ledger.operations[-1]
     foreign = last._replace(accepted=last.accepted + 1, operation_id="foreign")
     ledger = evidence.ledger._replace(operations=[*evidence.ledger.operations, foreign])
     assert "the ledger accepted foreign" in _wrong(replace(evidence, ledger=ledger))
 
 
-def test_an_unrecorded_refusal(evidence: Evidence) -> None:
+def test_an_unrecorded_refusal_is_found(evidence: Evidence) -> None:
     assert "not shown" in _wrong(replace(evidence, ledger=evidence.ledger._replace(refusals=[])))
 
 
-def test_a_refusal_that_the_node_never_heard_of(evidence: Evidence) -> None:
+def test_a_refusal_that_the_node_did_not_report_is_found(evidence: Evidence) -> None:
     assert "never logged" in _wrong(replace(evidence, node_logs={node: [] for node in NODES}))
 
 
-def test_a_client_that_heard_nothing(evidence: Evidence) -> None:
+def test_a_client_without_an_answer_is_found(evidence: Evidence) -> None:
     name = evidence.submitted[0].operation_id
     answers = {key: state for key, state in evidence.answers.items() if key != name}
     assert f"{name}: its client received no answer" in _wrong(replace(evidence, answers=answers))
 
 
-def test_logs_that_disagree(evidence: Evidence) -> None:
+def test_logs_that_disagree_are_found(evidence: Evidence) -> None:
     log = evidence.logs["n2"]
     entries = [*log.entries]
     entries[7] = entries[7]._replace(data=b"other")
@@ -276,7 +275,7 @@ def test_logs_that_disagree(evidence: Evidence) -> None:
     assert "disagree about the committed entry 8" in wrong
 
 
-def test_a_node_that_was_killed_instead_of_stopping(evidence: Evidence) -> None:
+def test_a_node_that_did_not_stop_cleanly_is_found(evidence: Evidence) -> None:
     assert "n1 exited with -9" in _wrong(replace(evidence, exit_codes=[("n1", -9)]))
 
 
@@ -291,7 +290,7 @@ def _log(terms: list[int], commit_index: int = 0) -> Recovered:
 @pytest.mark.parametrize(
     ("logs", "index"),
     [
-        # Only what a majority holds of the highest term there is.
+        # Only entries of the highest term that a majority holds.
         (([1, 1, 2, 2], [1, 1, 2], [1, 1]), 3),
         (([1, 1, 2], [1, 1, 2], [1, 1, 1, 1, 1]), 3),
         # An entry of an older term on a majority may still be overwritten (Raft thesis figure 3.7).
@@ -299,7 +298,7 @@ def _log(terms: list[int], commit_index: int = 0) -> Recovered:
         (([1, 1], [1], [1]), 1),
     ],
 )
-def test_what_is_committed_by_the_logs_alone(logs: tuple[list[int], ...], index: int) -> None:
+def test_the_commit_index_is_derived_from_the_logs(logs: tuple[list[int], ...], index: int) -> None:
     found = {node: _log(terms) for node, terms in zip(NODES, logs, strict=True)}
     assert committed_index(found) == index
     assert len(committed_entries(found)[0]) == index
@@ -320,7 +319,7 @@ def test_a_conflicting_entry_is_harmless_only_if_it_can_never_be_committed(secon
     assert [problem.split()[2] for problem in problems] == disagreeing
 
 
-def test_logs_may_not_meet_again_after_a_conflict():
+def test_logs_may_not_agree_again_after_a_conflict():
     whole = _log([1, 2, 2, 3], 4)
     (problem,) = committed_entries({"n1": whole, "n2": whole, "n3": _log([1, 1, 2], 1)})[1]
     assert problem.startswith("n1 and n3 disagree")
@@ -341,8 +340,8 @@ def _compacted(log: Recovered, previous_index: int) -> Recovered:
     return log._replace(entries=kept, previous_index=previous_index, previous_term=previous.term)
 
 
-def test_logs_that_begin_behind_a_snapshot() -> None:
-    """What one gave up another still has; what nobody has cannot be replayed, and that is said."""
+def test_logs_may_start_after_a_snapshot() -> None:
+    """One node still has what another has compacted. Entries that all have compacted are reported as missing."""
     whole = _log([1, 1, 2, 2], 3)
     logs = {"n1": _compacted(whole, 3), "n2": _compacted(whole, 2), "n3": _log([1, 1, 2])}
     assert committed_index(logs) == 4
@@ -354,6 +353,6 @@ def test_logs_that_begin_behind_a_snapshot() -> None:
         replay(committed_entries(logs)[0])
 
 
-def test_a_committed_entry_that_the_most_up_to_date_log_lacks() -> None:
+def test_a_committed_entry_missing_from_the_most_up_to_date_log_is_found() -> None:
     logs = {"n1": _log([1, 1, 1], 3), "n2": _log([1, 1, 1]), "n3": _log([1, 2])}
     assert any("index 3 was committed" in problem for problem in committed_entries(logs)[1])

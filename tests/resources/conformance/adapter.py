@@ -1,8 +1,7 @@
-"""The pure core behind the directives of etcd-io/raft's interaction tests.
+"""Drives the Raft core with the directives of etcd-io/raft's interaction tests.
 
-``Adapter`` plays network, disk and clock of a few cores, step by step as a transcript says, and
-shows their state in that library's words. What is compared is the state when everything is quiet, so
-how many messages it takes is each library's own business.
+``Adapter`` acts as network, disk and clock for a few cores, and prints their state in etcd's format. States are
+compared only when no message is in flight, so the number of messages may differ.
 """
 
 from __future__ import annotations
@@ -53,20 +52,20 @@ CHANGES = {
 }
 
 NOT_APPLICABLE: dict[str, str] = {}
-"""Transcript -> why it says nothing about this core."""
+"""The reason why a transcript does not apply to this core, by name."""
 
 Arguments = Sequence[tuple[str, list[str]]]
 
 
 class Forwarded:
-    """A proposal that a follower passes on: that library's clients may talk to anybody."""
+    """A proposal forwarded by a follower, as etcd allows."""
 
     def __init__(self, event: Propose | ChangeConfiguration) -> None:
         self.event = event
 
 
 class Node:
-    """One core with what it has asked for and not yet got."""
+    """One core and its pending requests."""
 
     def __init__(self, number: int, snapshot: Snapshot, options: Options) -> None:
         self.number = number
@@ -90,16 +89,16 @@ class Node:
         )
         self.writes: deque[int] = deque()
         self.appending: deque[int] = deque()
-        """Writes that a thread of its own has been given, where storage is asynchronous."""
+        """Writes queued for the storage thread, if storage is asynchronous."""
         self.held: list[Send] = []
         self.applied = snapshot.last_index
         self.first_snapshot = self.raft.snapshot
         self.snapshots: dict[int, Snapshot] = {}
-        """What could be made at every index that was applied here."""
+        """The snapshot for each index that was applied here."""
         self.keeps_its_leader = False
 
     def _between(self, low: int, high: int) -> int:
-        if low == 1:  # The name of a round of pre-votes.
+        if low == 1:  # The id of a round of pre-votes.
             self._rounds += 1
             return self._rounds
         return self.timeout_ticks * HEARTBEAT_TICK if self.timeout_ticks else low
@@ -164,9 +163,8 @@ class Adapter:
 
         self.asynchronous = self.asynchronous or flag("async-storage-writes")
         options = Options(
-            # That library's leader looks once in an election timeout whether a quorum has answered since
-            # it last looked: silence costs it its leadership after one to two of them, and after two at
-            # the latest. This core's leader counts from the last answer.
+            # etcd's leader checks for a quorum once per election timeout, so it steps down after one to two timeouts of
+            # silence. This core's leader counts from the last answer.
             election_timeout=(2 if flag("checkquorum") else 1) * ELECTION_TICKS * HEARTBEAT_TICK,
             heartbeat_interval=HEARTBEAT_TICK,
             stall_bound=1 << 60,
@@ -178,13 +176,13 @@ class Adapter:
             pre_vote=flag("prevote"),
             check_quorum=flag("checkquorum"),
             step_down_on_removal=flag("step-down-on-removal"),
-            hand_on_removal=False,  # That library's removed leader leaves the others to their timeouts.
+            hand_on_removal=False,  # In etcd a removed leader does not hand over.
         )
         configuration = Configuration(
             tuple(sorted(named.get("voters", []))), learners=tuple(sorted(named.get("learners", [])))
         )
-        # That library begins below the term of its own snapshot; this core never would. With the
-        # snapshot's term as 0 both begin alike, and nothing else looks at it.
+        # etcd starts below the term of its own snapshot, which this core never does. With a snapshot term of 0 both
+        # start alike, and nothing else reads it.
         snapshot = Snapshot(int(named.get("index", ["0"])[0]), 0, 0, configuration, 0, 1)
         for _ in range(count):
             number = len(self.nodes) + 1
@@ -206,7 +204,7 @@ class Adapter:
         if node.raft.role is not Role.LEADER and outcome.leader:
             self.inflight.append((number, int(outcome.leader), Forwarded(event)))
         elif node.raft.role is Role.LEADER and isinstance(event, ChangeConfiguration):
-            # That library finds out when it applies, and has an empty entry by then.
+            # etcd notices this when it applies the entry, and leaves an empty one.
             self._step(number, Propose(self._now(number), 0, [(int(EntryKind.EMBEDDED), b"")]))
 
     def _set_timeout(self, number: int, ticks: int) -> None:
@@ -222,7 +220,7 @@ class Adapter:
                 self._step(number, Tick(node.now))
 
     def _forget_leader(self, number: int) -> None:
-        """A follower that is told to look for another leader: not a notion of this core, but its parts are."""
+        """Emulate etcd's ForgetLeader, which this core does not have."""
         node, raft = self.nodes[number], self.nodes[number].raft
         if raft.role is Role.FOLLOWER and not node.keeps_its_leader:
             raft.leader = ""
@@ -238,7 +236,7 @@ class Adapter:
     # -- network, disk and clock ------------------------------------------------------------------
 
     def _now(self, number: int) -> int:
-        """A moment later: what is asked now is later than what was asked before."""
+        """Advance the clock slightly, so that successive requests have different times."""
         self.nodes[number].now += 1
         return self.nodes[number].now
 
@@ -263,7 +261,7 @@ class Adapter:
         return effects
 
     def _apply(self, node: Node, index: int) -> None:
-        """That library can make a snapshot at any applied index, and sends the newest."""
+        """etcd can make a snapshot at any applied index, and sends the newest."""
         raft = node.raft
         for applied in range(node.applied + 1, index + 1):
             entry = raft.log.entry(applied)
@@ -273,9 +271,10 @@ class Adapter:
         raft.snapshot = node.snapshots[index]
 
     def _begin_where_admitted(self, node: Node) -> None:
-        """In that library a new node is sent nothing before the entry that adds it is applied, and so
-        begins with a snapshot of that place or later. Here the entry itself may reach it by the log:
-        then the log is cut off where it would have begun."""
+        """etcd sends a new node nothing until the entry that adds it is applied, so the node starts from a snapshot.
+
+        Here that entry may arrive through the log, which is then compacted up to the same point.
+        """
         first = node.first_snapshot
         name = str(node.number)
         if first is None or name in first.configuration.members:
@@ -287,7 +286,7 @@ class Adapter:
                 return
 
     def _process(self, number: int) -> None:
-        """Let a node write, and speak once it has written."""
+        """Complete a node's writes, and then send its messages."""
         node = self.nodes[number]
         if self.asynchronous:
             node.appending.extend(node.writes)
@@ -307,7 +306,7 @@ class Adapter:
             self._release(node)
 
     def _release(self, node: Node) -> None:
-        """Send what may be sent; entries for one follower that follow each other travel in one message."""
+        """Send the pending messages, merging consecutive entries for one follower."""
         leaving: list[tuple[int, int, Message | Forwarded]] = []
         for send in list(node.held):
             if send.after > node.raft.durable_sequence:
@@ -389,7 +388,7 @@ class Adapter:
 
 
 def _joined(earlier: Message | Forwarded, later: Message) -> Message | None:
-    """Two messages with entries as one, if the second goes on where the first ends."""
+    """Merge two append messages if the second continues the first."""
     if not isinstance(earlier, AppendEntries) or not isinstance(later, AppendEntries):
         return None
     if not earlier.entries or not later.entries or later.prev_log_index != earlier.entries[-1].index:

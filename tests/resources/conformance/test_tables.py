@@ -76,7 +76,7 @@ def _show(configuration: Configuration) -> str:
 
 
 def _change(configuration: Configuration, line: str, words: list[str]) -> Configuration:
-    # That library ignores node 0, which is none.
+    # etcd uses node 0 to mean no node.
     changes = [Change(KINDS[word[0]], word[1:]) for word in words if word[1:] != "0"]
     if line.startswith("simple"):
         return change_simply(configuration, changes)

@@ -1,4 +1,4 @@
-"""The recorded states of etcd-io/raft on its own interaction tests, and this core's on the same."""
+"""Compares this core's states with those that etcd-io/raft recorded for its interaction tests."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from .adapter import NOT_APPLICABLE, Adapter
 
 FIELDS = ["role", "term", "vote", "commit", "lead", "log", "config"]
 POINTS_LEAST = 133
-"""So many quiet points there are in the 22 transcripts; fewer would mean that something was left out."""
+"""The number of quiet points in the 22 transcripts. Fewer would mean that some were skipped."""
 
 
 @pytest.fixture(scope="module")

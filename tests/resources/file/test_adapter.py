@@ -60,7 +60,7 @@ async def test_a_payload_becomes_a_file_byte_for_byte(folder: Path, run: Run) ->
     assert json.loads(outcome.result) == {"files": [{"path": "a/b/c", "bytes": 3}]}
 
 
-async def test_names_of_the_payload_in_path_and_content(folder: Path, run: Run) -> None:
+async def test_payload_fields_fill_path_and_content(folder: Path, run: Run) -> None:
     steps = [["write", "{account}/balance", "{cents} of {account}, {{as is}}"], ["append", "log", "{operation_id}"]]
     await run(steps, {"account": "ä", "cents": 5})
     assert (folder / "ä/balance").read_text() == "5 of ä, {as is}"
@@ -77,7 +77,7 @@ async def test_a_second_write_replaces_the_whole_file(folder: Path, run: Run) ->
     "name",
     ["../out", "a/../../out", "/etc/out", "a//b", "a/./b", "", "a/", "..", "a\0b", ".fencepost/files/state", "x" * 201],
 )
-async def test_no_path_leads_out(folder: Path, run: Run, name: str) -> None:
+async def test_no_path_escapes_the_folder(folder: Path, run: Run, name: str) -> None:
     for steps in ([["write", "{name}", "x"]], [["append", "{name}", "x"]]):
         outcome = await run(steps, {"name": name})
         assert outcome.status is FAILED
@@ -99,7 +99,7 @@ async def test_no_link_is_followed(folder: Path, run: Run, operation: str, path:
 
 
 async def test_a_link_that_appears_after_the_commit_is_not_followed_either(folder: Path, run: Run) -> None:
-    """Nothing is written through it: the resource stands still until it is taken away."""
+    """Nothing is written through it, and the resource waits until it is removed."""
     from fencepost.resources.file.calls import Calls
 
     outside = folder.parent / "outside"
@@ -132,7 +132,7 @@ async def test_a_link_that_appears_after_the_commit_is_not_followed_either(folde
         ([], [["write", "ok", "x"], ["write", "{missing}", "x"]]),
     ],
 )
-async def test_what_cannot_be_fails_as_a_whole(
+async def test_an_impossible_effect_fails_as_a_whole(
     folder: Path, run: Run, before: list[list[str]], steps: list[list[str]]
 ) -> None:
     if before:
@@ -145,7 +145,7 @@ async def test_what_cannot_be_fails_as_a_whole(
     assert set(seen) <= {path.name for path in folder.rglob("*")}
 
 
-async def test_lines_that_somebody_else_wrote_hold_a_command_up(folder: Path, run: Run) -> None:
+async def test_lines_from_another_writer_block_a_command(folder: Path, run: Run) -> None:
     await run([["append", "log", "one"]], {})
     with (folder / "log").open("a") as file:
         file.write("foreign\n")
@@ -155,7 +155,7 @@ async def test_lines_that_somebody_else_wrote_hold_a_command_up(folder: Path, ru
     assert (folder / "log").read_text() == "one\nforeign\n"
 
 
-async def test_what_is_no_longer_kept_is_not_taken_for_new(tmp_path: Path) -> None:
+async def test_a_forgotten_operation_is_not_treated_as_new(tmp_path: Path) -> None:
     subject = FileSubject(tmp_path)
     resource = subject.node(kept=4, batch_limit=4)
     await resource.open()
@@ -171,7 +171,7 @@ async def test_what_is_no_longer_kept_is_not_taken_for_new(tmp_path: Path) -> No
     await resource.close()
 
 
-async def test_a_folder_put_back_to_an_earlier_state_has_to_be_claimed_again(tmp_path: Path) -> None:
+async def test_a_restored_folder_must_be_claimed_again(tmp_path: Path) -> None:
     subject = FileSubject(tmp_path)
     resource = subject.node()
     await resource.open()
@@ -219,12 +219,12 @@ async def test_a_damaged_state_is_refused_and_kept(tmp_path: Path) -> None:
         [["write", "{"]],
     ],
 )
-def test_steps_that_can_never_work(steps: list[list[str]], tmp_path: Path) -> None:
+def test_invalid_steps_are_refused(steps: list[list[str]], tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match=r"effect 'put': the steps are not usable"):
         FileResource("files", tmp_path, {"put": FileEffect(steps)}, cluster_id="cluster")
 
 
-async def test_a_read_only_directory_holds_up_only_its_own_commands():
+async def test_a_read_only_directory_blocks_only_its_own_commands():
     user = os.geteuid()
     os.seteuid(user or 65534)  # Permissions do not apply to root.
     try:

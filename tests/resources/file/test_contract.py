@@ -1,4 +1,4 @@
-"""The conformance suite on a folder of files."""
+"""The contract tests on a file resource."""
 
 from __future__ import annotations
 

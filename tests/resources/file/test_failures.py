@@ -1,4 +1,4 @@
-"""A leader over a folder of files that dies or freezes before each of its system calls, one after the other."""
+"""A leader of a file resource dies or freezes before each of its system calls in turn."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ CALLS = [name for name in vars(Calls) if not name.startswith("_")]
 
 @pytest.fixture
 def tmp_path() -> Iterator[Path]:
-    """In memory where there is such a folder: these tests sync at every step."""
+    """In memory if possible, because these tests sync at every step."""
     with shared_folder() as path:
         yield path
 
@@ -49,7 +49,7 @@ class Died(Exception):
 
 
 class Stops(Calls):
-    """Calls ``hook`` before the call number ``at``, and writes down every call."""
+    """Calls ``hook`` before call number ``at``, and records every call."""
 
     def __init__(self, at: int, hook: Callable[[Calls, str, tuple[Any, ...]], None]) -> None:
         self.trace: list[tuple[Any, ...]] = []
@@ -66,7 +66,7 @@ class Stops(Calls):
 
 
 def die(plain: Calls, name: str, arguments: tuple[Any, ...]) -> None:
-    """What it was writing is written half."""
+    """A write in progress is left half done."""
     if name == "write":
         path, data = arguments
         Path(path).write_bytes(data[: len(data) // 2])
@@ -79,7 +79,7 @@ def die(plain: Calls, name: str, arguments: tuple[Any, ...]) -> None:
 async def work(
     subject: FileSubject, term: int, batch: list[Attempt], calls: Calls | None = None
 ) -> list[AttemptOutcome]:
-    """One leader's whole life."""
+    """Everything that one leader does, from open to close."""
     resource = subject.node(effects=EFFECTS, calls=calls)
     await resource.open()
     try:
@@ -90,7 +90,7 @@ async def work(
 
 
 def calls_of(folder: Path) -> list[tuple[Any, ...]]:
-    """All that a leader asks of the system after a predecessor that has done nothing yet."""
+    """The system calls of a leader whose predecessor has done nothing."""
     subject = subject_in(folder)
     calls = Stops(0, die)
     asyncio.run(work(subject, 1, BATCH, calls))
@@ -120,7 +120,7 @@ def look(subject: FileSubject, names: str) -> None:
     assert [list((base / folder).iterdir()) for folder in ("staged", "trash")] == [[], []]
 
 
-def test_dead_before_every_call(tmp_path: Path) -> None:
+def test_leader_dies_before_each_call(tmp_path: Path) -> None:
     trace = calls_of(tmp_path / "measured")
     assert len(trace) > 30
     for at in range(1, len(trace) + 1):
@@ -130,14 +130,14 @@ def test_dead_before_every_call(tmp_path: Path) -> None:
         outcomes = asyncio.run(work(subject, 2, LATER))
         assert [outcome.status for outcome in outcomes] == [AttemptStatus.SUCCEEDED] * 4, at
         replayed = [outcome.replayed for outcome in outcomes]
-        # One commit for the whole batch: all of it is known, or nothing.
+        # The batch has one commit, so all of it is recorded or none.
         assert replayed in ([True, True, True, False], [False] * 4), at
         look(subject, "abcd")
 
 
 @pytest.mark.scenario("S48")
-def test_frozen_before_every_call_while_another_leads(tmp_path: Path) -> None:
-    """The successor does all of its work and never waits. On waking the old one is refused, or had done it before."""
+def test_leader_freezes_before_each_call_while_another_leads(tmp_path: Path) -> None:
+    """The successor never waits. The old leader either had finished or is refused when it wakes."""
     trace = calls_of(tmp_path / "measured")
     refused, done = 0, 0
     for at in range(1, len(trace) + 1):
@@ -162,14 +162,14 @@ def test_frozen_before_every_call_while_another_leads(tmp_path: Path) -> None:
 
 
 def look_again(subject: FileSubject) -> None:
-    """As :func:`look`, after a third leader has looked for what is left over."""
+    """Like :func:`look`, after a third leader has cleaned up."""
     assert asyncio.run(work(subject, 3, LATER))[0].replayed
     look(subject, "abcd")
 
 
 @pytest.mark.endure
 @pytest.mark.parametrize("part", range(PARTS))
-def test_dead_before_every_call_and_its_successor_too(tmp_path: Path, part: int) -> None:
+def test_leader_and_successor_die_before_each_call(tmp_path: Path, part: int) -> None:
     trace = calls_of(tmp_path / "measured")
     for at in range(1 + part, len(trace) + 1, PARTS):
         for then in range(1, 2 * len(trace)):
@@ -186,7 +186,7 @@ def test_dead_before_every_call_and_its_successor_too(tmp_path: Path, part: int)
 
 
 def test_nothing_is_put_in_place_before_it_is_committed_and_synced(tmp_path: Path) -> None:
-    """What a loss of power may reorder is what was not synced: so the order of the calls is looked at."""
+    """A power loss may reorder unsynced writes, so this checks the order of the calls."""
     trace = calls_of(tmp_path / "measured")
     names = [name for name, *_ in trace]
     commits = [at for at, (name, *rest) in enumerate(trace) if name == "rename" and rest[1].endswith("/ledger/state")]
@@ -207,8 +207,8 @@ def test_nothing_is_put_in_place_before_it_is_committed_and_synced(tmp_path: Pat
     assert all("sync" in names[at + 1 : at + 2] for at in [*moved, *extended])
 
 
-async def test_two_leaders_that_enter_at_once(tmp_path: Path) -> None:
-    """Each stops before each of its calls of a claim and lets the other claim: the higher one always stands."""
+async def test_two_leaders_claim_at_once(tmp_path: Path) -> None:
+    """Each stops before each call of its claim and lets the other claim. The higher token always wins."""
     for at in range(1, 20):
         folder = tmp_path / f"{at}"
         folder.mkdir()
@@ -241,7 +241,7 @@ async def claims(subject: FileSubject, term: int) -> None:
         await resource.close()
 
 
-def test_a_second_process_under_one_token_is_turned_away(tmp_path: Path) -> None:
+def test_a_second_process_with_the_same_token_is_refused(tmp_path: Path) -> None:
     found: list[BaseException] = []
 
     def again(*_: Any) -> None:
@@ -259,7 +259,7 @@ def test_a_second_process_under_one_token_is_turned_away(tmp_path: Path) -> None
     assert subject.ledger().operations[-1].operation_id == "c"
 
 
-async def test_a_full_disk_is_no_failure_of_a_command(tmp_path: Path) -> None:
+async def test_a_full_disk_does_not_fail_a_command(tmp_path: Path) -> None:
     subject = FileSubject(tmp_path)
 
     class Full(Calls):
@@ -293,7 +293,7 @@ async def test_a_full_disk_is_no_failure_of_a_command(tmp_path: Path) -> None:
 @pytest.mark.endure
 @pytest.mark.parametrize("part", range(PARTS))
 def test_two_leaders_interleaved_at_every_pair_of_calls(tmp_path: Path, part: int) -> None:
-    """The old one stops before a call, the new one before one of its own; then the old one goes on to its end."""
+    """Each leader stops before one of its calls, and then the old one runs to completion."""
     trace = calls_of(tmp_path / "measured")
     for at in range(1 + part, len(trace) + 1, PARTS):
         for then in range(1, 2 * len(trace)):
@@ -304,7 +304,7 @@ def test_two_leaders_interleaved_at_every_pair_of_calls(tmp_path: Path, part: in
 
 
 def interleave(subject: FileSubject, at: int, then: int) -> bool:
-    """Whether the new one came to its call number ``then``."""
+    """Whether the new leader reached call number ``then``."""
     old_stopped, new_stopped, old_ended = threading.Event(), threading.Event(), threading.Event()
     came = False
 

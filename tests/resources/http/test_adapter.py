@@ -1,4 +1,4 @@
-"""What an HTTP API may answer or fail to, and what becomes of the attempt."""
+"""How an HTTP API's answer, or its absence, decides the outcome of an attempt."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ async def run(
 # -- what is sent -----------------------------------------------------------------------------------------
 
 
-async def test_what_a_request_carries(http_api: HttpApi, open_http: Open) -> None:
+async def test_a_request_carries_key_token_and_payload(http_api: HttpApi, open_http: Open) -> None:
     resource = await open_http(authorization="Bearer s3cret")
     outcome = await run(resource, name='or"der\\1')
     assert json.loads(outcome.result) == {"status": 201, "body": {"place": 1}}
@@ -84,7 +84,7 @@ async def test_what_a_request_carries(http_api: HttpApi, open_http: Open) -> Non
     assert http_api.rows("effects") == ['or"der\\1']
 
 
-async def test_values_are_encoded_into_a_path_and_lead_nowhere_else(http_api: HttpApi, open_http: Open) -> None:
+async def test_values_are_escaped_in_a_path(http_api: HttpApi, open_http: Open) -> None:
     resource = await open_http(HttpEffect("/a/{name}/b?x={name}", body="{{{name}}}"))
     await run(resource, {"name": "../ü?&#%2e", "cents": 1})
     ((path, _),) = http_api.rows("requests")
@@ -95,19 +95,19 @@ async def test_values_are_encoded_into_a_path_and_lead_nowhere_else(http_api: Ht
 
 
 @pytest.mark.parametrize("name", ["ü", "a\nb", " a", "x" * 256])
-async def test_an_id_that_no_header_can_carry(http_api: HttpApi, open_http: Open, name: str) -> None:
+async def test_an_id_that_is_invalid_in_a_header(http_api: HttpApi, open_http: Open, name: str) -> None:
     outcome = await run(await open_http(), name=name)
     assert outcome.status is FAILED
     assert "cannot be sent as a key" in outcome.error
     assert http_api.rows("requests") == []
 
 
-async def test_a_key_without_quotes_under_another_name(http_api: HttpApi, open_http: Open) -> None:
+async def test_the_key_header_can_be_renamed_and_unquoted(http_api: HttpApi, open_http: Open) -> None:
     await run(await open_http(key_quotes=False, key_header="X-Request-Id"))
     assert http_api.rows("requests")[0][1]["X-Request-Id"] == "a"
 
 
-async def test_the_authorization_is_never_said(open_http: Open, http_api: HttpApi) -> None:
+async def test_the_authorization_is_never_shown(open_http: Open, http_api: HttpApi) -> None:
     resource = await open_http(authorization="Bearer s3cret", url="http://127.0.0.1:1")
     with pytest.raises(ResourceUnavailable) as away:
         await run(resource)
@@ -140,7 +140,7 @@ async def test_the_authorization_is_never_said(open_http: Open, http_api: HttpAp
         (503, {"Retry-After": "5"}, UNKNOWN, 5),
     ],
 )
-async def test_what_a_status_means(
+async def test_the_status_decides_the_outcome(
     http_api: HttpApi, open_http: Open, status: int, headers: dict[str, str], expected: AttemptStatus, pause_s: int
 ) -> None:
     outcome = await run(await open_http(), {"do": status, "headers": headers, "cents": 1})
@@ -149,21 +149,21 @@ async def test_what_a_status_means(
     assert len(http_api.rows("requests")) == 1, "redirects are not followed, and nothing is sent twice"
 
 
-def test_a_date_may_be_asked_for() -> None:
+def test_retry_after_may_be_a_date() -> None:
     now_ns = 784111777 * SECOND  # Sun, 06 Nov 1994 08:49:37 GMT
     assert retry_after_ns({"Retry-After": "Sun, 06 Nov 1994 08:49:47 GMT"}, now_ns) == 10 * SECOND
     for value in ("Sun, 06 Nov 1994 08:49:17 GMT", "soon", "-5", ""):
         assert retry_after_ns({"Retry-After": value}, now_ns) == 0
 
 
-async def test_an_answer_that_is_too_long_is_cut_and_the_effect_is_done(http_api: HttpApi, open_http: Open) -> None:
+async def test_an_oversized_answer_is_truncated_and_the_effect_succeeds(http_api: HttpApi, open_http: Open) -> None:
     outcome = await run(await open_http(answer_bytes_max=1000), {"do": "drip", "cents": 1})
     assert outcome.status is SUCCEEDED
     assert json.loads(outcome.result) == {"status": 200, "body": None, "cut": True}
     assert http_api.rows("effects") == ["a"]
 
 
-async def test_one_that_is_under_way_is_no_failure(http_api: HttpApi, open_http: Open) -> None:
+async def test_a_request_in_progress_is_not_a_failure(http_api: HttpApi, open_http: Open) -> None:
     first, second = await open_http(), await open_http()
     order = {"do": "hold", "cents": 1}
     under_way = asyncio.create_task(run(first, order))
@@ -182,11 +182,11 @@ async def test_one_that_is_under_way_is_no_failure(http_api: HttpApi, open_http:
     assert http_api.rows("effects") == ["a"]
 
 
-# -- an error that is kept ------------------------------------------------------------------------------------
+# -- errors that the API stores under the key --
 
 
 @pytest.mark.parametrize("do", ["stored-500", "lost-500"])
-async def test_an_error_that_the_api_keeps_ends_in_doubt(http_api: HttpApi, open_http: Open, do: str) -> None:
+async def test_a_stored_error_ends_in_doubt(http_api: HttpApi, open_http: Open, do: str) -> None:
     resource = await open_http()
     first = await run(resource, {"do": do, "cents": 1})
     again = await run(resource, {"do": do, "cents": 1}, age_ns=SECOND)
@@ -195,21 +195,21 @@ async def test_an_error_that_the_api_keeps_ends_in_doubt(http_api: HttpApi, open
 
 
 @pytest.mark.parametrize(("do", "expected"), [("stored-500", FAILED), ("lost-500", SUCCEEDED)])
-async def test_an_api_that_can_be_asked_settles_it(
+async def test_a_query_settles_a_stored_error(
     http_api: HttpApi, open_http: Open, do: str, expected: AttemptStatus
 ) -> None:
     resource = await open_http(ASKING)
     await run(resource, {"do": do, "cents": 1})
     again = await run(resource, {"do": do, "cents": 1}, age_ns=SECOND)
-    # Either is what became of the first attempt, and so of the operation.
+    # Either way, the first attempt's outcome is the operation's.
     assert (again.status, again.replayed) == (expected, True)
 
 
-async def test_equal_errors_in_a_row_are_one_that_is_kept(open_http: Open) -> None:
+async def test_repeated_equal_errors_count_as_stored(open_http: Open) -> None:
     resource = await open_http(stored_errors=3)
     found = [(await run(resource, {"do": 500, "cents": 1})).status for _ in range(3)]
     assert found == [UNKNOWN, UNKNOWN, DOUBT]
-    # What a gateway says for a server that is away is not kept anywhere.
+    # A gateway's error for an unreachable server is not stored.
     assert {(await run(resource, {"do": 503, "cents": 1}, "b")).status for _ in range(6)} == {UNKNOWN}
 
 
@@ -217,15 +217,15 @@ async def test_equal_errors_in_a_row_are_one_that_is_kept(open_http: Open) -> No
 
 
 @pytest.mark.scenario("S53")
-async def test_a_server_that_is_away_was_not_attempted(open_http: Open) -> None:
-    """It is the endpoint that is away: nothing more is started there before it was claimed again (S53)."""
+async def test_an_unreachable_server_means_not_attempted(open_http: Open) -> None:
+    """The endpoint is down, so nothing more is sent until it has been claimed again."""
     with pytest.raises(ResourceUnavailable, match="cannot be reached") as away:
         await run(await open_http(url="http://127.0.0.1:1"))
     assert away.value.outcome is Outcome.RETRY
 
 
 @pytest.mark.parametrize("do", ["die-before", "die-after"])
-async def test_a_server_that_is_killed_under_a_request(http_api: HttpApi, open_http: Open, do: str) -> None:
+async def test_the_server_is_killed_during_a_request(http_api: HttpApi, open_http: Open, do: str) -> None:
     resource = await open_http()
     lost = await run(resource, {"do": do, "cents": 1})
     assert lost.status is UNKNOWN
@@ -243,7 +243,7 @@ async def test_a_server_that_is_killed_under_a_request(http_api: HttpApi, open_h
 
 
 @pytest.mark.parametrize("delivered", [True, False])
-async def test_a_way_that_is_cut_under_a_request(http_api: HttpApi, open_http: Open, delivered: bool) -> None:
+async def test_the_connection_is_cut_during_a_request(http_api: HttpApi, open_http: Open, delivered: bool) -> None:
     async with way_to(http_api.port) as way:
         resource = await open_http(url=f"http://127.0.0.1:{way.port}")
         way.cut_at(b"POST", delivered=delivered)
@@ -255,7 +255,7 @@ async def test_a_way_that_is_cut_under_a_request(http_api: HttpApi, open_http: O
         await resource.close()
 
 
-async def test_a_frozen_server_is_given_up_and_its_late_effect_recognised(http_api: HttpApi, open_http: Open) -> None:
+async def test_a_frozen_server_times_out_and_its_late_effect_is_recognised(http_api: HttpApi, open_http: Open) -> None:
     resource = await open_http(answer_ns=SECOND // 5)
     await run(resource, name="first")  # So that there is a connection, and the request goes out.
     assert http_api.process is not None
@@ -289,7 +289,7 @@ async def test_past_the_horizon_nothing_is_sent_again(http_api: HttpApi, open_ht
     assert http_api.rows("effects") == ["a", "a"], "inside the horizon it is the API that has to recognise it"
 
 
-async def test_past_the_horizon_an_api_that_can_be_asked_is_asked(http_api: HttpApi, open_http: Open) -> None:
+async def test_past_the_horizon_the_query_is_used(http_api: HttpApi, open_http: Open) -> None:
     resource = await open_http(ASKING)
     await run(resource)
     http_api.forget()
@@ -312,7 +312,7 @@ async def test_past_the_horizon_an_api_that_can_be_asked_is_asked(http_api: Http
         (429, {}, NOT_ATTEMPTED),
     ],
 )
-async def test_what_it_may_say(
+async def test_query_answers_are_interpreted(
     http_api: HttpApi, open_http: Open, status: int, body: Any, expected: AttemptStatus
 ) -> None:
     http_api.says(status, body)
@@ -321,7 +321,7 @@ async def test_what_it_may_say(
     assert http_api.rows("effects") == []
 
 
-async def test_a_later_leader_may_ask_about_what_was_left_in_doubt(http_api: HttpApi, open_http: Open) -> None:
+async def test_a_later_leader_may_query_an_operation_in_doubt(http_api: HttpApi, open_http: Open) -> None:
     resource = await open_http(ASKING)
     await run(resource)
     answer = await resource.query(attempt_of({}, "a"))
@@ -361,6 +361,6 @@ async def test_a_lower_token_of_this_process_is_refused_before_anything_is_sent(
         HttpEffect("/a", body="{"),
     ],
 )
-def test_an_effect_that_can_never_work(effect: HttpEffect) -> None:
+def test_an_invalid_effect_is_refused(effect: HttpEffect) -> None:
     with pytest.raises(ConfigurationError, match="effect 'credit'"):
         HttpResource("api", "http://127.0.0.1", {"credit": effect}, cluster_id="cluster")

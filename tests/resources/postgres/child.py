@@ -1,9 +1,7 @@
-"""A leader in a process of its own that stands still inside its transaction.
+"""A leader in a separate process that stops inside its transaction.
 
-    python child_postgres.py URL TERM HOLDER
-
-Says ``claimed``, then ``between`` where the effect is written and not committed, and goes on at the next line of
-input. Then it says what became of its batch, and what the resource answers when it is asked once more.
+Usage: ``python child.py URL TERM HOLDER``. It prints ``claimed``, then ``between`` once the effect is written but not
+committed, and continues at the next line of input. Then it prints the outcome of its batch and of one retry.
 """
 
 from __future__ import annotations
@@ -27,7 +25,7 @@ BOUNDS = PostgresBounds(idle_ns=500_000_000)
 class StopsBetween(PostgresResource):
     async def _record(self, *arguments: Any) -> int:
         print("between", flush=True)
-        sys.stdin.readline()  # On the loop, on purpose: nothing of this process goes on.
+        sys.stdin.readline()  # Blocks the loop on purpose, so that the whole process stops.
         return await super()._record(*arguments)
 
 

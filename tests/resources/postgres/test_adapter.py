@@ -1,4 +1,4 @@
-"""What is PostgreSQL's own: types, contention, deferred constraints, tables that come later, lanes that forget."""
+"""Behaviour specific to PostgreSQL: types, contention, deferred constraints, missing tables and ordered lanes."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ async def run(server: PostgresServer, effects: dict[str, str], *attempts: Any, *
         ("text", None, None),
     ],
 )
-async def test_a_json_value_is_taken_as_the_type_that_the_sql_wants(
+async def test_a_json_value_is_converted_to_the_parameters_type(
     postgres: PostgresServer, kind: str, value: Any, result: Any
 ) -> None:
     (outcome,) = await run(postgres, {"echo": f"SELECT :v::{kind} AS v"}, attempt_of({"v": value}, effect="echo"))
@@ -108,7 +108,7 @@ async def test_parameters_name_nested_fields(postgres: PostgresServer) -> None:
     assert [json.loads(each.result) for each in outcomes] == [{"id": "ch_1"}, {"id": None}]
 
 
-async def test_what_every_statement_knows_of_its_operation(postgres: PostgresServer) -> None:
+async def test_every_statement_can_use_the_operations_parameters(postgres: PostgresServer) -> None:
     sql = "SELECT :operation_id::text AS id, :lane::text AS lane, :log_index::bigint AS at, :payload::jsonb AS body"
     (outcome,) = await run(postgres, {"look": sql}, attempt_of({"x": 1}, "op", 7, lane="k", effect="look"))
     assert json.loads(outcome.result) == {"id": "op", "lane": "k", "at": 7, "body": {"x": 1}}
@@ -160,7 +160,7 @@ RAISE = """CREATE OR REPLACE FUNCTION fail(code text) RETURNS int LANGUAGE plpgs
         ("08001", RETRY),
     ],
 )
-async def test_each_class_of_error_is_judged_by_its_code(
+async def test_errors_are_classified_by_their_code(
     postgres: PostgresServer, code: str, status: AttemptStatus
 ) -> None:
     outcomes = await run(
@@ -175,18 +175,18 @@ async def test_each_class_of_error_is_judged_by_its_code(
 
 
 @pytest.mark.parametrize("code", ["53100", "57P01", "58030", "25006"])
-async def test_what_is_about_the_server_is_about_no_attempt(postgres: PostgresServer, code: str) -> None:
+async def test_a_server_error_is_not_blamed_on_an_attempt(postgres: PostgresServer, code: str) -> None:
     with pytest.raises(ResourceUnavailable, match=code):
         await run(
             postgres, {"fail": "SELECT fail(:code)"}, attempt_of({"code": code}, "bad", effect="fail"), schema=RAISE
         )
 
 
-def test_an_error_without_a_code_is_about_the_server() -> None:
+def test_an_error_without_a_code_is_a_server_error() -> None:
     assert cause_of(ConnectionResetError()) is Cause.SERVER
 
 
-async def test_an_effect_that_meets_another_writer_is_tried_again_and_holds_nobody_up(
+async def test_an_effect_that_conflicts_is_retried_and_blocks_no_other(
     postgres: PostgresServer,
 ) -> None:
     subject = PostgresSubject(postgres)
@@ -262,7 +262,7 @@ async def test_an_effect_waits_for_its_table(postgres: PostgresServer) -> None:
         ("WITH x AS (DELETE FROM fencepost.fence RETURNING 1) SELECT 1", "the schema of the fence"),
     ],
 )
-async def test_sql_that_can_never_work_is_refused_when_it_is_opened(
+async def test_invalid_sql_is_refused_at_open(
     postgres: PostgresServer, sql: str, says: str | None
 ) -> None:
     if says is None:
@@ -272,7 +272,7 @@ async def test_sql_that_can_never_work_is_refused_when_it_is_opened(
         await run(postgres, {"bad": sql})
 
 
-async def test_a_schema_that_fails_names_itself(postgres: PostgresServer) -> None:
+async def test_a_failing_schema_is_named(postgres: PostgresServer) -> None:
     with pytest.raises(ConfigurationError, match="its schema fails"):
         await run(
             postgres, {"credit": "SELECT 1 AS one"}, schema="CREATE TABLE entries (x int); CREATE TABLE entries ()"
@@ -307,7 +307,7 @@ async def test_a_lane_keeps_its_latest_results_and_no_more(postgres: PostgresSer
     await resource.execute(token(1), "n1", [attempt("free1", 1), attempt("free2", 2), attempt("j", 3, lane="j")])
     kept = [each.operation_id for each in subject.ledger().operations]
     assert kept == ["k18", "k19", "k20", "free1", "free2", "j"]
-    # Within what is kept: the first result. Between two of it: it was passed over. Before it: nobody can say.
+    # A kept operation returns its first result, one between two kept ones was skipped, and an older one is unknown.
     (again,) = await resource.execute(token(2), "n2", [lane[17]])
     assert (again.replayed, again.result) == (True, results[17][0].result)
     (between,) = await resource.execute(token(2), "n2", [attempt("never", 185, lane="k")])

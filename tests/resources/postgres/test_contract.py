@@ -1,4 +1,4 @@
-"""The conformance suite on a real PostgreSQL server, in both designs."""
+"""The contract tests on a real PostgreSQL server, with both kinds of deduplication."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class TestTable(FencedContract):
 
     @pytest.mark.parametrize("seed", range(2))
     async def test_random_leaders(self, subject: PostgresSubject, nodes: Nodes, seed: int) -> None:  # type: ignore[override]
-        """Two of the seeds; the other design lives all of them."""
+        """Only two seeds, since the other kind of deduplication runs them all."""
         await super().test_random_leaders(subject, nodes, seed)
 
 

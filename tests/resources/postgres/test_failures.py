@@ -1,4 +1,4 @@
-"""PostgreSQL at its worst: frozen holders, cut connections, servers that restart, freeze, or forget."""
+"""PostgreSQL failures: frozen holders, cut connections, and servers that restart, freeze or lose data."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ CHILD = Path(__file__).with_name("child.py")
 
 @pytest.fixture(scope="module")
 def own_server() -> Iterator[PostgresServer]:
-    """One that tests may stop and start with other settings."""
+    """A server that tests may restart with other settings."""
     with running(PostgresServer) as server:
         yield server
 
@@ -97,10 +97,10 @@ def world(server: PostgresServer) -> list[str]:
     return [row["operation"] for row in server.query("SELECT operation FROM entries ORDER BY place")]
 
 
-async def test_a_holder_frozen_inside_its_transaction_is_in_the_way_no_longer_than_its_bound(
+async def test_a_holder_frozen_in_its_transaction_blocks_only_until_its_idle_timeout(
     postgres: PostgresServer, frozen: Frozen
 ) -> None:
-    """S47, with a real SIGSTOP: the server ends the session that stands still, and its row lock with it."""
+    """With a real SIGSTOP: the server ends the idle session, which releases its row lock."""
     frozen.freeze()
     successor = PostgresResource(
         "ledger", postgres.url, {"run": PostgresEffect(SQL)}, cluster_id="cluster", schema=SCHEMA
@@ -108,7 +108,7 @@ async def test_a_holder_frozen_inside_its_transaction_is_in_the_way_no_longer_th
     await successor.open()
     began = time.monotonic()
     assert await successor.claim(token(2), "n2") == Fence(token(1), "n1")
-    # The holder's idle bound is 0.5 s, and the successor's own wait for a lock 4 s.
+    # The holder's idle timeout is 0.5 s, and the successor's lock timeout is 4 s.
     assert time.monotonic() - began < 3.5
     assert world(postgres) == []
     frozen.wake()
@@ -144,8 +144,8 @@ async def test_a_leader_that_stalls_after_preparing_a_statement_is_disconnected(
             await each.close()
 
 
-async def test_a_wait_for_the_fence_is_bounded_and_says_so(postgres: PostgresServer) -> None:
-    """Somebody else's session, without our bounds, holds the row for as long as it likes."""
+async def test_a_wait_for_the_fence_times_out_and_is_reported(postgres: PostgresServer) -> None:
+    """Another program's session has none of our timeouts, and may hold the row indefinitely."""
     subject = PostgresSubject(postgres)
     resource = subject.node(bounds=PostgresBounds(lock_ns=200 * MS, idle_ns=100 * MS))
     await resource.open()
@@ -163,10 +163,10 @@ async def test_a_wait_for_the_fence_is_bounded_and_says_so(postgres: PostgresSer
 
 
 @pytest.mark.parametrize("delivered", [True, False])
-async def test_a_connection_lost_at_commit_is_unknown_and_the_repeat_decides(
+async def test_a_connection_lost_at_commit_is_unknown_until_the_retry(
     postgres: PostgresServer, delivered: bool
 ) -> None:
-    """S50: nobody can say whether COMMIT arrived but the ledger itself."""
+    """Only the ledger can tell whether COMMIT arrived."""
     subject = PostgresSubject(postgres)
     async with way_to(postgres.port) as way:
         url = postgres.url.replace(str(postgres.port), str(way.port))
@@ -183,8 +183,8 @@ async def test_a_connection_lost_at_commit_is_unknown_and_the_repeat_decides(
         await resource.close()
 
 
-async def test_the_server_asks_after_a_machine_that_says_nothing(postgres: PostgresServer) -> None:
-    """In the middle of a request no bound of a statement or a transaction ends the wait for its rest."""
+async def test_the_server_sends_keepalives_to_a_silent_client(postgres: PostgresServer) -> None:
+    """No statement or transaction timeout applies while the server waits for the rest of a request."""
     resource = PostgresSubject(postgres).node(bounds=PostgresBounds(idle_ns=5_000 * MS))
     await resource.open()
     async with resource._connection.transaction() as connection:
@@ -207,7 +207,7 @@ async def test_a_connection_lost_before_commit_is_certainly_not_applied(postgres
         await resource.close()
 
 
-async def test_a_frozen_server_is_given_up_and_used_again_when_it_wakes(postgres: PostgresServer) -> None:
+async def test_a_frozen_server_times_out_and_is_used_again_when_it_wakes(postgres: PostgresServer) -> None:
     subject = PostgresSubject(postgres)
     resource = subject.node(bounds=PostgresBounds(statement_ns=200 * MS, connect_ns=500 * MS))
     await resource.open()
@@ -229,7 +229,7 @@ async def test_a_frozen_server_is_given_up_and_used_again_when_it_wakes(postgres
     "number",
     [pytest.param(signal.SIGINT, id="fast", marks=pytest.mark.endure), pytest.param(signal.SIGQUIT, id="crash")],
 )
-async def test_restarts_under_load_heal(restartable: PostgresServer, number: signal.Signals) -> None:
+async def test_it_recovers_from_restarts_under_load(restartable: PostgresServer, number: signal.Signals) -> None:
     subject = PostgresSubject(restartable)
     resource = subject.node(bounds=PostgresBounds(connect_ns=1000 * MS))
     await resource.open()
@@ -264,7 +264,7 @@ async def test_restarts_under_load_heal(restartable: PostgresServer, number: sig
     assert check_ledger(subject.ledger()) == []
 
 
-async def test_a_database_put_back_to_an_earlier_state_is_claimed_before_use(postgres: PostgresServer) -> None:
+async def test_a_restored_database_must_be_claimed_before_use(postgres: PostgresServer) -> None:
     subject = PostgresSubject(postgres)
     resource = subject.node()
     await resource.open()
@@ -283,14 +283,14 @@ async def test_a_database_put_back_to_an_earlier_state_is_claimed_before_use(pos
     await resource.close()
 
 
-async def test_it_promises_no_more_than_the_server_keeps(restartable: PostgresServer) -> None:
+async def test_the_guarantee_follows_the_servers_durability(restartable: PostgresServer) -> None:
     restartable.restart(fsync="off")
     resource = PostgresSubject(restartable).node()
     await resource.open()
     assert resource.guarantee is Guarantee.KEYED
     assert resource.guarantee_reason == "the server runs with fsync off: a machine crash may lose committed writes"
     restartable.restart()
-    # It is asked again at every new connection.
+    # This is checked again on every new connection.
     with pytest.raises(ResourceUnavailable):
         await resource.fence()
     await resource.open()
@@ -298,7 +298,7 @@ async def test_it_promises_no_more_than_the_server_keeps(restartable: PostgresSe
     await resource.close()
 
 
-async def test_a_standby_takes_no_claim(restartable: PostgresServer) -> None:
+async def test_a_standby_cannot_be_claimed(restartable: PostgresServer) -> None:
     with restartable.as_standby():
         resource = PostgresSubject(restartable).node()
         with pytest.raises(ResourceUnavailable, match="is a standby"):
@@ -306,8 +306,8 @@ async def test_a_standby_takes_no_claim(restartable: PostgresServer) -> None:
         await resource.close()
 
 
-async def test_commits_are_durable_whatever_the_role_says(postgres: PostgresServer) -> None:
-    """And the transaction sees what the lock's last holder committed, whatever isolation is the default."""
+async def test_commits_are_durable_despite_the_roles_settings(postgres: PostgresServer) -> None:
+    """The transaction also sees the previous lock holder's commit, whatever the default isolation level."""
     postgres.query(
         "ALTER ROLE owner SET synchronous_commit = off; ALTER ROLE owner SET default_transaction_isolation = "
         "'serializable'; ALTER ROLE owner SET default_transaction_read_only = on;"
@@ -347,7 +347,7 @@ async def test_a_cancelled_call_leaves_nothing_behind(postgres: PostgresServer) 
 
 
 async def test_opening_leaves_no_transaction_and_no_lock(postgres: PostgresServer) -> None:
-    """What is only prepared must not keep an operator from altering his tables."""
+    """Prepared statements must not keep an operator from altering tables."""
     resource = PostgresSubject(postgres).node()
     await resource.open()
     (row,) = postgres.query("SELECT pid, state, xact_start FROM pg_stat_activity WHERE application_name LIKE 'fence%'")
@@ -356,8 +356,8 @@ async def test_opening_leaves_no_transaction_and_no_lock(postgres: PostgresServe
     await resource.close()
 
 
-async def test_a_library_that_has_lost_its_own_thread_is_a_lost_connection(postgres: PostgresServer) -> None:
-    """When the server hangs up between two steps of one request, asyncpg raises what is no error of PostgreSQL."""
+async def test_an_internal_asyncpg_error_is_a_lost_connection(postgres: PostgresServer) -> None:
+    """If the server disconnects between two steps of a request, asyncpg raises an error that is not PostgreSQL's."""
 
     class Lost:
         def is_closed(self) -> bool:

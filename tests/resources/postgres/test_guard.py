@@ -1,4 +1,4 @@
-"""Writes to a guarded PostgreSQL database beside fencepost: seen, counted, refused (requirements 103, 110, 112)."""
+"""Other programs' writes to a guarded PostgreSQL database are counted or refused."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ class Ledger:
         return await self.resource.set_mode(token(term), f"n{term}", mode, quiet_ns)
 
     def beside(self, sql: str) -> list[Any]:
-        """Another program, one that knows nothing of fencepost."""
+        """Write as another program that is unaware of fencepost."""
         return self.server.query(sql)
 
     def refused(self, sql: str) -> str:
@@ -110,7 +110,7 @@ both_designs = pytest.mark.parametrize(
 
 
 @endure
-async def test_off_nobody_looks(ledger: Ledger) -> None:
+async def test_mode_off_counts_nothing(ledger: Ledger) -> None:
     assert isinstance(ledger.resource, ModalResource)
     assert (await ledger.resource.mode()).mode is FenceMode.OFF
     ledger.beside("INSERT INTO entries VALUES ('x', 1)")
@@ -121,13 +121,13 @@ async def test_off_nobody_looks(ledger: Ledger) -> None:
 
 @pytest.mark.requirement(103)
 @both_designs
-async def test_observing_applies_and_counts_what_shows_no_token_statement_by_statement(ledger: Ledger) -> None:
+async def test_observe_applies_and_counts_each_statement_without_a_token(ledger: Ledger) -> None:
     report = await ledger.to(FenceMode.OBSERVE)
     assert (report.mode, report.guarded, report.unguarded) == (FenceMode.OBSERVE, [ENTRIES], [])
     for _ in range(3):
         assert await ledger.credit() is AttemptStatus.SUCCEEDED
     report = await ledger.resource.mode()
-    # What the application's own trigger writes to is known once it has.
+    # A table that the application's trigger writes to is discovered at its first write.
     assert (report.guarded, report.unguarded, report.unfenced) == ([TOTALS, ENTRIES], [], 0)
     ledger.beside("INSERT INTO notes VALUES ('not ours')")
     assert (await ledger.resource.mode()).unfenced == 0
@@ -144,7 +144,7 @@ async def test_observing_applies_and_counts_what_shows_no_token_statement_by_sta
     assert [tuple(row) for row in ledger.beside("SELECT cents FROM \"Totals\" WHERE account = 'a'")] == [(4,)]
 
 
-async def test_what_is_rolled_back_counts_nothing_and_nobody_waits_for_anybody(ledger: Ledger) -> None:
+async def test_a_rolled_back_write_is_not_counted_and_counting_blocks_no_writer(ledger: Ledger) -> None:
     ledger.beside("DROP TRIGGER add_up ON entries")
     await ledger.to(FenceMode.OBSERVE)
     others = [await ledger.program(name=f"job {n}") for n in "ab"]
@@ -164,7 +164,7 @@ async def test_what_is_rolled_back_counts_nothing_and_nobody_waits_for_anybody(l
 
 @pytest.mark.requirement(113)
 @both_designs
-async def test_enforcing_refuses_what_shows_no_token_and_nothing_else(ledger: Ledger) -> None:
+async def test_enforce_refuses_only_writes_without_a_token(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
     await ledger.credit()
     assert (await ledger.to(FenceMode.ENFORCE)).guarded == [TOTALS, ENTRIES]
@@ -182,14 +182,14 @@ async def test_enforcing_refuses_what_shows_no_token_and_nothing_else(ledger: Le
         assert "shows no token, and resource ledger enforces its fence" in told
     ledger.beside("INSERT INTO notes VALUES ('not ours')")
     assert [tuple(row) for row in ledger.beside('SELECT * FROM "Totals"')] == [("a", 7)]
-    # And a stale leader is what it always was.
+    # A stale leader is still refused as stale.
     await ledger.resource.claim(token(2), "n2")
     with pytest.raises(StaleLeader):
         await ledger.credit(term=1)
 
 
 @endure
-async def test_whoever_writes_needs_no_right_to_what_the_guards_use(ledger: Ledger) -> None:
+async def test_a_writer_needs_no_privileges_on_the_guards_tables(ledger: Ledger) -> None:
     ledger.beside(
         "DROP ROLE IF EXISTS job; CREATE ROLE job LOGIN; GRANT USAGE ON SCHEMA public TO job;"
         'GRANT ALL ON entries, "Totals" TO job;'
@@ -197,7 +197,7 @@ async def test_whoever_writes_needs_no_right_to_what_the_guards_use(ledger: Ledg
     try:
         await ledger.to(FenceMode.OBSERVE)
         job = await ledger.program("job")
-        # Whatever it puts before the catalog is not what the guard calls.
+        # The writer's search_path cannot replace the functions that the guard calls.
         await job.execute("CREATE TEMP TABLE unfenced (x int); SET search_path = pg_temp, public")
         await job.execute("INSERT INTO public.entries VALUES ('x', 1)")
         assert (await ledger.resource.mode()).unfenced == 1
@@ -212,7 +212,7 @@ async def test_whoever_writes_needs_no_right_to_what_the_guards_use(ledger: Ledg
         ledger.beside("DROP OWNED BY job; DROP ROLE job;")
 
 
-# -- programs that show a token ----------------------------------------------------------------------------
+# -- programs that present a token --
 
 
 async def shown(ledger: Ledger, term: int, *, cluster: str = "cluster", then: str = "COMMIT") -> None:
@@ -224,7 +224,7 @@ async def shown(ledger: Ledger, term: int, *, cluster: str = "cluster", then: st
 
 
 @pytest.mark.requirement(111)
-async def test_another_program_may_show_the_token_that_it_was_given(ledger: Ledger) -> None:
+async def test_another_program_may_present_a_token(ledger: Ledger) -> None:
     ledger.beside("DROP TRIGGER add_up ON entries")
     await ledger.to(FenceMode.OBSERVE)
     await shown(ledger, 1)
@@ -234,7 +234,7 @@ async def test_another_program_may_show_the_token_that_it_was_given(ledger: Ledg
         await shown(ledger, term, cluster=cluster)
     report = await ledger.resource.mode()
     assert (report.unfenced, report.would_reject, report.last_unfenced_ns) == (0, 3, 0)
-    # What was shown ends with its transaction.
+    # A presented token lasts only for its transaction.
     await shown(ledger, 2, then="COMMIT; INSERT INTO entries VALUES ('late', 1)")
     report = await ledger.resource.mode()
     assert (report.unfenced, report.would_reject) == (1, 4)
@@ -246,7 +246,7 @@ async def test_another_program_may_show_the_token_that_it_was_given(ledger: Ledg
 
 
 @endure
-async def test_a_token_shown_too_low_before_the_step_is_refused_after_it(ledger: Ledger) -> None:
+async def test_a_low_token_presented_before_enforce_is_refused_after_it(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
     other = await ledger.program()
     await other.execute("BEGIN; SELECT fencepost.show_token('ledger', 'cluster', 1, 0)")
@@ -257,7 +257,7 @@ async def test_a_token_shown_too_low_before_the_step_is_refused_after_it(ledger:
 
 
 @endure
-async def test_nobody_passes_the_fence_while_a_shown_token_is_written_with(ledger: Ledger) -> None:
+async def test_a_claim_waits_for_a_transaction_that_presented_a_token(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
     newer = ledger.node(bounds=PostgresBounds(lock_ns=100 * MS))
     await newer.open()
@@ -271,11 +271,11 @@ async def test_nobody_passes_the_fence_while_a_shown_token_is_written_with(ledge
     assert (bound, await other.fetchval("SHOW idle_in_transaction_session_timeout")) == ("2s", "0")
 
 
-# -- steps -----------------------------------------------------------------------------------------------
+# -- changing the mode --
 
 
 @pytest.mark.requirement(110)
-async def test_one_step_at_a_time_and_none_back(ledger: Ledger) -> None:
+async def test_the_mode_advances_one_step_at_a_time_and_never_back(ledger: Ledger) -> None:
     with pytest.raises(ModeRefused, match="not been observed yet"):
         await ledger.to(FenceMode.ENFORCE)
     assert ledger.beside("SELECT tgname FROM pg_trigger WHERE tgname LIKE 'fencepost%'") == []
@@ -303,7 +303,7 @@ async def test_one_step_at_a_time_and_none_back(ledger: Ledger) -> None:
 
 
 @endure
-async def test_only_who_holds_the_fence_changes_the_mode(ledger: Ledger) -> None:
+async def test_only_the_fence_holder_changes_the_mode(ledger: Ledger) -> None:
     await ledger.resource.claim(token(2), "n2")
     with pytest.raises(StaleLeader):
         await ledger.to(FenceMode.OBSERVE, term=1)
@@ -314,8 +314,8 @@ async def test_only_who_holds_the_fence_changes_the_mode(ledger: Ledger) -> None
 
 @pytest.mark.requirement(112, 114)
 @pytest.mark.parametrize("isolation", [pytest.param("read committed", marks=endure), "repeatable read"])
-async def test_a_write_that_began_before_the_step_counts_against_it(ledger: Ledger, isolation: str) -> None:
-    """Between reading the counts and refusing nothing slips through, whatever snapshot the other one has."""
+async def test_a_write_that_began_before_the_mode_change_counts_against_it(ledger: Ledger, isolation: str) -> None:
+    """No write slips in between reading the counts and enforcing, whatever the writer's snapshot."""
     await ledger.to(FenceMode.OBSERVE)
     ledger.now_ns += 2 * DAY
     waiting = "SELECT 1 FROM pg_locks JOIN pg_class ON oid = relation WHERE NOT granted AND relname = 'entries'"
@@ -325,7 +325,7 @@ async def test_a_write_that_began_before_the_step_counts_against_it(ledger: Ledg
     await early.execute("INSERT INTO entries VALUES ('early', 1)")
     step = asyncio.create_task(ledger.to(FenceMode.ENFORCE, quiet_ns=DAY))
     await asyncio.to_thread(eventually, lambda: ledger.beside(waiting), within_s=10, what="the step waits")
-    ledger.now_ns = 1 << 62  # Any time but one near to the write's: the server's clock is the other one.
+    ledger.now_ns = 1 << 62  # Far from the write's time, which comes from the server's clock.
     await early.execute("COMMIT")
     assert (await step).mode is FenceMode.ENFORCE
     assert ledger.resource.mode_seen.unfenced == 1
@@ -334,7 +334,7 @@ async def test_a_write_that_began_before_the_step_counts_against_it(ledger: Ledg
 
 
 @endure
-async def test_a_write_that_is_committed_while_the_step_waits_is_a_reason_to_refuse_it(ledger: Ledger) -> None:
+async def test_a_write_committed_while_the_mode_change_waits_prevents_it(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
     ledger.now_ns += 2 * DAY
     waiting = "SELECT 1 FROM pg_locks JOIN pg_class ON oid = relation WHERE NOT granted AND relname = 'entries'"
@@ -353,7 +353,7 @@ async def test_a_write_that_is_committed_while_the_step_waits_is_a_reason_to_ref
 # -- tables ----------------------------------------------------------------------------------------------
 
 
-async def test_a_table_that_was_made_anew_has_its_guard_back_at_the_next_claim(ledger: Ledger) -> None:
+async def test_a_recreated_table_is_guarded_again_at_the_next_claim(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
     await ledger.credit()
     ledger.beside('DROP TABLE entries, "Totals"; CREATE TABLE entries (account text, cents bigint);')
@@ -361,7 +361,7 @@ async def test_a_table_that_was_made_anew_has_its_guard_back_at_the_next_claim(l
     ledger.beside("INSERT INTO entries VALUES ('x', 1)")
     report = await ledger.resource.mode()
     assert (report.unfenced, report.guarded, report.unguarded) == (0, [], [TOTALS, ENTRIES])
-    # One that a trigger wrote to is remembered by those who come later, too.
+    # Later leaders also remember a table that a trigger wrote to.
     newer = ledger.node(schema="")
     await newer.open()
     await newer.claim(token(2), "n2")
@@ -384,12 +384,12 @@ async def test_a_claim_does_not_wait_long_for_a_guard(ledger: Ledger) -> None:
     assert newer.mode_seen.unguarded == [ENTRIES]
     assert ["lock timeout" in log["reason"] for log in logs if log["event"] == "table_not_guarded"] == [True]
     await other.execute("COMMIT")
-    # Asked for again, the same mode is no step, and puts it back.
+    # Requesting the same mode again reinstalls the guard.
     assert (await ledger.to(FenceMode.OBSERVE, term=2)).unguarded == []
 
 
 @endure
-async def test_every_part_of_a_table_is_guarded(ledger: Ledger) -> None:
+async def test_every_partition_of_a_table_is_guarded(ledger: Ledger) -> None:
     ledger.beside(
         "DROP TABLE entries; CREATE TABLE entries (account text, cents bigint) PARTITION BY LIST (account);"
         "CREATE TABLE part_a PARTITION OF entries FOR VALUES IN ('a');"
@@ -404,7 +404,7 @@ async def test_every_part_of_a_table_is_guarded(ledger: Ledger) -> None:
 
 
 @endure
-async def test_what_cannot_be_guarded_is_named(ledger: Ledger) -> None:
+async def test_a_table_that_cannot_be_guarded_is_named(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
     ledger.beside("ALTER TABLE entries DISABLE TRIGGER USER")
     report = await ledger.resource.mode()
@@ -412,8 +412,8 @@ async def test_what_cannot_be_guarded_is_named(ledger: Ledger) -> None:
 
 
 @endure
-async def test_a_batch_that_is_undone_undoes_its_guards_and_the_next_one_makes_them(ledger: Ledger) -> None:
-    """A deferred constraint is what refuses a commit; the guard of a table that a trigger wrote to goes with it."""
+async def test_guards_rolled_back_with_a_batch_are_installed_by_the_next(ledger: Ledger) -> None:
+    """A deferred constraint fails the commit, which also undoes the guard on the table that a trigger wrote to."""
     ledger.beside(
         "CREATE TABLE accounts (id text PRIMARY KEY); INSERT INTO accounts VALUES ('a');"
         'ALTER TABLE "Totals" ADD FOREIGN KEY (account) REFERENCES accounts DEFERRABLE INITIALLY DEFERRED;'
@@ -431,7 +431,7 @@ async def test_a_batch_that_is_undone_undoes_its_guards_and_the_next_one_makes_t
 
 @endure
 async def test_two_resources_of_one_database_may_write_to_the_same_table(ledger: Ledger) -> None:
-    """One that nobody observes, and that knows nothing of the other's mode, has passed a fence all the same."""
+    """A resource in mode off has passed its own fence, although it is unaware of the other's mode."""
     second = ledger.node("second")
     await second.open()
     await second.claim(token(1), "n1")
@@ -440,7 +440,7 @@ async def test_two_resources_of_one_database_may_write_to_the_same_table(ledger:
     assert await ledger.credit(resource=second) is AttemptStatus.SUCCEEDED
     first = ledger.node("third")
     await first.open()
-    # The first time of all: no row of the fence is there to be locked.
+    # The very first time, there is no fence row to lock.
     assert await ledger.credit(resource=first) is AttemptStatus.SUCCEEDED
     assert second.mode_seen.mode is FenceMode.OFF
 
@@ -460,7 +460,7 @@ async def test_a_resource_with_a_long_name_has_guards_of_its_own(ledger: Ledger)
 
 
 @endure
-async def test_counts_are_added_up_and_none_is_lost_or_told_apart_for_ever(
+async def test_counts_are_merged_without_loss(
     ledger: Ledger, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(postgres_guard, "FOLD_AT", 10)
@@ -486,7 +486,7 @@ async def test_counts_are_added_up_and_none_is_lost_or_told_apart_for_ever(
 # -- formats ---------------------------------------------------------------------------------------------
 
 
-async def test_tables_of_an_earlier_version_get_what_is_new_with_the_first_step(postgres: PostgresServer) -> None:
+async def test_an_older_ledger_is_upgraded_by_the_first_mode_change(postgres: PostgresServer) -> None:
     postgres.query(f"{FIRST_SCHEMA}; {WRITE_FORMAT};")
     ledger = Ledger(postgres, Dedupe.TABLE)
     await ledger.resource.open()
@@ -500,7 +500,7 @@ async def test_tables_of_an_earlier_version_get_what_is_new_with_the_first_step(
 
 
 @endure
-async def test_a_role_that_may_not_is_told_what_it_lacks(postgres: PostgresServer) -> None:
+async def test_a_role_is_told_which_privilege_it_lacks(postgres: PostgresServer) -> None:
     postgres.query(
         f"{FIRST_SCHEMA}; {WRITE_FORMAT}; CREATE ROLE small LOGIN; GRANT USAGE ON SCHEMA fencepost, public TO small;"
         "GRANT ALL ON ALL TABLES IN SCHEMA fencepost TO small; CREATE TABLE entries (account text, cents bigint);"
@@ -521,7 +521,7 @@ async def test_a_role_that_may_not_is_told_what_it_lacks(postgres: PostgresServe
 
 
 @endure
-async def test_a_schema_that_puts_rows_in_is_told_what_it_does(ledger: Ledger) -> None:
+async def test_a_schema_that_inserts_rows_gets_an_explanation(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
     await ledger.to(FenceMode.ENFORCE)
     seeding = ledger.node(schema="INSERT INTO entries VALUES ('a', 0)")
@@ -530,7 +530,7 @@ async def test_a_schema_that_puts_rows_in_is_told_what_it_does(ledger: Ledger) -
 
 
 @endure
-async def test_an_older_version_does_not_open_what_it_would_be_refused_in(
+async def test_an_older_version_cannot_open_a_guarded_ledger(
     ledger: Ledger, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await ledger.to(FenceMode.OBSERVE)

@@ -1,4 +1,4 @@
-"""What a batch reads of a ledger that has grown, and that the server has not counted yet."""
+"""How many rows a batch reads from a ledger that has grown since the server last analyzed it."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ ROWS = 20_000
 BATCHES = 12
 BATCH = 64
 LANE_RESULTS = 32
-"""So that lanes are made to forget, with every batch."""
+"""Small, so that every batch prunes its lanes."""
 
 GROW = (
-    # Nobody analyzes it behind the test's back, as nobody does in the first minute of a busy ledger.
+    # Disable automatic ANALYZE, as in the first minute of a busy ledger.
     "ALTER TABLE fencepost.operations SET (autovacuum_enabled = off)",
     "ALTER TABLE fencepost.lanes SET (autovacuum_enabled = off)",
     f"""INSERT INTO fencepost.operations (resource, operation_id, digest, effect, lane, log_index, incarnation, term,
@@ -42,7 +42,7 @@ READ = """SELECT (SELECT coalesce(sum(seq_tup_read), 0) FROM pg_stat_user_tables
 
 
 async def rows_read(server: PostgresServer, dedupe: Dedupe, lanes: int, number: int = 2) -> int:
-    """Of the tables of the fence, by ``BATCHES`` batches behind a ledger that grew after as many."""
+    """The ledger rows that ``BATCHES`` batches read after the ledger has grown."""
     subject = PostgresSubject(server, dedupe)
     counted: list[int] = []
     for half in range(2):
@@ -62,7 +62,7 @@ async def rows_read(server: PostgresServer, dedupe: Dedupe, lanes: int, number: 
                 # The statements are planned, and their plans kept, when the ledger is still small.
                 for sql in GROW:
                     server.query(sql)
-        await resource.close()  # A session that ends has told the server what it has read.
+        await resource.close()  # A session reports its statistics when it ends.
         written = 1 + (half + 1) * BATCHES * BATCH + half * ROWS
 
         def told(written: int = written) -> Any:
@@ -74,14 +74,14 @@ async def rows_read(server: PostgresServer, dedupe: Dedupe, lanes: int, number: 
 
 
 BOUND = ROWS
-"""One reading of the whole ledger. Its own come to half of that where lanes forget, and else to a hundred."""
+"""The cost of one full scan. The batches need half of that with ordered lanes, and about a hundred rows without."""
 
 FREE, LANE_EACH, FEW_LANES = 0, BATCH, 4
 WAYS = [(dedupe, lanes) for dedupe in Dedupe for lanes in (FREE, LANE_EACH, FEW_LANES)]
 
 
 @pytest.mark.parametrize(("dedupe", "lanes"), WAYS)
-async def test_a_batch_reads_what_is_its_own_of_a_ledger_that_nobody_has_counted(
+async def test_a_batch_does_not_scan_an_unanalyzed_ledger(
     postgres: PostgresServer, dedupe: Dedupe, lanes: int
 ) -> None:
     assert await rows_read(postgres, dedupe, lanes) < BOUND
@@ -107,7 +107,7 @@ async def test_first_attempts_skip_the_lookup_and_scan_nothing_either(postgres: 
         ("FORGET_LANES", "cut AS MATERIALIZED", "cut AS", (Dedupe.ORDERED_LANE, FEW_LANES)),
     ],
 )
-async def test_the_count_tells_a_plan_that_reads_the_whole_ledger(
+async def test_the_row_count_detects_a_full_scan(
     postgres: PostgresServer,
     monkeypatch: pytest.MonkeyPatch,
     name: str,
@@ -124,7 +124,7 @@ async def test_the_count_tells_a_plan_that_reads_the_whole_ledger(
 
 @pytest.mark.parametrize("setting", ["on", "off"])
 @pytest.mark.parametrize("lane", ["", "k"])
-async def test_effects_are_planned_as_their_session_says(postgres: PostgresServer, setting: str, lane: str) -> None:
+async def test_effects_keep_the_sessions_planner_settings(postgres: PostgresServer, setting: str, lane: str) -> None:
     effects = {
         "credit": "INSERT INTO entries (ledger, operation, cents) "
         "VALUES (current_setting('enable_seqscan'), :operation_id, 1)"

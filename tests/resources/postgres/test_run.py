@@ -1,4 +1,4 @@
-"""Attempts of one effect in one exchange with the server: they must not differ from attempts that go alone."""
+"""Attempts that are sent in one round trip (a run) must behave as if each were sent alone."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ ALONE = {
     "merge": "MERGE INTO balances AS b USING (SELECT :account AS account) AS a ON a.account = b.account "
     "WHEN MATCHED THEN UPDATE SET cents = b.cents + :cents",
 }
-"""Each is sent by itself: its rows cannot be told apart."""
+"""Each is sent alone, because its rows cannot be attributed to an attempt."""
 TABLES = "things", "balances", "choosy", "ruled"
 
 
@@ -84,15 +84,15 @@ async def outcomes_of(
 
 
 @pytest.mark.servers
-async def test_every_kind_of_statement_has_the_results_that_it_has_alone(postgres: PostgresServer) -> None:
-    """Rows of one attempt among those of many: none, one, several, returned by the statement or only counted."""
+async def test_every_kind_of_statement_has_the_same_result_in_a_run(postgres: PostgresServer) -> None:
+    """An attempt may have no, one or several rows, which are returned or only counted."""
     attempts: list[Attempt] = []
     for effect in (*TOGETHER, *ALONE, *ALONE, *TOGETHER):
         for number in (1, 2, 3, 2):
             index = len(attempts) + 1
             payload = {"account": f"a{number}", "cents": number}
             attempts.append(attempt_of(payload, f"op{index}", index, effect=effect))
-    # What cannot be told apart is found out by trying, once each, and the batch is run again for that.
+    # A statement whose rows cannot be attributed is discovered by trying it once, and the batch is then repeated.
     together = await outcomes_of(postgres, attempts, at_once=8)
     alone = await outcomes_of(postgres, attempts, at_once=1)
     assert together == alone
@@ -107,7 +107,7 @@ async def test_every_kind_of_statement_has_the_results_that_it_has_alone(postgre
 
 
 @pytest.mark.servers
-async def test_one_that_fails_in_a_run_fails_alone(postgres: PostgresServer) -> None:
+async def test_an_attempt_that_fails_in_a_run_fails_alone(postgres: PostgresServer) -> None:
     resource = PostgresSubject(postgres).node(effects=TOGETHER, schema=SCHEMA)
     await resource.open()
     attempts = [
@@ -116,14 +116,14 @@ async def test_one_that_fails_in_a_run_fails_alone(postgres: PostgresServer) -> 
     ]
     outcomes = await resource.execute(token(1), "n1", attempts)
     await resource.close()
-    # Numbers 6 and 7 bring less than nothing, each first in its lane.
+    # Numbers 6 and 7 have negative amounts, and each is first in its lane.
     assert [outcome.status for outcome in outcomes] == [AttemptStatus.SUCCEEDED] * 5 + [AttemptStatus.FAILED] * 2
     rows = [tuple(row) for row in postgres.query("SELECT operation FROM things")]
     assert rows == [(f"op{index}",) for index in range(1, 6)]
 
 
 def random_attempts(chance: random.Random) -> list[Attempt]:
-    """Some break a constraint, do not fit, name what is not there, come twice, or too late in their lane."""
+    """Some attempts violate a constraint, have a wrong type, lack a field, are duplicates or are out of order."""
     attempts: list[Attempt] = []
     for index in range(1, 31):
         if attempts and chance.random() < 0.1:
@@ -141,7 +141,7 @@ def random_attempts(chance: random.Random) -> list[Attempt]:
 
 @pytest.mark.scenario("S52")
 @pytest.mark.servers
-async def test_whatever_fails_in_a_batch_it_ends_as_if_each_had_gone_alone(postgres: PostgresServer) -> None:
+async def test_a_batch_with_failures_ends_as_if_each_attempt_ran_alone(postgres: PostgresServer) -> None:
     effects = {**TOGETHER, "missing": "INSERT INTO not_there VALUES (:cents)"}
     together, alone = (
         PostgresSubject(postgres).node(name, effects=effects, schema=SCHEMA) for name in ("ledger", "mail")
@@ -177,7 +177,7 @@ async def test_whatever_fails_in_a_batch_it_ends_as_if_each_had_gone_alone(postg
 
 
 class Prepared:
-    """Takes the time it is told, or never answers."""
+    """Answers after the given time, or never."""
 
     def __init__(self) -> None:
         self.now_s = 0.0
@@ -208,8 +208,8 @@ class Prepared:
         return []
 
 
-async def test_a_run_is_as_long_as_it_is_quick() -> None:
-    """One wait is bounded for the whole of it: a slow statement must not be taken for a server that is gone."""
+async def test_the_length_of_a_run_adapts_to_its_speed() -> None:
+    """A run has a single timeout, and slow statements must not be mistaken for a dead server."""
     server = Prepared()
     runs = Runs(number_parameters("DELETE FROM things WHERE account = :account"), lambda: server.now_s)
     await runs.prepare(server)
@@ -233,8 +233,8 @@ async def test_a_run_is_as_long_as_it_is_quick() -> None:
     assert await length_after(QUICK_S / 2) == 2
 
 
-async def test_an_exchange_is_small_enough_for_one_piece() -> None:
-    """Between two pieces a holder could freeze, where no bound of the server's ends it."""
+async def test_a_run_fits_in_one_write() -> None:
+    """A holder could freeze between two writes, where no server timeout applies."""
     server = Prepared()
     statement = Statement("ledger", "credit", "INSERT INTO things VALUES (:account)")
     await statement._prepare(server)
@@ -246,6 +246,6 @@ async def test_an_exchange_is_small_enough_for_one_piece() -> None:
 
 
 @pytest.mark.parametrize("value", ["x" * 5000, "ä" * 2500, b"x" * 5000])
-def test_values_are_taken_for_at_least_what_they_are(value: Any) -> None:
-    """What goes in one exchange must fit into one piece."""
+def test_the_size_of_a_value_is_never_underestimated(value: Any) -> None:
+    """A run must fit in one write."""
     assert 5000 <= size_of([value]) <= RUN_BYTES_MAX

@@ -1,4 +1,4 @@
-"""Handlers written by users: what they get, what their exceptions mean, what they cannot hold up."""
+"""User handlers: their arguments, the meaning of their exceptions, and their isolation from each other."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ async def test_payload_in_result_out(open_python: Open, handler: Any, payload: A
     assert json.loads(outcome.result) == payload
 
 
-async def test_a_payload_that_is_no_json_comes_as_bytes(open_python: Open) -> None:
+async def test_a_payload_that_is_not_json_arrives_as_bytes(open_python: Open) -> None:
     seen: list[Any] = []
     await run(await open_python(lambda context, payload: seen.append(payload)), b"\xff no json")
     assert seen == [b"\xff no json"]
@@ -101,7 +101,7 @@ async def test_the_context_names_the_attempt(open_python: Open) -> None:
 
 
 @pytest.mark.parametrize("result", [object(), float("nan"), "x" * 100_000], ids=["object", "nan", "large"])
-async def test_a_result_that_cannot_be_kept_does_not_undo_the_effect(open_python: Open, result: Any) -> None:
+async def test_a_result_that_cannot_be_stored_does_not_undo_the_effect(open_python: Open, result: Any) -> None:
     outcome = await run(await open_python(lambda context, payload: result))
     assert (outcome.status, outcome.result) == (AttemptStatus.SUCCEEDED, b"null")
 
@@ -131,13 +131,13 @@ def _raising(error: BaseException, *, plain: bool) -> Any:
     ],
 )
 async def test_exceptions(open_python: Open, plain: bool, error: Exception, status: AttemptStatus, text: str) -> None:
-    """What nobody foresaw may have happened after the effect: unknown, never "failed"."""
+    """An unexpected exception may come after the effect, so the outcome is unknown and never failed."""
     outcome = await run(await open_python(_raising(error, plain=plain)))
     assert (outcome.status, outcome.error, outcome.result) == (status, text, b"")
 
 
 async def test_stale_leader_passes_through(open_python: Open) -> None:
-    """The far side compared the token: a fact about this leader, not about the operation."""
+    """The target compared the token. That concerns this leader and not the operation."""
     resource = await open_python(_raising(StaleLeader("412"), plain=True), guarantee=Guarantee.FENCED)
     with pytest.raises(StaleLeader):
         await run(resource)
@@ -158,7 +158,7 @@ async def test_no_answer_in_time_is_unknown(open_python: Open) -> None:
 
 
 async def test_an_attempt_that_found_no_free_thread_was_not_attempted(open_python: Open) -> None:
-    """S50: certainly not applied, so nothing is in doubt and no attempt is spent."""
+    """It was certainly not applied, so it is not in doubt and costs no attempt."""
     entered, go_on = threading.Event(), threading.Event()
 
     def hold(context: EffectContext, payload: Any) -> None:
@@ -254,7 +254,7 @@ async def test_handlers_are_found_by_name(open_python: Open, tmp_path: Path, mon
         ("broken_module_of_a_test:send", "ZeroDivisionError"),
     ],
 )
-async def test_handlers_that_cannot_be_used(
+async def test_unusable_handlers_are_refused(
     open_python: Open, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, handler: str, why: str
 ) -> None:
     (tmp_path / "broken_module_of_a_test.py").write_text("1 / 0\n")
@@ -273,7 +273,7 @@ async def test_naked_needs_an_opt_in(open_python: Open) -> None:
     assert (await run(resource)).status is AttemptStatus.SUCCEEDED
 
 
-async def test_closed_is_closed(open_python: Open) -> None:
+async def test_a_closed_resource_is_unavailable(open_python: Open) -> None:
     resource = await open_python(_plain)
     await resource.close()
     await resource.close()

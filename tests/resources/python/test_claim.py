@@ -1,4 +1,4 @@
-"""Claim hooks: the other side hears of a new leader's token before anything is executed under it."""
+"""Claim hooks tell the target a new leader's token before anything is executed with it."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def one_attempt() -> Any:
 
 
 @pytest.mark.parametrize("plain", [True, False])
-async def test_a_claim_is_told_with_all_that_names_the_leader(make: Make, plain: bool) -> None:
+async def test_the_hook_receives_the_leaders_identity(make: Make, plain: bool) -> None:
     told: list[ClaimContext] = []
 
     async def claim(context: ClaimContext) -> None:
@@ -64,7 +64,7 @@ async def test_a_claim_is_told_with_all_that_names_the_leader(make: Make, plain:
     assert 0 < told[0].deadline - time.monotonic() < 10
 
 
-async def test_effects_hear_of_holder_and_cluster(make: Make) -> None:
+async def test_effects_receive_holder_and_cluster(make: Make) -> None:
     told: list[EffectContext] = []
 
     async def handler(context: EffectContext, payload: Any) -> Any:
@@ -82,7 +82,7 @@ async def test_effects_hear_of_holder_and_cluster(make: Make) -> None:
     assert [(each.token, each.holder, each.cluster_id) for each in told] == [(token(1), "n1", "shop")] * 2
 
 
-async def test_a_claim_that_is_refused_is_none(make: Make) -> None:
+async def test_a_refused_claim_is_not_remembered(make: Make) -> None:
     refuse = [True]
 
     def claim(context: ClaimContext) -> None:
@@ -99,7 +99,7 @@ async def test_a_claim_that_is_refused_is_none(make: Make) -> None:
     assert await resource.fence() == Fence(token(1), "n1")
 
 
-async def test_whatever_else_it_raises_means_that_nothing_is_known(make: Make) -> None:
+async def test_any_other_exception_makes_the_resource_unavailable(make: Make) -> None:
     def claim(context: ClaimContext) -> None:
         raise OSError("connection refused")
 
@@ -109,7 +109,7 @@ async def test_whatever_else_it_raises_means_that_nothing_is_known(make: Make) -
     assert await resource.fence() is None
 
 
-async def test_one_that_does_not_come_back_is_given_up(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_hook_that_hangs_times_out(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(python, "CLAIM_TIMEOUT_S", 0.01)
     never = asyncio.Event()
 
@@ -131,14 +131,14 @@ async def test_a_lower_token_of_this_process_does_not_reach_the_hook(make: Make)
 
 
 @pytest.mark.parametrize("hook", [True, False])
-async def test_absence_is_final_where_the_other_side_has_heard_of_the_claim(make: Make, hook: bool) -> None:
+async def test_absence_is_final_only_with_a_claim_hook(make: Make, hook: bool) -> None:
     resource = await make((lambda context: None) if hook else "", query=lambda context, payload: False)
     await resource.claim(token(1), "n1")
     assert resource.absence_is_final is hook
     assert await resource.query(one_attempt()) == Answered(Found.NOT_APPLIED)
 
 
-async def test_a_query_that_hears_of_another_leader_says_so(make: Make) -> None:
+async def test_a_query_can_report_a_stale_leader(make: Make) -> None:
     def query(context: EffectContext, payload: Any) -> Any:
         raise StaleLeader("a newer one was here")
 
@@ -148,7 +148,7 @@ async def test_a_query_that_hears_of_another_leader_says_so(make: Make) -> None:
         await resource.query(one_attempt())
 
 
-def test_it_is_for_fenced_resources_alone() -> None:
+def test_only_fenced_resources_may_have_a_hook() -> None:
     with pytest.raises(ConfigurationError, match="keyed"):
         PythonResource("mail", {}, guarantee=Guarantee.KEYED, claim=lambda context: None)
 

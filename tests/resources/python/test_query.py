@@ -1,4 +1,4 @@
-"""Python functions that can be asked, and how long one may be attempted again under its key."""
+"""Query functions, and the horizon within which an attempt may be repeated under its key."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SUCCEEDED, UNKNOWN, DOUBT = AttemptStatus.SUCCEEDED, AttemptStatus.UNKNOWN, Atte
 
 
 class Mail:
-    """The far side, and what was asked of it."""
+    """The target, and the calls that it received."""
 
     def __init__(self, *, says: Any = None, fails: bool = False) -> None:
         self.says = says
@@ -69,7 +69,7 @@ async def run(
         (Guarantee.NAKED, 100 * HORIZON_NS, HORIZON_NS, SUCCEEDED),
     ],
 )
-async def test_past_the_horizon_a_keyed_one_is_not_attempted_again(
+async def test_past_the_horizon_a_keyed_operation_is_not_retried(
     guarantee: Guarantee, age_ns: int, horizon_ns: int, expected: AttemptStatus
 ) -> None:
     mail = Mail()
@@ -88,7 +88,7 @@ async def test_past_the_horizon_a_keyed_one_is_not_attempted_again(
         (OSError("away"), DOUBT, None, 0),
     ],
 )
-async def test_past_the_horizon_one_that_can_be_asked_is_asked(
+async def test_past_the_horizon_the_query_is_used(
     says: Any, expected: AttemptStatus, result: Any, sent: int
 ) -> None:
     mail = Mail(says=says)
@@ -101,21 +101,21 @@ async def test_past_the_horizon_one_that_can_be_asked_is_asked(
 @pytest.mark.parametrize(
     ("says", "expected"), [({"id": 7}, SUCCEEDED), (False, UNKNOWN), (None, UNKNOWN), (OSError("away"), UNKNOWN)]
 )
-async def test_a_naked_one_without_answer_is_asked_and_only_yes_is_believed(says: Any, expected: AttemptStatus) -> None:
-    """No is not: what was sent may still arrive, and nothing there would recognise the repeat."""
+async def test_an_unanswered_naked_attempt_is_queried_and_only_yes_is_believed(says: Any, expected: AttemptStatus) -> None:
+    """A no is not final: the request may still arrive, and the target would not recognise a repeat."""
     mail = Mail(says=says, fails=True)
     outcome = await run(mail, Guarantee.NAKED)
     assert (outcome.status, mail.sent, mail.asked) == (expected, 1, ["a"])
 
 
-async def test_nobody_is_asked_where_the_far_side_recognises_a_repeat() -> None:
+async def test_no_query_is_made_if_the_target_deduplicates() -> None:
     for guarantee in (Guarantee.KEYED, Guarantee.FENCED):
         mail = Mail(says=True, fails=True)
         assert (await run(mail, guarantee)).status is UNKNOWN
         assert mail.asked == []
 
 
-async def test_a_query_that_hangs_is_given_up() -> None:
+async def test_a_query_that_hangs_times_out() -> None:
     async def hangs(context: EffectContext, payload: Any) -> Any:
         await asyncio.Event().wait()
 
@@ -128,7 +128,7 @@ async def test_a_query_that_hangs_is_given_up() -> None:
     await resource.close()
 
 
-async def test_a_query_that_is_not_there_is_found_at_open() -> None:
+async def test_a_missing_query_function_is_reported_at_open() -> None:
     effect = PythonEffect("json:dumps", query="json:missing")
     resource = PythonResource("mail", {"send": effect}, guarantee=Guarantee.KEYED)
     with pytest.raises(ConfigurationError, match="json has no function missing"):
@@ -146,7 +146,7 @@ async def test_a_query_that_is_not_there_is_found_at_open() -> None:
         (OSError("away"), Answered(Found.UNKNOWN)),
     ],
 )
-async def test_a_later_leader_may_ask(says: Any, answer: Answered) -> None:
+async def test_a_later_leader_may_query(says: Any, answer: Answered) -> None:
     mail = Mail(says=says)
     effect = PythonEffect(mail.send, query=mail.query)
     resource = PythonResource("mail", {"send": effect}, guarantee=Guarantee.NAKED, allow_duplicates=True)

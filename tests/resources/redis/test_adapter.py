@@ -1,4 +1,4 @@
-"""What is Redis' own: what it promises, effects of several commands that do not half happen, numbers beyond 2^53."""
+"""Behaviour specific to Redis: its guarantee, atomic effects of several commands, and numbers above 2^53."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ FAILED = AttemptStatus.FAILED
 
 @pytest.fixture
 def own_server() -> Iterator[RedisServer]:
-    """One that a test may stop, and start with other settings."""
+    """A server that a test may restart with other settings."""
     with running(RedisServer) as server:
         yield server
 
@@ -50,10 +50,10 @@ async def run(server: RedisServer, effects: dict[str, Any], *attempts: Any, **op
         await resource.close()
 
 
-# -- what it promises -------------------------------------------------------------------------------------
+# -- the guarantee --
 
 
-async def test_it_promises_what_the_server_keeps_and_asks_at_every_claim(redis: RedisServer) -> None:
+async def test_the_guarantee_follows_the_servers_durability_at_every_claim(redis: RedisServer) -> None:
     resource = RedisSubject(redis).node()
     assert resource.guarantee is Guarantee.KEYED, "nobody was asked yet"
     await resource.open()
@@ -77,7 +77,7 @@ async def test_it_promises_what_the_server_keeps_and_asks_at_every_claim(redis: 
 
 
 @pytest.mark.parametrize("assumed", [False, True])
-async def test_a_server_that_does_not_let_itself_be_asked(redis: RedisServer, assumed: bool) -> None:
+async def test_a_server_that_hides_its_configuration(redis: RedisServer, assumed: bool) -> None:
     redis.call("ACL", "SETUSER", "worker", "on", ">hunter2", "~*", "+@all", "-config")
     url = redis.url.replace("redis://", "redis://worker:hunter2@")
     try:
@@ -94,7 +94,7 @@ async def test_a_server_that_does_not_let_itself_be_asked(redis: RedisServer, as
     assert "hunter2" not in f"{logs} {resource.guarantee_reason}"
 
 
-async def test_the_operators_word_does_not_stand_against_the_servers(redis: RedisServer) -> None:
+async def test_the_servers_configuration_overrides_the_operators_assumption(redis: RedisServer) -> None:
     resource = RedisSubject(redis).node(assume_durable=True)
     redis.call("CONFIG", "SET", "appendfsync", "no")
     try:
@@ -212,7 +212,7 @@ async def test_a_valkey_url_is_a_redis_url(redis):
     assert [each.holder for each in (await settings.read_ledger(environment)).fences] == ["n1"]
 
 
-async def test_a_replica_takes_no_claim(own_server: RedisServer) -> None:
+async def test_a_replica_cannot_be_claimed(own_server: RedisServer) -> None:
     own_server.call("REPLICAOF", "127.0.0.1", "1")
     resource = RedisSubject(own_server).node()
     with pytest.raises(ResourceUnavailable, match="is a replica"):
@@ -235,7 +235,7 @@ async def test_a_secret_is_in_no_error_and_no_log(url: str, kind: type[Exception
     assert "hunter2" not in f"{caught.value} {logs}"
 
 
-async def test_a_wrong_password_is_the_operators_to_correct(redis: RedisServer) -> None:
+async def test_a_wrong_password_is_left_to_the_operator(redis: RedisServer) -> None:
     resource = RedisSubject(redis).node(url=redis.url.replace("redis://", "redis://worker:hunter2@"))
     with pytest.raises(ConfigurationError, match="refuses the connection"):
         await resource.open()
@@ -272,13 +272,13 @@ FIRST = (
 
 
 def everything(server: RedisServer) -> dict[str, Any]:
-    """Every key outside of fencepost's own, with what it holds and whether it ends."""
+    """Every key except fencepost's own, with its value and whether it expires."""
     keys = sorted(key for key in server.call("KEYS", "*") if not key.startswith("fencepost:"))
     return {key: (_contents(server, key), server.call("TTL", key) > 0) for key in keys}
 
 
 def _contents(server: RedisServer, key: str) -> Any:
-    # A small set keeps the order in which it was filled, which is nothing that it promises.
+    # A small set keeps its insertion order, but Redis does not guarantee that.
     return set(server.call("SMEMBERS", key)) if server.call("TYPE", key) == "set" else server.dump(key)
 
 
@@ -299,12 +299,12 @@ async def test_an_effect_whose_last_command_fails_leaves_nothing(redis: RedisSer
     for words in PREPARED:
         redis.call(*words)
     redis.call(*first)
-    if first[0] != "XADD":  # The server makes up the id of an entry.
+    if first[0] != "XADD":  # The server generates the id of an entry.
         assert after == everything(redis)
     assert before != after or first[0] == "PERSIST"
 
 
-async def test_what_the_commands_answer_is_the_result(redis: RedisServer) -> None:
+async def test_the_commands_replies_are_the_result(redis: RedisServer) -> None:
     effects = {
         "many": [
             ["SET", "a", "{v}"],
@@ -324,7 +324,7 @@ async def test_what_the_commands_answer_is_the_result(redis: RedisServer) -> Non
     assert (again.replayed, again.result) == (True, first.result)
 
 
-async def test_a_result_that_is_too_large_is_not_kept_and_the_effect_stands(redis: RedisServer) -> None:
+async def test_an_oversized_result_is_dropped_and_the_effect_stays(redis: RedisServer) -> None:
     redis.call("SET", "big", "x" * 70_000)
     (outcome,) = await run(redis, {"credit": [["GETSET", "big", "small"]]}, attempt("a"))
     assert (outcome.status, outcome.result) == (SUCCEEDED, b"null")
@@ -350,7 +350,7 @@ async def test_no_payload_reaches_the_keys_of_the_fence(redis: RedisServer) -> N
     assert "one of fencepost's own" in outcome.error
 
 
-async def test_braces_of_ones_own_are_written_twice(redis: RedisServer) -> None:
+async def test_literal_braces_are_doubled(redis: RedisServer) -> None:
     await run(redis, {"credit": [["SET", "{{tag}}:{operation_id}", "{log_index}"]]}, attempt("a", 7))
     assert redis.call("GET", "{tag}:a") == "7"
 
@@ -358,8 +358,8 @@ async def test_braces_of_ones_own_are_written_twice(redis: RedisServer) -> None:
 # -- numbers, order, memory ---------------------------------------------------------------------------------
 
 
-async def test_tokens_and_indexes_beyond_what_a_float_tells_apart(redis: RedisServer) -> None:
-    """A Lua number holds whole numbers up to 2^53: 2^53 and 2^53 + 1 are one there."""
+async def test_tokens_and_indexes_above_float_precision(redis: RedisServer) -> None:
+    """Lua numbers are doubles, so 2^53 and 2^53 + 1 compare equal."""
     big = 2**53
     resource = RedisSubject(redis).node()
     await resource.claim(token(big + 1), "n1")
@@ -373,7 +373,7 @@ async def test_tokens_and_indexes_beyond_what_a_float_tells_apart(redis: RedisSe
     await resource.close()
 
 
-async def test_operations_are_forgotten_after_a_while_and_that_is_keyed(redis: RedisServer) -> None:
+async def test_expiring_records_make_the_resource_keyed(redis: RedisServer) -> None:
     now = [1_000_000_000_000_000_000]
     resource = RedisSubject(redis).node(forget_after_ns=10_000_000_000, time_ns=lambda: now[0])
     await resource.open()
@@ -389,7 +389,7 @@ async def test_operations_are_forgotten_after_a_while_and_that_is_keyed(redis: R
 
 
 @pytest.mark.parametrize("lane", ["", "k"])
-async def test_what_may_have_been_applied_and_be_forgotten_is_not_done_again(redis: RedisServer, lane: str) -> None:
+async def test_an_operation_whose_record_may_have_expired_is_not_repeated(redis: RedisServer, lane: str) -> None:
     now = [1_000_000_000_000_000_000]
     resource = RedisSubject(redis).node(forget_after_ns=10_000_000_000, time_ns=lambda: now[0])
     await resource.open()
@@ -404,16 +404,16 @@ async def test_what_may_have_been_applied_and_be_forgotten_is_not_done_again(red
     await resource.close()
 
 
-async def test_a_command_that_lacks_words_puts_back_what_went_before_it(redis: RedisServer) -> None:
-    """There is nothing of it to take note of, and the script must not end for that between an effect and its record."""
+async def test_a_command_with_too_few_arguments_undoes_the_earlier_ones(redis: RedisServer) -> None:
+    """It has no key to back up, and the script must not abort between an effect and its record."""
     redis.call("HSET", "hash", "f", "1")
     commands = [["INCR", "count"], ["HSET", "hash"], ["INCR", "other"]]
     (outcome,) = await run(redis, {"credit": commands}, attempt("a"))
     assert (outcome.status, redis.call("GET", "count")) == (FAILED, None)
 
 
-async def test_a_server_without_room_refuses_before_anything_is_applied(redis: RedisServer) -> None:
-    """DEL needs no room and its record does: were the room asked for only then, the effect would be there alone."""
+async def test_a_server_out_of_memory_refuses_before_anything_is_applied(redis: RedisServer) -> None:
+    """DEL needs no memory but its record does. A later check would leave the effect without its record."""
     subject = RedisSubject(redis)
     resource = subject.node(effects={"credit": [["DEL", "victim"]]})
     await resource.claim(token(1), "n1")
@@ -435,7 +435,7 @@ async def test_a_server_without_room_refuses_before_anything_is_applied(redis: R
 
 
 @pytest.mark.parametrize("delivered", [True, False])
-async def test_a_lost_answer_is_unknown_and_the_repeat_decides(redis: RedisServer, delivered: bool) -> None:
+async def test_a_lost_answer_is_unknown_until_the_retry(redis: RedisServer, delivered: bool) -> None:
     subject = RedisSubject(redis)
     async with way_to(redis.port) as way:
         resource = subject.node(url=redis.url.replace(str(redis.port), str(way.port)))
@@ -450,7 +450,7 @@ async def test_a_lost_answer_is_unknown_and_the_repeat_decides(redis: RedisServe
         await resource.close()
 
 
-async def test_a_server_that_has_forgotten_everything_is_claimed_before_use(redis: RedisServer) -> None:
+async def test_an_emptied_server_must_be_claimed_before_use(redis: RedisServer) -> None:
     resource = RedisSubject(redis).node()
     await resource.claim(token(2), "n1")
     redis.call("FLUSHALL")
@@ -462,7 +462,7 @@ async def test_a_server_that_has_forgotten_everything_is_claimed_before_use(redi
     await resource.close()
 
 
-async def test_a_server_that_has_lost_the_script_is_given_it_again(redis: RedisServer) -> None:
+async def test_a_lost_script_is_loaded_again(redis: RedisServer) -> None:
     resource = RedisSubject(redis).node()
     await resource.execute(token(1), "n1", [attempt("a")])
     redis.call("SCRIPT", "FLUSH")
@@ -471,7 +471,7 @@ async def test_a_server_that_has_lost_the_script_is_given_it_again(redis: RedisS
     await resource.close()
 
 
-async def test_a_frozen_server_is_given_up_and_used_again_when_it_wakes(own_server: RedisServer) -> None:
+async def test_a_frozen_server_times_out_and_is_used_again_when_it_wakes(own_server: RedisServer) -> None:
     subject = RedisSubject(own_server)
     resource = subject.node(answer_ns=300_000_000, connect_ns=300_000_000)
     await resource.claim(token(1), "n1")

@@ -1,4 +1,4 @@
-"""The conformance suite on a real Redis server that syncs every write."""
+"""The contract tests on a real Redis server that syncs every write."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An S3 server that is cut off, frozen, emptied or no S3 server, and what a resource makes of it."""
+"""An S3 resource whose server is cut off, frozen, emptied or incompatible."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ async def test_a_lost_answer_is_looked_up_and_nothing_is_done_twice(s3: S3Server
     assert check_ledger(subject.ledger()) == []
 
 
-async def test_a_frozen_server_is_waited_for_no_longer_than_the_bound(s3: S3Server) -> None:
+async def test_a_frozen_server_times_out(s3: S3Server) -> None:
     subject = S3Subject(s3)
     resource = subject.node(connect_ns=SECOND // 10, answer_ns=SECOND // 10)
     patient = subject.node(answer_ns=60 * SECOND, connect_ns=60 * SECOND)
@@ -71,7 +71,7 @@ async def test_a_frozen_server_is_waited_for_no_longer_than_the_bound(s3: S3Serv
     await patient.close()
 
 
-async def test_an_object_that_is_gone_has_to_be_claimed_again(s3: S3Server) -> None:
+async def test_a_deleted_object_must_be_claimed_again(s3: S3Server) -> None:
     subject = S3Subject(s3)
     resource = subject.node()
     await resource.open()
@@ -86,7 +86,7 @@ async def test_an_object_that_is_gone_has_to_be_claimed_again(s3: S3Server) -> N
 
 
 @pytest.mark.parametrize("body", [b"hello", b"{}", b'{"format":2,"revision":1,"writer":"","ledger":null,"values":{}}'])
-async def test_an_object_of_somebody_else_is_not_touched(s3: S3Server, body: bytes) -> None:
+async def test_a_foreign_object_is_left_alone(s3: S3Server, body: bytes) -> None:
     subject = S3Subject(s3)
     s3.call("PUT", "/bucket/fencepost/ledger.json", body)
     resource = subject.node()
@@ -97,7 +97,7 @@ async def test_an_object_of_somebody_else_is_not_touched(s3: S3Server, body: byt
     await resource.close()
 
 
-async def test_a_bucket_that_is_not_there(s3: S3Server) -> None:
+async def test_a_missing_bucket_is_reported(s3: S3Server) -> None:
     place = S3Place("nowhere", "key", "us-east-1", s3.endpoint)
     resource = S3Resource("ledger", place, CREDENTIALS, {"credit": S3Effect([["delete", "a"]])}, cluster_id="cluster")
     with pytest.raises(ResourceUnavailable, match="404 NoSuchBucket") as error:
@@ -106,7 +106,7 @@ async def test_a_bucket_that_is_not_there(s3: S3Server) -> None:
     await resource.close()
 
 
-async def test_a_full_object_takes_what_makes_it_smaller(s3: S3Server) -> None:
+async def test_a_full_object_accepts_a_command_that_shrinks_it(s3: S3Server) -> None:
     effects = {"put": [["set", "{name}", "{text}"]], "drop": [["delete", "{name}"]]}
     resource = S3Subject(s3).node(effects=effects, object_bytes_max=20_000)
     await resource.open()
@@ -124,7 +124,7 @@ async def test_a_full_object_takes_what_makes_it_smaller(s3: S3Server) -> None:
     await resource.close()
 
 
-async def test_what_the_steps_do(s3: S3Server) -> None:
+async def test_each_step_changes_the_document(s3: S3Server) -> None:
     subject = S3Subject(s3)
     effects = {
         "pay": [
@@ -151,7 +151,7 @@ async def test_what_the_steps_do(s3: S3Server) -> None:
     await resource.close()
 
 
-# -- what is no S3 server ----------------------------------------------------------------------------------
+# -- incompatible servers --
 
 
 async def claim_at(server):
@@ -248,7 +248,7 @@ async def test_versioning_is_warned_of_once(s3):
     ("answers", "condition"),
     [({}, "If-None-Match"), ({"If-None-Match": 412}, "If-Match"), ({"If-None-Match": 501}, "If-None-Match")],
 )
-async def test_a_store_that_ignores_conditions_is_found_out(scripted, answers, condition):
+async def test_a_store_that_ignores_conditions_is_detected(scripted, answers, condition):
     scripted.answer = lambda got: (
         answers.get("If-Match" if got.headers["If-Match"] else "If-None-Match", 200),
         {},
@@ -258,7 +258,7 @@ async def test_a_store_that_ignores_conditions_is_found_out(scripted, answers, c
         await claim_at(scripted)
 
 
-async def test_a_server_that_is_away_is_no_lost_answer() -> None:
+async def test_an_unreachable_server_is_not_a_lost_answer() -> None:
     place = S3Place("bucket", "key", "us-east-1", "http://127.0.0.1:1")
     resource = S3Resource("ledger", place, CREDENTIALS, {}, cluster_id="cluster")
     with pytest.raises(ResourceUnavailable, match="cannot be reached") as error:
@@ -273,7 +273,7 @@ async def test_a_server_that_is_away_is_no_lost_answer() -> None:
 @pytest.mark.parametrize("session", ["", "a session/token+"])
 @pytest.mark.parametrize("key", ["fencepost/ledger.json", "a b/ü~+.json"])
 @pytest.mark.parametrize(("method", "body"), [("GET", b""), ("PUT", b'{"a":1}')])
-def test_the_signature_is_the_one_that_amazon_makes(
+def test_the_signature_matches_amazons(
     monkeypatch: pytest.MonkeyPatch, method: str, body: bytes, key: str, session: str
 ) -> None:
     now = datetime(2026, 3, 4, 5, 6, 7, tzinfo=UTC)
@@ -309,12 +309,12 @@ def test_the_signature_is_the_one_that_amazon_makes(
         (S3Place("b", "k", "auto", "https://x.r2.example/"), "https://x.r2.example/b/k"),
     ],
 )
-def test_where_an_object_is(place: S3Place, url: str) -> None:
+def test_the_url_of_an_object(place: S3Place, url: str) -> None:
     assert place.url == url
 
 
 @pytest.mark.parametrize("steps", [[["set", "a"]], [["increase", "a", "1"]], [[]], [["delete", "{a"]]])
-def test_steps_that_can_never_work(steps: list[list[str]]) -> None:
+def test_invalid_steps_are_refused(steps: list[list[str]]) -> None:
     with pytest.raises(ConfigurationError, match=r"effect 'put': the steps are not usable"):
         S3Resource("s", S3Place("b", "k", "r"), CREDENTIALS, {"put": S3Effect(steps)}, cluster_id="cluster")
 

@@ -1,4 +1,4 @@
-"""The conformance suite on a real S3 server."""
+"""The contract tests on a real S3 server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is SQLite's own: statements, transactions that fail in parts, files that go away."""
+"""Behaviour specific to SQLite: statements, partly failed transactions, and files that disappear."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ async def open_ledger(path: Path) -> AsyncIterator[Open]:
 
 
 async def run(resource: SqliteResource, *payloads: Any, start: int = 1, lane: str = "") -> list[AttemptOutcome]:
-    """Executes one attempt a payload under token 1, with ids a1, a2 …"""
+    """Executes one attempt per payload with token 1, with ids a1, a2 …"""
     batch = [
         attempt_of(payload, f"a{index}", index, lane=lane, effect="run")
         for index, payload in enumerate(payloads, start)
@@ -116,14 +116,14 @@ async def test_keys_of_the_payload_are_bound_by_name(open_ledger: Open, path: Pa
         ({"k": "ü"}, '{"k":"ü"}'),
     ],
 )
-async def test_what_a_value_is_bound_as(open_ledger: Open, path: Path, value: Any, bound: Any) -> None:
+async def test_values_are_bound_with_their_types(open_ledger: Open, path: Path, value: Any, bound: Any) -> None:
     resource = await open_ledger()
     (outcome,) = await run(resource, {"account": "a", "cents": value})
     assert outcome.status is SUCCEEDED
     assert query(path, "SELECT cents FROM entries") == [(bound,)]
 
 
-async def test_parameters_of_fencepost_win_over_the_payload(open_ledger: Open) -> None:
+async def test_built_in_parameters_override_the_payload(open_ledger: Open) -> None:
     resource = await open_ledger("SELECT :operation_id AS o, :lane AS l, :log_index AS i, :payload AS p")
     payload = {"operation_id": "x", "lane": "x", "log_index": 0, "payload": "x"}
     (outcome,) = await run(resource, payload, start=7, lane="k")
@@ -144,7 +144,7 @@ async def test_parameters_name_nested_fields(open_ledger: Open, path: Path) -> N
     assert query(path, "SELECT sum(cents) FROM entries") == [(15,)]
 
 
-async def test_a_payload_that_is_no_json_can_be_stored_whole(open_ledger: Open) -> None:
+async def test_a_payload_that_is_not_json_can_be_stored_whole(open_ledger: Open) -> None:
     resource = await open_ledger("SELECT typeof(:payload) AS kind")
     text, blob = await run(resource, b"no json", b"\xff\x00")
     assert (text.result, blob.result) == (b'{"kind":"text"}', b'{"kind":"blob"}')
@@ -163,7 +163,7 @@ async def test_a_payload_that_is_no_json_can_be_stored_whole(open_ledger: Open) 
         ({"account": "a", "cents": 13}, "CHECK constraint"),
     ],
 )
-async def test_a_payload_that_does_not_fit_fails_for_good_and_alone(
+async def test_a_payload_that_does_not_fit_fails_permanently_and_alone(
     open_ledger: Open, path: Path, payload: Any, why: str
 ) -> None:
     resource = await open_ledger()
@@ -198,7 +198,7 @@ async def test_a_result_that_is_too_large_undoes_its_effect(open_ledger: Open, p
     assert query(path, "SELECT account FROM entries") == [("b",)]
 
 
-# -- what open() says -----------------------------------------------------------------------------------
+# -- errors at open() --
 
 
 @pytest.mark.parametrize(
@@ -216,7 +216,7 @@ async def test_a_result_that_is_too_large_undoes_its_effect(open_ledger: Open, p
         ("SELECT unheard_of(:a)", "no such function"),
     ],
 )
-async def test_sql_that_can_never_work_is_refused_at_open(open_ledger: Open, sql: str, why: str) -> None:
+async def test_invalid_sql_is_refused_at_open(open_ledger: Open, sql: str, why: str) -> None:
     with pytest.raises(ConfigurationError, match=why) as caught:
         await open_ledger(sql)
     assert "'ledger'" in caught.value.message
@@ -233,7 +233,7 @@ async def test_missing_directory(open_ledger: Open, tmp_path: Path) -> None:
         await open_ledger(path=tmp_path / "nowhere" / "ledger.db")
 
 
-async def test_a_file_that_is_no_database_is_left_as_it_is(open_ledger: Open, tmp_path: Path) -> None:
+async def test_a_file_that_is_not_a_database_is_left_alone(open_ledger: Open, tmp_path: Path) -> None:
     other = tmp_path / "notes.txt"
     other.write_text("these are my notes, and they are long enough to be looked at\n" * 40)
     before = other.read_bytes()
@@ -272,12 +272,12 @@ async def test_it_is_durable_and_readable_beside_the_writer(open_ledger: Open, p
     assert query(path, "PRAGMA journal_mode") == [("wal",)]
 
 
-def test_no_cluster_no_fence(path: Path) -> None:
+def test_a_cluster_id_is_required(path: Path) -> None:
     with pytest.raises(ConfigurationError):
         SqliteResource("ledger", path, {}, cluster_id="")
 
 
-# -- tables that are not there ----------------------------------------------------------------------------
+# -- missing tables --
 
 
 async def test_commands_wait_for_a_table_that_comes_later(open_ledger: Open, path: Path) -> None:
@@ -308,14 +308,14 @@ async def test_a_statement_that_fails_on_its_data_does_not_wait(open_ledger: Ope
     assert (outcome.status, outcome.error) == (FAILED, "malformed JSON")
 
 
-# -- transactions that fail in parts ----------------------------------------------------------------------
+# -- partly failed transactions --
 
 
 @pytest.mark.parametrize("conflict", ["ABORT", "FAIL", "ROLLBACK"])
 async def test_each_attempt_fails_alone_whatever_it_does_to_the_transaction(
     open_ledger: Open, path: Path, conflict: str
 ) -> None:
-    """FAIL leaves half a statement behind, ROLLBACK takes fence and neighbours along."""
+    """FAIL leaves half a statement behind. ROLLBACK also undoes the fence and the other attempts."""
     sql = f"INSERT OR {conflict} INTO entries (account, cents) SELECT value, 1 FROM json_each(:accounts)"
     resource = await open_ledger(sql)
     batches = [["a"], ["b", "a", "c"], ["d"], ["a"], ["e"]]
@@ -336,7 +336,7 @@ async def test_a_trigger_that_rolls_back(open_ledger: Open, path: Path) -> None:
     assert query(path, "SELECT cents FROM entries") == [(1,), (2,)]
 
 
-async def test_a_constraint_that_speaks_up_at_commit(open_ledger: Open, path: Path) -> None:
+async def test_a_constraint_that_fails_at_commit(open_ledger: Open, path: Path) -> None:
     schema = """PRAGMA foreign_keys = ON; CREATE TABLE IF NOT EXISTS accounts (name PRIMARY KEY);
         INSERT OR IGNORE INTO accounts VALUES ('a');
         CREATE TABLE IF NOT EXISTS postings (account REFERENCES accounts DEFERRABLE INITIALLY DEFERRED);"""
@@ -367,7 +367,7 @@ async def test_disk_full_applies_nothing_and_recovers(open_ledger: Open, path: P
 # -- files and locks --------------------------------------------------------------------------------------
 
 
-async def test_a_lock_of_somebody_else_is_waited_for_and_then_reported(open_ledger: Open, path: Path) -> None:
+async def test_another_programs_lock_is_waited_for_and_then_reported(open_ledger: Open, path: Path) -> None:
     resource = await open_ledger()
     with locked(path):
         for call in (lambda: run(resource, {"account": "a", "cents": 1}), lambda: resource.claim(token(1), "n1")):
@@ -385,8 +385,8 @@ async def test_a_lock_while_opening(open_ledger: Open, path: Path) -> None:
         await open_ledger()
 
 
-async def test_a_file_moved_away_is_not_made_anew(open_ledger: Open, path: Path) -> None:
-    """An empty ledger would have forgotten its fence: it lives and dies with the data."""
+async def test_a_moved_file_is_not_recreated(open_ledger: Open, path: Path) -> None:
+    """A new, empty ledger would have no fence."""
     resource = await open_ledger()
     await resource.claim(token(5), "n1")
     away = path.with_name("away.db")
@@ -425,8 +425,8 @@ async def test_a_file_replaced_by_its_backup_must_be_claimed_first(open_ledger: 
     assert outcome.status is SUCCEEDED
 
 
-async def test_a_file_put_back_in_place_must_be_claimed_first(open_ledger: Open, path: Path) -> None:
-    """`.restore` of the sqlite3 shell writes into the file that is there: the same file, and an old fence."""
+async def test_a_file_restored_in_place_must_be_claimed_first(open_ledger: Open, path: Path) -> None:
+    """`.restore` in the sqlite3 shell overwrites the existing file, so the same inode has an old fence."""
     resource = await open_ledger()
     await resource.claim(token(1), "n1")
     with closing(sqlite3.connect(path)) as source, closing(sqlite3.connect(path.with_name("backup.db"))) as backup:
@@ -459,7 +459,7 @@ async def test_reopening_after_close_does_not_create(open_ledger: Open, path: Pa
     assert not path.exists()
 
 
-async def test_closed_is_closed(open_ledger: Open) -> None:
+async def test_a_closed_resource_is_unavailable(open_ledger: Open) -> None:
     resource = await open_ledger()
     await resource.close()
     await resource.close()
@@ -480,7 +480,7 @@ async def test_a_batch_beyond_the_limit_is_a_bug_of_the_caller(open_ledger: Open
 @pytest.mark.scenario("S47")
 @pytest.mark.requirement(78, 121)
 async def test_a_leader_that_sleeps_in_its_effect_is_refused_when_it_wakes(open_ledger: Open, path: Path) -> None:
-    """S47, the demonstration: the pause holds no lock, and a newer leader passes in it."""
+    """As in the demo: the pause holds no lock, so a newer leader can claim during it."""
     newer = await open_ledger()
     loop = asyncio.get_running_loop()
 
@@ -499,7 +499,7 @@ async def test_a_leader_that_sleeps_in_its_effect_is_refused_when_it_wakes(open_
     assert (refusal.token, refusal.operations) == (token(1), ["a1"])
 
 
-async def test_one_pause_a_batch_and_the_longest(open_ledger: Open) -> None:
+async def test_a_batch_pauses_once_for_its_longest_pause(open_ledger: Open) -> None:
     pauses: list[float] = []
     effects = {
         "run": SqliteEffect(INSERT, 1_000_000_000),
@@ -538,7 +538,7 @@ async def test_each_resource_blocks_only_its_own_thread(open_ledger: Open, tmp_p
 
 
 async def test_a_cancelled_wait_leaves_no_half_effect(open_ledger: Open, path: Path) -> None:
-    """Authority is lost while an effect is under way: it ends whole, and the ledger knows it."""
+    """Authority is lost during an effect. The effect completes, and the ledger records it."""
     entered, go_on = threading.Event(), threading.Event()
 
     def block(_: float) -> None:

@@ -1,4 +1,4 @@
-"""Writes to a guarded database beside fencepost: seen, counted, refused (requirements 103, 110, 112)."""
+"""Other programs' writes to a guarded SQLite database are counted or refused."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class Ledger:
         return await self.resource.set_mode(token(term), f"n{term}", mode, quiet_ns)
 
     def beside(self, sql: str) -> list[Any]:
-        """Another program, one that knows nothing of fencepost."""
+        """Write as another program that is unaware of fencepost."""
         with closing(sqlite3.connect(self.path, isolation_level=None)) as connection:
             return connection.execute(sql).fetchall()
 
@@ -73,7 +73,7 @@ async def ledger(tmp_path: Path) -> AsyncIterator[Ledger]:
         await resource.close()
 
 
-async def test_off_nobody_looks(ledger: Ledger) -> None:
+async def test_mode_off_counts_nothing(ledger: Ledger) -> None:
     assert isinstance(ledger.resource, ModalResource)
     assert (await ledger.resource.mode()).mode is FenceMode.OFF
     ledger.beside("INSERT INTO entries VALUES ('x', 1)")
@@ -83,7 +83,7 @@ async def test_off_nobody_looks(ledger: Ledger) -> None:
 
 
 @pytest.mark.requirement(103)
-async def test_observing_applies_and_counts_what_shows_no_token_row_by_row(ledger: Ledger) -> None:
+async def test_observe_applies_and_counts_each_row_without_a_token(ledger: Ledger) -> None:
     report = await ledger.to(FenceMode.OBSERVE)
     assert (report.mode, report.guarded, report.unguarded) == (FenceMode.OBSERVE, ["entries", "totals"], [])
     for _ in range(3):
@@ -97,7 +97,7 @@ async def test_observing_applies_and_counts_what_shows_no_token_row_by_row(ledge
     report = await ledger.resource.mode()
     assert (report.unfenced, report.would_reject) == (5, 5)
     assert report.last_unfenced_ns > 0
-    # What a trigger of the application writes along counts as well: it shows no token either.
+    # Rows written by the application's triggers count too, since they have no token either.
     ledger.beside("INSERT INTO entries VALUES ('z', 1)")
     assert (await ledger.resource.mode()).unfenced == 7
     await ledger.credit()
@@ -106,7 +106,7 @@ async def test_observing_applies_and_counts_what_shows_no_token_row_by_row(ledge
 
 
 @pytest.mark.requirement(113)
-async def test_enforcing_refuses_what_shows_no_token_and_nothing_else(ledger: Ledger) -> None:
+async def test_enforce_refuses_only_writes_without_a_token(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
     await ledger.to(FenceMode.ENFORCE)
     for sql in (
@@ -120,13 +120,13 @@ async def test_enforcing_refuses_what_shows_no_token_and_nothing_else(ledger: Le
             ledger.beside(sql)
     ledger.beside("INSERT INTO notes VALUES ('not ours')")
     assert ledger.beside("SELECT cents FROM totals") == [(4,)]
-    # And a stale leader is what it always was.
+    # A stale leader is still refused as stale.
     await ledger.resource.claim(token(2), "n2")
     with pytest.raises(StaleLeader):
         await ledger.credit(term=1)
 
 
-async def test_the_pass_is_seen_by_nobody_else_and_never_stays(ledger: Ledger) -> None:
+async def test_the_pass_is_invisible_to_others_and_never_committed(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
     guard = Guard("ledger")
     with closing(sqlite3.connect(ledger.path, isolation_level=None)) as inside:
@@ -141,7 +141,7 @@ async def test_the_pass_is_seen_by_nobody_else_and_never_stays(ledger: Ledger) -
 
 
 @pytest.mark.requirement(110, 112)
-async def test_one_step_at_a_time_and_none_back(ledger: Ledger) -> None:
+async def test_the_mode_advances_one_step_at_a_time_and_never_back(ledger: Ledger) -> None:
     with pytest.raises(ModeRefused, match="not been observed yet"):
         await ledger.to(FenceMode.ENFORCE)
     await ledger.to(FenceMode.OBSERVE)
@@ -163,7 +163,7 @@ async def test_one_step_at_a_time_and_none_back(ledger: Ledger) -> None:
             ledger.beside(sql)
 
 
-async def test_only_who_holds_the_fence_changes_the_mode(ledger: Ledger) -> None:
+async def test_only_the_fence_holder_changes_the_mode(ledger: Ledger) -> None:
     await ledger.resource.claim(token(2), "n2")
     with pytest.raises(StaleLeader):
         await ledger.to(FenceMode.OBSERVE, term=1)
@@ -172,7 +172,7 @@ async def test_only_who_holds_the_fence_changes_the_mode(ledger: Ledger) -> None
     assert (await ledger.to(FenceMode.OBSERVE, term=2)).mode is FenceMode.OBSERVE
 
 
-async def test_a_table_that_was_made_anew_has_its_guards_back_at_the_next_claim(ledger: Ledger) -> None:
+async def test_a_recreated_table_is_guarded_again_at_the_next_claim(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
     ledger.beside("DROP TABLE entries")
     ledger.beside("CREATE TABLE entries (account, cents)")
@@ -185,7 +185,7 @@ async def test_a_table_that_was_made_anew_has_its_guards_back_at_the_next_claim(
     assert (report.unfenced, report.unguarded) == (1, [])
 
 
-async def test_a_schema_that_puts_rows_in_is_told_what_it_does(ledger: Ledger) -> None:
+async def test_a_schema_that_inserts_rows_gets_an_explanation(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
     await ledger.to(FenceMode.ENFORCE)
     seeding = ledger.node(SCHEMA + "INSERT OR IGNORE INTO totals VALUES ('a', 0);")
@@ -194,7 +194,7 @@ async def test_a_schema_that_puts_rows_in_is_told_what_it_does(ledger: Ledger) -
         await seeding.open()
 
 
-async def test_an_older_version_does_not_open_what_it_would_be_refused_in(
+async def test_an_older_version_cannot_open_a_guarded_ledger(
     ledger: Ledger, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await ledger.to(FenceMode.OBSERVE)
@@ -205,7 +205,7 @@ async def test_an_older_version_does_not_open_what_it_would_be_refused_in(
         await older.open()
 
 
-async def test_a_file_put_back_is_claimed_before_its_mode_is_changed(ledger: Ledger, tmp_path: Path) -> None:
+async def test_a_restored_file_must_be_claimed_before_its_mode_changes(ledger: Ledger, tmp_path: Path) -> None:
     await ledger.credit()
     with closing(sqlite3.connect(ledger.path)) as old, closing(sqlite3.connect(tmp_path / "copy")) as new:
         old.backup(new)
