@@ -102,9 +102,7 @@ class QueryContract:
         assert await ask(ledger, attempt("a")) == NOT_APPLIED
         assert (await ask(mail, attempt("a"))).found is Found.APPLIED
 
-    async def test_a_redriven_operation_runs_only_at_its_new_position(
-        self, subject: Subject, nodes: Nodes
-    ) -> None:
+    async def test_a_redriven_operation_runs_only_at_its_new_position(self, subject: Subject, nodes: Nodes) -> None:
         resource = await nodes()
         await resource.claim(token(1), "n1")
         await resource.execute(token(1), "n1", [attempt("a", 1, lane="k", cents=-1), attempt("x", 2)])

@@ -15,7 +15,7 @@ from fencepost.resources.common.claim import Claim
 
 from ..raft.core.planting import planted
 from .file_subjects import FileSubject
-from .places_helpers import KEPT, forgets
+from .old_operations import KEPT, forgets
 from .pruning_helpers import check_fence_and_incarnation, check_forgetting
 from .query_contract import QueryContract
 from .subjects import SqliteSubject

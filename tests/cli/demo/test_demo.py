@@ -8,23 +8,19 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import pytest
 
 from fencepost.cli.demo.evidence import Evidence, replay
-from fencepost.cli.demo.narrator import Narrator
 from fencepost.cli.demo.proof import Finding, prove
-from fencepost.cli.demo.run import run
-from fencepost.cli.output import Renderer
-from fencepost.jepsen.cluster.local import node_command
 from fencepost.jepsen.cluster.logs import committed_entries, committed_index
 from fencepost.raft.core.entry import Entry, HardState
 from fencepost.raft.core.errors import CheckFailed
 from fencepost.raft.core.token import FencingToken
 from fencepost.storage.log.recovery import Recovered
 
-from ..running import environment
+from .playing import Run, play, processes_left, run_command
 
 pytestmark = pytest.mark.servers
 
@@ -52,39 +48,9 @@ sqlite.SqliteResource._known = lambda self, connection, attempts: {}
 """
 
 
-class Run(NamedTuple):
-    code: int
-    text: str
-    folder: Path
-
-    @property
-    def flat(self) -> str:
-        """The text without its line breaks."""
-        return " ".join(self.text.split())
-
-
-async def _play(folder: Path, scenario: str, prelude: str) -> Run:
-    if not prelude:
-        return await _command(folder, "demo", "--plain", "--scenario", scenario, "--keep", str(folder))
-    lines: list[str] = []
-    code = await run(Renderer(), Narrator(lines.append), scenario, 3, 7, None, node_command(prelude))
-    text = "\n".join(lines)
-    return Run(code, text, Path(text.split("   in ")[1].split(", removed")[0]))
-
-
-async def _command(folder: Path, *arguments: str) -> Run:
-    """The command as a user types it."""
-    process = await asyncio.create_subprocess_exec(
-        *node_command(), *arguments, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT, env=environment()
-    )
-    output, _ = await process.communicate()
-    assert process.returncode is not None
-    return Run(process.returncode, output.decode(), folder)
-
-
 @pytest.fixture(scope="module")
-def sound(tmp_path_factory):
-    return asyncio.run(_play(tmp_path_factory.mktemp("demo") / "kept", "stale-leader", ""))
+def normal_run(tmp_path_factory):
+    return asyncio.run(play(tmp_path_factory.mktemp("demo") / "kept", "stale-leader", ""))
 
 
 @pytest.fixture(scope="module")
@@ -97,7 +63,7 @@ def runs(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Run]:
 
     async def play_all() -> list[Run]:
         return await asyncio.gather(
-            *(_play(tmp_path_factory.mktemp("demo") / "kept", *story) for story in stories.values())
+            *(play(tmp_path_factory.mktemp("demo") / "kept", *story) for story in stories.values())
         )
 
     with pytest.MonkeyPatch.context() as patch:
@@ -107,14 +73,14 @@ def runs(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Run]:
 
 @pytest.mark.scenario("S47")
 @pytest.mark.requirement(3, 78, 84, 131)
-def test_a_frozen_leaders_late_write_is_refused_and_proven(sound) -> None:
-    assert sound.code == 0, sound.text
-    assert "verdict: a former leader's late write was refused" in sound.flat
-    assert "the ledger refuses it: STALE_LEADER" in sound.flat
-    assert "exactly once (guarantee: fenced)" in sound.flat
+def test_a_frozen_leaders_late_write_is_refused_and_proven(normal_run) -> None:
+    assert normal_run.code == 0, normal_run.text
+    assert "verdict: a former leader's late write was refused" in normal_run.flat
+    assert "the ledger refuses it: STALE_LEADER" in normal_run.flat
+    assert "exactly once (guarantee: fenced)" in normal_run.flat
     for stage in ("detect", "elect", "catch-up", "fence", "reconcile", "first-effect"):
-        assert f"            {stage} " in sound.text
-    assert "Try next" in sound.flat
+        assert f"            {stage} " in normal_run.text
+    assert "Try next" in normal_run.flat
 
 
 @pytest.mark.scenario("S47", "S50", "S58")
@@ -130,7 +96,7 @@ def test_a_frozen_leaders_late_write_is_refused_and_proven(sound) -> None:
     ],
 )
 async def test_every_scenario_with_three_and_five_nodes(tmp_path: Path, scenario: str, shown: str) -> None:
-    plays = (_command(tmp_path, "demo", "--plain", "--nodes", nodes, "--scenario", scenario) for nodes in "35")
+    plays = (run_command(tmp_path, "demo", "--plain", "--nodes", nodes, "--scenario", scenario) for nodes in "35")
     for played in await asyncio.gather(*plays):
         assert played.code == 0, played.text
         assert shown in played.flat
@@ -142,7 +108,7 @@ def test_without_the_fence_the_demo_fails_and_names_the_fence(runs: dict[str, Ru
     broken = runs["no fence"]
     assert broken.code == 8, broken.text
     assert "verdict: FAILED" in broken.flat
-    test_no_process_outlives_a_demo(broken)
+    assert not processes_left(broken)
     assert (broken.folder / "ledger.db").exists(), "the files of a failed run stay, also without --keep"
     assert "the fence went from 1.2 to 1.1" in broken.flat
     assert "not shown" in broken.flat
@@ -164,21 +130,13 @@ def test_without_dedupe_the_demo_fails_and_names_the_payment(runs: dict[str, Run
     assert "was accepted twice" in broken.flat
 
 
-def test_no_process_outlives_a_demo(sound) -> None:
-    commands = [_command_line(entry) for entry in Path("/proc").iterdir() if entry.name.isdigit()]
-    assert not [line for line in commands if str(sound.folder) in line]
-
-
-def _command_line(process: Path) -> str:
-    try:
-        return (process / "cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace")
-    except OSError:
-        return ""
+def test_no_process_outlives_a_demo(normal_run) -> None:
+    assert not processes_left(normal_run)
 
 
 async def test_a_non_empty_folder_is_left_alone(tmp_path: Path) -> None:
     (tmp_path / "mine").write_text("mine")
-    refused = await _command(tmp_path, "demo", "--keep", str(tmp_path))
+    refused = await run_command(tmp_path, "demo", "--keep", str(tmp_path))
     assert refused.code == 2
     assert "is not empty" in refused.flat
     assert [path.name for path in tmp_path.iterdir()] == ["mine"]
@@ -188,8 +146,8 @@ async def test_a_non_empty_folder_is_left_alone(tmp_path: Path) -> None:
 
 
 @pytest.fixture(scope="module")
-def evidence(sound) -> Evidence:
-    return Evidence.read(sound.folder, NODES)
+def evidence(normal_run) -> Evidence:
+    return Evidence.read(normal_run.folder, NODES)
 
 
 def _wrong(evidence: Evidence) -> str:

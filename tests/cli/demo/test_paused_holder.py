@@ -9,7 +9,7 @@ from fencepost.cli.demo.narrator import Narrator
 from fencepost.cli.demo.run import run
 from fencepost.cli.output import Renderer
 
-from . import test_demo
+from .playing import play, processes_left
 
 pytestmark = pytest.mark.endure
 
@@ -21,7 +21,7 @@ async def test_a_paused_holders_late_write_is_refused_and_without_the_guard_ever
     monkeypatch.setattr(paused_holder, "WORKER", no_guard + paused_holder.WORKER)
     lines = []
     played, unguarded_code = await asyncio.gather(
-        test_demo._play(tmp_path / "guarded", "paused-holder", ""),
+        play(tmp_path / "guarded", "paused-holder", ""),
         run(Renderer(), Narrator(lines.append), "paused-holder", 3, 7, tmp_path / "unguarded"),
     )
     assert played.code == 0, played.text
@@ -29,6 +29,6 @@ async def test_a_paused_holders_late_write_is_refused_and_without_the_guard_ever
     with closing(sqlite3.connect(played.folder / "invoices.db")) as database:
         query = "SELECT count(DISTINCT worker), count(*) - count(DISTINCT number) FROM invoices"
         assert database.execute(query).fetchone() == (2, 0)
-    test_demo.test_no_process_outlives_a_demo(played)
+    assert not processes_left(played)
     assert unguarded_code == 8
     assert "verdict: FAILED, 3 of 3 checks do not hold" in lines

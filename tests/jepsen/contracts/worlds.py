@@ -21,10 +21,10 @@ from ...resources.file_subjects import FileSubject
 from ...resources.s3_subjects import S3Subject
 from ...resources.server_subjects import PostgresSubject, RedisSubject
 from ...resources.subjects import SqliteSubject
-from ...servers.cutting import Way, way_to
 from ...servers.http_api import HttpApi
 from ...servers.postgres import PostgresServer, run_aside
 from ...servers.redis import RedisServer
+from ...servers.relay import Relay, relay_to
 from ...servers.s3 import S3Server
 
 
@@ -98,17 +98,17 @@ class CuttingProxy:
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
         self._thread.start()
-        self._passage = way_to(port)
-        self.way: Way = self._there(self._passage.__aenter__())
+        self._passage = relay_to(port)
+        self.relay: Relay = self._there(self._passage.__aenter__())
 
     def _there(self, work: Any) -> Any:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(30)
 
     @contextmanager
     def cut_at(self, word: bytes) -> Iterator[None]:
-        self.way.cut_at(word, delivered=True)
+        self.relay.cut_at(word, delivered=True)
         yield
-        assert self.way.cuts == 1, f"nothing was sent with {word!r} in it"
+        assert self.relay.cuts == 1, f"nothing was sent with {word!r} in it"
 
     def close(self) -> None:
         self._there(self._passage.__aexit__(None, None, None))
@@ -140,7 +140,7 @@ class PostgresWorld(ServerWorld):
         super().__init__(server.port)
         self.server = server
         self.subject = PostgresSubject(server, dedupe)
-        self.url = server.url.replace(str(server.port), str(self.cutting.way.port))
+        self.url = server.url.replace(str(server.port), str(self.cutting.relay.port))
 
     def node(self) -> Resource:
         return self.subject.node(url=self.url)
@@ -177,7 +177,7 @@ class RedisWorld(ServerWorld):
         super().__init__(server.port)
         self.server = server
         self.subject = RedisSubject(server)
-        self.url = server.url.replace(str(server.port), str(self.cutting.way.port))
+        self.url = server.url.replace(str(server.port), str(self.cutting.relay.port))
 
     def node(self) -> Resource:
         return self.subject.node(url=self.url)
@@ -206,7 +206,7 @@ class S3World(ServerWorld):
         super().__init__(server.port)
         self.server = server
         self.subject = S3Subject(server)
-        self.endpoint = f"http://127.0.0.1:{self.cutting.way.port}"
+        self.endpoint = f"http://127.0.0.1:{self.cutting.relay.port}"
 
     def node(self) -> Resource:
         return self.subject.node(endpoint=self.endpoint)
@@ -235,7 +235,7 @@ class HttpWorld(ServerWorld):
 
     def node(self) -> Resource:
         effect = HttpEffect("/credits", query="/operations/{operation_id}")
-        url = f"http://127.0.0.1:{self.cutting.way.port}"
+        url = f"http://127.0.0.1:{self.cutting.relay.port}"
         return HttpResource("api", url, {"credit": effect}, cluster_id="cluster")
 
     def effects(self) -> list[str]:

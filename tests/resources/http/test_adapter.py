@@ -22,8 +22,8 @@ from fencepost.raft.ports import Answered, AttemptOutcome, AttemptStatus, Fence,
 from fencepost.resources.common.http_client import retry_after_ns
 from fencepost.resources.http.adapter import HttpEffect, HttpResource
 
-from ...servers.cutting import way_to
 from ...servers.http_api import HttpApi, http_api, http_api_server
+from ...servers.relay import relay_to
 from ...waiting import eventually_async
 from ..subjects import attempt_of, token
 
@@ -244,9 +244,9 @@ async def test_the_server_is_killed_during_a_request(http_api: HttpApi, open_htt
 
 @pytest.mark.parametrize("delivered", [True, False])
 async def test_the_connection_is_cut_during_a_request(http_api: HttpApi, open_http: Open, delivered: bool) -> None:
-    async with way_to(http_api.port) as way:
-        resource = await open_http(url=f"http://127.0.0.1:{way.port}")
-        way.cut_at(b"POST", delivered=delivered)
+    async with relay_to(http_api.port) as relay:
+        resource = await open_http(url=f"http://127.0.0.1:{relay.port}")
+        relay.cut_at(b"POST", delivered=delivered)
         assert (await run(resource)).status is UNKNOWN
         assert http_api.rows("effects") == ["a"] * delivered
         again = await run(resource, age_ns=SECOND)

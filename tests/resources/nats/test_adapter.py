@@ -16,9 +16,9 @@ from fencepost.raft.ports import AttemptWithMetadata
 from fencepost.resources.nats.settings import EffectSettings, Settings
 
 from ...runtime.config_helpers import GOOD, problems
-from ...servers.cutting import way_to
 from ...servers.nats import NatsServer
 from ...servers.program import running
+from ...servers.relay import relay_to
 from ..keyed_contract import KeyedContract, one
 from ..subjects import attempt, attempt_of, token
 
@@ -175,11 +175,11 @@ async def test_an_unsuitable_stream_is_reported(nats, connect):
 
 @pytest.mark.parametrize("delivered", [True, False])
 async def test_a_cut_connection_is_unknown_and_the_retry_stores_one_message(nats, connect, delivered):
-    async with way_to(nats.port) as way:
-        resource = connect(port=way.port)
-        way.cut_at(b"STREAM.INFO", delivered=delivered)
+    async with relay_to(nats.port) as relay:
+        resource = connect(port=relay.port)
+        relay.cut_at(b"STREAM.INFO", delivered=delivered)
         await unavailable(status(resource, attempt("a")), "cannot read")
-        way.cut_at(b"HPUB", delivered=delivered)
+        relay.cut_at(b"HPUB", delivered=delivered)
         assert await status(resource, attempt("a")) is AttemptStatus.UNKNOWN
         again = await one(resource, token(1), attempt("a")._replace(age_ns=1))
         await resource.close()
@@ -206,10 +206,10 @@ async def test_a_server_that_hangs_crashes_and_returns(nats, connect):
 
 @pytest.mark.endure
 async def test_the_next_server_is_tried(nats, connect):
-    async with way_to(nats.port) as way:
-        way.cut_at(b"CONNECT", delivered=False)
-        assert await status(connect(f"nats://127.0.0.1:{way.port},"), attempt("a")) is AttemptStatus.SUCCEEDED
-        assert way.cuts == 1
+    async with relay_to(nats.port) as relay:
+        relay.cut_at(b"CONNECT", delivered=False)
+        assert await status(connect(f"nats://127.0.0.1:{relay.port},"), attempt("a")) is AttemptStatus.SUCCEEDED
+        assert relay.cuts == 1
 
 
 async def test_credentials_and_permissions(connect):

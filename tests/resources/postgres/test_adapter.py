@@ -160,9 +160,7 @@ RAISE = """CREATE OR REPLACE FUNCTION fail(code text) RETURNS int LANGUAGE plpgs
         ("08001", RETRY),
     ],
 )
-async def test_errors_are_classified_by_their_code(
-    postgres: PostgresServer, code: str, status: AttemptStatus
-) -> None:
+async def test_errors_are_classified_by_their_code(postgres: PostgresServer, code: str, status: AttemptStatus) -> None:
     outcomes = await run(
         postgres,
         {"fail": "SELECT fail(:code)", "credit": "SELECT 1 AS one"},
@@ -262,9 +260,7 @@ async def test_an_effect_waits_for_its_table(postgres: PostgresServer) -> None:
         ("WITH x AS (DELETE FROM fencepost.fence RETURNING 1) SELECT 1", "the schema of the fence"),
     ],
 )
-async def test_invalid_sql_is_refused_at_open(
-    postgres: PostgresServer, sql: str, says: str | None
-) -> None:
+async def test_invalid_sql_is_refused_at_open(postgres: PostgresServer, sql: str, says: str | None) -> None:
     if says is None:
         assert (await run(postgres, {"echo": sql}, attempt_of({"a": "x"}, effect="echo")))[0].status is SUCCEEDED
         return

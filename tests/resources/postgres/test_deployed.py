@@ -6,8 +6,8 @@ import pytest
 from fencepost.raft.core.errors import ResourceUnavailable
 from fencepost.resources.postgres.adapter import PostgresBounds
 
-from ...servers.cutting import way_to
 from ...servers.postgres import pgbouncer, postgres, postgres_server
+from ...servers.relay import relay_to
 from ..server_subjects import PostgresSubject
 from ..sql_databases import pg
 from ..subjects import attempt, token
@@ -144,10 +144,10 @@ def test_no_session_state_is_needed_or_left_behind_a_pooler(pg, postgres, reset)
 
 async def test_a_batch_leaves_no_request_open(postgres):
     """After a Flush message no server timeout runs, so a leader frozen there would keep the fence."""
-    async with way_to(postgres.port) as way:
-        resource = PostgresSubject(postgres).node(url=postgres.url.replace(str(postgres.port), str(way.port)))
+    async with relay_to(postgres.port) as relay:
+        resource = PostgresSubject(postgres).node(url=postgres.url.replace(str(postgres.port), str(relay.port)))
         await resource.execute(token(1), "n1", [attempt("a"), attempt("b")])
-        way.cut_at(b"S\0H\0\0\0\4", delivered=False)
+        relay.cut_at(b"S\0H\0\0\0\4", delivered=False)
         await resource.execute(token(1), "n1", [attempt("c"), attempt("d")])
         await resource.close()
-        assert way.cuts == 0
+        assert relay.cuts == 0

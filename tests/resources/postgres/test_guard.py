@@ -84,13 +84,13 @@ class Ledger:
     async def to(self, mode: FenceMode, *, term: int = 1, quiet_ns: int = 0) -> ModeReport:
         return await self.resource.set_mode(token(term), f"n{term}", mode, quiet_ns)
 
-    def beside(self, sql: str) -> list[Any]:
+    def as_other_program(self, sql: str) -> list[Any]:
         """Write as another program that is unaware of fencepost."""
         return self.server.query(sql)
 
     def refused(self, sql: str) -> str:
         with pytest.raises(asyncpg.PostgresError) as caught:
-            self.beside(sql)
+            self.as_other_program(sql)
         return f"{caught.value.sqlstate} {caught.value}"
 
 
@@ -113,9 +113,9 @@ both_designs = pytest.mark.parametrize(
 async def test_mode_off_counts_nothing(ledger: Ledger) -> None:
     assert isinstance(ledger.resource, ModalResource)
     assert (await ledger.resource.mode()).mode is FenceMode.OFF
-    ledger.beside("INSERT INTO entries VALUES ('x', 1)")
+    ledger.as_other_program("INSERT INTO entries VALUES ('x', 1)")
     await ledger.credit()
-    assert ledger.beside("SELECT tgname FROM pg_trigger WHERE tgname LIKE 'fencepost%'") == []
+    assert ledger.as_other_program("SELECT tgname FROM pg_trigger WHERE tgname LIKE 'fencepost%'") == []
     assert (await ledger.resource.mode()).unfenced == 0
 
 
@@ -129,23 +129,23 @@ async def test_observe_applies_and_counts_each_statement_without_a_token(ledger:
     report = await ledger.resource.mode()
     # A table that the application's trigger writes to is discovered at its first write.
     assert (report.guarded, report.unguarded, report.unfenced) == ([TOTALS, ENTRIES], [], 0)
-    ledger.beside("INSERT INTO notes VALUES ('not ours')")
+    ledger.as_other_program("INSERT INTO notes VALUES ('not ours')")
     assert (await ledger.resource.mode()).unfenced == 0
-    ledger.beside("INSERT INTO \"Totals\" VALUES ('x', 1), ('y', 2)")
-    ledger.beside("UPDATE \"Totals\" SET cents = 5 WHERE account = 'x'")
-    ledger.beside("DELETE FROM \"Totals\" WHERE account = 'nobody'")
-    ledger.beside("TRUNCATE entries")
+    ledger.as_other_program("INSERT INTO \"Totals\" VALUES ('x', 1), ('y', 2)")
+    ledger.as_other_program("UPDATE \"Totals\" SET cents = 5 WHERE account = 'x'")
+    ledger.as_other_program("DELETE FROM \"Totals\" WHERE account = 'nobody'")
+    ledger.as_other_program("TRUNCATE entries")
     report = await ledger.resource.mode()
     assert (report.unfenced, report.would_reject) == (4, 4)
-    (now,) = ledger.beside("SELECT extract(epoch FROM now()) AS s")
+    (now,) = ledger.as_other_program("SELECT extract(epoch FROM now()) AS s")
     assert abs(report.last_unfenced_ns / 1e9 - float(now["s"])) < 60
     await ledger.credit()
     assert ledger.resource.mode_seen.unfenced == 4
-    assert [tuple(row) for row in ledger.beside("SELECT cents FROM \"Totals\" WHERE account = 'a'")] == [(4,)]
+    assert [tuple(row) for row in ledger.as_other_program("SELECT cents FROM \"Totals\" WHERE account = 'a'")] == [(4,)]
 
 
 async def test_a_rolled_back_write_is_not_counted_and_counting_blocks_no_writer(ledger: Ledger) -> None:
-    ledger.beside("DROP TRIGGER add_up ON entries")
+    ledger.as_other_program("DROP TRIGGER add_up ON entries")
     await ledger.to(FenceMode.OBSERVE)
     others = [await ledger.program(name=f"job {n}") for n in "ab"]
     for other in others:
@@ -156,9 +156,9 @@ async def test_a_rolled_back_write_is_not_counted_and_counting_blocks_no_writer(
     await others[1].execute("COMMIT")
     assert (await ledger.resource.mode()).unfenced == 1
     await ledger.resource.claim(token(2), "n2")
-    assert ledger.beside("SELECT count(*) AS n FROM fencepost.unfenced")[0]["n"] == 0
+    assert ledger.as_other_program("SELECT count(*) AS n FROM fencepost.unfenced")[0]["n"] == 0
     assert (await ledger.resource.mode()).unfenced == 1
-    (row,) = ledger.beside(f"SELECT * FROM fencepost.writers WHERE relation = '{ENTRIES}'")
+    (row,) = ledger.as_other_program(f"SELECT * FROM fencepost.writers WHERE relation = '{ENTRIES}'")
     assert (row["role"], row["application"], row["statements"]) == ("owner", "job b", 1)
 
 
@@ -180,8 +180,8 @@ async def test_enforce_refuses_only_writes_without_a_token(ledger: Ledger) -> No
         told = ledger.refused(sql)
         assert told.startswith("FP001 fencepost: TOKEN_MISSING: ")
         assert "shows no token, and resource ledger enforces its fence" in told
-    ledger.beside("INSERT INTO notes VALUES ('not ours')")
-    assert [tuple(row) for row in ledger.beside('SELECT * FROM "Totals"')] == [("a", 7)]
+    ledger.as_other_program("INSERT INTO notes VALUES ('not ours')")
+    assert [tuple(row) for row in ledger.as_other_program('SELECT * FROM "Totals"')] == [("a", 7)]
     # A stale leader is still refused as stale.
     await ledger.resource.claim(token(2), "n2")
     with pytest.raises(StaleLeader):
@@ -190,7 +190,7 @@ async def test_enforce_refuses_only_writes_without_a_token(ledger: Ledger) -> No
 
 @endure
 async def test_a_writer_needs_no_privileges_on_the_guards_tables(ledger: Ledger) -> None:
-    ledger.beside(
+    ledger.as_other_program(
         "DROP ROLE IF EXISTS job; CREATE ROLE job LOGIN; GRANT USAGE ON SCHEMA public TO job;"
         'GRANT ALL ON entries, "Totals" TO job;'
     )
@@ -206,10 +206,10 @@ async def test_a_writer_needs_no_privileges_on_the_guards_tables(ledger: Ledger)
         await ledger.to(FenceMode.ENFORCE)
         with pytest.raises(asyncpg.PostgresError, match="TOKEN_MISSING"):
             await job.execute("INSERT INTO public.entries VALUES ('x', 1)")
-        rows = ledger.beside("SELECT DISTINCT role FROM fencepost.writers")
+        rows = ledger.as_other_program("SELECT DISTINCT role FROM fencepost.writers")
         assert [row["role"] for row in rows] == ["job"]
     finally:
-        ledger.beside("DROP OWNED BY job; DROP ROLE job;")
+        ledger.as_other_program("DROP OWNED BY job; DROP ROLE job;")
 
 
 # -- programs that present a token --
@@ -225,7 +225,7 @@ async def shown(ledger: Ledger, term: int, *, cluster: str = "cluster", then: st
 
 @pytest.mark.requirement(111)
 async def test_another_program_may_present_a_token(ledger: Ledger) -> None:
-    ledger.beside("DROP TRIGGER add_up ON entries")
+    ledger.as_other_program("DROP TRIGGER add_up ON entries")
     await ledger.to(FenceMode.OBSERVE)
     await shown(ledger, 1)
     assert (await ledger.resource.mode()).would_reject == 0
@@ -278,11 +278,11 @@ async def test_a_claim_waits_for_a_transaction_that_presented_a_token(ledger: Le
 async def test_the_mode_advances_one_step_at_a_time_and_never_back(ledger: Ledger) -> None:
     with pytest.raises(ModeRefused, match="not been observed yet"):
         await ledger.to(FenceMode.ENFORCE)
-    assert ledger.beside("SELECT tgname FROM pg_trigger WHERE tgname LIKE 'fencepost%'") == []
+    assert ledger.as_other_program("SELECT tgname FROM pg_trigger WHERE tgname LIKE 'fencepost%'") == []
     await ledger.to(FenceMode.OBSERVE)
     with pytest.raises(ModeRefused, match="observed for only 0 s, and 86400 s"):
         await ledger.to(FenceMode.ENFORCE, quiet_ns=DAY)
-    ledger.beside("INSERT INTO entries VALUES ('x', 1)")
+    ledger.as_other_program("INSERT INTO entries VALUES ('x', 1)")
     last_ns = (await ledger.resource.mode()).last_unfenced_ns
     ledger.now_ns = last_ns + DAY // 2
     with pytest.raises(ModeRefused, match="the last write without a token was 43200 s ago"):
@@ -308,7 +308,7 @@ async def test_only_the_fence_holder_changes_the_mode(ledger: Ledger) -> None:
     with pytest.raises(StaleLeader):
         await ledger.to(FenceMode.OBSERVE, term=1)
     assert (await ledger.resource.mode()).mode is FenceMode.OFF
-    assert len(ledger.beside("SELECT 1 FROM fencepost.refusals")) == 1
+    assert len(ledger.as_other_program("SELECT 1 FROM fencepost.refusals")) == 1
     assert (await ledger.to(FenceMode.OBSERVE, term=2)).mode is FenceMode.OBSERVE
 
 
@@ -324,7 +324,7 @@ async def test_a_write_that_began_before_the_mode_change_counts_against_it(ledge
         await other.execute(f"BEGIN ISOLATION LEVEL {isolation}; SELECT count(*) FROM notes")
     await early.execute("INSERT INTO entries VALUES ('early', 1)")
     step = asyncio.create_task(ledger.to(FenceMode.ENFORCE, quiet_ns=DAY))
-    await asyncio.to_thread(eventually, lambda: ledger.beside(waiting), within_s=10, what="the step waits")
+    await asyncio.to_thread(eventually, lambda: ledger.as_other_program(waiting), within_s=10, what="the step waits")
     ledger.now_ns = 1 << 62  # Far from the write's time, which comes from the server's clock.
     await early.execute("COMMIT")
     assert (await step).mode is FenceMode.ENFORCE
@@ -341,7 +341,7 @@ async def test_a_write_committed_while_the_mode_change_waits_prevents_it(ledger:
     other = await ledger.program()
     await other.execute("BEGIN; INSERT INTO entries VALUES ('early', 1)")
     step = asyncio.create_task(ledger.to(FenceMode.ENFORCE, quiet_ns=DAY))
-    await asyncio.to_thread(eventually, lambda: ledger.beside(waiting), within_s=10, what="the step waits")
+    await asyncio.to_thread(eventually, lambda: ledger.as_other_program(waiting), within_s=10, what="the step waits")
     (now,) = await other.fetch("SELECT (extract(epoch FROM now()) * 1000)::bigint AS ms")
     ledger.now_ns = int(now["ms"]) * MS
     await other.execute("COMMIT")
@@ -356,9 +356,9 @@ async def test_a_write_committed_while_the_mode_change_waits_prevents_it(ledger:
 async def test_a_recreated_table_is_guarded_again_at_the_next_claim(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
     await ledger.credit()
-    ledger.beside('DROP TABLE entries, "Totals"; CREATE TABLE entries (account text, cents bigint);')
-    ledger.beside('CREATE TABLE "Totals" (account text PRIMARY KEY, cents bigint)')
-    ledger.beside("INSERT INTO entries VALUES ('x', 1)")
+    ledger.as_other_program('DROP TABLE entries, "Totals"; CREATE TABLE entries (account text, cents bigint);')
+    ledger.as_other_program('CREATE TABLE "Totals" (account text PRIMARY KEY, cents bigint)')
+    ledger.as_other_program("INSERT INTO entries VALUES ('x', 1)")
     report = await ledger.resource.mode()
     assert (report.unfenced, report.guarded, report.unguarded) == (0, [], [TOTALS, ENTRIES])
     # Later leaders also remember a table that a trigger wrote to.
@@ -366,14 +366,14 @@ async def test_a_recreated_table_is_guarded_again_at_the_next_claim(ledger: Ledg
     await newer.open()
     await newer.claim(token(2), "n2")
     assert newer.mode_seen.guarded == [TOTALS, ENTRIES]
-    ledger.beside("INSERT INTO entries VALUES ('x', 1)")
+    ledger.as_other_program("INSERT INTO entries VALUES ('x', 1)")
     assert (await newer.mode()).unfenced == 1
 
 
 @endure
 async def test_a_claim_does_not_wait_long_for_a_guard(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
-    ledger.beside("DROP TABLE entries; CREATE TABLE entries (account text, cents bigint);")
+    ledger.as_other_program("DROP TABLE entries; CREATE TABLE entries (account text, cents bigint);")
     other = await ledger.program()
     await other.execute("BEGIN; INSERT INTO entries VALUES ('x', 1)")
     bounds = PostgresBounds(lock_ns=30_000 * MS, statement_ns=2_000 * MS)
@@ -390,7 +390,7 @@ async def test_a_claim_does_not_wait_long_for_a_guard(ledger: Ledger) -> None:
 
 @endure
 async def test_every_partition_of_a_table_is_guarded(ledger: Ledger) -> None:
-    ledger.beside(
+    ledger.as_other_program(
         "DROP TABLE entries; CREATE TABLE entries (account text, cents bigint) PARTITION BY LIST (account);"
         "CREATE TABLE part_a PARTITION OF entries FOR VALUES IN ('a');"
         "CREATE TABLE part_b PARTITION OF entries FOR VALUES IN ('b');"
@@ -399,14 +399,14 @@ async def test_every_partition_of_a_table_is_guarded(ledger: Ledger) -> None:
     assert report.guarded == [ENTRIES, "public.part_a", "public.part_b"]
     assert await ledger.credit() is AttemptStatus.SUCCEEDED
     for table in ("part_b", "entries"):
-        ledger.beside(f"INSERT INTO {table} VALUES ('b', 1)")
+        ledger.as_other_program(f"INSERT INTO {table} VALUES ('b', 1)")
     assert (await ledger.resource.mode()).unfenced == 2
 
 
 @endure
 async def test_a_table_that_cannot_be_guarded_is_named(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
-    ledger.beside("ALTER TABLE entries DISABLE TRIGGER USER")
+    ledger.as_other_program("ALTER TABLE entries DISABLE TRIGGER USER")
     report = await ledger.resource.mode()
     assert (report.guarded, report.unguarded) == ([], [ENTRIES])
 
@@ -414,7 +414,7 @@ async def test_a_table_that_cannot_be_guarded_is_named(ledger: Ledger) -> None:
 @endure
 async def test_guards_rolled_back_with_a_batch_are_installed_by_the_next(ledger: Ledger) -> None:
     """A deferred constraint fails the commit, which also undoes the guard on the table that a trigger wrote to."""
-    ledger.beside(
+    ledger.as_other_program(
         "CREATE TABLE accounts (id text PRIMARY KEY); INSERT INTO accounts VALUES ('a');"
         'ALTER TABLE "Totals" ADD FOREIGN KEY (account) REFERENCES accounts DEFERRABLE INITIALLY DEFERRED;'
     )
@@ -452,7 +452,7 @@ async def test_a_resource_with_a_long_name_has_guards_of_its_own(ledger: Ledger)
         await ledger.resource.open()
         await ledger.resource.claim(token(1), "n1")
         assert (await ledger.to(FenceMode.OBSERVE)).guarded == [ENTRIES]
-    ledger.beside("INSERT INTO entries VALUES ('x', 1)")
+    ledger.as_other_program("INSERT INTO entries VALUES ('x', 1)")
     assert [(await each.mode()).unfenced for each in long] == [1, 1]
 
 
@@ -460,26 +460,24 @@ async def test_a_resource_with_a_long_name_has_guards_of_its_own(ledger: Ledger)
 
 
 @endure
-async def test_counts_are_merged_without_loss(
-    ledger: Ledger, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_counts_are_merged_without_loss(ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(postgres_guard, "FOLD_AT", 10)
     await ledger.to(FenceMode.OBSERVE)
-    ledger.beside(
+    ledger.as_other_program(
         "DROP TRIGGER add_up ON entries; DO $$ BEGIN FOR n IN 1..1500 LOOP "
         "PERFORM set_config('application_name', 'job ' || n, true); "
         "INSERT INTO entries VALUES ('x', n); END LOOP; END $$;"
     )
     assert (await ledger.resource.mode()).unfenced == 1500
     await ledger.credit()
-    assert ledger.beside("SELECT 1 FROM fencepost.unfenced") == []
-    ledger.beside(
+    assert ledger.as_other_program("SELECT 1 FROM fencepost.unfenced") == []
+    ledger.as_other_program(
         "DO $$ BEGIN FOR n IN 1..20 LOOP PERFORM set_config('application_name', 'more ' || n, true); "
         "INSERT INTO entries VALUES ('x', n); END LOOP; END $$;"
     )
     await ledger.credit()
     assert ledger.resource.mode_seen.unfenced == 1520
-    (row,) = ledger.beside("SELECT * FROM fencepost.writers WHERE application = ''")
+    (row,) = ledger.as_other_program("SELECT * FROM fencepost.writers WHERE application = ''")
     assert row["statements"] == 20
 
 
@@ -530,9 +528,7 @@ async def test_a_schema_that_inserts_rows_gets_an_explanation(ledger: Ledger) ->
 
 
 @endure
-async def test_an_older_version_cannot_open_a_guarded_ledger(
-    ledger: Ledger, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_older_version_cannot_open_a_guarded_ledger(ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> None:
     await ledger.to(FenceMode.OBSERVE)
     monkeypatch.setattr(postgres_connection, "GUARD_FORMAT", 1)
     with pytest.raises(Exception, match="tables of format 2; this version knows 1"):
@@ -546,7 +542,7 @@ async def test_an_effect_that_cannot_be_planned_yet_is_guarded_once_it_ran(ledge
     await waits.open()
     await waits.claim(token(1), "n1")
     assert (await waits.set_mode(token(1), "n1", FenceMode.OBSERVE, 0)).guarded == []
-    ledger.beside("CREATE TABLE later (operation text)")
+    ledger.as_other_program("CREATE TABLE later (operation text)")
     (outcome,) = await waits.execute(token(1), "n1", [attempt("a", 1)])
     assert outcome.status is AttemptStatus.SUCCEEDED
     assert waits.mode_seen.guarded == ["public.later"]

@@ -41,7 +41,9 @@ class Fault(NamedTuple):
 
 
 GUARDS = ((postgres_guard, "SCHEMA"), (postgres_connection, "GUARD_SCHEMA"))
-began_before = partial(tests.test_a_write_that_began_before_the_mode_change_counts_against_it, isolation="repeatable read")
+began_before = partial(
+    tests.test_a_write_that_began_before_the_mode_change_counts_against_it, isolation="repeatable read"
+)
 FAULTS = [
     Fault("a statement is not counted", "INSERT OR UPDATE OR DELETE OR TRUNCATE", "INSERT OR UPDATE OR DELETE",
           tests.test_observe_applies_and_counts_each_statement_without_a_token,

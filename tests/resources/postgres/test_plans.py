@@ -81,9 +81,7 @@ WAYS = [(dedupe, lanes) for dedupe in Dedupe for lanes in (FREE, LANE_EACH, FEW_
 
 
 @pytest.mark.parametrize(("dedupe", "lanes"), WAYS)
-async def test_a_batch_does_not_scan_an_unanalyzed_ledger(
-    postgres: PostgresServer, dedupe: Dedupe, lanes: int
-) -> None:
+async def test_a_batch_does_not_scan_an_unanalyzed_ledger(postgres: PostgresServer, dedupe: Dedupe, lanes: int) -> None:
     assert await rows_read(postgres, dedupe, lanes) < BOUND
 
 

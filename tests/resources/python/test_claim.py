@@ -48,38 +48,39 @@ def one_attempt() -> Any:
 
 @pytest.mark.parametrize("plain", [True, False])
 async def test_the_hook_receives_the_leaders_identity(make: Make, plain: bool) -> None:
-    told: list[ClaimContext] = []
+    contexts: list[ClaimContext] = []
 
     async def claim(context: ClaimContext) -> None:
-        told.append(context)
+        contexts.append(context)
 
-    resource = await make(told.append if plain else claim)
-    assert told == []
+    resource = await make(contexts.append if plain else claim)
+    assert contexts == []
+    before = time.monotonic()
     assert await resource.claim(token(3), "n1 (boot 1)") is None
     assert await resource.claim(token(4), "n1 (boot 1)") == Fence(token(3), "n1 (boot 1)")
-    assert [(each.token, each.holder, each.cluster_id) for each in told] == [
+    assert [(each.token, each.holder, each.cluster_id) for each in contexts] == [
         (token(3), "n1 (boot 1)", "shop"),
         (token(4), "n1 (boot 1)", "shop"),
     ]
-    assert 0 < told[0].deadline - time.monotonic() < 10
+    assert before <= contexts[0].deadline - python.CLAIM_TIMEOUT_S <= time.monotonic()
 
 
 async def test_effects_receive_holder_and_cluster(make: Make) -> None:
-    told: list[EffectContext] = []
+    contexts: list[EffectContext] = []
 
     async def handler(context: EffectContext, payload: Any) -> Any:
-        told.append(context)
+        contexts.append(context)
         return None
 
     async def query(context: EffectContext, payload: Any) -> Any:
-        told.append(context)
+        contexts.append(context)
         return False
 
     resource = await make(lambda context: None, handler, query)
     await resource.claim(token(1), "n1")
     await resource.execute(token(1), "n1", [one_attempt()])
     await resource.query(one_attempt())
-    assert [(each.token, each.holder, each.cluster_id) for each in told] == [(token(1), "n1", "shop")] * 2
+    assert [(each.token, each.holder, each.cluster_id) for each in contexts] == [(token(1), "n1", "shop")] * 2
 
 
 async def test_a_refused_claim_is_not_remembered(make: Make) -> None:
@@ -122,12 +123,12 @@ async def test_a_hook_that_hangs_times_out(make: Make, monkeypatch: pytest.Monke
 
 
 async def test_a_lower_token_of_this_process_does_not_reach_the_hook(make: Make) -> None:
-    told: list[ClaimContext] = []
-    resource = await make(told.append)
+    contexts: list[ClaimContext] = []
+    resource = await make(contexts.append)
     await resource.claim(token(2), "n1")
     with pytest.raises(StaleLeader):
         await resource.claim(token(1), "n1")
-    assert len(told) == 1
+    assert len(contexts) == 1
 
 
 @pytest.mark.parametrize("hook", [True, False])

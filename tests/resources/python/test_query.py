@@ -88,9 +88,7 @@ async def test_past_the_horizon_a_keyed_operation_is_not_retried(
         (OSError("away"), DOUBT, None, 0),
     ],
 )
-async def test_past_the_horizon_the_query_is_used(
-    says: Any, expected: AttemptStatus, result: Any, sent: int
-) -> None:
+async def test_past_the_horizon_the_query_is_used(says: Any, expected: AttemptStatus, result: Any, sent: int) -> None:
     mail = Mail(says=says)
     outcome = await run(mail, Guarantee.KEYED, age_ns=HORIZON_NS + 1)
     assert (outcome.status, mail.sent, mail.asked) == (expected, sent, ["a"])
@@ -101,7 +99,9 @@ async def test_past_the_horizon_the_query_is_used(
 @pytest.mark.parametrize(
     ("says", "expected"), [({"id": 7}, SUCCEEDED), (False, UNKNOWN), (None, UNKNOWN), (OSError("away"), UNKNOWN)]
 )
-async def test_an_unanswered_naked_attempt_is_queried_and_only_yes_is_believed(says: Any, expected: AttemptStatus) -> None:
+async def test_an_unanswered_naked_attempt_is_queried_and_only_yes_is_believed(
+    says: Any, expected: AttemptStatus
+) -> None:
     """A no is not final: the request may still arrive, and the target would not recognise a repeat."""
     mail = Mail(says=says, fails=True)
     outcome = await run(mail, Guarantee.NAKED)

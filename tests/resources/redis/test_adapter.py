@@ -18,9 +18,9 @@ from fencepost.resources.common.audit import check_ledger
 from fencepost.resources.redis.adapter import RedisEffect, RedisResource
 from fencepost.resources.redis.settings import Settings
 
-from ...servers.cutting import way_to
 from ...servers.program import running
 from ...servers.redis import RedisServer, redis, redis_server
+from ...servers.relay import relay_to
 from ...waiting import eventually_async
 from ..closing import closing
 from ..server_subjects import RedisSubject
@@ -437,13 +437,13 @@ async def test_a_server_out_of_memory_refuses_before_anything_is_applied(redis: 
 @pytest.mark.parametrize("delivered", [True, False])
 async def test_a_lost_answer_is_unknown_until_the_retry(redis: RedisServer, delivered: bool) -> None:
     subject = RedisSubject(redis)
-    async with way_to(redis.port) as way:
-        resource = subject.node(url=redis.url.replace(str(redis.port), str(way.port)))
+    async with relay_to(redis.port) as relay:
+        resource = subject.node(url=redis.url.replace(str(redis.port), str(relay.port)))
         await resource.claim(token(1), "n1")
-        way.cut_at(b"EVALSHA", delivered=delivered)
+        relay.cut_at(b"EVALSHA", delivered=delivered)
         with pytest.raises(ResourceUnavailable) as caught:
             await resource.execute(token(1), "n1", [attempt("a")])
-        assert (caught.value.outcome, way.cuts) == (Outcome.UNKNOWN, 1)
+        assert (caught.value.outcome, relay.cuts) == (Outcome.UNKNOWN, 1)
         (outcome,) = await resource.execute(token(1), "n1", [attempt("a")])
         assert (outcome.status, outcome.replayed) == (SUCCEEDED, delivered)
         assert subject.world() == ["a"]

@@ -19,7 +19,7 @@ from fencepost.resources.s3.adapter import Credentials, S3Effect, S3Place, S3Res
 from fencepost.resources.s3.settings import Settings
 from fencepost.resources.s3.signature import signed
 
-from ...servers.cutting import way_to
+from ...servers.relay import relay_to
 from ...servers.s3 import S3Server, s3, s3_server
 from ...servers.scripted import scripted
 from ..closing import closing
@@ -36,13 +36,13 @@ SECOND = 1_000_000_000
 @pytest.mark.parametrize("delivered", [True, False])
 async def test_a_lost_answer_is_looked_up_and_nothing_is_done_twice(s3: S3Server, delivered: bool) -> None:
     subject = S3Subject(s3)
-    async with way_to(s3.port) as way:
-        resource = subject.node(endpoint=f"http://127.0.0.1:{way.port}")
+    async with relay_to(s3.port) as relay:
+        resource = subject.node(endpoint=f"http://127.0.0.1:{relay.port}")
         await resource.open()
         await resource.claim(token(1), "n1")
-        way.cut_at(b"PUT /bucket", delivered=delivered)
+        relay.cut_at(b"PUT /bucket", delivered=delivered)
         (outcome,) = await resource.execute(token(1), "n1", [attempt("a", 1)])
-        assert way.cuts == 1
+        assert relay.cuts == 1
         assert (outcome.status, outcome.replayed) == (AttemptStatus.SUCCEEDED, False)
         assert subject.world() == ["a"]
         await resource.close()

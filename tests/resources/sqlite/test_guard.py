@@ -57,7 +57,7 @@ class Ledger:
     async def to(self, mode: FenceMode, *, term: int = 1, quiet_ns: int = 0) -> ModeReport:
         return await self.resource.set_mode(token(term), f"n{term}", mode, quiet_ns)
 
-    def beside(self, sql: str) -> list[Any]:
+    def as_other_program(self, sql: str) -> list[Any]:
         """Write as another program that is unaware of fencepost."""
         with closing(sqlite3.connect(self.path, isolation_level=None)) as connection:
             return connection.execute(sql).fetchall()
@@ -76,9 +76,9 @@ async def ledger(tmp_path: Path) -> AsyncIterator[Ledger]:
 async def test_mode_off_counts_nothing(ledger: Ledger) -> None:
     assert isinstance(ledger.resource, ModalResource)
     assert (await ledger.resource.mode()).mode is FenceMode.OFF
-    ledger.beside("INSERT INTO entries VALUES ('x', 1)")
+    ledger.as_other_program("INSERT INTO entries VALUES ('x', 1)")
     await ledger.credit()
-    assert ledger.beside("SELECT name FROM sqlite_schema WHERE name LIKE 'fencepost_guard%'") == []
+    assert ledger.as_other_program("SELECT name FROM sqlite_schema WHERE name LIKE 'fencepost_guard%'") == []
     assert (await ledger.resource.mode()).unfenced == 0
 
 
@@ -89,20 +89,20 @@ async def test_observe_applies_and_counts_each_row_without_a_token(ledger: Ledge
     for _ in range(3):
         assert await ledger.credit() is AttemptStatus.SUCCEEDED
     assert (await ledger.resource.mode()).unfenced == 0
-    ledger.beside("INSERT INTO notes VALUES ('not ours')")
+    ledger.as_other_program("INSERT INTO notes VALUES ('not ours')")
     assert (await ledger.resource.mode()).unfenced == 0
-    ledger.beside("INSERT INTO totals VALUES ('x', 1), ('y', 2)")
-    ledger.beside("UPDATE totals SET cents = 5 WHERE account = 'x'")
-    ledger.beside("DELETE FROM totals WHERE account IN ('x', 'y')")
+    ledger.as_other_program("INSERT INTO totals VALUES ('x', 1), ('y', 2)")
+    ledger.as_other_program("UPDATE totals SET cents = 5 WHERE account = 'x'")
+    ledger.as_other_program("DELETE FROM totals WHERE account IN ('x', 'y')")
     report = await ledger.resource.mode()
     assert (report.unfenced, report.would_reject) == (5, 5)
     assert report.last_unfenced_ns > 0
     # Rows written by the application's triggers count too, since they have no token either.
-    ledger.beside("INSERT INTO entries VALUES ('z', 1)")
+    ledger.as_other_program("INSERT INTO entries VALUES ('z', 1)")
     assert (await ledger.resource.mode()).unfenced == 7
     await ledger.credit()
     assert ledger.resource.mode_seen.unfenced == 7
-    assert ledger.beside("SELECT cents FROM totals WHERE account = 'a'") == [(4,)]
+    assert ledger.as_other_program("SELECT cents FROM totals WHERE account = 'a'") == [(4,)]
 
 
 @pytest.mark.requirement(113)
@@ -117,9 +117,9 @@ async def test_enforce_refuses_only_writes_without_a_token(ledger: Ledger) -> No
     ):
         assert await ledger.credit() is AttemptStatus.SUCCEEDED
         with pytest.raises(sqlite3.IntegrityError, match="a write without a token: resource ledger enforces"):
-            ledger.beside(sql)
-    ledger.beside("INSERT INTO notes VALUES ('not ours')")
-    assert ledger.beside("SELECT cents FROM totals") == [(4,)]
+            ledger.as_other_program(sql)
+    ledger.as_other_program("INSERT INTO notes VALUES ('not ours')")
+    assert ledger.as_other_program("SELECT cents FROM totals") == [(4,)]
     # A stale leader is still refused as stale.
     await ledger.resource.claim(token(2), "n2")
     with pytest.raises(StaleLeader):
@@ -133,11 +133,11 @@ async def test_the_pass_is_invisible_to_others_and_never_committed(ledger: Ledge
         inside.execute("BEGIN IMMEDIATE")
         assert guard.enter(inside, frozenset({"entries"}))
         assert inside.execute("SELECT count(*) FROM fencepost_pass").fetchone() == (1,)
-        assert ledger.beside("SELECT count(*) FROM fencepost_pass") == [(0,)]
+        assert ledger.as_other_program("SELECT count(*) FROM fencepost_pass") == [(0,)]
         inside.execute("ROLLBACK")
     await ledger.credit()
     await ledger.resource.claim(token(2), "n2")
-    assert ledger.beside("SELECT count(*) FROM fencepost_pass") == [(0,)]
+    assert ledger.as_other_program("SELECT count(*) FROM fencepost_pass") == [(0,)]
 
 
 @pytest.mark.requirement(110, 112)
@@ -147,8 +147,8 @@ async def test_the_mode_advances_one_step_at_a_time_and_never_back(ledger: Ledge
     await ledger.to(FenceMode.OBSERVE)
     with pytest.raises(ModeRefused, match="observed for only 0 s, and 86400 s"):
         await ledger.to(FenceMode.ENFORCE, quiet_ns=DAY)
-    ledger.beside("INSERT INTO entries VALUES ('x', 1)")
-    (last_ns,) = ledger.beside("SELECT last_unfenced_ns FROM fencepost_modes")[0]
+    ledger.as_other_program("INSERT INTO entries VALUES ('x', 1)")
+    (last_ns,) = ledger.as_other_program("SELECT last_unfenced_ns FROM fencepost_modes")[0]
     ledger.now_ns = last_ns + DAY // 2
     with pytest.raises(ModeRefused, match="the last write without a token was 43200 s ago"):
         await ledger.to(FenceMode.ENFORCE, quiet_ns=DAY)
@@ -160,7 +160,7 @@ async def test_the_mode_advances_one_step_at_a_time_and_never_back(ledger: Ledge
     assert (await ledger.to(FenceMode.ENFORCE)).mode is FenceMode.ENFORCE
     for sql in ("UPDATE fencepost_modes SET mode = 'observe'", "DELETE FROM fencepost_modes"):
         with pytest.raises(sqlite3.IntegrityError, match="never goes back"):
-            ledger.beside(sql)
+            ledger.as_other_program(sql)
 
 
 async def test_only_the_fence_holder_changes_the_mode(ledger: Ledger) -> None:
@@ -168,19 +168,19 @@ async def test_only_the_fence_holder_changes_the_mode(ledger: Ledger) -> None:
     with pytest.raises(StaleLeader):
         await ledger.to(FenceMode.OBSERVE, term=1)
     assert (await ledger.resource.mode()).mode is FenceMode.OFF
-    assert ledger.beside("SELECT count(*) FROM fencepost_refusals") == [(1,)]
+    assert ledger.as_other_program("SELECT count(*) FROM fencepost_refusals") == [(1,)]
     assert (await ledger.to(FenceMode.OBSERVE, term=2)).mode is FenceMode.OBSERVE
 
 
 async def test_a_recreated_table_is_guarded_again_at_the_next_claim(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
-    ledger.beside("DROP TABLE entries")
-    ledger.beside("CREATE TABLE entries (account, cents)")
-    ledger.beside("INSERT INTO entries VALUES ('x', 1)")
+    ledger.as_other_program("DROP TABLE entries")
+    ledger.as_other_program("CREATE TABLE entries (account, cents)")
+    ledger.as_other_program("INSERT INTO entries VALUES ('x', 1)")
     report = await ledger.resource.mode()
     assert (report.unfenced, report.unguarded) == (0, ["entries"])
     await ledger.resource.claim(token(2), "n2")
-    ledger.beside("INSERT INTO entries VALUES ('x', 1)")
+    ledger.as_other_program("INSERT INTO entries VALUES ('x', 1)")
     report = await ledger.resource.mode()
     assert (report.unfenced, report.unguarded) == (1, [])
 
@@ -194,9 +194,7 @@ async def test_a_schema_that_inserts_rows_gets_an_explanation(ledger: Ledger) ->
         await seeding.open()
 
 
-async def test_an_older_version_cannot_open_a_guarded_ledger(
-    ledger: Ledger, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_older_version_cannot_open_a_guarded_ledger(ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> None:
     await ledger.to(FenceMode.OBSERVE)
     monkeypatch.setattr(sqlite_connection, "GUARD_FORMAT", 1)
     older = ledger.node()

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 
-class Way:
+class Relay:
     """Relays both directions until a request first contains ``word``, and then closes both ends.
 
     With ``delivered``, that request still reaches the server.
@@ -28,9 +28,9 @@ class Way:
 
     async def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._accepting.append(asyncio.current_task())  # type: ignore[arg-type]
-        there, onward = await asyncio.open_connection("127.0.0.1", self._port)
-        self._writers += (writer, onward)
-        answers = asyncio.create_task(self._pass(there, writer))
+        upstream_reader, upstream_writer = await asyncio.open_connection("127.0.0.1", self._port)
+        self._writers += (writer, upstream_writer)
+        answers = asyncio.create_task(self._forward(upstream_reader, writer))
         with contextlib.suppress(OSError):
             while data := await reader.read(1 << 16):
                 if self.word and self.word in data:
@@ -39,15 +39,15 @@ class Way:
                     answers.cancel()
                     await asyncio.wait((answers,))
                     if self.delivered:
-                        onward.write(data)
-                        await onward.drain()
-                        await there.read(1)  # The server has answered, and the answer is dropped.
+                        upstream_writer.write(data)
+                        await upstream_writer.drain()
+                        await upstream_reader.read(1)  # The server has answered, and the answer is dropped.
                     break
-                onward.write(data)
-                await onward.drain()
+                upstream_writer.write(data)
+                await upstream_writer.drain()
         answers.cancel()
         await asyncio.wait((answers,))
-        for each in (writer, onward):
+        for each in (writer, upstream_writer):
             each.transport.abort()
 
     async def close(self) -> None:
@@ -56,7 +56,7 @@ class Way:
         if self._accepting:
             await asyncio.wait(self._accepting)
 
-    async def _pass(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError, asyncio.CancelledError):
             while data := await reader.read(1 << 16):
                 writer.write(data)
@@ -65,12 +65,12 @@ class Way:
 
 
 @asynccontextmanager
-async def way_to(port: int) -> AsyncIterator[Way]:
-    way = Way(port)
-    server = await asyncio.start_server(way.accept, "127.0.0.1", 0)
-    way.port = server.sockets[0].getsockname()[1]
+async def relay_to(port: int) -> AsyncIterator[Relay]:
+    relay = Relay(port)
+    server = await asyncio.start_server(relay.accept, "127.0.0.1", 0)
+    relay.port = server.sockets[0].getsockname()[1]
     try:
-        yield way
+        yield relay
     finally:
         server.close()
-        await way.close()
+        await relay.close()

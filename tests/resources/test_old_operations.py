@@ -13,7 +13,7 @@ from ..servers.postgres import PostgresServer, postgres, postgres_server
 from ..servers.redis import RedisServer, redis, redis_server
 from ..servers.s3 import S3Server, s3, s3_server
 from .file_subjects import FileSubject
-from .places_helpers import KEPT, NOT_APPLIED, UNKNOWN, after_ten, forgets
+from .old_operations import KEPT, NOT_APPLIED, UNKNOWN, after_ten, forgets
 from .s3_subjects import S3Subject
 from .server_subjects import PostgresSubject, RedisSubject
 from .subjects import MemorySubject, SqliteSubject, Subject, attempt, token

@@ -14,7 +14,7 @@ import pytest
 
 from fencepost.raft.core import commitment, election, membership
 
-from ...raft.core.planting import planted
+from ..planting import planted
 from .adapter import NOT_APPLICABLE, Adapter
 
 FIELDS = ["role", "term", "vote", "commit", "lead", "log", "config"]
