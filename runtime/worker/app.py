@@ -8,9 +8,7 @@ import threading
 from collections.abc import Callable, Iterable
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any
-
-from starlette.types import ASGIApp, Receive, Scope, Send
+from typing import TYPE_CHECKING, Any
 
 from ...raft.core.errors import ConfigurationError
 from ...resources.service.protocol import CALL_BYTES_MAX
@@ -18,6 +16,9 @@ from ...transport.http.messages import HttpAnswer
 from ..embedding.outbox import Outbox
 from .calls import CallHandler
 from .secrets import HOW_TO_SET, WorkerSecrets
+
+if TYPE_CHECKING:
+    from starlette.types import ASGIApp, Receive, Scope, Send
 
 
 class Worker:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
-from starlette.requests import Request
-from starlette.types import ASGIApp, Receive, Scope, Send
 
 from ...raft.core.errors import FencepostError
+
+if TYPE_CHECKING:
+    from starlette.types import ASGIApp, Receive, Scope, Send
 
 JSON = "application/json"
 PROBLEM = "application/problem+json"
@@ -62,6 +63,7 @@ def _header_value(value: str) -> bytes:
 
 def buffered(handler: Callable[[HttpRequest], Awaitable[HttpAnswer]]) -> ASGIApp:
     """An application for an ``HttpPort`` that passes complete requests to ``handler``."""
+    from starlette.requests import Request  # Imported here, so that importing ``Worker`` does not load Starlette.
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:
         request, target = Request(scope, receive), scope[CONNECTION].url.decode()

@@ -28,7 +28,9 @@ def earlier(monkeypatch: pytest.MonkeyPatch) -> None:
     def said(body: Any, node_id: str) -> Any:
         return structs.replace(body, state_digests=False) if node_id == "n2" else body
 
-    monkeypatch.setattr(peer_link, "hello_to_peer", lambda local, to: said(hello(local, to), local.node_id))
+    monkeypatch.setattr(
+        peer_link, "hello_to_peer", lambda local, *args, **kwargs: said(hello(local, *args, **kwargs), local.node_id)
+    )
     monkeypatch.setattr(peer_port, "welcome_to_peer", lambda local: said(welcome(local), local.node_id))
 
 
