@@ -27,11 +27,11 @@ NETWORK = NetworkSettings(
 DISK = DiskSettings(sync_min_ns=MILLISECOND, sync_spread_ns=3 * MILLISECOND, tail=0.0, segment_bytes=16 << 10)
 
 OPEN_WORLDS = ExitStack()
-"""Closed after each test."""
+"""The simulated worlds that the current test has opened. conftest.py closes them after each test."""
 
 
 class Cluster(Observer):
-    """Nodes without resources, checked by every property. Times are nanoseconds."""
+    """A simulated cluster without resources, with all property checkers attached. Times are in nanoseconds."""
 
     def __init__(self, voters=("n1", "n2", "n3"), *, seed=0, options=None):
         self.sim = OPEN_WORLDS.enter_context(
@@ -47,7 +47,7 @@ class Cluster(Observer):
         self._fed = self._effects = None
         for name in voters:
             self.start(name)
-        self.run_for(40 * MILLISECOND)  # To connect.
+        self.run_for(40 * MILLISECOND)  # Let the nodes connect.
 
     def on_sent(self, source, to, message):
         if self.on_message is not None and type(message).__name__ not in ("ClockQuery", "ClockReading", "StateDigest"):
@@ -76,7 +76,7 @@ class Cluster(Observer):
         return leader and leader.name
 
     def configurations(self):
-        """The committed ones, in log order."""
+        """The committed configurations, in log order."""
         entries = self.ledger.committed
         return [decode_configuration(entry.data) for entry in entries if entry.kind == EntryKind.CONFIGURATION]
 
@@ -84,7 +84,10 @@ class Cluster(Observer):
         self.sim.run_until(holds, within_ns=within, what=what)
 
     def elect(self, name=""):
-        """Run until a leader has committed in its term; ``name`` is told to campaign."""
+        """Run until a leader has committed an entry in its term.
+
+        If ``name`` is given, that node campaigns and must win.
+        """
 
         def elected():
             node = self.sim.leader()
@@ -108,7 +111,7 @@ class Cluster(Observer):
         self.sim.cut_power(name, cut_at=1, torn=False)
 
     def isolate(self, name):
-        """Replaces any earlier partition."""
+        """Cut ``name`` off from all other nodes. This replaces any earlier partition."""
         self.partition([other for other in self.sim.names if other != name])
 
     def step(self, name, kind, *arguments):
@@ -123,7 +126,7 @@ class Cluster(Observer):
         return self.step(name, Propose, time_ns, [(EntryKind.EMBEDDED, item) for item in data]).proposed
 
     def change(self, name, *changes, transition=Transition.AUTO, unchecked=False):
-        """Without changes: leave the joint configuration."""
+        """Propose a membership change. Without ``changes``, propose leaving the joint configuration."""
         members = self.raft(name).configuration.members
         changes = [
             each

@@ -1,4 +1,4 @@
-"""One core alone: the test is its network, its disk and its clock."""
+"""Drives a single Raft core, with the test acting as its network, disk and clock."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ FIVE = ("n1", "n2", "n3", "n4", "n5")
 
 
 def entry(index: int, term: int, data: bytes = b"") -> Entry:
-    """``entry(10, 3)`` is the scenarios' ``10:3``. The payload tells entries of other terms apart."""
+    """An entry whose default payload is ``index:term``, so that entries of different terms differ."""
     return Entry(index, term, EntryKind.EMBEDDED, 0, data or b"%d:%d" % (index, term))
 
 
@@ -63,7 +63,7 @@ def entries(*terms: int, start: int = 1) -> list[Entry]:
 
 
 def label(index: int, term: int, configuration: Configuration | None = None, **more: int) -> Snapshot:
-    """A snapshot's label; ``more`` are its other fields."""
+    """Snapshot metadata. ``more`` sets its remaining fields."""
     return Snapshot(
         index,
         term,
@@ -74,7 +74,10 @@ def label(index: int, term: int, configuration: Configuration | None = None, **m
 
 
 class Lone:
-    """n1 of a cluster. Sends are visible once their write is durable; ``durable()`` makes writes so."""
+    """One Raft core, n1 by default.
+
+    A message that depends on a write is held until ``durable()`` completes that write.
+    """
 
     def __init__(
         self,
@@ -91,7 +94,7 @@ class Lone:
         name: str = "n1",
         older: OlderEntries | None = None,
     ) -> None:
-        """``previous`` is (index, term) of what stands before the first entry of ``log``."""
+        """``previous`` is the (index, term) of the entry just before ``log``."""
         self.now = 1000 * SECOND
         self.raft = Raft(
             node_id=name,
@@ -111,15 +114,15 @@ class Lone:
         self.pending: deque[int] = deque()
         self.held: list[Send] = []
         self.visible: list[Send] = []
-        """Everything that has left, in order."""
+        """The messages sent so far, in order."""
         self.applied_to = 0
         self.chunks: list[ReadChunk] = []
         self.readings: list[ReadEntries] = []
-        """What was asked for that is on disk only."""
+        """The core's requests to read entries that are no longer in memory."""
         self.stores: list[StoreChunk] = []
         self.restored: list[Snapshot] = []
         self.wanted: list[Snapshot] = []
-        """Labels of the snapshots that were asked for."""
+        """Metadata of the snapshots that the core has requested."""
         self.reads: list[ReadReady | ReadRefused] = []
         self.transfers: list[TransferBegun | TransferEnded | Refused] = []
         self.configurations: list[Configuration] = []
@@ -146,13 +149,13 @@ class Lone:
         return effects
 
     def receive(self, source: str, message: Message) -> list[Message]:
-        """Deliver, and return what became visible because of it."""
+        """Deliver ``message`` and return the messages sent at once in response."""
         start = len(self.visible)
         self.step(Receive(self.now, source, message))
         return [send.message for send in self.visible[start:]]
 
     def durable(self, writes: int | None = None) -> list[Message]:
-        """Complete the oldest pending writes, all of them unless told how many."""
+        """Complete the oldest ``writes`` pending writes (default: all) and return the messages that this releases."""
         start = len(self.visible)
         for _ in range(len(self.pending) if writes is None else writes):
             sequence = self.pending.popleft()
@@ -162,7 +165,7 @@ class Lone:
         return [send.message for send in self.visible[start:]]
 
     def settle(self) -> None:
-        """Complete writes until none is left, those that completions cause included."""
+        """Complete all pending writes, including any new ones that the completions cause."""
         while self.pending:
             self.durable()
 
@@ -188,7 +191,7 @@ class Lone:
     def change(
         self, *changes: Change, transition: Transition = Transition.AUTO, unchecked: bool = False
     ) -> Accepted | Refused:
-        """Ask for a change of the members."""
+        """Propose a membership change."""
         outcome = self.step(ChangeConfiguration(self.now, list(changes), transition, unchecked)).proposed
         assert outcome is not None
         return outcome
@@ -199,7 +202,7 @@ class Lone:
         return outcome
 
     def read(self, *request_ids: int, lease: bool = False) -> list[ReadReady | ReadRefused]:
-        """Ask for reads; what is answered at once, to them or to earlier ones."""
+        """Request reads and return the read results of this step, which may include earlier reads."""
         return self.step(Read(self.now, list(request_ids), lease)).reads
 
     def step_down(self) -> None:
@@ -212,16 +215,16 @@ class Lone:
         self.step(StorageFailed(self.now))
 
     def take(self, to: str = "") -> list[Message]:
-        """What has left since the last call, to ``to`` or to anybody."""
+        """Return the messages sent to ``to`` (default: anyone) since the last call, and clear all sent messages."""
         taken = [send.message for send in self.visible if to in ("", send.to)]
         self.visible.clear()
         return taken
 
     def answer(self, reading: ReadEntries, entries: Sequence[Entry]) -> Effects:
-        """What the disk says to ``reading``."""
+        """Complete the disk read ``reading`` with ``entries``."""
         return self.step(EntriesRead(self.now, reading.to, reading.term, reading.start, list(entries)))
 
-    # -- playing the others -----------------------------------------------------------------------
+    # -- acting as the other nodes -----------------------------------------------------------------
 
     def append(
         self, term: int, prev: tuple[int, int], entries: Sequence[Entry] = (), commit: int = 0, source: str = "n2"
@@ -230,18 +233,21 @@ class Lone:
         return self.receive(source, AppendEntries(term, prev[0], prev[1], commit, 7, list(entries)))
 
     def acknowledge(self, peer: str, match_index: int, *, sent_at: int | None = None, promise: int = 0) -> None:
-        """``peer`` says that it holds everything to ``match_index``, and for how long it keeps its vote."""
+        """Deliver a success response from ``peer``.
+
+        ``promise`` is how long it will refuse votes to other candidates.
+        """
         sent = self.now if sent_at is None else sent_at
         self.receive(peer, AppendEntriesResponse(self.raft.current_term, True, match_index, 0, 0, sent, promise))
 
     def refuse(self, peer: str, rejected: int, hint: tuple[int, int]) -> None:
-        """``peer`` has no such entry at ``rejected``; it may match at ``hint``, (index, term)."""
+        """Deliver a rejection of index ``rejected`` from ``peer``. ``hint`` is the (index, term) that may match."""
         self.receive(peer, AppendEntriesResponse(self.raft.current_term, False, rejected, hint[0], hint[1], self.now))
 
     def become_candidate(self) -> None:
-        """Campaign with the pre-votes of everybody; its own vote is not durable yet."""
+        """Campaign and win the pre-vote. The node's own vote is not yet durable on return."""
         if self.raft.options.lease_reads:
-            self.now += self.raft.options.election_timeout  # For so long it keeps its vote to itself.
+            self.now += self.raft.options.election_timeout  # A starting node does not vote for this long.
         self.campaign()
         round_ = self.raft.pre_vote_round
         for peer in self.raft.peers:
@@ -251,7 +257,7 @@ class Lone:
         self.take()
 
     def become_leader(self) -> None:
-        """Win an election; the no-op is durable here and on nobody else. Nothing is left to ``take``."""
+        """Win an election and discard the sent messages. The no-op is then durable on this node only."""
         self.become_candidate()
         self.durable()
         for peer in self.raft.peers:

@@ -1,4 +1,4 @@
-"""Helpers that test_planted.py shares with other tests."""
+"""The record that describes a fault planted in the Raft core."""
 
 from __future__ import annotations
 

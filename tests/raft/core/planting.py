@@ -1,4 +1,4 @@
-"""Faults planted in the running core. The helper is the proof's, which plants them too."""
+"""Re-exports the simulator's helper that plants a fault in the running core."""
 
 from __future__ import annotations
 

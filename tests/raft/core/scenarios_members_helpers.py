@@ -1,4 +1,4 @@
-"""Helpers that test_scenarios_members.py shares with other tests."""
+"""Short timeouts, and a check that a membership change has finished, for tests of simulated clusters."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ QUICK = Options(
 
 
 def is_settled(world: Cluster) -> bool:
-    """Somebody leads who has committed in its term and knows of no unfinished change."""
+    """Whether there is a leader that has committed in its term and has no membership change in progress."""
     leader = world.leader()
     if leader is None or world.raft(leader).commit_index < world.raft(leader).term_start_index:
         return False

@@ -1,4 +1,4 @@
-"""The follower's side of AppendEntries. Conflicts and commitment: test_scenarios, S16 to S18."""
+"""The follower's side of AppendEntries. test_scenarios.py covers conflicts and commitment."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ def test_gap_is_refused_with_the_end_of_this_log_as_hint() -> None:
     assert (lone.writes, lone.raft.log.last_index) == ([], 2)
 
 
-def test_conflict_is_refused_with_the_last_place_that_can_agree() -> None:
+def test_conflict_hint_is_the_last_index_that_may_match() -> None:
     lone = Lone(term=5, log=entries(1, 1, 3, 3, 3))
-    # The leader has term 2 at 4: all of term 3 here is certainly not the leader's.
+    # The leader has term 2 at index 4, so none of this node's term 3 entries can match.
     assert lone.append(5, (4, 2)) == [AppendEntriesResponse(5, False, 4, 2, 1, 7, SECOND)]
 
 
-def test_refusal_renews_the_leader_all_the_same() -> None:
+def test_rejected_append_still_resets_the_election_timer() -> None:
     lone = Lone(term=2, log=entries(1))
     lone.now += SECOND // 2
     lone.append(2, (9, 2))
@@ -38,7 +38,7 @@ def test_refusal_renews_the_leader_all_the_same() -> None:
     assert lone.raft.deadline() == lone.now + SECOND
 
 
-def test_earlier_term_is_refused_and_renews_nobody() -> None:
+def test_stale_term_append_is_rejected_and_resets_no_timer() -> None:
     lone = Lone(term=5, log=entries(5))
     deadline = lone.raft.deadline()
     lone.now += SECOND // 2
@@ -54,7 +54,7 @@ def test_leader_of_the_same_term_ends_a_candidacy() -> None:
     assert (lone.raft.role, lone.raft.leader, lone.raft.voted_for) == (Role.FOLLOWER, "n3", "n1")
 
 
-def test_entries_that_do_not_follow_each_other_are_not_looked_at() -> None:
+def test_non_consecutive_entries_are_ignored() -> None:
     lone = Lone(term=1)
     assert lone.append(3, (0, 0), [entry(2, 3)]) == []
     assert lone.append(3, (0, 0), [entry(1, 3), entry(3, 3)]) == []

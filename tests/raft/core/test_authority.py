@@ -1,4 +1,4 @@
-"""Who may speak as a leader: nobody without contact with a quorum, whatever happens (thesis section 6.2)."""
+"""A leader without quorum contact must stop acting as leader, whichever event comes next (thesis section 6.2)."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ from .lone import FIVE, THREE, Lone, entries, label
 
 
 def leader(configuration: Configuration | None = None, options: Options | None = None) -> Lone:
-    """n1 leads term 2; everybody else has answered now, and the no-op at 11 is committed."""
+    """Return n1 as leader of term 2. All peers have just responded, and the no-op at index 11 is committed."""
     lone = Lone(
         configuration=configuration or Configuration(THREE),
         term=1,
@@ -59,7 +59,7 @@ def leader(configuration: Configuration | None = None, options: Options | None =
 
 
 def cut_off(lone: Lone) -> None:
-    """Nothing has come for an election timeout; the timer has not been looked at yet."""
+    """Advance the clock by an election timeout without delivering a message or a tick."""
     lone.now += lone.raft.options.election_timeout
 
 
@@ -84,7 +84,7 @@ EVENTS: dict[str, Callable[[int], Event]] = {
 
 @pytest.mark.scenario("S30")
 @pytest.mark.parametrize("event", EVENTS.values(), ids=EVENTS.keys())
-def test_leader_without_a_quorum_gives_up_at_whatever_comes_first(event: Callable[[int], Event]) -> None:
+def test_leader_without_quorum_steps_down_on_any_local_event(event: Callable[[int], Event]) -> None:
     lone = leader()
     lone.propose(b"x")
     lone.take()
@@ -116,12 +116,12 @@ MESSAGES: dict[str, Message] = {
 
 @pytest.mark.scenario("S30")
 @pytest.mark.parametrize("message", MESSAGES.values(), ids=MESSAGES.keys())
-def test_message_that_does_not_help_renews_nobody_and_the_timer_ends_it(message: Message) -> None:
+def test_leader_without_quorum_sends_no_appends_and_steps_down_on_tick(message: Message) -> None:
     lone = leader(options=Options(append_bytes_max=1, in_flight_max=1))
     for data in (b"x", b"y", b"z"):
         lone.propose(data)
     lone.settle()
-    if not isinstance(message, ReadIndex):  # The first read is what asks for heartbeats.
+    if not isinstance(message, ReadIndex):  # Only the first pending read triggers heartbeats.
         lone.read(7)
     lone.take()
     cut_off(lone)
@@ -142,14 +142,14 @@ def test_joint_configuration_is_not_left_without_a_quorum() -> None:
         lone.acknowledge(peer, 0)
     lone.take()
     cut_off(lone)
-    for peer in ("n2", "n4"):  # They had got the no-op long ago; the answers come now.
+    for peer in ("n2", "n4"):  # Late responses to a no-op that was sent long ago.
         lone.acknowledge(peer, 1, sent_at=5)
     assert (lone.raft.commit_index, lone.raft.configuration.is_joint) == (1, True)
     assert not renews(lone)
 
 
-def test_messages_come_before_timers() -> None:
-    """The answer was in the socket when the process was stopped: it is heard, and authority is back."""
+def test_queued_response_restores_quorum_contact_before_the_tick() -> None:
+    """The response sat in the socket while the process was paused. It is handled before the timer fires."""
     lone = leader()
     cut_off(lone)
     lone.acknowledge("n2", 11, sent_at=lone.now - MILLISECOND)
@@ -158,7 +158,7 @@ def test_messages_come_before_timers() -> None:
     assert lone.raft.quorum_contact == lone.now - MILLISECOND
 
 
-def test_contact_is_when_it_was_asked_and_not_when_it_was_answered() -> None:
+def test_quorum_contact_dates_from_the_request() -> None:
     lone = leader()
     lone.now += SECOND // 2
     lone.acknowledge("n2", 11, sent_at=lone.now - SECOND // 4)
@@ -170,7 +170,7 @@ def test_contact_is_when_it_was_asked_and_not_when_it_was_answered() -> None:
     assert lone.raft.role is Role.FOLLOWER
 
 
-def test_an_echo_of_what_was_never_sent_and_an_older_one_than_the_newest_are_no_contact() -> None:
+def test_future_or_outdated_timestamp_does_not_change_quorum_contact() -> None:
     lone = leader()
     lone.now += MILLISECOND
     lone.acknowledge("n2", 11)
@@ -180,7 +180,7 @@ def test_an_echo_of_what_was_never_sent_and_an_older_one_than_the_newest_are_no_
     assert lone.raft.quorum_contact == contact == lone.now
 
 
-def test_learners_departing_and_unknown_nodes_are_no_quorum() -> None:
+def test_learners_removed_and_unknown_nodes_do_not_count_for_quorum() -> None:
     lone = leader(Configuration(("n1", "n2", "n3", "n5"), learners=("n4",)))
     lone.change(Change(ChangeKind.REMOVE, "n5"))
     lone.settle()
@@ -191,7 +191,7 @@ def test_learners_departing_and_unknown_nodes_are_no_quorum() -> None:
     assert lone.raft.role is Role.FOLLOWER
 
 
-def test_both_halves_of_a_joint_configuration_have_to_follow() -> None:
+def test_joint_leader_needs_contact_with_both_majorities() -> None:
     joint = Configuration(("n1", "n4", "n5"), outgoing=THREE)
     for silent in (("n2", "n3"), ("n4", "n5")):
         lone = leader(joint)
@@ -209,14 +209,14 @@ def test_both_halves_of_a_joint_configuration_have_to_follow() -> None:
     assert lone.raft.role is Role.LEADER
 
 
-def test_the_only_voter_needs_nobody() -> None:
+def test_single_voter_keeps_leading_without_responses() -> None:
     lone = leader(Configuration(("n1",), learners=("n2",)))
     lone.advance(60 * SECOND)
     assert lone.raft.role is Role.LEADER
     assert lone.raft.holds_lease(lone.now)
 
 
-def test_without_check_quorum_a_leader_stays_and_a_vote_is_free() -> None:
+def test_without_check_quorum_leader_stays_and_accepts_higher_terms() -> None:
     lone = leader(options=Options(check_quorum=False))
     lone.advance(60 * SECOND)
     assert lone.raft.role is Role.LEADER
@@ -228,8 +228,8 @@ def test_without_check_quorum_a_leader_stays_and_a_vote_is_free() -> None:
 @pytest.mark.scenario("S49")
 @pytest.mark.parametrize("own", [SECOND, 3 * SECOND])
 @pytest.mark.parametrize("theirs", [SECOND // 2, SECOND, 4 * SECOND])
-def test_with_different_election_timeouts_the_shortest_one_ends_the_lease(own: int, theirs: int) -> None:
-    """Who answers gives its vote to nobody for as long as its own setting says, whatever the leader's is."""
+def test_shortest_election_timeout_limits_the_lease(own: int, theirs: int) -> None:
+    """A follower withholds its vote for its own election timeout, which may differ from the leader's."""
     lone = leader(options=Options(election_timeout=own, lease_reads=True, clock_drift_ppm=0))
     lone.acknowledge("n2", 11, promise=theirs)
     asked_at = lone.now
@@ -242,7 +242,7 @@ def test_with_different_election_timeouts_the_shortest_one_ends_the_lease(own: i
 
 
 @pytest.mark.scenario("S49")
-def test_a_follower_says_for_how_long_it_keeps_its_vote() -> None:
+def test_follower_reports_how_long_it_withholds_its_vote() -> None:
     lone = Lone(term=1, options=Options(election_timeout=3 * SECOND))
     assert [answer.promise for answer in lone.append(1, (0, 0))] == [3 * SECOND]  # type: ignore[union-attr]
     assert [answer.promise for answer in lone.append(1, (9, 1))] == [3 * SECOND]  # type: ignore[union-attr]
@@ -254,8 +254,8 @@ def test_a_follower_says_for_how_long_it_keeps_its_vote() -> None:
     assert lone.raft.current_term == 2
 
 
-def test_the_timer_is_set_to_the_moment_at_which_authority_ends() -> None:
-    """Between two heartbeats, not at the next one."""
+def test_timer_fires_when_quorum_contact_expires() -> None:
+    """The deadline may fall between two heartbeats and must not be rounded up to the next one."""
     lone = leader()
     begun = lone.now
     lone.now += 30 * MILLISECOND
@@ -272,7 +272,7 @@ def test_the_timer_is_set_to_the_moment_at_which_authority_ends() -> None:
     assert lone.raft.deadline() == begun + SECOND + 20 * MILLISECOND + 1
 
 
-def test_a_new_leader_has_a_timeout_to_be_heard() -> None:
+def test_new_leader_has_one_timeout_to_reach_a_quorum() -> None:
     lone = Lone(voters=FIVE, term=1)
     lone.become_leader()
     lone.advance(SECOND - 1)
@@ -282,7 +282,7 @@ def test_a_new_leader_has_a_timeout_to_be_heard() -> None:
 
 
 @pytest.mark.scenario("S46")
-def test_after_a_suspend_no_authority_is_trusted_whatever_wakes_the_node() -> None:
+def test_suspended_leader_steps_down_on_any_event() -> None:
     for event in EVENTS.values():
         lone = leader(options=Options(lease_reads=True))
         assert lone.raft.holds_lease(lone.now)
@@ -294,7 +294,7 @@ def test_after_a_suspend_no_authority_is_trusted_whatever_wakes_the_node() -> No
 
 
 @pytest.mark.scenario("S07")
-def test_leader_whose_disk_is_stalled_gives_up_though_a_quorum_follows() -> None:
+def test_leader_with_stalled_disk_steps_down_despite_quorum() -> None:
     lone = leader()
     lone.propose(b"x")
     for _ in range(11):
@@ -304,7 +304,7 @@ def test_leader_whose_disk_is_stalled_gives_up_though_a_quorum_follows() -> None
     assert lone.raft.role is Role.FOLLOWER
 
 
-def test_a_snapshot_goes_on_only_with_a_quorum() -> None:
+def test_leader_without_quorum_sends_no_snapshot_chunks() -> None:
     lone = leader()
     lone.raft.snapshot = label(10, 1, size_bytes=1 << 20)
     lone.unreachable("n3")
@@ -319,13 +319,13 @@ def test_a_snapshot_goes_on_only_with_a_quorum() -> None:
     assert lone.chunks == []
 
 
-def test_a_follower_says_nothing_that_would_keep_a_leader_it_does_not_follow() -> None:
+def test_follower_rejects_a_deposed_leader() -> None:
     lone = Lone(term=3, log=entries(3))
     assert lone.append(2, (1, 2), source="n2") == [AppendEntriesResponse(3, False, 1, 0, 0, 7, SECOND)]
     assert lone.raft.leader == ""
 
 
-def test_an_answer_that_claims_more_than_there_is_is_not_believed() -> None:
+def test_acknowledgement_past_the_end_of_the_log_is_ignored() -> None:
     lone = leader()
     lone.propose(b"x")
     lone.settle()
@@ -333,7 +333,7 @@ def test_an_answer_that_claims_more_than_there_is_is_not_believed() -> None:
     assert (lone.raft.commit_index, lone.raft.progress["n2"].match_index) == (11, 11)
 
 
-def test_how_old_a_state_may_be() -> None:
+def test_stale_age_is_time_since_last_contact() -> None:
     lone = leader()
     lone.now += 5 * MILLISECOND
     assert lone.raft.stale_age(lone.now) == 5 * MILLISECOND
@@ -346,7 +346,7 @@ def test_how_old_a_state_may_be() -> None:
 
 
 @pytest.mark.scenario("S29")
-def test_how_old_a_state_may_be_is_not_known_while_it_lacks_what_its_leader_has_committed() -> None:
+def test_stale_age_is_unknown_while_follower_lacks_committed_entries() -> None:
     follower = Lone(term=3, log=entries(3))
     follower.append(3, (50, 3), commit=40)
     assert follower.raft.leader == "n2"
@@ -365,7 +365,7 @@ def test_a_node_whose_storage_has_failed_refuses_everything_at_once() -> None:
     assert (lone.take(), lone.raft.role) == ([], Role.FOLLOWER)
 
 
-def test_a_node_that_votes_for_another_gives_up_its_own_attempt() -> None:
+def test_granting_a_vote_ends_own_pre_vote() -> None:
     lone = Lone(term=3)
     lone.campaign()
     assert lone.raft.role is Role.PRE_CANDIDATE

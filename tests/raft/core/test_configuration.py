@@ -1,4 +1,4 @@
-"""Configurations as values: what follows from what, and how they are written into the log."""
+"""Configurations as values: legal changes, joint configurations, and their encoding in the log."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_one_voter_is_added_and_one_is_removed() -> None:
     assert change_simply(four, [Change(REMOVE, "n1")]) == Configuration(("n2", "n3", "n4"), retired=("n1",))
 
 
-def test_a_learner_is_no_voter_until_it_is_made_one() -> None:
+def test_learner_does_not_vote_until_promoted() -> None:
     learning = change_simply(THREE_VOTERS, [Change(LEARNER, "n4"), Change(LEARNER, "n5")])
     assert (learning.voters, learning.learners) == (THREE, ("n4", "n5"))
     assert learning.members == FIVE
@@ -63,7 +63,7 @@ def test_two_voters_at_once_are_refused_without_a_joint_configuration() -> None:
             change_simply(THREE_VOTERS, changes)
 
 
-def test_the_last_voter_stays() -> None:
+def test_last_voter_cannot_be_removed_or_demoted() -> None:
     for change in (Change(REMOVE, "n1"), Change(LEARNER, "n1")):
         with pytest.raises(ConfigurationInvalid, match="no voter left"):
             change_simply(Configuration(("n1",)), [change])
@@ -71,10 +71,10 @@ def test_the_last_voter_stays() -> None:
             joint(change, of=Configuration(("n1",)))
 
 
-# -- several --------------------------------------------------------------------------------------------
+# -- several voters at once ------------------------------------------------------------------------
 
 
-def test_joint_configuration_holds_both_and_is_left_for_the_new_one() -> None:
+def test_joint_configuration_holds_old_and_new_voters() -> None:
     through = joint(Change(REMOVE, "n2"), Change(REMOVE, "n3"), Change(VOTER, "n4"), Change(VOTER, "n5"))
     assert (through.voters, through.outgoing) == (("n1", "n4", "n5"), THREE)
     assert through.is_joint
@@ -90,7 +90,7 @@ def test_a_voter_that_becomes_a_learner_votes_until_the_joint_configuration_is_l
     assert leave_joint(through) == Configuration(("n1", "n2", "n4"), learners=("n3",))
 
 
-def test_what_is_joint_takes_no_change_and_what_is_not_cannot_be_left() -> None:
+def test_invalid_joint_transitions_are_refused() -> None:
     through = joint(Change(VOTER, "n4"))
     with pytest.raises(ConfigurationInvalid, match="leave it first"):
         change_simply(through, [Change(VOTER, "n5")])
@@ -105,7 +105,7 @@ def test_what_is_joint_takes_no_change_and_what_is_not_cannot_be_left() -> None:
 # -- retired ids ----------------------------------------------------------------------------------------
 
 
-def test_who_is_removed_is_retired_and_who_never_was_a_member_is_not() -> None:
+def test_only_removed_members_are_retired() -> None:
     assert change_simply(THREE_VOTERS, [Change(REMOVE, "n9")]) == THREE_VOTERS
     assert change_simply(THREE_VOTERS, [Change(LEARNER, "n4"), Change(REMOVE, "n4")]) == THREE_VOTERS
     learning = Configuration(THREE, learners=("n4",))
@@ -114,7 +114,7 @@ def test_who_is_removed_is_retired_and_who_never_was_a_member_is_not() -> None:
 
 
 @pytest.mark.parametrize("again", [VOTER, LEARNER])
-def test_who_is_removed_and_added_in_one_change_is_a_member_and_not_retired(again: ChangeKind) -> None:
+def test_node_removed_and_added_in_one_change_is_not_retired(again: ChangeKind) -> None:
     through = joint(Change(REMOVE, "n3"), Change(again, "n3"), Change(VOTER, "n4"))
     assert through.retired == ()
     assert "n3" in leave_joint(through).members
@@ -123,7 +123,7 @@ def test_who_is_removed_and_added_in_one_change_is_a_member_and_not_retired(agai
 # -- addresses ------------------------------------------------------------------------------------------
 
 
-def test_an_address_stays_as_long_as_its_node_has_to_be_reached() -> None:
+def test_address_is_kept_while_its_node_is_a_member() -> None:
     four = change_simply(THREE_VOTERS, [Change(VOTER, "n4", "host4:7000")])
     assert four.address("n4") == "host4:7000"
     assert four.address("n1") == ""
@@ -134,7 +134,7 @@ def test_an_address_stays_as_long_as_its_node_has_to_be_reached() -> None:
     assert change_simply(four, [Change(REMOVE, "n4")]).addresses == ()
 
 
-def test_an_address_changes_and_nothing_else() -> None:
+def test_update_changes_only_the_address() -> None:
     moved = change_simply(THREE_VOTERS, [Change(UPDATE, "n2", "elsewhere:7000")])
     assert moved == THREE_VOTERS._replace(addresses=(("n2", "elsewhere:7000"),))
     assert change_simply(moved, [Change(UPDATE, "n2")]) == moved
@@ -142,7 +142,7 @@ def test_an_address_changes_and_nothing_else() -> None:
         change_simply(THREE_VOTERS, [Change(UPDATE, "n9", "elsewhere:7000")])
 
 
-# -- what no configuration is ---------------------------------------------------------------------------
+# -- invalid configurations ------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -162,8 +162,8 @@ def test_contradictions_are_refused(contradiction: Configuration) -> None:
 
 
 @pytest.mark.parametrize("word", ["", "n 4", "n4\n", "\tn4", "n4\x00", "n4\u2028", "\ud800"])
-def test_an_id_or_address_that_the_log_could_not_hold_is_refused(word: str) -> None:
-    """Committed, it would stop every node that reads it, at every start."""
+def test_unencodable_id_or_address_is_refused(word: str) -> None:
+    """Once committed, such an entry would crash every node that reads it, on every start."""
     with pytest.raises(ConfigurationInvalid, match="one printable word"):
         change_simply(THREE_VOTERS, [Change(VOTER, word)])
     if word:
@@ -171,11 +171,11 @@ def test_an_id_or_address_that_the_log_could_not_hold_is_refused(word: str) -> N
             joint(Change(VOTER, "n4", word))
 
 
-# -- in the log -----------------------------------------------------------------------------------------
+# -- encoding --------------------------------------------------------------------------------------
 
 
-def test_the_text_in_the_log_is_fixed() -> None:
-    """Files of this version hold it: another text is another format."""
+def test_encoding_is_stable() -> None:
+    """Existing logs contain this encoding, so changing it changes the storage format."""
     through = enter_joint(
         Configuration(("n1", "n2", "n3", "n4"), learners=("n6",), retired=("n0",), addresses=(("n4", "host4:7000"),)),
         [Change(REMOVE, "n2"), Change(LEARNER, "n3"), Change(VOTER, "n5", "[::1]:7000")],
@@ -215,12 +215,12 @@ def test_the_text_in_the_log_is_fixed() -> None:
         b"voters n\x00",
     ],
 )
-def test_anything_else_is_no_configuration(data: bytes) -> None:
+def test_malformed_encoding_is_refused(data: bytes) -> None:
     with pytest.raises(UnknownEntry):
         decode_configuration(data)
 
 
-def test_damaged_text_is_refused_or_another_configuration_but_never_raises_otherwise() -> None:
+def test_corrupted_encoding_is_refused_or_round_trips() -> None:
     good = encode_configuration(joint(Change(LEARNER, "n3"), Change(VOTER, "n4", "host4:7000")))
     chance = random.Random(1)
     for _ in range(2000):
@@ -238,7 +238,7 @@ def test_damaged_text_is_refused_or_another_configuration_but_never_raises_other
 
 
 def walk(seed: int, steps: int, names: int) -> Iterator[tuple[Configuration, Configuration]]:
-    """Random legal changes, one after another: (configuration, the next one)."""
+    """Yield (before, after) for a sequence of random legal changes."""
     chance = random.Random(seed)
     configuration = Configuration(tuple(f"n{number}" for number in range(1, chance.randint(1, names) + 1)))
     while steps:
@@ -265,7 +265,7 @@ def is_quorum(configuration: Configuration, those: tuple[str, ...]) -> bool:
 
 
 def disjoint_quorums(one: Configuration, other: Configuration) -> tuple[str, ...] | None:
-    """A quorum of ``one`` whose complement is a quorum of ``other``, by looking at every set of voters."""
+    """Search all voter sets for a quorum of ``one`` whose complement is a quorum of ``other``."""
     voters = sorted({*one.voters, *one.outgoing, *other.voters, *other.outgoing})
     for size in range(len(voters) + 1):
         for those in combinations(voters, size):
@@ -275,7 +275,7 @@ def disjoint_quorums(one: Configuration, other: Configuration) -> tuple[str, ...
 
 
 @pytest.mark.parametrize("names", [3, 5, 10])
-def test_quorums_of_consecutive_configurations_always_meet(names: int) -> None:
+def test_quorums_of_consecutive_configurations_overlap(names: int) -> None:
     seen: set[tuple[Configuration, Configuration]] = set()
     for seed in range(8):
         for before, after in walk(seed, 25 if names < 10 else 3, names):
@@ -286,7 +286,7 @@ def test_quorums_of_consecutive_configurations_always_meet(names: int) -> None:
     assert any(len({*after.voters, *after.outgoing}) >= names for _, after in seen)
 
 
-def test_five_voters_are_replaced_by_five_others_with_quorums_that_meet() -> None:
+def test_quorums_overlap_while_replacing_all_five_voters() -> None:
     others = ("n6", "n7", "n8", "n9", "n99")
     changes = [*(Change(REMOVE, name) for name in FIVE), *(Change(VOTER, name) for name in others)]
     five = Configuration(FIVE)
@@ -295,16 +295,16 @@ def test_five_voters_are_replaced_by_five_others_with_quorums_that_meet() -> Non
     assert disjoint_quorums(five, through) is None
     assert disjoint_quorums(through, through) is None
     assert disjoint_quorums(through, after) is None
-    assert disjoint_quorums(five, after) is not None  # Hence the joint configuration between them.
+    assert disjoint_quorums(five, after) is not None  # This is why the joint step is needed.
 
 
-def test_two_voters_at_once_would_have_quorums_that_do_not_meet() -> None:
-    """The brute force sees what it is for."""
+def test_changing_two_voters_directly_allows_disjoint_quorums() -> None:
+    """Shows that the search in ``disjoint_quorums`` can find a violation."""
     assert disjoint_quorums(Configuration(("n1", "n2")), Configuration(("n1", "n3", "n4"))) is not None
     assert disjoint_quorums(THREE_VOTERS, Configuration(FIVE)) is not None
 
 
-def test_random_changes_keep_every_promise() -> None:
+def test_random_changes_keep_configuration_invariants() -> None:
     for seed in range(40):
         gone: set[str] = set()
         for before, after in walk(seed, 30, 6):

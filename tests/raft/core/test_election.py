@@ -1,4 +1,4 @@
-"""Elections: who asks, who grants, who counts."""
+"""Elections: campaigning, granting votes and counting them."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from .cluster import Cluster
 from .lone import FIVE, Lone, entries
 
 
-def test_silence_for_an_election_timeout_starts_a_pre_vote_that_changes_nothing() -> None:
+def test_election_timeout_starts_a_pre_vote_without_changing_the_term() -> None:
     lone = Lone(term=3, log=entries(1, 3))
     lone.advance(SECOND - 1)
     assert lone.take() == []
@@ -30,7 +30,7 @@ def test_silence_for_an_election_timeout_starts_a_pre_vote_that_changes_nothing(
     assert (lone.raft.role, lone.raft.current_term, lone.writes) == (Role.PRE_CANDIDATE, 3, [])
 
 
-def test_unanswered_pre_vote_is_asked_again_in_a_round_of_its_own() -> None:
+def test_unanswered_pre_vote_is_retried_in_a_new_round() -> None:
     lone = Lone(term=3)
     rounds = iter((11, 22, 33))
     lone.raft.between = lambda low, high: next(rounds) if low == 1 else low
@@ -44,7 +44,7 @@ def test_unanswered_pre_vote_is_asked_again_in_a_round_of_its_own() -> None:
     assert lone.raft.role is Role.CANDIDATE
 
 
-def test_refusal_with_a_higher_term_is_followed() -> None:
+def test_pre_vote_refusal_with_a_higher_term_raises_the_term() -> None:
     lone = Lone(term=3)
     lone.campaign()
     round_ = lone.raft.pre_vote_round
@@ -52,7 +52,7 @@ def test_refusal_with_a_higher_term_is_followed() -> None:
     assert (lone.raft.role, lone.raft.current_term) == (Role.FOLLOWER, 7)
 
 
-def test_late_refusal_takes_no_node_from_its_leader() -> None:
+def test_late_pre_vote_refusal_is_ignored_by_a_follower() -> None:
     lone = Lone(term=3)
     lone.campaign()
     round_ = lone.raft.pre_vote_round
@@ -90,7 +90,7 @@ def test_own_vote_counts_only_once_it_is_durable() -> None:
     assert lone.raft.role is Role.LEADER
 
 
-def test_durable_vote_of_an_earlier_candidacy_is_none_in_this_one() -> None:
+def test_durable_vote_of_an_earlier_term_does_not_count() -> None:
     lone = Lone(term=3)
     lone.become_candidate()
     lone.become_candidate()
@@ -110,7 +110,7 @@ def test_leader_begins_with_a_no_op_of_its_term() -> None:
     assert lone.raft.term_start_index == 3
 
 
-def test_single_voter_leads_and_commits_alone_but_not_before_its_disk() -> None:
+def test_single_voter_leads_and_commits_once_its_writes_are_durable() -> None:
     lone = Lone(voters=("n1",))
     lone.advance(SECOND)
     assert lone.raft.role is Role.CANDIDATE
@@ -137,7 +137,7 @@ def test_vote_only_for_a_log_at_least_as_up_to_date(last: tuple[int, int], grant
 
 
 @pytest.mark.requirement(61)
-def test_one_vote_in_a_term_and_again_for_the_same() -> None:
+def test_one_vote_per_term_but_same_candidate_may_ask_again() -> None:
     lone = Lone(term=4)
     lone.receive("n2", RequestVote(5, 0, 0, False))
     lone.durable()
@@ -167,7 +167,7 @@ def test_granted_vote_ends_a_pre_candidacy() -> None:
     lone.campaign()
     round_ = lone.raft.pre_vote_round
     lone.take()
-    lone.append(5, (0, 0), source="n5")  # Back to follower, and again:
+    lone.append(5, (0, 0), source="n5")  # Become a follower, then campaign again.
     lone.now += 2 * SECOND
     lone.campaign()
     lone.settle()
@@ -176,7 +176,7 @@ def test_granted_vote_ends_a_pre_candidacy() -> None:
     assert lone.durable()[-1] == RequestVoteResponse(5, True, "")
     for voter in ("n3", "n4", "n5"):
         lone.receive(voter, PreVoteResponse(5, True, round_, ""))
-    assert (lone.raft.role, lone.raft.current_term) == (Role.FOLLOWER, 5)  # n2 is not set back.
+    assert (lone.raft.role, lone.raft.current_term) == (Role.FOLLOWER, 5)  # n2's election is not disrupted.
 
 
 def test_stickiness_ends_with_the_smallest_election_timeout() -> None:
@@ -188,7 +188,7 @@ def test_stickiness_ends_with_the_smallest_election_timeout() -> None:
     assert lone.receive("n3", PreVote(6, 0, 0, 1)) == [PreVoteResponse(5, True, 1, "")]
 
 
-def test_the_leader_itself_may_ask_again() -> None:
+def test_current_leader_is_granted_a_pre_vote() -> None:
     lone = Lone(term=5)
     lone.append(5, (0, 0), source="n2")
     assert lone.receive("n2", PreVote(6, 0, 0, 1)) == [PreVoteResponse(5, True, 1, "")]
@@ -210,7 +210,7 @@ def test_without_check_quorum_and_pre_vote_it_is_plain_raft() -> None:
     assert (lone.raft.role, lone.raft.current_term) == (Role.CANDIDATE, 7)
 
 
-def test_step_down_keeps_term_and_vote_and_the_next_term_is_a_new_one() -> None:
+def test_step_down_keeps_term_and_vote_and_ignores_late_responses() -> None:
     lone = Lone(term=5)
     lone.become_leader()
     lone.propose(b"x")
@@ -218,7 +218,7 @@ def test_step_down_keeps_term_and_vote_and_the_next_term_is_a_new_one() -> None:
     assert (lone.raft.role, lone.raft.current_term, lone.raft.voted_for) == (Role.FOLLOWER, 6, "n1")
     assert lone.propose(b"y")[:2] == ("NOT_LEADER", "")
     lone.take()
-    lone.acknowledge("n2", 2)  # An answer to what it sent as leader.
+    lone.acknowledge("n2", 2)  # A response to a message that n1 sent as leader.
     assert lone.raft.commit_index == 0
     lone.settle()
     lone.become_leader()
@@ -227,7 +227,7 @@ def test_step_down_keeps_term_and_vote_and_the_next_term_is_a_new_one() -> None:
     assert lone.raft.commit_index == 3
 
 
-def test_who_steps_down_lets_the_others_go_first() -> None:
+def test_another_node_wins_after_a_step_down() -> None:
     for seed in range(20):
         world = Cluster(seed=seed)
         leader = world.elect()
@@ -235,7 +235,7 @@ def test_who_steps_down_lets_the_others_go_first() -> None:
         assert world.elect() != leader
 
 
-def test_who_steps_down_alone_comes_back() -> None:
+def test_single_voter_is_reelected_after_stepping_down() -> None:
     lone = Lone(voters=("n1",))
     lone.become_leader()
     lone.step_down()
@@ -244,7 +244,7 @@ def test_who_steps_down_alone_comes_back() -> None:
     assert lone.raft.role is Role.LEADER
 
 
-def test_not_a_voter_never_campaigns() -> None:
+def test_non_voter_never_campaigns() -> None:
     lone = Lone(voters=("n2", "n3"), term=5)
     lone.advance(10 * SECOND)
     assert (lone.raft.role, lone.take()) == (Role.FOLLOWER, [])
@@ -261,7 +261,7 @@ def test_node_whose_disk_hangs_does_not_campaign() -> None:
 
 
 @pytest.mark.requirement(92)
-def test_timeouts_are_drawn_between_one_and_two() -> None:
+def test_election_timeout_is_random_between_one_and_two_times_the_setting() -> None:
     asked: list[tuple[int, int]] = []
     lone = Lone(term=5)
     lone.raft.between = lambda low, high: asked.append((low, high)) or high  # type: ignore[func-returns-value]

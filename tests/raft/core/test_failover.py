@@ -45,20 +45,20 @@ def test_early_attempts_are_bounded_and_do_not_postpone_the_timeout():
 @pytest.mark.parametrize(
     ("down", "options"), [("n3", Options()), ("n2", Options(lease_reads=True)), ("n2", Options(pre_vote=False))]
 )
-def test_other_followers_keep_their_promise(down, options):
+def test_no_early_campaign_for_a_dead_follower_with_leases_or_without_pre_vote(down, options):
     lone = follower_of_n2(down, options=options)
     assert pre_votes_within(lone, SECOND - 1) == 0
     assert not grants(lone)
 
 
-def test_a_heartbeat_renews_the_promise():
+def test_heartbeat_cancels_the_early_campaign():
     lone = follower_of_n2("n2")
     lone.append(1, (0, 0))
     assert pre_votes_within(lone, SECOND - 1) == 0
     assert not grants(lone)
 
 
-def test_a_lease_does_not_rest_on_links_that_have_broken():
+def test_lease_ignores_peers_whose_connection_broke():
     lone = Lone()
     lone.become_leader()
     sent_at = lone.now

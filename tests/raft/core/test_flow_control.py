@@ -1,4 +1,4 @@
-"""What a leader knows of a follower's log, and how much it lets be under way (thesis section 10.2.1)."""
+"""The leader's view of each follower's log, and its limits on messages in flight (thesis section 10.2.1)."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def replicating(match: int = 5) -> Progress:
 
 
 def appends(lone: Lone, to: str) -> list[tuple[int, list[int]]]:
-    """What was sent to ``to`` since last asked: (previous index, indexes)."""
+    """Return (previous index, entry indexes) for each append sent to ``to`` since the last call."""
     sent = [send.message for send in lone.visible if send.to == to and isinstance(send.message, AppendEntries)]
     lone.visible = [send for send in lone.visible if send.to != to]
     return [(message.prev_log_index, [item.index for item in message.entries]) for message in sent]
@@ -42,18 +42,18 @@ def test_an_answer_frees_all_messages_that_it_covers() -> None:
     assert (progress.next_index, progress.in_flight_bytes) == (10, 30)
     assert progress.acknowledged(8)
     assert (list(progress.in_flight), progress.in_flight_bytes) == ([(9, 10)], 10)
-    assert not progress.acknowledged(7)  # No news, and nothing is taken back.
+    assert not progress.acknowledged(7)  # An older acknowledgement changes nothing.
     assert progress.match_index == 8
 
 
-def test_going_back_to_probing_forgets_what_was_under_way() -> None:
+def test_return_to_probing_clears_messages_in_flight() -> None:
     progress = replicating()
     progress.sent(9, 10)
     progress.become_probe()
     assert (progress.state, progress.next_index, progress.in_flight_bytes, progress.probe_sent) == (PROBE, 6, 0, False)
 
 
-def test_a_snapshot_ends_with_a_match_at_or_behind_its_end_and_no_earlier() -> None:
+def test_snapshot_state_ends_when_match_reaches_the_snapshot_index() -> None:
     for match, state in ((0, SNAPSHOT), (9, SNAPSHOT), (10, REPLICATE), (12, REPLICATE)):
         progress = replicating()
         progress.sent(9, 10)
@@ -69,7 +69,7 @@ def test_a_snapshot_ends_with_a_match_at_or_behind_its_end_and_no_earlier() -> N
             assert progress.snapshot_offset == 3
 
 
-def test_a_refusal_during_a_snapshot_is_late() -> None:
+def test_rejection_during_a_snapshot_is_ignored() -> None:
     progress = replicating()
     progress.become_snapshot(label(10, 1), 0)
     for rejected in (8, 10, 11):
@@ -77,18 +77,18 @@ def test_a_refusal_during_a_snapshot_is_late() -> None:
     assert (progress.state, progress.next_index) == (SNAPSHOT, 11)
 
 
-def test_while_probing_only_the_refusal_of_the_probe_itself_moves_it() -> None:
+def test_probing_reacts_only_to_rejection_of_the_current_probe() -> None:
     progress = Progress(10, 0)
     assert not progress.refused(8, 0)
     assert progress.refused(9, 4)
     assert progress.next_index == 5
     assert not progress.refused(9, 3)
-    assert progress.refused(4, 9)  # A hint above what was refused is none.
+    assert progress.refused(4, 9)  # A hint above the rejected index is ignored.
     assert progress.next_index == 4
 
 
-def test_random_answers_keep_the_books_straight() -> None:
-    """Whatever comes in whatever order: match below next, and under way what lies between."""
+def test_random_responses_keep_progress_consistent() -> None:
+    """In any order of events, match_index stays below next_index, and messages in flight lie between the two."""
     for seed in range(200):
         chance = random.Random(seed)
         progress, last = Progress(chance.randint(1, 20), 0), 20
@@ -118,13 +118,13 @@ def test_random_answers_keep_the_books_straight() -> None:
 
 
 def leader(log: int = 0, options: Options | None = None) -> Lone:
-    """A leader of term 2 with ``log`` entries of term 1 and its no-op behind them."""
+    """A leader of term 2 with ``log`` entries of term 1, followed by its no-op."""
     lone = Lone(term=1, log=entries(*[1] * log), options=options)
     lone.become_leader()
     return lone
 
 
-def test_a_window_is_full_by_bytes_and_one_message_always_goes() -> None:
+def test_in_flight_bytes_are_limited_but_one_message_is_always_allowed() -> None:
     lone = leader(options=Options(append_bytes_max=8, in_flight_bytes_max=16))
     lone.acknowledge("n2", 1)
     for _ in range(4):
@@ -139,7 +139,7 @@ def test_a_window_is_full_by_bytes_and_one_message_always_goes() -> None:
     assert appends(lone, "n2") == []
 
 
-def test_a_follower_that_was_away_catches_up_in_a_window_not_in_a_flood() -> None:
+def test_catch_up_respects_the_in_flight_limit() -> None:
     lone = leader(options=Options(append_bytes_max=10, in_flight_max=3))
     for _ in range(50):
         lone.propose(b"1234567890")
@@ -162,47 +162,47 @@ def test_entries_without_payload_are_bounded_by_their_number() -> None:
 
 
 @pytest.mark.parametrize("start", [4, 5, 7])
-def test_a_log_that_begins_behind_a_snapshot_is_cut_into_messages_by_index(start: int) -> None:
+def test_compacted_log_is_sliced_by_index(start: int) -> None:
     log = RaftLog([entry(index, 1, b"12") for index in range(4, 9)], 3, 1)
     found, size = log.slice_bytes(start, 4)
     assert ([item.index for item in found], size) == ([start, start + 1], 4)
 
 
-# -- behind a snapshot ----------------------------------------------------------------------------------
+# -- after compaction ------------------------------------------------------------------------------
 
 
 def cut_off_in_front() -> Lone:
-    """A leader of term 3 whose log begins at 7; n2 and n3 are asked at the no-op, 10."""
+    """A leader of term 3 whose log starts at index 7. It is probing n2 and n3 with its no-op at index 10."""
     lone = Lone(term=2, snapshot=label(8, 2, size_bytes=5), previous=(6, 2), log=entries(2, 2, 2, start=7))
     lone.become_leader()
     return lone
 
 
-def test_who_has_the_entry_before_the_log_needs_no_snapshot() -> None:
+def test_follower_matching_the_compaction_point_needs_no_snapshot() -> None:
     lone = cut_off_in_front()
     lone.refuse("n2", 9, (6, 2))
     assert appends(lone, "n2") == [(6, [7, 8, 9, 10])]
     assert lone.raft.progress["n2"].state is PROBE
-    lone.refuse("n2", 6, (6, 1))  # But of another term.
+    lone.refuse("n2", 6, (6, 1))  # n2's entry 6 has a different term.
     assert (appends(lone, "n2"), lone.raft.progress["n2"].state) == ([], SNAPSHOT)
     assert [chunk.to for chunk in lone.chunks] == ["n2"]
 
 
 @pytest.mark.parametrize("hint", [(0, 0), (3, 1), (5, 2)])
-def test_who_lacks_what_is_gone_gets_the_snapshot(hint: tuple[int, int]) -> None:
+def test_follower_lacking_compacted_entries_gets_the_snapshot(hint: tuple[int, int]) -> None:
     lone = cut_off_in_front()
     lone.refuse("n2", 9, hint)
     assert lone.raft.progress["n2"].state is SNAPSHOT
     assert lone.raft.progress["n2"].next_index == 9
 
 
-def test_a_heartbeat_to_a_place_that_is_gone_asks_at_the_beginning() -> None:
+def test_heartbeat_uses_index_zero_if_the_match_is_compacted() -> None:
     lone = cut_off_in_front()
     lone.acknowledge("n2", 0)
     lone.unreachable("n2")
     lone.advance(HEARTBEAT)
     assert appends(lone, "n2")[-1] == (0, [])
-    # All logs begin alike: the answer proves that n2 is there, and nothing about its log.
+    # Index 0 always matches, so the response shows that n2 is alive but says nothing about its log.
     lone.acknowledge("n2", 0)
     assert lone.raft.progress["n2"].state is SNAPSHOT
 
@@ -210,7 +210,7 @@ def test_a_heartbeat_to_a_place_that_is_gone_asks_at_the_beginning() -> None:
 # -- members --------------------------------------------------------------------------------------------
 
 
-def test_a_new_member_is_probed_and_an_old_one_keeps_its_place() -> None:
+def test_new_member_is_probed_and_old_members_keep_their_progress() -> None:
     lone = leader()
     for peer in ("n2", "n3"):
         lone.acknowledge(peer, 1)
@@ -225,7 +225,7 @@ def test_a_new_member_is_probed_and_an_old_one_keeps_its_place() -> None:
     assert appends(lone, "n4") == [(2, [3])]
 
 
-def test_a_learner_that_is_promoted_goes_on_where_it_is() -> None:
+def test_promoted_learner_keeps_its_progress() -> None:
     lone = leader()
     lone.acknowledge("n2", 1)
     lone.change(Change(ChangeKind.ADD_LEARNER, "n4"))

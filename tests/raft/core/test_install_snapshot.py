@@ -1,4 +1,4 @@
-"""The follower's side of a snapshot, and both together (thesis section 5.3)."""
+"""Receiving a snapshot: first a single follower, then whole clusters (thesis section 5.3)."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from .lone import THREE, Lone, entries, entry, label
 FIVE_FOUR = Configuration(("n1", "n4", "n5"))
 GIVEN = label(10, 3, FIVE_FOUR, configuration_index=8, size_bytes=10, checksum=7)
 PLAIN = GIVEN._replace(configuration=Configuration(THREE), configuration_index=0)
-"""Of a cluster that has always had the same members."""
+"""A snapshot of a cluster whose membership has never changed."""
 
 
 def part(
@@ -60,7 +60,7 @@ def behind(*terms: int, commit_index: int = 0, options: Options | None = None) -
     return Lone(term=3, log=entries(*terms), commit_index=commit_index, options=options)
 
 
-def test_parts_are_stored_one_after_another_and_answered_when_they_are() -> None:
+def test_chunks_are_stored_in_order_and_acknowledged_once_stored() -> None:
     lone = behind()
     assert part(lone, 0, b"0123") == []
     assert stored(lone, 4) == [partial(4)]
@@ -82,19 +82,19 @@ def test_parts_are_stored_one_after_another_and_answered_when_they_are() -> None
     assert raft.incoming is None
 
 
-def test_a_part_that_is_no_longer_or_not_yet_wanted_is_answered_with_the_place_that_is() -> None:
+def test_unexpected_chunk_is_answered_with_the_expected_offset() -> None:
     lone = behind()
-    assert part(lone, 4, b"4567") == [partial(0)]  # Begun before this node was started.
+    assert part(lone, 4, b"4567") == [partial(0)]  # The transfer began before this node started.
     assert lone.stores == []
     part(lone, 0, b"0123")
-    assert part(lone, 0, b"0123", sent_at=8) == []  # Being stored; its answer will do for both.
+    assert part(lone, 0, b"0123", sent_at=8) == []  # Still being stored; one response covers both copies.
     assert stored(lone, 4) == [partial(4, sent_at=8)]
     assert part(lone, 0, b"0123", sent_at=9) == [partial(4, sent_at=9)]
     assert part(lone, 8, b"89", sent_at=10) == [partial(4, sent_at=10)]
     assert len(lone.stores) == 1
 
 
-def test_another_leader_goes_on_with_the_same_snapshot() -> None:
+def test_new_leader_resumes_the_same_snapshot() -> None:
     lone = behind()
     part(lone, 0, b"0123")
     lone.receive("n3", InstallSnapshot(4, GIVEN, 0, b"0123", 70))
@@ -103,7 +103,7 @@ def test_another_leader_goes_on_with_the_same_snapshot() -> None:
     assert lone.visible[-1].to == "n3"
 
 
-def test_the_answer_goes_to_the_present_leader_or_to_nobody() -> None:
+def test_no_chunk_response_is_sent_after_the_leader_changed() -> None:
     lone = behind()
     part(lone, 0, b"0123")
     lone.append(4, (0, 0), source="n3")
@@ -111,16 +111,16 @@ def test_the_answer_goes_to_the_present_leader_or_to_nobody() -> None:
     lone.take()
     assert stored(lone, 4) == []
     assert received(lone) == []
-    assert lone.restored == [GIVEN]  # It is the cluster's, whoever has sent it.
+    assert lone.restored == [GIVEN]  # A snapshot is committed state, so it is valid from any leader.
 
 
-def test_another_snapshot_takes_the_place_of_one_that_is_under_way() -> None:
+def test_new_snapshot_replaces_a_transfer_in_progress() -> None:
     lone = behind()
     newer = GIVEN._replace(last_index=20)
     part(lone, 0, b"0123")
     assert part(lone, 4, b"4567", newer) == [partial(0, last_index=20)]
     part(lone, 0, b"abcd", newer)
-    assert stored(lone, 4) == []  # Of the one before.
+    assert stored(lone, 4) == []  # This completion belongs to the replaced snapshot.
     assert stored(lone, 4, newer) == [partial(4, last_index=20)]
 
 
@@ -134,7 +134,7 @@ def test_the_end_of_one_snapshot_does_not_stop_the_next() -> None:
     assert stored(lone, 4, newer) == [partial(4, last_index=20)]
 
 
-def test_a_damaged_snapshot_begins_anew() -> None:
+def test_damaged_snapshot_restarts_from_offset_zero() -> None:
     lone = behind()
     part(lone, 0, b"0123456789")
     lone.step(SnapshotUnusable(lone.now, GIVEN._replace(last_index=9)))
@@ -146,31 +146,31 @@ def test_a_damaged_snapshot_begins_anew() -> None:
     assert len(lone.stores) == 2
 
 
-def test_answers_of_the_store_that_come_too_late_change_nothing() -> None:
+def test_late_store_results_change_nothing() -> None:
     lone = behind()
     part(lone, 0, b"0123")
     lone.step(SnapshotUnusable(lone.now, GIVEN))
     assert stored(lone, 4) == []
     lone.step(SnapshotUnusable(lone.now, GIVEN))
     assert (lone.raft.incoming, lone.restored) == (None, [])
-    assert received(lone) == []  # Nobody asked for an answer, but it is there, whole and newer than all here.
+    assert received(lone) == []  # No response is due, but the snapshot is complete and newer, so it is restored.
     assert lone.restored == [GIVEN]
 
 
-def test_a_late_part_of_an_earlier_snapshot_does_not_stop_the_one_that_is_under_way() -> None:
+def test_late_chunk_of_an_older_snapshot_does_not_stop_the_transfer() -> None:
     lone = behind(*[1] * 5, commit_index=5)
     earlier = label(4, 1, size_bytes=10)
     part(lone, 0, b"0123")
     assert part(lone, 4, b"4567", earlier) == [InstallSnapshotResponse(3, 4, 10, True, 7, SECOND)]
     assert stored(lone, 4) == [partial(4)]
-    # What the log has caught up with meanwhile is let go.
+    # The transfer is dropped once the log has caught up with the snapshot.
     lone.append(3, (5, 1), entries(*[3] * 6, start=6), commit=11)
     lone.settle()
     part(lone, 4, b"4567")
     assert lone.raft.incoming is None
 
 
-def test_a_newer_snapshot_takes_the_place_of_the_one_that_is_here() -> None:
+def test_installed_snapshot_replaces_the_local_one() -> None:
     lone = Lone(
         term=3, snapshot=label(4, 1), previous=(4, 1), log=entries(1, 1, start=5), options=Options(snapshot_bytes=100)
     )
@@ -181,22 +181,22 @@ def test_a_newer_snapshot_takes_the_place_of_the_one_that_is_here() -> None:
     assert (lone.raft.snapshot, lone.restored) == (GIVEN, [GIVEN])
     lone.append(3, (10, 3), [entry(11, 3, b"x" * 60)], commit=11)
     lone.settle()
-    assert lone.wanted == []  # What was applied before the snapshot is in it.
+    assert lone.wanted == []  # Bytes applied before the snapshot do not count toward the next one.
 
 
 @pytest.mark.parametrize("term", [3, 4])
-def test_a_part_makes_a_follower_of_its_source(term: int) -> None:
+def test_chunk_makes_the_receiver_follow_its_sender(term: int) -> None:
     lone = behind()
     lone.campaign()
     part(lone, 0, b"0123", term=term)
     assert (lone.raft.role, lone.raft.leader, lone.raft.current_term) == (Role.FOLLOWER, "n2", term)
-    part(lone, 0, b"0123", term=term + 1)  # It was elected once more.
+    part(lone, 0, b"0123", term=term + 1)  # n2 was re-elected.
     assert (lone.raft.leader, lone.raft.current_term) == ("n2", term + 1)
     lone.receive("n3", InstallSnapshot(term + 2, GIVEN, 0, b"0123", 7))
     assert lone.raft.leader == "n3"
 
 
-def test_a_part_of_a_later_term_ends_a_leadership() -> None:
+def test_chunk_of_a_later_term_deposes_a_leader() -> None:
     lone = Lone(term=1)
     lone.become_leader()
     part(lone, 0, b"0123", term=3)
@@ -204,7 +204,7 @@ def test_a_part_of_a_later_term_ends_a_leadership() -> None:
     assert len(lone.stores) == 1
 
 
-def test_parts_renew_the_leader_and_those_of_an_earlier_term_do_not() -> None:
+def test_only_current_term_chunks_count_as_leader_contact() -> None:
     lone = behind()
     lone.now += 5 * SECOND
     part(lone, 0, b"0123")
@@ -214,13 +214,13 @@ def test_parts_renew_the_leader_and_those_of_an_earlier_term_do_not() -> None:
     assert lone.raft.last_leader_contact == lone.now - SECOND // 2
 
 
-def test_a_snapshot_of_what_is_committed_here_is_in_place_already() -> None:
+def test_snapshot_of_committed_entries_is_acknowledged_without_transfer() -> None:
     lone = behind(*[1] * 12, commit_index=11)
     assert part(lone, 0, b"0123") == [InstallSnapshotResponse(3, 10, 10, True, 7, SECOND)]
     assert lone.stores == []
 
 
-def test_what_is_committed_and_not_durable_here_is_in_place_once_it_is() -> None:
+def test_snapshot_of_committed_entries_is_acknowledged_once_they_are_durable() -> None:
     lone = behind()
     lone.append(3, (0, 0), entries(*[1] * 9, 3), commit=10)
     lone.take()
@@ -228,18 +228,18 @@ def test_what_is_committed_and_not_durable_here_is_in_place_once_it_is() -> None
     assert lone.durable()[-1:] == [InstallSnapshotResponse(3, 10, 10, True, 7, SECOND)]
 
 
-def test_two_leaders_in_a_term_are_seen() -> None:
+def test_two_leaders_in_one_term_are_detected() -> None:
     lone = Lone(term=1)
     lone.become_leader()
     with pytest.raises(AssertionError, match="two leaders in term 2"):
         lone.receive("n2", InstallSnapshot(2, GIVEN, 0, b"", 7))
 
 
-# -- S15, S16, S27 --------------------------------------------------------------------------------------
+# -- reconciling a snapshot with the log -----------------------------------------------------------
 
 
 @pytest.mark.scenario("S15")
-def test_conflicting_entry_at_the_snapshots_index_goes_with_all_that_follows() -> None:
+def test_conflict_at_the_snapshot_index_discards_the_log() -> None:
     lone = behind(*[1] * 9, 2, 2, 2)
     part(lone, 0, b"0123456789")
     assert received(lone) == [InstallSnapshotResponse(3, 10, 10, True, 7, SECOND)]
@@ -259,8 +259,8 @@ def test_log_that_has_the_snapshots_last_entry_keeps_what_follows() -> None:
 
 
 @pytest.mark.scenario("S15", "S18")
-def test_entries_on_their_way_to_the_disk_are_not_taken_for_what_replaced_them() -> None:
-    """Writes from before the snapshot complete after it (S18)."""
+def test_writes_from_before_a_snapshot_do_not_make_later_entries_durable() -> None:
+    """Writes that were issued before the snapshot was installed complete after it."""
     lone = behind()
     lone.append(3, (0, 0), entries(*[1] * 15))
     part(lone, 0, b"0123456789")
@@ -274,7 +274,7 @@ def test_entries_on_their_way_to_the_disk_are_not_taken_for_what_replaced_them()
 
 
 @pytest.mark.scenario("S16")
-def test_follower_commits_no_leftover_entries_behind_a_snapshot() -> None:
+def test_follower_commits_no_stale_entries_after_a_snapshot() -> None:
     lone = behind(*[1] * 19, *[2] * 6)
     snapshot = label(20, 3, size_bytes=1)
     part(lone, 0, b"x", snapshot)
@@ -285,7 +285,7 @@ def test_follower_commits_no_leftover_entries_behind_a_snapshot() -> None:
 
 
 @pytest.mark.scenario("S16")
-def test_leftover_entries_that_stay_behind_a_snapshot_are_not_committed_by_it() -> None:
+def test_entries_kept_after_a_snapshot_are_not_committed_by_it() -> None:
     lone = Lone(term=4, log=[*entries(*[1] * 19, 3), *entries(*[3] * 5, start=21)], commit_index=1)
     snapshot = label(20, 3, size_bytes=1)
     part(lone, 0, b"x", snapshot, term=4)
@@ -297,7 +297,7 @@ def test_leftover_entries_that_stay_behind_a_snapshot_are_not_committed_by_it() 
 
 @pytest.mark.scenario("S27")
 def test_snapshot_replaces_every_configuration_that_it_covers() -> None:
-    """n1 is the scenario's n2: {1,2,3} uncommitted at 12, then a snapshot in which it is a learner."""
+    """n1 has the uncommitted configuration {1,2,3} at index 12, then installs a snapshot in which it is a learner."""
     own = Entry(12, 2, EntryKind.CONFIGURATION, 0, encode_configuration(Configuration(THREE)))
     real = Configuration(("n2", "n4", "n5"), learners=("n1",))
     lone = Lone(configuration=Configuration(("n1", "n2")), term=2, log=[*entries(*[1] * 11), own])
@@ -311,7 +311,7 @@ def test_snapshot_replaces_every_configuration_that_it_covers() -> None:
     lone.campaign()
     lone.advance(60 * SECOND)
     assert lone.take() == []
-    # Nor after a start with what was durable.
+    # It does not campaign after a restart either.
     again = Lone(configuration=Configuration(("n1", "n2")), term=4, snapshot=snapshot, log=[*entries(*[1] * 11), own])
     assert again.raft.configuration == real
     again.campaign()
@@ -320,8 +320,8 @@ def test_snapshot_replaces_every_configuration_that_it_covers() -> None:
 
 @pytest.mark.scenario("S27")
 @pytest.mark.parametrize("role", [Role.PRE_CANDIDATE, Role.CANDIDATE])
-def test_candidate_takes_a_snapshot_and_follows_the_members_in_it(role: Role) -> None:
-    """Its disk has that snapshot now as its newest; a core with another would offer what is gone."""
+def test_candidate_that_installs_a_snapshot_becomes_a_follower(role: Role) -> None:
+    """The disk now holds this snapshot. If the core ignored it, the core would later offer a deleted one."""
     lone = behind()
     part(lone, 0, b"0123456789")
     if role is Role.CANDIDATE:
@@ -335,7 +335,7 @@ def test_candidate_takes_a_snapshot_and_follows_the_members_in_it(role: Role) ->
     assert lone.raft.role is Role.FOLLOWER
 
 
-def test_a_node_that_was_elected_meanwhile_keeps_its_log_and_its_count() -> None:
+def test_node_elected_during_a_transfer_keeps_its_log_and_commit_index() -> None:
     lone = behind(*[1] * 9, 3)
     part(lone, 0, b"0123456789", PLAIN)
     lone.become_leader()
@@ -346,8 +346,8 @@ def test_a_node_that_was_elected_meanwhile_keeps_its_log_and_its_count() -> None
     assert (lone.raft.commit_index, lone.applied_to) == (11, 11)
 
 
-def test_a_node_that_joins_learns_the_members_from_a_snapshot_though_it_has_the_log() -> None:
-    """The cluster has the members it began with, and no entry of the log names them."""
+def test_joining_node_learns_the_members_from_a_snapshot_despite_a_matching_log() -> None:
+    """The cluster still has its initial members, so no log entry lists them."""
     lone = Lone(configuration=Configuration(()), term=3, log=entries(*[1] * 9, 3, 3))
     part(lone, 0, b"0123456789", PLAIN)
     received(lone, PLAIN)
@@ -356,7 +356,7 @@ def test_a_node_that_joins_learns_the_members_from_a_snapshot_though_it_has_the_
     assert lone.configurations == [Configuration(THREE)]
 
 
-def test_one_that_was_taken_here_meanwhile_and_is_newer_stays() -> None:
+def test_newer_local_snapshot_is_kept() -> None:
     lone = behind(*[1] * 9, 3, 3, commit_index=9, options=Options(snapshot_entries=5))
     part(lone, 0, b"0123456789")
     lone.append(3, (11, 3), commit=11)
@@ -372,7 +372,7 @@ def test_one_that_was_taken_here_meanwhile_and_is_newer_stays() -> None:
     assert (lone.raft.snapshot, lone.restored) == (newest, [])
 
 
-# -- S36, and everything together -----------------------------------------------------------------------
+# -- whole clusters --------------------------------------------------------------------------------
 
 TIMEOUT = 150 * MILLISECOND
 QUICK = Options(
@@ -388,7 +388,7 @@ QUICK = Options(
 
 
 def behind_a_snapshot(chunk_ns: int = 0) -> Cluster:
-    """n1 leads and has cut off its log; n3 has missed all of it and is back."""
+    """n1 leads and has compacted its log. n3 missed all of those entries and has just reconnected."""
     world = Cluster(seed=1, options=QUICK)
     world.elect("n1")
     world.isolate("n3")
@@ -414,7 +414,7 @@ def test_a_follower_gets_a_snapshot_and_what_follows() -> None:
 
 @pytest.mark.scenario("S36")
 def test_slow_snapshot_stops_no_heartbeats() -> None:
-    """Every part takes two thirds of a timeout; there are as many as the snapshot has bytes."""
+    """Each chunk is one byte and takes two thirds of an election timeout to store."""
     world = behind_a_snapshot(2 * TIMEOUT // 3)
     term = world.raft("n1").current_term
     heard = {"n2": world.now, "n3": world.now}
@@ -438,8 +438,8 @@ def test_slow_snapshot_stops_no_heartbeats() -> None:
 
 
 @pytest.mark.scenario("S36")
-def test_snapshot_goes_on_where_it_was_cut() -> None:
-    """A cut of two timeouts, and then another leader: no byte is sent twice but the one under way."""
+def test_interrupted_snapshot_transfer_resumes() -> None:
+    """After the link is cut and restored, only the chunk in flight is sent again."""
     world = behind_a_snapshot()
     offsets: list[int] = []
     world.on_message = lambda source, to, message: (
@@ -457,8 +457,8 @@ def test_snapshot_goes_on_where_it_was_cut() -> None:
 
 
 @pytest.mark.scenario("S15")
-def test_follower_gets_a_snapshot_though_new_ones_are_taken_faster_than_one_can_be_sent() -> None:
-    """Two are kept. A third would take the one that is being sent away, again and again."""
+def test_transfer_finishes_although_snapshots_are_taken_faster() -> None:
+    """Only two snapshots are kept, so taking a third during the transfer would delete the one being sent."""
     world = Cluster(seed=1, options=QUICK)
     world.elect("n1")
     world.isolate("n3")
@@ -477,7 +477,7 @@ def test_follower_gets_a_snapshot_though_new_ones_are_taken_faster_than_one_can_
     assert world.snapshots_installed == 1
     taken = world.snapshots_taken
     world.run_for(2 * TIMEOUT)
-    assert world.snapshots_taken > taken + 3  # And they go on.
+    assert world.snapshots_taken > taken + 3  # Snapshots resume after the transfer.
 
 
 @pytest.mark.scenario("S15")

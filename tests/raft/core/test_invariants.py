@@ -1,4 +1,4 @@
-"""The invariants themselves: each one fails on a state or a step that breaks it."""
+"""Tests the invariant checks: each must fail on a state or step that violates it."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ from .lone import THREE, Lone, entries, entry, label
 
 
 def leading() -> Raft:
-    """A leader of term 3 with five entries, the first two committed."""
+    """A leader of term 3 with five entries, the first three committed."""
     lone = Lone(term=2, log=entries(1, 2), commit_index=2)
     lone.become_leader()
     lone.propose(b"x", b"y")
@@ -95,7 +95,7 @@ def breaking(raft: Raft, what: str) -> None:
         ("hard state of a write never made", "never made|not durable"),
     ],
 )
-def test_state(what: str, says: str) -> None:
+def test_broken_state_is_detected(what: str, says: str) -> None:
     raft = leading()
     check(raft)
     breaking(raft, what)
@@ -131,7 +131,7 @@ def spoken(message: Message, after: int = 0) -> Effects:
         (lambda s: s._replace(failed=True), spoken(AppendEntriesResponse(3, True, 5, 0, 0, 0)), "had failed"),
     ],
 )
-def test_step(before: Callable[[Summary], Summary], effects: Effects, says: str | None) -> None:
+def test_broken_step_is_detected(before: Callable[[Summary], Summary], effects: Effects, says: str | None) -> None:
     raft = leading()
     check_step(summarize(raft), raft, Tick(0), Effects())
     if says is None:
@@ -210,7 +210,7 @@ def breaking_what_is_new(raft: Raft, what: str) -> None:
         ("a failed leader", "a leader whose storage has failed"),
     ],
 )
-def test_state_with_members_and_snapshots(what: str, says: str) -> None:
+def test_broken_membership_or_snapshot_state_is_detected(what: str, says: str) -> None:
     raft = behind_a_snapshot().raft
     check(raft)
     breaking_what_is_new(raft, what)
@@ -237,7 +237,7 @@ LATER = label(9, 3)
         (Effects(proposed=Accepted(5, 3)), "was answered with"),
     ],
 )
-def test_step_with_snapshots_and_transfers(effects: Effects, says: str) -> None:
+def test_broken_snapshot_or_transfer_step_is_detected(effects: Effects, says: str) -> None:
     raft = behind_a_snapshot().raft
     before = summarize(raft)._replace(write_sequence=2)
     raft.write_sequence = 3
@@ -245,7 +245,7 @@ def test_step_with_snapshots_and_transfers(effects: Effects, says: str) -> None:
         check_step(before, raft, Tick(0), effects)
 
 
-def test_followers_send_no_snapshots_and_nobody_renews_without_a_quorum() -> None:
+def test_sending_as_leader_without_role_or_quorum_is_detected() -> None:
     lone = behind_a_snapshot()
     raft = lone.raft
     chunk = ReadChunk("n3", InstallSnapshot(3, label(2, 1), 0, b"", 0), 9, 0)
@@ -263,7 +263,7 @@ def test_followers_send_no_snapshots_and_nobody_renews_without_a_quorum() -> Non
         check_step(before, raft, Tick(0), Effects(chunks=[chunk]))
 
 
-def test_commits_by_a_snapshot_end_where_it_ends_and_others_need_a_leaders_word() -> None:
+def test_commit_without_proof_from_snapshot_or_leader_is_detected() -> None:
     raft = Lone(term=3, log=entries(1, 1, 3), commit_index=3).raft
     before = summarize(raft)._replace(commit_index=1, commit_term=1)
     check_step(before, raft, SnapshotReceived(0, label(3, 3)), Effects())
@@ -276,7 +276,7 @@ def test_commits_by_a_snapshot_end_where_it_ends_and_others_need_a_leaders_word(
         check_step(before, raft, Receive(0, "n2", word), Effects())
 
 
-def test_leader_may_not_commit_what_too_few_hold_or_what_is_not_of_its_term() -> None:
+def test_commit_without_majority_or_of_an_old_term_is_detected() -> None:
     raft = leading()
     before = summarize(raft)
     raft.commit_index = 4
@@ -287,7 +287,7 @@ def test_leader_may_not_commit_what_too_few_hold_or_what_is_not_of_its_term() ->
         check_step(before._replace(commit_index=1, commit_term=1), raft, Durable(0, 1), Effects())
 
 
-def test_a_violation_tells_the_seed_and_the_events() -> None:
+def test_violation_reports_the_seed_and_the_events() -> None:
     world = Cluster(seed=42)
     world.elect()
     with pytest.raises(Violation, match=r"seed 42, at [\d.]+ ms: .*never") as caught:
@@ -295,7 +295,7 @@ def test_a_violation_tells_the_seed_and_the_events() -> None:
     assert "AppendEntries(" in str(caught.value)
 
 
-def test_leader_that_is_deposed_by_a_message_commits_as_the_follower_that_it_is_then() -> None:
+def test_message_that_deposes_a_leader_may_also_advance_its_commit_index() -> None:
     lone = Lone(term=1, log=entries(1, 1))
     lone.become_leader()
     assert lone.append(5, (2, 1), [entry(3, 5)], commit=2) == []

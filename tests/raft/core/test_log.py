@@ -1,4 +1,4 @@
-"""The log, quorums and options: the small parts everything else stands on."""
+"""The in-memory log, quorum arithmetic and option validation."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def test_a_slice_of_entries_without_payload_is_bounded_too() -> None:
 
 
 @pytest.mark.parametrize("terms", [(), (1,), (1, 1, 2, 2, 2, 5, 5, 9), (3, 3, 3), (2, 7)])
-def test_last_place_with_a_term_at_most_is_what_a_search_from_the_end_finds(terms: tuple[int, ...]) -> None:
+def test_last_index_with_term_at_most_matches_a_linear_search(terms: tuple[int, ...]) -> None:
     for previous_index, previous_term in ((0, 0), (10, 1)):
         log = RaftLog(entries(*terms, start=previous_index + 1), previous_index, previous_term)
         for index in range(previous_index, log.last_index + 3):
@@ -92,11 +92,11 @@ def test_quorum_value_is_what_a_majority_has_reached(values: tuple[int, ...], ex
         ({"n1": True, "x": True, "y": True}, VoteResult.PENDING),
     ],
 )
-def test_votes_of_five(votes: dict[str, bool], expected: VoteResult) -> None:
+def test_vote_result_with_five_voters(votes: dict[str, bool], expected: VoteResult) -> None:
     assert vote_result(Configuration(FIVE), votes) is expected
 
 
-def test_even_cluster_is_lost_with_half_of_the_votes_refused() -> None:
+def test_election_is_lost_when_half_of_four_voters_refuse() -> None:
     four = Configuration(FIVE[:4])
     assert vote_result(four, {"n1": False, "n2": False}) is VoteResult.LOST
 
@@ -106,7 +106,7 @@ def test_default_options_are_accepted() -> None:
     assert (options.election_timeout, options.pre_vote, options.check_quorum) == (SECOND, True, True)
 
 
-def test_options_that_cannot_work_together_are_refused_with_the_way_out() -> None:
+def test_conflicting_options_are_refused_with_advice() -> None:
     with pytest.raises(ConfigurationError, match="below three heartbeats") as caught:
         Options(election_timeout=150 * MILLISECOND)
     assert "heartbeat" in caught.value.next_step
@@ -128,6 +128,6 @@ def test_limits_are_positive() -> None:
         Options(uncommitted_bytes_max=0)
 
 
-def test_log_shorter_than_what_was_committed_is_no_log_to_start_with() -> None:
+def test_start_fails_if_the_log_ends_before_the_commit_index() -> None:
     with pytest.raises(AssertionError, match="past the log's end"):
         Lone(term=1, log=entries(1), commit_index=2)

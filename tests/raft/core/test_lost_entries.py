@@ -1,4 +1,4 @@
-"""A follower that has lost what it had acknowledged (S21), and a leader that lacks what was committed."""
+"""Detecting a follower that has lost acknowledged entries, and a leader that lacks committed ones."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ def leader(log: int = 0) -> Lone:
 
 
 def sent(lone: Lone, peer: str) -> list[AppendEntries]:
-    """What has been sent to ``peer`` and was not looked at yet."""
+    """Return the appends sent to ``peer`` since the last call."""
     found = [send.message for send in lone.visible if send.to == peer and isinstance(send.message, AppendEntries)]
     lone.visible = []
     return found
 
 
 def question(lone: Lone, peer: str = "n2") -> AppendEntries:
-    """What the leader sends next to a follower whose acknowledgement has come."""
+    """Advance one heartbeat interval and return the last append sent to ``peer``."""
     lone.take()
     lone.advance(HEARTBEAT)
     return sent(lone, peer)[-1]
@@ -43,19 +43,19 @@ def refuse(lone: Lone, message: AppendEntries, hint: tuple[int, int], peer: str 
 
 
 @pytest.mark.scenario("S21")
-def test_follower_that_refuses_what_it_had_acknowledged_is_reported_and_counts_for_nothing() -> None:
+def test_follower_that_lost_entries_is_reported_and_not_counted() -> None:
     lone = Lone(term=1, log=entries(1, 1, 1), voters=FIVE)
     lone.become_leader()
     lone.acknowledge("n2", 4)
     asked = question(lone)
     assert asked.prev_log_index == 4
     assert refuse(lone, asked, (2, 1)) == [LostEntries("n2", 4, 2)]
-    # n1 and n3 have the no-op; with n2's former word it would be a majority of five.
+    # n1 and n3 have the no-op. Counting n2's earlier acknowledgement would wrongly make a majority of five.
     lone.acknowledge("n3", 4)
     assert lone.raft.commit_index == 0
     lone.acknowledge("n4", 4)
     assert lone.raft.commit_index == 4
-    # Nothing that it takes in from here on counts, and it is asked again and again.
+    # n2's lower acknowledgements are ignored from now on, and the leader keeps probing the lost index.
     lone.acknowledge("n2", 3)
     assert lone.raft.progress["n2"].match_index == 0
     again = question(lone)
@@ -64,8 +64,8 @@ def test_follower_that_refuses_what_it_had_acknowledged_is_reported_and_counts_f
 
 
 @pytest.mark.scenario("S21")
-def test_follower_that_has_it_all_again_counts_again() -> None:
-    """Its directory was put back as it was."""
+def test_follower_counts_again_once_its_entries_are_back() -> None:
+    """For example, an operator has restored its data directory."""
     lone = leader(log=3)
     lone.acknowledge("n2", 4)
     assert refuse(lone, question(lone), (2, 1))
@@ -80,8 +80,8 @@ def test_follower_that_has_it_all_again_counts_again() -> None:
 
 
 @pytest.mark.scenario("S21")
-def test_late_refusals_are_no_loss() -> None:
-    """Whatever was sent before the acknowledgement had come may have been refused before it was given."""
+def test_late_rejection_is_not_reported_as_loss() -> None:
+    """A message sent before the acknowledgement arrived may have been rejected before the follower had the entries."""
     lone = leader(log=3)
     lone.acknowledge("n2", 3)
     lone.propose(b"x")
@@ -91,7 +91,7 @@ def test_late_refusals_are_no_loss() -> None:
     lone.acknowledge("n2", 5)
     for message in [*before, beat]:
         assert refuse(lone, message, (2, 1)) == []
-    # Nor is a refusal of a place that it never acknowledged, or of another message than the one that was asked.
+    # Rejecting a different message or index than the leader's probe does not prove a loss either.
     asked = question(lone)
     assert asked.prev_log_index == 5
     assert refuse(lone, asked._replace(sent_at=asked.sent_at - 1), (2, 1)) == []
@@ -100,8 +100,8 @@ def test_late_refusals_are_no_loss() -> None:
 
 
 @pytest.mark.scenario("S21")
-def test_messages_of_the_moment_in_which_the_acknowledgement_came_prove_nothing() -> None:
-    """Of two that were sent at one time behind one entry, the refused one may be the one that came too early."""
+def test_rejection_with_an_ambiguous_timestamp_is_not_reported_as_loss() -> None:
+    """Two messages share a timestamp and a previous index, so the rejection may be for the earlier one."""
     lone = leader(log=3)
     lone.acknowledge("n2", 4)
     lone.take()
@@ -116,12 +116,12 @@ def test_messages_of_the_moment_in_which_the_acknowledgement_came_prove_nothing(
     later = sent(lone, "n2")[-1]
     assert (later.prev_log_index, later.sent_at) == (5, early.sent_at)
     assert refuse(lone, early, (4, 2)) == []
-    # A moment later the same refusal is proof.
+    # Rejecting a later message does prove the loss.
     assert refuse(lone, question(lone), (4, 2)) == [LostEntries("n2", 5, 4)]
 
 
 @pytest.mark.scenario("S21")
-def test_a_new_leader_holds_nobody_to_what_an_earlier_one_was_told() -> None:
+def test_new_leader_forgets_acknowledgements_of_earlier_terms() -> None:
     lone = leader(log=3)
     lone.acknowledge("n2", 4)
     asked = question(lone)
@@ -134,22 +134,22 @@ def test_a_new_leader_holds_nobody_to_what_an_earlier_one_was_told() -> None:
     assert lone.raft.out.lost_entries == []
 
 
-# -- the other way round: what is committed here is not what the leader has ----------------------------
+# -- a leader that lacks committed entries ---------------------------------------------------------
 
 
 @pytest.mark.scenario("S21")
 @pytest.mark.parametrize(
     ("prev", "came"),
     [
-        ((0, 0), [entry(1, 1), entry(2, 3)]),  # Among the entries.
-        ((2, 3), [entry(3, 3)]),  # Before them.
+        ((0, 0), [entry(1, 1), entry(2, 3)]),  # The conflict is among the entries sent.
+        ((2, 3), [entry(3, 3)]),  # The conflict is at the previous index.
         ((2, 3), []),  # A heartbeat.
     ],
 )
-def test_a_leader_without_what_is_committed_ends_this_node_and_is_not_followed(
+def test_leader_lacking_committed_entries_stops_the_follower(
     prev: tuple[int, int], came: list[Entry]
 ) -> None:
-    """It was elected by a node that had forgotten. To go on as if nothing were would be two histories."""
+    """A node that lost its data helped elect this leader. Following it would fork the committed history."""
     lone = Lone(term=2, log=entries(1, 1, 2), commit_index=2)
     with pytest.raises(CommittedConflict, match="entry 2 of term 1 is committed here, and n2") as caught:
         lone.append(3, prev, came)
@@ -158,7 +158,7 @@ def test_a_leader_without_what_is_committed_ends_this_node_and_is_not_followed(
 
 
 @pytest.mark.scenario("S21")
-def test_late_and_repeated_entries_below_the_commit_index_are_no_conflict() -> None:
+def test_repeated_committed_entries_do_not_conflict() -> None:
     lone = Lone(term=2, log=entries(1, 1, 2), commit_index=3)
     for start in range(3):
         lone.append(3, (start, [0, 1, 1][start]), entries(1, 1, 2)[start:])

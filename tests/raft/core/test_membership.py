@@ -1,4 +1,4 @@
-"""Changes of the members: when one is taken, what is in force, and who goes (thesis chapter 4)."""
+"""Membership changes: when they are accepted, when they take effect, and how nodes leave (thesis chapter 4)."""
 
 from __future__ import annotations
 
@@ -52,24 +52,24 @@ def leading(
 
 
 def sent(lone: Lone, to: str) -> list[AppendEntries]:
-    """Appends that have left for ``to`` since last asked."""
+    """Return the appends sent to ``to`` since the last call."""
     found = [send.message for send in lone.visible if send.to == to and isinstance(send.message, AppendEntries)]
     lone.visible = [send for send in lone.visible if send.to != to]
     return found
 
 
 def commit(lone: Lone, *peers: str) -> None:
-    """Everything becomes durable here and at ``peers``."""
+    """Make the whole log durable on this node and on ``peers``."""
     lone.settle()
     for peer in peers:
         if lone.raft.role is Role.LEADER:
             lone.acknowledge(peer, lone.raft.log.last_index)
 
 
-# -- in force as soon as it is in the log ---------------------------------------------------------------
+# -- a change takes effect when it is appended -----------------------------------------------------
 
 
-def test_a_change_is_in_force_at_once_and_its_new_member_gets_the_log() -> None:
+def test_change_takes_effect_at_once_and_new_member_gets_the_log() -> None:
     lone = leading()
     assert lone.change(Change(LEARNER, "n4", "host4:7000")) == Accepted(2, 2)
     after = Configuration(THREE, learners=("n4",), addresses=(("n4", "host4:7000"),))
@@ -84,7 +84,7 @@ def test_a_change_is_in_force_at_once_and_its_new_member_gets_the_log() -> None:
     assert [item.index for item in sent(lone, "n4")[0].entries] == [1, 2]
 
 
-def test_a_follower_follows_the_configuration_in_its_log_and_goes_back_when_that_is_overwritten() -> None:
+def test_follower_reverts_an_overwritten_configuration() -> None:
     lone = Lone(term=1)
     four = Configuration(FOUR)
     lone.append(1, (0, 0), [configured(1, 1, four)])
@@ -103,7 +103,7 @@ def test_a_configuration_of_another_version_stops_the_node() -> None:
         Lone(term=1, log=[strange])
 
 
-def test_quorums_are_those_of_the_configuration_in_force() -> None:
+def test_quorum_uses_the_current_configuration() -> None:
     lone = leading(Configuration(THREE, learners=("n4", "n5")))
     lone.propose(b"x")
     commit(lone, "n4", "n5")
@@ -112,12 +112,12 @@ def test_quorums_are_those_of_the_configuration_in_force() -> None:
     assert lone.raft.commit_index == 2
     lone.change(Change(VOTER, "n4"))
     commit(lone, "n2")
-    assert lone.raft.commit_index == 2  # Three of four.
+    assert lone.raft.commit_index == 2  # Three of the four voters are needed now.
     commit(lone, "n4")
     assert lone.raft.commit_index == 3
 
 
-# -- when a change is taken -----------------------------------------------------------------------------
+# -- when a change is accepted ---------------------------------------------------------------------
 
 
 def test_only_a_leader_takes_changes() -> None:
@@ -146,7 +146,7 @@ def test_no_change_while_leadership_is_handed_over() -> None:
     assert lone.change(Change(LEARNER, "n4"))[0] == "BUSY"
 
 
-def test_changes_that_lead_nowhere_are_refused_and_use_no_index() -> None:
+def test_invalid_changes_are_refused_and_append_nothing() -> None:
     lone = leading(Configuration(("n1", "n2"), retired=("n9",)))
     for changes in (
         [],
@@ -166,14 +166,14 @@ def test_an_id_that_was_removed_never_comes_back() -> None:
     for change in (Change(VOTER, "n4"), Change(LEARNER, "n4")):
         refused = lone.change(change, unchecked=True)
         assert refused == ("CHANGE_REFUSED", "n1", "n4 was removed, and ids cannot be reused: give it a new one")
-    # Nor through a joint configuration, beside others.
+    # Adding it together with other nodes, through a joint configuration, is refused too.
     assert lone.change(Change(VOTER, "n5"), Change(VOTER, "n4"), unchecked=True)[0] == "CHANGE_REFUSED"
 
 
 # -- who may become a voter -----------------------------------------------------------------------------
 
 
-def test_a_voter_has_been_a_learner_that_was_heard_of_lately_and_has_caught_up() -> None:
+def test_promotion_needs_a_responsive_caught_up_learner() -> None:
     lone = leading(Configuration(THREE, learners=("n4",)), options=Options(promotion_lag_max=3))
     assert lone.change(Change(VOTER, "n5")) == ("NOT_CAUGHT_UP", "n1", "n5 is not a learner: add it as one first")
     assert lone.change(Change(VOTER, "n4")) == ("NOT_CAUGHT_UP", "n1", "n4 is behind by 1, last seen never")
@@ -194,7 +194,7 @@ def test_a_voter_has_been_a_learner_that_was_heard_of_lately_and_has_caught_up()
 
 
 @pytest.mark.scenario("S28")
-def test_a_learner_that_needs_a_snapshot_has_not_caught_up_however_few_entries_it_lacks() -> None:
+def test_learner_that_needs_a_snapshot_is_not_promoted() -> None:
     held = label(6, 3, size_bytes=10)
     lone = Lone(term=3, snapshot=held, previous=(6, 3), options=Options(retained_entries=0))
     lone.become_leader()
@@ -209,14 +209,14 @@ def test_a_learner_that_needs_a_snapshot_has_not_caught_up_however_few_entries_i
     assert isinstance(lone.change(Change(VOTER, "n4")), Accepted)
 
 
-def test_unchecked_takes_a_voter_that_nobody_has_heard_of() -> None:
+def test_unchecked_change_adds_an_unreachable_voter() -> None:
     lone = leading()
     assert isinstance(lone.change(Change(VOTER, "n4"), unchecked=True), Accepted)
     assert lone.raft.configuration.voters == FOUR
 
 
-def test_removing_a_voter_that_answers_is_refused_where_the_rest_does_not() -> None:
-    """The majority of what is left would be silent, and this leader give up at once."""
+def test_removal_is_refused_if_the_remaining_voters_lack_a_live_quorum() -> None:
+    """Without a responsive majority in the new configuration, the leader would have to step down at once."""
     lone = leading()  # n2 and n3 have answered.
     lone.now += SECOND // 2
     lone.acknowledge("n2", 1)
@@ -224,10 +224,10 @@ def test_removing_a_voter_that_answers_is_refused_where_the_rest_does_not() -> N
     for change in (Change(REMOVE, "n2"), Change(LEARNER, "n2")):
         refused = lone.change(change)
         assert refused == ("NOT_CAUGHT_UP", "n1", "too few of the resulting voters have responded recently")
-    assert isinstance(lone.change(Change(REMOVE, "n3")), Accepted)  # The silent one may go.
+    assert isinstance(lone.change(Change(REMOVE, "n3")), Accepted)  # Removing the unresponsive voter is allowed.
 
 
-def test_an_unchecked_change_to_silent_voters_renews_nobody() -> None:
+def test_unchecked_change_to_unresponsive_voters_deposes_the_leader() -> None:
     lone = leading()
     lone.now += SECOND // 2
     lone.acknowledge("n2", 1)
@@ -243,22 +243,22 @@ def test_an_unchecked_change_to_silent_voters_renews_nobody() -> None:
 # -- joint configurations -------------------------------------------------------------------------------
 
 
-def test_a_joint_configuration_is_left_as_soon_as_it_is_committed_by_both() -> None:
+def test_joint_configuration_is_left_once_both_majorities_commit_it() -> None:
     lone = leading(Configuration(("n1", "n2"), learners=("n3", "n4")))
     for peer in ("n3", "n4"):
         lone.acknowledge(peer, 1)
     assert lone.change(Change(REMOVE, "n2"), Change(VOTER, "n3"), Change(VOTER, "n4")) == Accepted(2, 2)
     assert (lone.raft.configuration.voters, lone.raft.configuration.outgoing) == (("n1", "n3", "n4"), ("n1", "n2"))
     commit(lone, "n3", "n4")
-    assert lone.raft.commit_index == 1  # A majority of the new voters is not one of the old.
+    assert lone.raft.commit_index == 1  # The new voters have a majority, but the old ones do not.
     lone.acknowledge("n2", 2)
     assert lone.raft.commit_index == 2
     assert lone.raft.configuration == Configuration(("n1", "n3", "n4"), retired=("n2",))
     commit(lone, "n3")
-    assert lone.raft.commit_index == 3  # From then on the new ones alone.
+    assert lone.raft.commit_index == 3  # Now the new voters alone decide.
 
 
-def test_one_voter_changes_without_a_joint_configuration_unless_that_is_asked_for() -> None:
+def test_single_voter_change_is_joint_only_on_request() -> None:
     lone = leading()
     lone.change(Change(VOTER, "n4"), unchecked=True)
     assert not lone.raft.configuration.is_joint
@@ -269,7 +269,7 @@ def test_one_voter_changes_without_a_joint_configuration_unless_that_is_asked_fo
         assert lone.raft.configuration.auto_leave is leaves
 
 
-def test_an_explicit_joint_configuration_is_left_when_that_is_asked_for() -> None:
+def test_explicit_joint_configuration_is_left_on_request() -> None:
     lone = leading()
     lone.change(Change(VOTER, "n4"), transition=Transition.EXPLICIT, unchecked=True)
     assert lone.change()[0] == "BUSY"  # Not committed yet.
@@ -281,7 +281,7 @@ def test_an_explicit_joint_configuration_is_left_when_that_is_asked_for() -> Non
     assert lone.raft.configuration == Configuration(FOUR)
 
 
-def test_a_joint_configuration_waits_for_the_end_of_a_transfer_and_is_left_then() -> None:
+def test_leaving_a_joint_configuration_waits_for_a_leadership_transfer() -> None:
     lone = leading(options=Options(transfer_timeout=5 * HEARTBEAT))
     lone.change(Change(VOTER, "n4"), transition=Transition.IMPLICIT, unchecked=True)
     lone.settle()
@@ -292,29 +292,29 @@ def test_a_joint_configuration_waits_for_the_end_of_a_transfer_and_is_left_then(
     assert lone.raft.configuration == Configuration(FOUR)
 
 
-# -- who goes -------------------------------------------------------------------------------------------
+# -- removing nodes --------------------------------------------------------------------------------
 
 
-def test_a_leader_that_is_removed_leads_until_that_is_committed_and_counts_itself_no_more() -> None:
+def test_removed_leader_leads_until_the_removal_commits_without_counting_itself() -> None:
     lone = leading(Configuration(FOUR))
     assert isinstance(lone.change(Change(REMOVE, "n1")), Accepted)
     assert lone.raft.role is Role.LEADER
     assert isinstance(lone.propose(b"x"), Accepted)
     lone.settle()
     lone.acknowledge("n2", 3)
-    assert lone.raft.commit_index == 1  # One of n2, n3, n4; its own copy is none.
+    assert lone.raft.commit_index == 1  # Only one of n2, n3, n4 has it; n1's copy does not count.
     lone.take()
     lone.acknowledge("n3", 2)
     assert (lone.raft.commit_index, lone.raft.role) == (2, Role.FOLLOWER)
-    # The others hear that it is committed before their leader falls silent.
+    # The leader announces the commit before it steps down.
     assert {message.leader_commit for message in sent(lone, "n4")} == {2}
     assert lone.propose(b"y")[:2] == ("NOT_LEADER", "")
     lone.take()
     lone.advance(20 * SECOND)
-    assert lone.take() == []  # It campaigns no more.
+    assert lone.take() == []  # It no longer campaigns.
 
 
-def test_a_leader_that_is_removed_has_the_voter_with_most_of_the_log_campaign_at_once() -> None:
+def test_removed_leader_transfers_to_the_most_up_to_date_voter() -> None:
     lone = leading(Configuration(FOUR, learners=("n5",)))
     for peer in ("n2", "n3", "n4", "n5"):
         lone.acknowledge(peer, 1)
@@ -328,11 +328,11 @@ def test_a_leader_that_is_removed_has_the_voter_with_most_of_the_log_campaign_at
     assert lone.raft.role is Role.FOLLOWER
     last = [(send.to, send.message) for send in lone.visible if isinstance(send.message, TimeoutNow)]
     assert last == [("n3", TimeoutNow(2))]
-    # Whoever campaigns has heard before that the change is committed, and so has everybody else.
+    # TimeoutNow is sent last, so every node learns of the commit first.
     assert lone.visible[-1].message == TimeoutNow(2)
 
 
-def test_a_removed_leader_tells_nobody_but_the_target_of_a_transfer_to_campaign() -> None:
+def test_removed_leader_keeps_the_target_of_a_running_transfer() -> None:
     lone = leading(Configuration(FOUR))
     for peer in ("n2", "n3", "n4"):
         lone.acknowledge(peer, 1)
@@ -345,7 +345,7 @@ def test_a_removed_leader_tells_nobody_but_the_target_of_a_transfer_to_campaign(
     assert {send.to for send in lone.visible if isinstance(send.message, TimeoutNow)} == {"n2"}
 
 
-def test_after_a_leader_is_removed_nobody_waits_for_a_timeout() -> None:
+def test_removed_leader_is_replaced_before_the_election_timeout() -> None:
     world = Cluster(FOUR)
     world.elect("n1")
     world.change("n1", Change(REMOVE, "n1"))
@@ -361,7 +361,7 @@ def test_a_removed_leader_that_is_told_not_to_step_down_takes_no_proposals() -> 
     assert lone.propose(b"x") == ("NOT_LEADER", "", "this leader is no longer a voter")
 
 
-def test_a_removed_member_hears_of_it_and_is_forgotten_then() -> None:
+def test_removed_member_is_dropped_after_learning_of_its_removal() -> None:
     lone = leading(Configuration(FOUR))
     lone.acknowledge("n4", 1)
     sent(lone, "n4")
@@ -377,7 +377,7 @@ def test_a_removed_member_hears_of_it_and_is_forgotten_then() -> None:
     assert (sorted(lone.raft.progress), lone.raft.departing) == (["n2", "n3"], {})
 
 
-def test_a_removed_member_that_was_sent_everything_and_has_not_answered_is_kept() -> None:
+def test_removed_member_is_kept_until_it_responds() -> None:
     lone = leading(Configuration(FOUR))
     lone.acknowledge("n4", 1)
     lone.change(Change(REMOVE, "n4"))
@@ -390,7 +390,7 @@ def test_a_removed_member_that_was_sent_everything_and_has_not_answered_is_kept(
     assert "n4" not in lone.raft.progress
 
 
-def test_a_removed_member_that_is_away_is_forgotten_in_the_end() -> None:
+def test_unreachable_removed_member_is_eventually_dropped() -> None:
     lone = leading(Configuration(FOUR))
     lone.change(Change(REMOVE, "n4"))
     commit(lone, "n2", "n3")
@@ -415,7 +415,7 @@ def test_a_member_is_not_forgotten_before_its_removal_is_committed() -> None:
     assert "n4" in lone.raft.progress
 
 
-def test_voters_tell_a_removed_node_so_and_it_stops_asking() -> None:
+def test_removed_node_stops_campaigning_when_a_voter_reports_its_removal() -> None:
     voter = Lone(term=2, log=[configured(1, 2, Configuration(("n1", "n2"), retired=("n3",)))], commit_index=1)
     voter.append(2, (1, 2))
     assert voter.receive("n3", PreVote(3, 1, 2, 5)) == [PreVoteResponse(2, False, 5, "removed")]
@@ -426,16 +426,16 @@ def test_voters_tell_a_removed_node_so_and_it_stops_asking() -> None:
     removed.take()
     removed.advance(20 * SECOND)
     assert removed.take() == []
-    removed.append(2, (0, 0))  # Somebody counts it as a member after all.
+    removed.append(2, (0, 0))  # A leader treats it as a member after all.
     assert not removed.raft.removed
 
 
-def test_a_removal_that_is_not_committed_is_no_reason_to_tell() -> None:
+def test_uncommitted_removal_is_not_reported_to_the_node() -> None:
     voter = Lone(term=2, log=[configured(1, 2, Configuration(("n1", "n2"), retired=("n3",)))])
     assert voter.receive("n3", PreVote(3, 1, 2, 5)) == [PreVoteResponse(2, True, 5, "")]
 
 
-def test_a_node_that_is_no_voter_does_not_campaign() -> None:
+def test_learner_or_non_member_does_not_campaign() -> None:
     for configuration in (
         Configuration(("n2", "n3"), learners=("n1",)),
         Configuration(("n2", "n3")),
@@ -447,8 +447,8 @@ def test_a_node_that_is_no_voter_does_not_campaign() -> None:
         assert (lone.raft.role, lone.take()) == (Role.FOLLOWER, [])
 
 
-def test_a_node_campaigns_while_its_removal_is_not_committed_and_does_not_count_itself() -> None:
-    """It may have the longest log: then nobody who does not know of its removal is elected without it."""
+def test_node_with_uncommitted_removal_campaigns_without_counting_itself() -> None:
+    """It may have the longest log, and nodes that have not seen its removal may need it to elect a leader."""
     joint = Configuration(("n2", "n3"), outgoing=("n1", "n2"), auto_leave=True, retired=("n1",))
     after = Configuration(("n2", "n3"), retired=("n1",))
     log = [configured(1, 1, joint), configured(2, 1, after)]
@@ -473,8 +473,8 @@ def test_a_node_campaigns_while_its_removal_is_not_committed_and_does_not_count_
     assert lone.take() == []
 
 
-def test_a_node_that_was_needed_between_two_configurations_still_campaigns() -> None:
-    """Promoted and removed again, of which it knows nothing to be committed: others may have the middle."""
+def test_node_that_votes_in_an_uncommitted_configuration_still_campaigns() -> None:
+    """n1 was promoted and then removed, both uncommitted. Other nodes may still use the configuration in between."""
     middle = Configuration(("n1", "n2"))
     log = [configured(1, 1, middle), configured(2, 1, Configuration(("n2",), retired=("n1",)))]
     lone = Lone(configuration=Configuration(("n2",), learners=("n1",)), term=1, log=log)
@@ -483,7 +483,7 @@ def test_a_node_that_was_needed_between_two_configurations_still_campaigns() -> 
     assert lone.raft.role is Role.PRE_CANDIDATE
 
 
-# -- at a new leader ------------------------------------------------------------------------------------
+# -- after a leader change -------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("durable_first", [True, False])
@@ -499,17 +499,17 @@ def test_a_new_leader_leaves_a_joint_configuration_once_its_no_op_is_committed(d
     if durable_first:
         lone.settle()
     lone.acknowledge("n4", 2)
-    assert lone.raft.configuration.is_joint  # Half of it.
+    assert lone.raft.configuration.is_joint  # Only the new voters have a majority so far.
     lone.acknowledge("n2", 2)
     lone.settle()
     assert lone.raft.commit_index == 2
     assert lone.raft.configuration == Configuration(("n1", "n4", "n5"), retired=("n2", "n3"))
-    assert lone.raft.log.last_index == 3  # Once.
+    assert lone.raft.log.last_index == 3  # Exactly one entry leaves the joint configuration.
     lone.advance(3 * HEARTBEAT)
     assert lone.raft.log.last_index == 3
 
 
-def test_a_new_leader_leaves_no_joint_configuration_before_its_term_has_begun() -> None:
+def test_new_leader_stays_joint_until_its_no_op_is_committed() -> None:
     joint = Configuration(("n1", "n4"), outgoing=("n1", "n2"), auto_leave=True)
     lone = Lone(term=1, log=[configured(1, 1, joint)], commit_index=1)
     lone.become_leader()
@@ -532,17 +532,17 @@ def test_votes_are_counted_in_both_halves_of_a_joint_configuration() -> None:
     again.durable()
     for peer in ("n2", "n3"):
         again.receive(peer, RequestVoteResponse(2, False, "log-behind"))
-    assert again.raft.role is Role.FOLLOWER  # Lost in one is lost.
+    assert again.raft.role is Role.FOLLOWER  # Losing either majority loses the election.
 
 
-def test_who_asks_for_a_vote_need_not_be_a_member() -> None:
-    """The candidate's configuration decides who counts, not the voter's."""
+def test_vote_is_granted_to_a_non_member() -> None:
+    """The candidate's configuration decides which votes count, not the voter's."""
     lone = Lone(term=1)
     lone.receive("n9", RequestVote(2, 0, 0, False))
     assert lone.durable() == [RequestVoteResponse(2, True, "")]
 
 
-def test_all_five_of_five_are_peers_of_a_joint_configuration() -> None:
+def test_peers_include_old_voters_new_voters_and_learners() -> None:
     joint = Configuration(("n1", "n4"), outgoing=THREE, learners=("n5",))
     lone = Lone(configuration=joint, term=1)
     assert lone.raft.voting_peers == ["n2", "n3", "n4"]

@@ -26,7 +26,7 @@ FAULTS = (
         election.handle_pre_vote_response,
         "message.round != state.pre_vote_round",
         "message.term < state.current_term",
-        test_scenarios.test_pre_vote_grant_of_a_node_left_behind_counts,
+        test_scenarios.test_pre_vote_grant_with_an_old_term_counts,
     ),
     Fault(
         "a granted pre-vote raises the term (S01, S02)",
@@ -68,21 +68,21 @@ FAULTS = (
         RaftState.has_live_leader,
         "return self.now - self.last_leader_contact < self.options.election_timeout",
         "return False",
-        test_scenarios.test_node_with_a_high_term_and_no_way_to_hear_costs_the_leader_nothing,
+        test_scenarios.test_high_term_vote_request_is_refused_while_the_leader_is_alive,
     ),
     Fault(
         "stickiness forgets with the leader's name (S30)",
         RaftState.has_live_leader,
         "return self.now",
         "return bool(self.leader) and self.now",
-        test_scenarios.test_follower_refuses_votes_as_long_as_its_leader_may_count_on_it,
+        test_scenarios.test_follower_refuses_votes_while_the_leaders_lease_may_hold,
     ),
     Fault(
         "terms begin at the saved one whatever the log says (S03)",
         RaftState.__init__,
         "max(hard_state.term, self.log.last_term)",
         "hard_state.term",
-        test_scenarios.test_term_is_never_below_the_logs,
+        test_scenarios.test_start_raises_the_term_to_that_of_the_last_entry,
     ),
     # -- the follower
     Fault(
@@ -90,7 +90,7 @@ FAULTS = (
         RaftState.truncate_from,
         "write.last_index = min(write.last_index, index - 1)",
         "pass",
-        test_scenarios.test_completion_of_an_overwritten_write_says_nothing_about_its_replacement,
+        test_scenarios.test_completing_an_overwritten_write_does_not_make_its_replacement_durable,
     ),
     Fault(
         "durable is not taken back by a truncation (S18)",
@@ -104,7 +104,7 @@ FAULTS = (
         append_entries.handle_append_entries,
         "if message.term < state.current_term:",
         "if message.term < 0:",
-        test_append_entries.test_earlier_term_is_refused_and_renews_nobody,
+        test_append_entries.test_stale_term_append_is_rejected_and_resets_no_timer,
     ),
     # -- commitment
     Fault(
@@ -141,14 +141,14 @@ FAULTS = (
         RaftState.lost_quorum,
         "self.options.check_quorum",
         "False",
-        test_scenarios.test_answers_that_do_not_come_back_cost_the_leader_its_authority,
+        test_scenarios.test_leader_that_receives_no_responses_is_replaced,
     ),
     Fault(
         "the lease counts from the answer (S30)",
         answers._answering,
         "progress.contact_at = sent_at",
         "progress.contact_at = state.now",
-        test_scenarios.test_lease_counts_from_the_question_not_from_the_answer,
+        test_scenarios.test_lease_starts_when_the_request_was_sent,
     ),
     Fault(
         "a lease by the leader's own timeout alone (S49)",
@@ -156,7 +156,7 @@ FAULTS = (
         "if progress.promise",
         "if False",
         partial(
-            test_authority.test_with_different_election_timeouts_the_shortest_one_ends_the_lease,
+            test_authority.test_shortest_election_timeout_limits_the_lease,
             3 * SECOND,
             SECOND,
         ),

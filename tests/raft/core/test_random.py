@@ -1,4 +1,4 @@
-"""Random runs with the core features that the proof's plans do not use.
+"""Random runs with core features that the simulator's fault plans do not use.
 
 These are demotions, explicit and unchecked joint configurations, reused ids, no check-quorum, and large clock drift.
 """
@@ -79,7 +79,7 @@ def run(seed):
 
 @pytest.mark.requirement(23)
 @pytest.mark.endure
-def test_seeds():
+def test_random_runs_reach_demotions_joint_configurations_and_reads():
     worlds = [run(seed) for seed in range(6)]
     configurations = [each for world in worlds for each in world.configurations()]
     assert any(each.learners_next for each in configurations)
@@ -90,11 +90,11 @@ def test_seeds():
 
 @pytest.mark.endure
 @pytest.mark.parametrize("seed", range(6, 48))
-def test_many_seeds(seed):
+def test_random_runs_keep_all_properties(seed):
     run(seed)
 
 
-def test_quiet_world_elects_once():
+def test_idle_cluster_elects_once():
     world = Cluster()
     world.run_for(60 * SECOND)
     assert len(world.sim.leaders) == 1

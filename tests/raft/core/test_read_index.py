@@ -1,4 +1,4 @@
-"""Linearizable reads: through a quorum, through the leader, from its lease (thesis section 6.4)."""
+"""Linearizable reads: confirmed by a quorum, forwarded by a follower, or served from a lease (thesis section 6.4)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from .cluster import Cluster
 from .lone import FIVE, THREE, Lone, entries
 
 LEASES = Options(lease_reads=True, clock_drift_ppm=100_000)
-"""A lease of nine tenths of a second."""
+"""With 10 % clock drift, the lease lasts 0.9 seconds."""
 TIMEOUT = 150 * MILLISECOND
 QUICK = Options(
     election_timeout=TIMEOUT, heartbeat_interval=40 * MILLISECOND, stall_bound=TIMEOUT, transfer_timeout=TIMEOUT
@@ -40,7 +40,7 @@ def leader(*, voters: tuple[str, ...] = THREE, options: Options | None = None) -
 
 
 def asked(lone: Lone, to: str) -> list[int]:
-    """When the heartbeats to ``to`` were sent since last asked."""
+    """Return the timestamps of the appends sent to ``to`` since the last call."""
     found = [send.message.sent_at for send in lone.visible if send.to == to and isinstance(send.message, AppendEntries)]
     lone.visible = [send for send in lone.visible if send.to != to]
     return found
@@ -53,19 +53,19 @@ def refused(*request_ids: int, leader: str = "") -> list[ReadRefused]:
 # -- through a quorum -----------------------------------------------------------------------------------
 
 
-def test_a_read_waits_for_a_quorum_that_was_asked_after_it_began() -> None:
+def test_read_waits_for_a_heartbeat_round_started_after_it() -> None:
     lone = leader()
     before = lone.now
     assert lone.read(7) == []
     (at,) = asked(lone, "n2")
     assert at > before
-    lone.acknowledge("n2", 1, sent_at=before)  # It followed *before* the read.
+    lone.acknowledge("n2", 1, sent_at=before)  # This responds to a message sent before the read.
     assert lone.reads == []
     lone.acknowledge("n2", 1, sent_at=at)
     assert lone.reads == [ReadReady(7, 1)]
 
 
-def test_a_read_has_the_commit_index_of_its_beginning() -> None:
+def test_read_index_is_the_commit_index_at_the_start_of_the_read() -> None:
     lone = leader()
     lone.read(7)
     (at,) = asked(lone, "n2")
@@ -77,7 +77,7 @@ def test_a_read_has_the_commit_index_of_its_beginning() -> None:
     assert lone.reads == [ReadReady(7, 1)]
 
 
-def test_many_reads_share_one_round_and_those_that_come_meanwhile_the_next() -> None:
+def test_reads_are_batched_into_heartbeat_rounds() -> None:
     lone = leader()
     lone.read(1, 2)
     (first,) = asked(lone, "n2")
@@ -92,7 +92,7 @@ def test_many_reads_share_one_round_and_those_that_come_meanwhile_the_next() -> 
     assert asked(lone, "n2") == []
 
 
-def test_a_round_that_is_lost_is_made_up_for_by_the_next_heartbeat() -> None:
+def test_next_heartbeat_replaces_a_lost_read_round() -> None:
     lone = leader()
     lone.read(1)
     asked(lone, "n2")
@@ -101,7 +101,7 @@ def test_a_round_that_is_lost_is_made_up_for_by_the_next_heartbeat() -> None:
     assert lone.reads == [ReadReady(1, 1)]
 
 
-def test_a_quorum_is_one_of_voters_and_of_both_halves() -> None:
+def test_read_needs_both_majorities_and_ignores_learners() -> None:
     joint = Configuration(("n1", "n4", "n5"), outgoing=THREE, learners=("n6",))
     lone = Lone(configuration=joint, term=1)
     lone.become_leader()
@@ -125,7 +125,7 @@ def test_the_only_voter_answers_at_once() -> None:
     assert lone.read(1, 2) == [ReadReady(1, 1), ReadReady(2, 1)]
 
 
-def test_a_node_without_a_leader_refuses_and_a_leader_that_gives_up_does_too() -> None:
+def test_reads_are_refused_without_a_leader_or_after_a_step_down() -> None:
     lone = Lone(term=1)
     assert lone.read(1, 2) == refused(1, 2)
     lone = leader()
@@ -137,13 +137,13 @@ def test_a_node_without_a_leader_refuses_and_a_leader_that_gives_up_does_too() -
     assert lone.read(4) == refused(4)
 
 
-# -- S29, S30, S44 --------------------------------------------------------------------------------------
+# -- new, isolated and deposed leaders -------------------------------------------------------------
 
 
 @pytest.mark.scenario("S29")
 @pytest.mark.requirement(33)
 def test_read_waits_for_the_no_op_of_the_new_leaders_term() -> None:
-    """The cluster has committed 9, the new leader knows of 7."""
+    """The cluster has committed index 9, but the new leader's commit index is 7."""
     lone = Lone(term=2, log=entries(*[1] * 9), commit_index=7)
     lone.become_leader()
     lone.read(1)
@@ -192,8 +192,8 @@ def test_cut_off_leader_answers_no_read() -> None:
 
 @pytest.mark.scenario("S44")
 @pytest.mark.parametrize("how", ["higher term", "step down", "no quorum", "own disk stalls", "storage fails"])
-def test_everything_that_waits_for_a_leader_ends_with_its_office(how: str) -> None:
-    """Five proposals, two reads, a read for a follower, a transfer and a change of members."""
+def test_losing_leadership_ends_all_pending_requests(how: str) -> None:
+    """Pending are five proposals, two reads, a forwarded read, a transfer and a membership change."""
     lone = leader(voters=FIVE)
     lone.change(Change(ChangeKind.ADD_LEARNER, "n6"))
     lone.propose(*[b"x"] * 5)
@@ -220,12 +220,12 @@ def test_everything_that_waits_for_a_leader_ends_with_its_office(how: str) -> No
     answers = [send.message for send in lone.visible if send.to == "n3" and isinstance(send.message, ReadIndexResponse)]
     if how != "storage fails":
         assert answers == [ReadIndexResponse(lone.raft.current_term, 99, 0)]
-    # Nothing is asked of the log: it decides what became of the proposals and the change.
+    # The proposals and the change stay in the log, where a later leader commits or overwrites them.
     assert lone.raft.log.last_index == 7
 
 
 @pytest.mark.scenario("S44")
-def test_a_thousand_step_downs_leave_nothing_behind() -> None:
+def test_repeated_step_downs_leak_no_reads() -> None:
     lone = Lone(term=1)
     for number in range(1000):
         lone.become_leader()
@@ -253,39 +253,39 @@ def question(lone: Lone) -> ReadIndex:
     return send.message
 
 
-def test_a_follower_asks_its_leader_and_answers_itself() -> None:
+def test_follower_gets_its_read_index_from_the_leader() -> None:
     lone = follower()
     assert lone.read(7, 8, lease=True) == []
     batch = question(lone).batch
     lone.receive("n2", ReadIndexResponse(1, batch, 5))
     assert lone.reads == [ReadReady(7, 5), ReadReady(8, 5)]
-    lone.receive("n2", ReadIndexResponse(1, batch, 9))  # It came twice.
+    lone.receive("n2", ReadIndexResponse(1, batch, 9))  # A duplicate response.
     assert len(lone.reads) == 2
 
 
-def test_a_leader_that_cannot_answer_says_so() -> None:
+def test_follower_refuses_a_read_that_the_leader_refused() -> None:
     lone = follower()
     lone.read(7)
     lone.receive("n2", ReadIndexResponse(1, question(lone).batch, 0))
     assert lone.reads == refused(7)
 
 
-def test_an_answer_of_a_later_term_ends_the_one_it_was_asked_in() -> None:
+def test_read_refusal_with_a_later_term_raises_the_term() -> None:
     lone = follower()
     lone.read(7)
     lone.receive("n2", ReadIndexResponse(5, question(lone).batch, 0))
     assert (lone.reads, lone.raft.current_term, lone.raft.leader) == (refused(7), 5, "")
 
 
-def test_a_later_leader_of_the_same_name_answers_what_was_asked_in_an_earlier_term() -> None:
-    """It confirms after the question came, in whatever term."""
+def test_reelected_leader_may_answer_a_read_from_its_earlier_term() -> None:
+    """This is safe because the leader confirmed its quorum after it received the request."""
     lone = follower()
     lone.read(7)
     lone.receive("n2", ReadIndexResponse(5, question(lone).batch, 9))
     assert lone.reads == [ReadReady(7, 9)]
 
 
-def test_answers_are_told_apart_by_batch_also_from_before_a_restart() -> None:
+def test_read_batch_ids_are_unique_across_restarts() -> None:
     lone = follower()
     lone.read(1)
     first = question(lone).batch
@@ -299,13 +299,13 @@ def test_answers_are_told_apart_by_batch_also_from_before_a_restart() -> None:
     again.append(1, (0, 0), source="n2")
     again.take()
     again.read(1)
-    assert question(again).batch == 12346  # Begun by chance, not at 1 again.
+    assert question(again).batch == 12346  # Batch ids start at a random number after a restart.
 
 
 @pytest.mark.parametrize(
     "how", ["another leader", "asked to campaign", "own timeout", "later term", "another read", "storage fails"]
 )
-def test_a_follower_that_loses_its_leader_refuses_what_it_had_asked(how: str) -> None:
+def test_follower_refuses_pending_reads_when_it_loses_its_leader(how: str) -> None:
     lone = follower()
     lone.read(7)
     leader = ""
@@ -340,7 +340,7 @@ def test_a_leader_answers_for_its_followers_once_a_quorum_has_confirmed() -> Non
     assert lone.reads == []
 
 
-def test_nobody_but_a_leader_answers_and_nobody_but_a_member_is_answered() -> None:
+def test_read_index_is_refused_by_followers_and_for_non_members() -> None:
     lone = follower()
     assert lone.receive("n3", ReadIndex(1, 99)) == [ReadIndexResponse(1, 99, 0)]
     lone = leader()
@@ -353,7 +353,7 @@ def test_nobody_but_a_leader_answers_and_nobody_but_a_member_is_answered() -> No
 # -- from the lease -------------------------------------------------------------------------------------
 
 
-def test_a_lease_answers_at_once_as_long_as_clocks_allow() -> None:
+def test_lease_read_is_immediate_until_the_lease_expires() -> None:
     lone = leader(options=LEASES)
     sent_at = lone.now - MILLISECOND
     assert lone.read(1, lease=True) == [ReadReady(1, 1)]
@@ -365,16 +365,16 @@ def test_a_lease_answers_at_once_as_long_as_clocks_allow() -> None:
     assert asked(lone, "n2") != []
 
 
-def test_a_lease_is_for_who_asks_and_where_it_is_allowed() -> None:
+def test_lease_is_used_only_if_requested_and_enabled() -> None:
     lone = leader(options=LEASES)
     assert lone.read(1) == []
     lone = leader()
     assert lone.read(1, lease=True) == []
 
 
-def test_no_lease_once_somebody_was_told_to_campaign() -> None:
+def test_no_lease_read_after_sending_timeout_now() -> None:
     lone = leader(options=LEASES)
-    lone.propose(b"x")  # n2 has to catch up first: until then nobody campaigns.
+    lone.propose(b"x")  # TimeoutNow is not sent until n2 has caught up.
     lone.transfer("n2")
     assert lone.read(1, lease=True) == [ReadReady(1, 1)]
     lone.acknowledge("n2", 2)
@@ -388,11 +388,11 @@ def test_no_lease_once_somebody_was_told_to_campaign() -> None:
     assert lone.raft.transfer is None
     assert lone.raft.role is Role.LEADER
     lone.reads.clear()
-    assert lone.read(3, lease=True) == []  # It may act late, for the rest of this term.
+    assert lone.read(3, lease=True) == []  # n2 may still act on TimeoutNow later in this term.
 
 
-def test_who_was_started_keeps_its_vote_for_a_timeout_where_leases_are_read() -> None:
-    """It may have promised that to a leader before, and has forgotten it."""
+def test_with_lease_reads_a_starting_node_withholds_its_vote_for_one_timeout() -> None:
+    """Before the restart, the node may have promised a leader not to vote, and that promise is not stored."""
     lone = Lone(term=1, options=LEASES)
     assert lone.receive("n2", RequestVote(2, 9, 9, False)) == [RequestVoteResponse(1, False, "leader-alive")]
     lone.now += SECOND
@@ -403,8 +403,8 @@ def test_who_was_started_keeps_its_vote_for_a_timeout_where_leases_are_read() ->
     assert lone.durable() == [RequestVoteResponse(2, True, "")]
 
 
-def test_who_is_asked_to_campaign_keeps_its_own_promise_where_leases_are_read() -> None:
-    """Its own vote would be the one that the leader counts on."""
+def test_with_lease_reads_a_requested_campaign_waits_for_the_lease_to_expire() -> None:
+    """The leader's lease relies on this node not voting, even for itself."""
     lone = Lone(term=1, options=LEASES)
     lone.append(1, (0, 0), source="n2")
     lone.now += SECOND - 1
@@ -416,8 +416,8 @@ def test_who_is_asked_to_campaign_keeps_its_own_promise_where_leases_are_read() 
     assert [type(message) for message in lone.take()] == [PreVote, PreVote]
 
 
-def test_a_lease_is_not_broken_by_a_campaign_that_somebody_asks_for() -> None:
-    """n1 hears n2 alone, n2 and n3 hear each other; n3 has long lost its leader."""
+def test_requested_campaign_does_not_break_a_lease() -> None:
+    """The leader can reach only the second node. The third node, which has lost the leader, can reach the second."""
     options = Options(
         election_timeout=TIMEOUT,
         heartbeat_interval=40 * MILLISECOND,
@@ -445,8 +445,8 @@ def test_a_lease_is_not_broken_by_a_campaign_that_somebody_asks_for() -> None:
         world.run_for(3 * TIMEOUT)
 
 
-def test_answers_of_reads_go_out_with_what_they_need_on_the_disk() -> None:
-    """A follower that answers from a later term than its own saves that first (S05)."""
+def test_read_response_waits_until_the_new_term_is_durable() -> None:
+    """A follower that learns a higher term from the request saves it before responding."""
     lone = Lone(term=1)
     lone.receive("n2", ReadIndex(7, 1))
     assert lone.visible == []

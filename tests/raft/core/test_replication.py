@@ -24,7 +24,7 @@ def leader(log: int = 0, options: Options | None = None) -> Lone:
 
 
 def appends(lone: Lone, to: str) -> list[tuple[int, list[int]]]:
-    """What was sent to ``to`` since last asked: (previous index, indexes)."""
+    """Return (previous index, entry indexes) for each append sent to ``to`` since the last call."""
     sent = [send.message for send in lone.visible if send.to == to]
     lone.visible = [send for send in lone.visible if send.to != to]
     return [
@@ -34,7 +34,7 @@ def appends(lone: Lone, to: str) -> list[tuple[int, list[int]]]:
     ]
 
 
-def test_followers_at_the_same_place_get_the_same_object() -> None:
+def test_followers_at_the_same_index_share_one_message_object() -> None:
     lone = leader()
     lone.acknowledge("n2", 1)
     lone.acknowledge("n3", 1)
@@ -44,7 +44,7 @@ def test_followers_at_the_same_place_get_the_same_object() -> None:
     assert first is second
 
 
-def test_entries_leave_beside_the_leaders_own_write() -> None:
+def test_entries_are_sent_in_parallel_with_the_leaders_write() -> None:
     lone = leader()
     lone.acknowledge("n2", 1)
     lone.propose(b"x")
@@ -63,7 +63,7 @@ def test_pipeline_runs_ahead_to_its_window_and_no_further() -> None:
     assert appends(lone, "n2") == [(4, [5]), (5, [6])]
 
 
-def test_messages_are_cut_by_bytes_and_one_large_entry_still_goes() -> None:
+def test_messages_are_split_by_bytes_and_an_oversized_entry_is_still_sent() -> None:
     lone = leader(options=SMALL)
     lone.acknowledge("n2", 1)
     lone.take()
@@ -80,19 +80,19 @@ def test_probing_sends_one_message_at_a_time() -> None:
     assert appends(lone, "n2") == [(1, [2, 3])]
 
 
-def test_hint_finds_the_place_in_one_step() -> None:
+def test_hint_finds_the_matching_index_in_one_step() -> None:
     lone = leader(log=1000)
     lone.refuse("n2", 1000, (400, 1))
     assert appends(lone, "n2")[0][0] == 400
-    lone.refuse("n2", 1000, (300, 1))  # A repetition of the refusal that was answered.
+    lone.refuse("n2", 1000, (300, 1))  # A duplicate rejection, which is ignored.
     assert appends(lone, "n2") == []
     assert lone.raft.progress["n2"].next_index == 401
 
 
-def test_hint_of_a_later_term_skips_what_cannot_agree() -> None:
+def test_hint_skips_entries_of_later_terms() -> None:
     lone = Lone(term=4, log=entries(1, 1, 2, 2, 4, 4))
     lone.become_leader()
-    lone.refuse("n2", 6, (6, 1))  # The follower has nothing above term 1 up to 6: nor may we.
+    lone.refuse("n2", 6, (6, 1))  # The follower has only term 1 up to index 6, so later terms cannot match.
     assert appends(lone, "n2")[0][0] == 2
 
 
@@ -155,7 +155,7 @@ def test_refusal_in_a_pipeline_goes_back_to_the_hint_not_to_the_last_match() -> 
     assert appends(lone, "n2") == [(4, [5, 6])]
 
 
-def test_refusal_below_the_match_is_late_and_changes_nothing() -> None:
+def test_rejection_at_or_below_the_match_is_ignored() -> None:
     lone = leader()
     lone.acknowledge("n2", 1)
     lone.propose(b"x")
@@ -167,7 +167,7 @@ def test_refusal_below_the_match_is_late_and_changes_nothing() -> None:
 
 
 def test_follower_that_lost_its_log_is_probed_at_heartbeats_only() -> None:
-    """It may not come back under its old identity (S21); until it is told so, there is no storm."""
+    """Such a node may not rejoin under its old id. Until it is stopped, it must not cause a flood of retries."""
     lone = leader()
     lone.acknowledge("n2", 1)
     lone.unreachable("n2")
@@ -179,7 +179,7 @@ def test_follower_that_lost_its_log_is_probed_at_heartbeats_only() -> None:
     assert appends(lone, "n2") == [(1, [])] * 3
 
 
-def test_broken_link_sends_again_what_was_in_flight() -> None:
+def test_broken_link_resends_entries_in_flight() -> None:
     lone = leader()
     lone.acknowledge("n2", 1)
     lone.propose(b"x")
@@ -201,7 +201,7 @@ def test_broken_link_while_probing_does_not_go_back_to_the_beginning() -> None:
     assert appends(lone, "n2") == [(1000, [])]
 
 
-def test_follower_that_is_away_costs_heartbeats_and_no_entries() -> None:
+def test_unreachable_follower_gets_heartbeats_but_no_entries() -> None:
     lone = leader()
     lone.acknowledge("n3", 1)
     lone.take()
@@ -210,14 +210,14 @@ def test_follower_that_is_away_costs_heartbeats_and_no_entries() -> None:
         lone.acknowledge("n3", lone.raft.log.last_index)
         lone.advance(HEARTBEAT // 2)
     assert all(indexes == [] for _, indexes in appends(lone, "n2"))
-    lone.acknowledge("n2", 0)  # It is back: its answer to a heartbeat.
+    lone.acknowledge("n2", 0)  # n2 is back and responds to a heartbeat.
     assert appends(lone, "n2") == [(0, list(range(1, 22)))]
 
 
 def test_late_success_while_probing_is_corrected_by_the_next_refusal() -> None:
     lone = leader(log=100)
     lone.refuse("n2", 100, (50, 1))
-    lone.acknowledge("n2", 10)  # Of an earlier message: proves less than where the probe stands.
+    lone.acknowledge("n2", 10)  # A late response, below the index being probed.
     lone.take()
     lone.refuse("n2", 101, (40, 1))
     assert appends(lone, "n2")[0][0] == 40
@@ -233,7 +233,7 @@ def test_idle_leader_sends_a_heartbeat_each_interval() -> None:
     assert appends(lone, "n2") == [(1, [])] * 3
 
 
-def test_busy_leader_sends_no_heartbeats_beside_its_entries() -> None:
+def test_busy_leader_skips_heartbeats() -> None:
     lone = leader()
     for _ in range(100):
         lone.acknowledge("n2", lone.raft.log.last_index)
@@ -243,11 +243,11 @@ def test_busy_leader_sends_no_heartbeats_beside_its_entries() -> None:
     assert all(indexes for _, indexes in appends(lone, "n2"))
 
 
-def test_silence_is_never_longer_than_one_and_a_half_intervals() -> None:
+def test_gap_between_messages_is_at_most_one_and_a_half_heartbeat_intervals() -> None:
     lone = leader()
     lone.acknowledge("n2", 1)
     lone.advance(HEARTBEAT + HEARTBEAT // 2 + 1)
-    lone.propose(b"x")  # Just late enough to save the next heartbeat.
+    lone.propose(b"x")  # Just late enough for the next heartbeat to be skipped.
     sent = lone.now
     lone.take()
     lone.advance(HEARTBEAT // 2)
@@ -268,7 +268,7 @@ def test_idle_follower_hears_of_a_commit_soon_and_once() -> None:
     for peer in ("n2", "n3"):
         lone.acknowledge(peer, 2)
     assert lone.raft.commit_index == 2
-    assert lone.take() == []  # The next entries would carry it; wait a little for them.
+    assert lone.take() == []  # The notice is delayed in case new entries can carry it.
     lone.advance(10 * MILLISECOND)
     (notice,) = lone.take("n2")
     assert isinstance(notice, AppendEntries)
@@ -288,9 +288,9 @@ def test_tick_at_the_deadline_moves_the_deadline() -> None:
         assert lone.raft.deadline() > lone.now
 
 
-def test_more_uncommitted_bytes_than_allowed_are_refused_before_an_index_is_used() -> None:
+def test_proposal_over_the_uncommitted_bytes_limit_is_refused() -> None:
     lone = leader(options=Options(uncommitted_bytes_max=10))
-    assert isinstance(lone.propose(b"x" * 50), Accepted)  # One is always allowed.
+    assert isinstance(lone.propose(b"x" * 50), Accepted)  # The first proposal is accepted whatever its size.
     last = lone.raft.log.last_index
     assert lone.propose(b"y")[:2] == ("BUSY", "n1")
     assert (lone.raft.is_busy, lone.raft.log.last_index) == (True, last)
@@ -310,7 +310,7 @@ def test_follower_refuses_proposals_and_names_its_leader() -> None:
     assert lone.raft.log.last_index == 0
 
 
-def test_answer_of_an_earlier_term_is_ignored_and_of_a_later_one_followed() -> None:
+def test_response_of_an_earlier_term_is_ignored_and_a_later_term_deposes() -> None:
     lone = leader()
     lone.receive("n2", AppendEntriesResponse(1, True, 1, 0, 0, lone.now))
     assert lone.raft.progress["n2"].match_index == 0

@@ -1,4 +1,4 @@
-"""The failures of tests/scenarios.md that the core alone can show, each with its right values."""
+"""The failure scenarios of tests/scenarios.md that need only the Raft core."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def log_of(world: Cluster, name: str) -> list[bytes]:
 
 
 def write_to(world: Cluster, name: str, *data: bytes) -> int:
-    """Propose and wait until the leader has committed it; the last index."""
+    """Propose ``data``, wait until the leader has committed it, and return its last index."""
     outcome = world.propose(name, *data)
     assert isinstance(outcome, Accepted)
     last = outcome.first_index + len(data) - 1
@@ -49,11 +49,11 @@ def write_to(world: Cluster, name: str, *data: bytes) -> int:
     return last
 
 
-# -- S01 ------------------------------------------------------------------------------------------
+# -- pre-votes from a lagging node -----------------------------------------------------------------
 
 
 @pytest.mark.scenario("S01")
-def test_pre_vote_grant_of_a_node_left_behind_counts() -> None:
+def test_pre_vote_grant_with_an_old_term_counts() -> None:
     lone = Lone(term=5, log=entries(1, 5))
     lone.campaign()
     (question, _) = lone.take()
@@ -71,7 +71,7 @@ def test_granting_a_pre_vote_leaves_the_term_alone() -> None:
 
 
 @pytest.mark.scenario("S01")
-def test_leader_within_five_timeouts_with_a_node_left_behind() -> None:
+def test_lagging_node_helps_elect_a_leader_within_five_timeouts() -> None:
     world = cluster()
     world.elect("n2")
     world.isolate("n3")
@@ -93,16 +93,16 @@ def test_leader_within_five_timeouts_with_a_node_left_behind() -> None:
     assert world.leader() not in (leader, "n3")
 
 
-# -- S02 (removal needs membership changes; the term part is the core's) -----------------------------
+# -- disruptive nodes ------------------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S02")
 @pytest.mark.requirement(83)
-def test_isolated_node_keeps_its_term_and_returns_quietly() -> None:
+def test_isolated_node_keeps_its_term_and_rejoins_without_an_election() -> None:
     world = cluster()
     world.elect("n1")
     world.isolate("n3")
-    world.run_for(80 * TIMEOUT)  # At least forty timeouts of its own.
+    world.run_for(80 * TIMEOUT)  # n3 times out at least forty times.
     assert world.raft("n3").current_term == 1
     write_to(world, "n1", b"x")
     world.heal()
@@ -113,27 +113,27 @@ def test_isolated_node_keeps_its_term_and_returns_quietly() -> None:
 
 
 @pytest.mark.scenario("S02")
-def test_node_with_a_high_term_and_no_way_to_hear_costs_the_leader_nothing() -> None:
+def test_high_term_vote_request_is_refused_while_the_leader_is_alive() -> None:
     lone = Lone(term=3, log=entries(3))
     lone.append(3, (1, 3), source="n2")
     answer = lone.receive("n3", RequestVote(40, 9, 3, False))
     assert answer == [RequestVoteResponse(3, False, "leader-alive")]
     assert (lone.raft.current_term, lone.raft.leader) == (3, "n2")
     assert lone.receive("n3", PreVote(40, 9, 3, 5)) == [PreVoteResponse(3, False, 5, "leader-alive")]
-    # The leader may ask for an election itself (S08): then the vote is free.
+    # In a leadership transfer the leader itself requested the election, so the vote is granted.
     lone.receive("n3", RequestVote(40, 9, 3, True))
     assert lone.durable() == [RequestVoteResponse(40, True, "")]
 
 
-# -- S03 ------------------------------------------------------------------------------------------
+# -- terms after a restart -------------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S03")
-def test_term_is_never_below_the_logs() -> None:
+def test_start_raises_the_term_to_that_of_the_last_entry() -> None:
     lone = Lone(term=2, voted_for="n3", log=entries(1, 2, 5))
     assert (lone.raft.current_term, lone.raft.voted_for) == (5, "")
     lone.campaign()
-    assert lone.take() == []  # Nothing is said before the repaired term is on disk.
+    assert lone.take() == []  # Nothing is sent before the repaired term is durable.
     (question, _) = lone.durable()
     assert isinstance(question, PreVote)
     assert question.term == 6
@@ -163,27 +163,27 @@ def test_staggered_cold_start_keeps_what_was_acknowledged() -> None:
         assert world.raft(name).log.term_at(first) > term
 
 
-# -- S05 ------------------------------------------------------------------------------------------
+# -- writes before messages ------------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S05")
 @pytest.mark.requirement(29)
-def test_vote_reply_waits_for_the_vote() -> None:
+def test_vote_response_waits_until_the_vote_is_durable() -> None:
     lone = Lone(term=4)
     assert lone.receive("n2", RequestVote(5, 0, 0, False)) == []
-    assert lone.receive("n2", RequestVote(5, 0, 0, False)) == []  # A repetition is no way around it.
-    # A crash now has lost the vote: granting it to another is allowed.
+    assert lone.receive("n2", RequestVote(5, 0, 0, False)) == []  # A repeated request waits too.
+    # A crash at this point loses the vote, so the node may vote for another candidate.
     again = Lone(term=4)
     again.receive("n3", RequestVote(5, 0, 0, False))
     assert again.durable() == [RequestVoteResponse(5, True, "")]
-    # With the write done, it is not.
+    # Once the vote is durable, the node refuses other candidates.
     assert lone.durable() == [RequestVoteResponse(5, True, ""), RequestVoteResponse(5, True, "")]
     saved = Lone(term=5, voted_for="n2")
     assert saved.receive("n3", RequestVote(5, 0, 0, False)) == [RequestVoteResponse(5, False, "already-voted")]
 
 
 @pytest.mark.scenario("S05")
-def test_append_reply_waits_for_its_entries() -> None:
+def test_append_response_waits_until_its_entries_are_durable() -> None:
     lone = Lone(term=1)
     assert lone.append(1, (0, 0), entries(1, 1)) == []
     assert lone.append(1, (2, 1), entries(1, start=3)) == []
@@ -200,14 +200,14 @@ def test_candidates_first_request_waits_for_its_own_vote() -> None:
 
 
 @pytest.mark.scenario("S05")
-def test_nothing_is_said_in_a_term_that_is_not_saved() -> None:
+def test_nothing_is_sent_before_the_term_is_durable() -> None:
     lone = Lone(term=4, log=entries(4))
-    assert lone.append(9, (0, 0)) == []  # An empty append depends on no entry, but on the term.
+    assert lone.append(9, (0, 0)) == []  # A heartbeat has no entries, but its response waits for the term.
     assert lone.receive("n3", PreVote(4, 0, 0, 3)) == []
     assert [message.term for message in lone.durable()] == [9, 9]
 
 
-# -- S06 ------------------------------------------------------------------------------------------
+# -- counting votes --------------------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S06")
@@ -224,10 +224,10 @@ def test_votes_are_counted_by_voter_term_and_phase() -> None:
     assert (lone.raft.role, lone.raft.current_term) == (Role.CANDIDATE, 2)
     lone.durable()
     lone.receive("n2", RequestVoteResponse(2, True, ""))
-    lone.receive("n2", RequestVoteResponse(2, True, ""))  # Twice.
-    lone.receive("n3", RequestVoteResponse(1, True, ""))  # Late, of another term.
-    lone.receive("n4", PreVoteResponse(2, True, question.round, ""))  # Of another phase.
-    lone.receive("n9", RequestVoteResponse(2, True, ""))  # No voter.
+    lone.receive("n2", RequestVoteResponse(2, True, ""))  # A duplicate.
+    lone.receive("n3", RequestVoteResponse(1, True, ""))  # A late vote from an earlier term.
+    lone.receive("n4", PreVoteResponse(2, True, question.round, ""))  # A pre-vote, not a vote.
+    lone.receive("n9", RequestVoteResponse(2, True, ""))  # n9 is not a voter.
     assert lone.raft.role is Role.CANDIDATE
     assert [voter for voter in FIVE if lone.raft.votes.get(voter)] == ["n1", "n2"]
     lone.receive("n5", RequestVoteResponse(2, True, ""))
@@ -235,7 +235,7 @@ def test_votes_are_counted_by_voter_term_and_phase() -> None:
 
 
 @pytest.mark.scenario("S06")
-def test_the_first_answer_of_a_voter_stands() -> None:
+def test_only_the_first_response_of_a_voter_counts() -> None:
     lone = Lone(voters=FIVE, term=1)
     lone.become_candidate()
     lone.durable()
@@ -245,7 +245,7 @@ def test_the_first_answer_of_a_voter_stands() -> None:
     assert lone.raft.role is Role.CANDIDATE
 
 
-# -- S07 ------------------------------------------------------------------------------------------
+# -- stalled disks ---------------------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S07")
@@ -262,7 +262,7 @@ def test_leader_with_a_hung_disk_is_replaced() -> None:
     assert world.raft("n1").role is Role.FOLLOWER
     assert not world.raft("n1").holds_lease(world.clock("n1"))
     write_to(world, leader, b"after")
-    # n1 never applied what it could not recover, and campaigns no more.
+    # n1 did not apply the entry that it could not save, and it no longer campaigns.
     assert world.nodes["n1"].applied < stuck.first_index
     world.run_for(20 * TIMEOUT)
     assert world.leader() == leader
@@ -284,7 +284,7 @@ def test_short_stall_causes_no_election() -> None:
     assert world.nodes["n1"].applied == 2
 
 
-# -- S12 ------------------------------------------------------------------------------------------
+# -- storage failures ------------------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S12")
@@ -307,12 +307,12 @@ def test_first_storage_failure_is_final() -> None:
 
 
 @pytest.mark.scenario("S12")
-def test_failed_leader_is_replaced_and_its_file_decides() -> None:
+def test_leader_with_failed_storage_is_replaced_and_rejoins_after_restart() -> None:
     world = cluster()
     world.elect("n1")
     world.sim.hang_syncs("n1")
     assert isinstance(world.propose("n1", b"x"), Accepted)
-    world.run_for(MILLISECOND // 2)  # Before the entry has reached anybody.
+    world.run_for(MILLISECOND // 2)  # The entry has not reached any follower yet.
     world.step("n1", StorageFailed)
     world.isolate("n1")
     leader = world.elect()
@@ -326,7 +326,7 @@ def test_failed_leader_is_replaced_and_its_file_decides() -> None:
     assert [log_of(world, name) for name in world.nodes] == [[b"y"]] * 3
 
 
-# -- S13 ------------------------------------------------------------------------------------------
+# -- durability ------------------------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S13")
@@ -349,13 +349,13 @@ def test_leaders_own_copy_counts_only_when_durable() -> None:
     lone.become_leader()
     lone.propose(b"x")
     lone.acknowledge("n2", 2)
-    assert lone.raft.commit_index == 1  # n2 and an undurable n1 are no majority.
+    assert lone.raft.commit_index == 1  # n1's copy is not durable yet, so only n2 counts.
     lone.durable()
     assert (lone.raft.commit_index, lone.applied_to) == (2, 2)
 
 
 @pytest.mark.scenario("S13")
-def test_heartbeat_answer_claims_only_what_is_durable() -> None:
+def test_heartbeat_response_acknowledges_only_durable_entries() -> None:
     lone = Lone(term=1)
     lone.append(1, (0, 0), entries(1, 1, 1))
     assert lone.append(1, (3, 1)) == [AppendEntriesResponse(1, True, 0, 0, 0, 7, SECOND)]
@@ -364,7 +364,7 @@ def test_heartbeat_answer_claims_only_what_is_durable() -> None:
 
 
 @pytest.mark.scenario("S13")
-def test_committed_by_the_others_is_applied_only_when_durable_here() -> None:
+def test_committed_entry_is_applied_only_when_locally_durable() -> None:
     lone = Lone(term=1)
     lone.become_leader()
     lone.propose(b"x")
@@ -375,19 +375,19 @@ def test_committed_by_the_others_is_applied_only_when_durable_here() -> None:
     assert lone.applied_to == 2
 
 
-# -- S16 ------------------------------------------------------------------------------------------
+# -- the follower's commit index -------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S16")
 def test_follower_commits_no_leftover_entries() -> None:
-    lone = Lone(term=2, log=entries(*[1] * 19, *[2] * 6), commit_index=20)  # 21..25:2 are leftovers.
+    lone = Lone(term=2, log=entries(*[1] * 19, *[2] * 6), commit_index=20)  # Entries 21 to 25 are stale.
     lone.append(3, (20, 2), commit=26)
     lone.durable()
     assert (lone.raft.commit_index, lone.applied_to) == (20, 20)
 
 
 @pytest.mark.scenario("S16")
-def test_commit_stops_at_what_the_message_proved() -> None:
+def test_commit_index_stops_at_the_last_entry_matched_by_the_message() -> None:
     lone = Lone(term=2, log=entries(1, 1, 2, 2))
     lone.append(3, (1, 1), entries(1, start=2), commit=4)
     assert lone.raft.commit_index == 2
@@ -395,11 +395,11 @@ def test_commit_stops_at_what_the_message_proved() -> None:
     assert lone.raft.commit_index == 3
 
 
-# -- S17 ------------------------------------------------------------------------------------------
+# -- truncation ------------------------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S17")
-def test_late_append_of_a_prefix_shortens_nothing() -> None:
+def test_late_append_of_a_prefix_truncates_nothing() -> None:
     lone = Lone(term=1, log=entries(1, 1))
     assert lone.append(1, (0, 0), entries(1)) == [AppendEntriesResponse(1, True, 1, 0, 0, 7, SECOND)]
     assert (lone.raft.log.last_index, lone.writes) == (2, [])
@@ -430,23 +430,23 @@ def test_committed_entries_cannot_be_truncated() -> None:
     lone = Lone(term=2, log=entries(1, 1, 2), commit_index=2)
     with pytest.raises(AssertionError, match="committed"):
         lone.raft.truncate_from(2)
-    # What a leader cannot send is not taken for a reason to truncate either.
+    # An append that conflicts with committed entries raises an error and truncates nothing.
     with pytest.raises(CommittedConflict, match="entry 1 of term 1 is committed here, and n2"):
         lone.append(3, (0, 0), [entry(1, 3), entry(2, 3)])
     assert lone.raft.log.slice(1, 2) == entries(1, 1)
 
 
-# -- S18 ------------------------------------------------------------------------------------------
+# -- overwritten writes ----------------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S18")
-def test_completion_of_an_overwritten_write_says_nothing_about_its_replacement() -> None:
+def test_completing_an_overwritten_write_does_not_make_its_replacement_durable() -> None:
     lone = Lone(term=1)
     lone.append(1, (0, 0), entries(1, 1, 1))
     lone.append(2, (0, 0), entries(2, 2, 2), source="n3")
     first = lone.durable(1)
     assert lone.raft.durable_index == 0
-    # The word of term 1 may still go out: its entries were on disk when it was given.
+    # The term 1 response may still be sent, because its entries were on disk at that moment.
     assert first == [AppendEntriesResponse(1, True, 3, 0, 0, 7, SECOND)]
     assert lone.append(2, (3, 2), source="n3") == []  # Term 2 is not saved yet.
     assert lone.durable(1) == [
@@ -458,7 +458,7 @@ def test_completion_of_an_overwritten_write_says_nothing_about_its_replacement()
 
 
 @pytest.mark.scenario("S18")
-def test_partial_overwrite() -> None:
+def test_partly_overwritten_write_is_durable_only_up_to_the_conflict() -> None:
     lone = Lone(term=1)
     lone.append(1, (0, 0), entries(1, 1, 1))
     lone.append(2, (1, 1), entries(2, start=2), source="n3")
@@ -468,7 +468,7 @@ def test_partial_overwrite() -> None:
     assert lone.raft.durable_index == 2
 
 
-# -- S22 ------------------------------------------------------------------------------------------
+# -- entries of earlier terms ----------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S22")
@@ -486,12 +486,12 @@ def test_entry_of_an_earlier_term_is_not_committed_by_counting() -> None:
     assert lone.raft.commit_index == 3
 
 
-# -- S30 ------------------------------------------------------------------------------------------
+# -- isolated leaders ------------------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S30")
 @pytest.mark.requirement(27, 67)
-def test_leader_without_a_quorum_gives_up_and_falls_silent() -> None:
+def test_leader_without_quorum_steps_down_and_stops_sending() -> None:
     world = cluster("n1", "n2", "n3", "n4", "n5")
     world.elect("n1")
     clock = world.clock("n1") - world.now
@@ -514,8 +514,8 @@ def test_leader_without_a_quorum_gives_up_and_falls_silent() -> None:
 
 @pytest.mark.scenario("S30")
 @pytest.mark.requirement(118, 119)
-def test_answers_that_do_not_come_back_cost_the_leader_its_authority() -> None:
-    """One way only: the followers hear the leader, it does not hear them."""
+def test_leader_that_receives_no_responses_is_replaced() -> None:
+    """The partition is one-way: the followers hear the leader, but the leader does not hear them."""
     world = cluster()
     world.elect("n1")
     world.cut("n2", "n1")
@@ -528,7 +528,7 @@ def test_answers_that_do_not_come_back_cost_the_leader_its_authority() -> None:
 def test_no_lease_before_a_quorum_has_followed_in_this_term() -> None:
     lone = Lone(term=1)
     lone.become_leader()
-    assert not lone.raft.holds_lease(lone.now)  # Votes only: nobody refuses a rival for them.
+    assert not lone.raft.holds_lease(lone.now)  # A vote is not a promise to refuse other candidates.
     lone.acknowledge("n2", 1)
     assert lone.raft.holds_lease(lone.now)
     assert lone.raft.holds_lease(lone.now + lone.raft.options.election_timeout - 1)
@@ -537,7 +537,7 @@ def test_no_lease_before_a_quorum_has_followed_in_this_term() -> None:
 
 @pytest.mark.scenario("S30")
 @pytest.mark.requirement(20, 41)
-def test_lease_counts_from_the_question_not_from_the_answer() -> None:
+def test_lease_starts_when_the_request_was_sent() -> None:
     lone = Lone(term=1)
     lone.become_leader()
     lone.now += SECOND // 4
@@ -546,17 +546,17 @@ def test_lease_counts_from_the_question_not_from_the_answer() -> None:
     lone.acknowledge("n2", 1, sent_at=asked)
     assert lone.raft.holds_lease(asked + SECOND - 1)
     assert not lone.raft.holds_lease(asked + SECOND)
-    lone.acknowledge("n3", 1, sent_at=lone.now + 5 * SECOND)  # An echo of what was never sent.
+    lone.acknowledge("n3", 1, sent_at=lone.now + 5 * SECOND)  # A timestamp from the future is ignored.
     assert not lone.raft.holds_lease(asked + SECOND)
 
 
 @pytest.mark.scenario("S30")
-def test_follower_refuses_votes_as_long_as_its_leader_may_count_on_it() -> None:
+def test_follower_refuses_votes_while_the_leaders_lease_may_hold() -> None:
     lone = Lone(term=1, log=entries(1))
     lone.append(1, (1, 1), source="n2")
     lone.now += SECOND - 1
     assert lone.receive("n3", RequestVote(2, 9, 1, False)) == [RequestVoteResponse(1, False, "leader-alive")]
-    # Learning of a later term from an old answer changes who leads, not who counts on us.
+    # Learning of a later term clears the known leader, but the old leader's lease still relies on this node.
     lone.receive("n3", RequestVoteResponse(3, False, "stale-term"))
     lone.durable()
     assert (lone.raft.current_term, lone.raft.leader) == (3, "")
@@ -566,7 +566,7 @@ def test_follower_refuses_votes_as_long_as_its_leader_may_count_on_it() -> None:
     assert lone.durable() == [RequestVoteResponse(4, True, "")]
 
 
-# -- S31 ------------------------------------------------------------------------------------------
+# -- unknown outcomes ------------------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S31")
@@ -581,17 +581,17 @@ def test_write_that_looked_lost_is_committed_by_the_next_leader() -> None:
     world.run_for(10 * MILLISECOND)
     world.isolate("n1")
     world.run_until(lambda: world.raft("n1").role is not Role.LEADER, within=3 * TIMEOUT, what="n1 steps down")
-    assert world.raft("n1").commit_index < outcome.first_index  # Unknown to n1, not refused.
+    assert world.raft("n1").commit_index < outcome.first_index  # n1 does not know the outcome.
     leader = world.elect()
     assert leader == "n2"
     assert log_of(world, "n2") == [b"X"]
     world.heal()
     world.run_for(5 * TIMEOUT)
-    assert [log_of(world, name) for name in world.nodes] == [[b"X"]] * 3  # Once, everywhere.
+    assert [log_of(world, name) for name in world.nodes] == [[b"X"]] * 3  # Exactly once on each node.
     assert world.nodes["n1"].applied == world.nodes["n2"].applied > outcome.first_index
 
 
-# -- S46 ------------------------------------------------------------------------------------------
+# -- clocks ----------------------------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S46")
@@ -605,7 +605,7 @@ def test_wall_clock_only_stamps_entries_and_never_goes_back() -> None:
     deadline = lone.raft.deadline()
     assert deadline - lone.now <= lone.raft.options.heartbeat_interval
     assert [item.time_ns for item in lone.raft.log.slice(2, 4)] == [10 * hour, 10 * hour, 11 * hour]
-    # A leader with an earlier clock goes on from the last entry's time.
+    # A leader whose clock is behind reuses the last entry's time.
     other = Lone(term=1, log=[Entry(1, 1, EntryKind.EMBEDDED, 10 * hour, b"x")])
     other.become_leader()
     other.propose(b"y")
@@ -618,7 +618,7 @@ def test_no_lease_and_no_authority_after_a_suspend() -> None:
     lone = Lone(term=1)
     lone.become_leader()
     lone.acknowledge("n2", 1)
-    lone.now += 3 * SECOND  # SIGSTOP, then the answers that lay in the socket, then the tick.
+    lone.now += 3 * SECOND  # After a pause, the queued response is handled before the tick.
     lone.acknowledge("n2", 1, sent_at=lone.now - 3 * SECOND)
     assert not lone.raft.holds_lease(lone.now)
     lone.tick()
@@ -628,7 +628,7 @@ def test_no_lease_and_no_authority_after_a_suspend() -> None:
 
 @pytest.mark.scenario("S46")
 @pytest.mark.requirement(117)
-def test_an_event_stamped_earlier_turns_no_clock_back() -> None:
+def test_event_with_an_earlier_timestamp_does_not_move_time_back() -> None:
     lone = Lone(term=1)
     now = lone.now
     lone.now -= SECOND
@@ -637,7 +637,7 @@ def test_an_event_stamped_earlier_turns_no_clock_back() -> None:
 
 
 @pytest.mark.scenario("S46")
-def test_timeouts_of_150_ms_work_as_written() -> None:
+def test_election_timeout_of_150_ms_is_stable_and_fails_over() -> None:
     world = cluster()
     world.elect("n1")
     world.run_for(100 * TIMEOUT)

@@ -1,4 +1,4 @@
-"""The failures of tests/scenarios.md about changing members, each played by whole clusters of cores."""
+"""The membership scenarios of tests/scenarios.md, run on simulated clusters."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def cluster(*names: str, seed: int = 1) -> Cluster:
 
 
 def commit(world: Cluster, leader: str, outcome: Accepted | Refused) -> int:
-    """Wait until the leader has committed what it took; its index."""
+    """Wait until the leader has committed the accepted proposal, and return its index."""
     assert isinstance(outcome, Accepted), outcome
     index = outcome.first_index
     world.run_until(lambda: world.raft(leader).commit_index >= index, within=5 * TIMEOUT, what=f"{index} is committed")
@@ -36,12 +36,12 @@ def configured(index: int, term: int, configuration: Configuration) -> Entry:
     return Entry(index, term, EntryKind.CONFIGURATION, 0, encode_configuration(configuration))
 
 
-# -- S02 ------------------------------------------------------------------------------------------------
+# -- disruptive nodes ------------------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S02")
 @pytest.mark.parametrize("change", [LEARNER, REMOVE])
-def test_node_that_was_demoted_or_removed_while_away_comes_back_quietly(change: ChangeKind) -> None:
+def test_node_demoted_or_removed_while_away_does_not_depose_the_leader(change: ChangeKind) -> None:
     world = cluster()
     for _ in range(2):
         world.elect("n1")
@@ -51,8 +51,8 @@ def test_node_that_was_demoted_or_removed_while_away_comes_back_quietly(change: 
     world.isolate("n3")
     commit(world, "n1", world.change("n1", Change(change, "n3")))
     commit(world, "n1", world.propose("n1", b"x"))
-    world.run_for(80 * TIMEOUT)  # At least forty timeouts of its own.
-    assert world.raft("n3").configuration == Configuration(THREE)  # It has heard nothing of it.
+    world.run_for(80 * TIMEOUT)  # n3 times out at least forty times.
+    assert world.raft("n3").configuration == Configuration(THREE)  # n3 has not heard of the change.
     term = world.raft("n1").current_term
     world.heal()
     world.run_for(10 * TIMEOUT)
@@ -70,7 +70,7 @@ def test_node_that_was_demoted_or_removed_while_away_comes_back_quietly(change: 
 
 
 @pytest.mark.scenario("S02")
-def test_removed_node_that_hears_of_it_stops_by_itself() -> None:
+def test_node_stops_sending_after_learning_of_its_removal() -> None:
     world = cluster()
     world.elect("n1")
     commit(world, "n1", world.change("n1", Change(REMOVE, "n3")))
@@ -83,7 +83,7 @@ def test_removed_node_that_hears_of_it_stops_by_itself() -> None:
     assert (spoken, world.leader()) == ([], "n1")
 
 
-# -- S23 ------------------------------------------------------------------------------------------------
+# -- concurrent changes in different terms ---------------------------------------------------------
 
 
 @pytest.mark.scenario("S23")
@@ -97,7 +97,7 @@ def test_changes_of_two_terms_from_one_base_do_not_both_commit() -> None:
         world.cut("n1", name)
     assert isinstance(world.change("n1", Change(VOTER, "n5"), unchecked=True), Accepted)
     world.run_until(lambda: world.raft("n5").configuration.voters == FIVE, within=TIMEOUT, what="n5 has the change")
-    # Another one leads the rest, and is asked before its no-op is committed.
+    # Another node is elected, and is asked for a change before its no-op is committed.
     world.run_until(lambda: world.leader() not in (None, "n1"), within=10 * TIMEOUT, what="another leads")
     second = world.leader()
     assert second is not None
@@ -108,7 +108,7 @@ def test_changes_of_two_terms_from_one_base_do_not_both_commit() -> None:
     world.run_for(TIMEOUT // 3)
     world.cut(second, fourth)
     commit(world, second, world.change(second, Change(REMOVE, "n1"), unchecked=True))
-    # n1 campaigns with the fourth and n5: the fourth has the no-op of the second's term and refuses.
+    # n1 campaigns among ``fourth`` and n5. ``fourth`` has the new leader's no-op, so it refuses.
     world.partition(("n1", fourth, "n5"), (second, third))
     answers = []
     world.on_message = lambda source, to, message: (
@@ -127,7 +127,7 @@ def test_changes_of_two_terms_from_one_base_do_not_both_commit() -> None:
     assert [world.raft(name).configuration.voters for name in ("n2", "n3", "n4")] == [("n2", "n3", "n4")] * 3
 
 
-# -- S24 ------------------------------------------------------------------------------------------------
+# -- joint configurations --------------------------------------------------------------------------
 
 OLD, NEW = THREE, ("n1", "n4", "n5")
 
@@ -160,7 +160,6 @@ def steps_of_a_replacement() -> int:
     return world.steps - first
 
 
-"""So many events there are from the change to its end, and at each of them the leader may go."""
 
 
 def kill(world: Cluster) -> None:
@@ -188,9 +187,8 @@ def cut_off(world: Cluster) -> None:
     "trouble", [kill, *(pytest.param(each, marks=pytest.mark.endure) for each in (depose, cut_off))]
 )
 @pytest.mark.endure
-def test_joint_configuration_is_ended_whatever_becomes_of_the_leader(trouble: Callable[[Cluster], None]) -> None:
-    """At every step of the change. The world sees to it that both majorities have the joint entry on their
-    disks before it counts, and that there is one change at a time."""
+def test_joint_change_completes_if_the_leader_fails_at_any_step(trouble: Callable[[Cluster], None]) -> None:
+    """The property checkers verify that the joint entry needs both majorities and that changes never overlap."""
     steps = steps_of_a_replacement()
     assert steps > 20
     ends = []
@@ -204,14 +202,14 @@ def test_joint_configuration_is_ended_whatever_becomes_of_the_leader(trouble: Ca
         leader = world.leader()
         assert leader is not None
         ends.append(world.raft(leader).configuration.voters)
-        if ends[-1] == OLD:  # The leader took it with it: whoever asked for it asks again.
+        if ends[-1] == OLD:  # The change was lost with the leader, so the client retries.
             commit(world, leader, world.change(leader, *REPLACE, unchecked=True))
             settle(world, f"the second attempt, from step {step}")
         history = world.configurations()[2:]
         assert [configuration.is_joint for configuration in history] == [True, False]
         assert history[-1].voters == NEW
-    # From some step on the joint configuration is there for good; before that it is lost if what was
-    # sent does not arrive.
+    # From some step on, the joint configuration always survives. Before that step it is lost if the leader's messages
+    # do not arrive.
     assert ends == sorted(ends)
     assert (OLD in ends) is (trouble is not depose)
 
@@ -227,12 +225,12 @@ def test_joint_entry_is_committed_by_both_majorities_only() -> None:
         assert all(world.raft(name).log.last_index == index for name in together)
         assert all(world.raft(name).commit_index == index - 1 for name in together)
         world.run_for(20 * TIMEOUT)
-        # None of these is elected either: they would need some of the others.
+        # These nodes cannot elect a leader either, because they lack one of the two majorities.
         assert world.leader() not in together
 
 
 @pytest.mark.scenario("S24")
-def test_second_exit_is_refused_with_an_answer() -> None:
+def test_leaving_a_joint_configuration_twice_is_refused() -> None:
     world = cluster()
     world.elect("n1")
     commit(world, "n1", world.change("n1", Change(REMOVE, "n3"), transition=Transition.EXPLICIT))
@@ -246,11 +244,11 @@ def test_second_exit_is_refused_with_an_answer() -> None:
     assert len(world.configurations()) == 2
 
 
-# -- S25 ------------------------------------------------------------------------------------------------
+# -- restarts --------------------------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S25")
-def test_restart_keeps_a_configuration_that_is_not_committed_and_loses_it_when_it_is_overwritten() -> None:
+def test_restart_keeps_an_uncommitted_configuration_until_it_is_overwritten() -> None:
     five = Configuration(FIVE)
     log = [*entries(1, 1), configured(3, 1, five)]
     lone = Lone(term=1, log=log, commit_index=2)
@@ -259,7 +257,7 @@ def test_restart_keeps_a_configuration_that_is_not_committed_and_loses_it_when_i
     lone.durable()
     assert [send.to for send in lone.visible if isinstance(send.message, RequestVote)] == ["n2", "n3", "n4", "n5"]
     lone.receive("n2", RequestVoteResponse(2, True, ""))
-    assert lone.raft.role is Role.CANDIDATE  # Two of five.
+    assert lone.raft.role is Role.CANDIDATE  # Two votes of five are not enough.
     lone.append(3, (2, 1), entries(3, start=3))
     assert (lone.raft.configuration, lone.raft.configuration_index) == (Configuration(THREE), 0)
     lone.settle()
@@ -287,12 +285,12 @@ def test_cluster_goes_on_after_a_restart_between_appending_and_committing() -> N
     assert [configuration.voters for configuration in world.configurations()] == [four]
 
 
-# -- S26 ------------------------------------------------------------------------------------------------
+# -- promotions that a node has missed -------------------------------------------------------------
 
 
 @pytest.mark.scenario("S26")
-def test_voter_that_does_not_know_that_it_is_one_votes() -> None:
-    """n4 and n5 were promoted, but n4 missed its own; n1 and n2 die: n3, n4 and n5 are a quorum."""
+def test_promoted_node_votes_before_learning_of_its_promotion() -> None:
+    """n4 and n5 were promoted, but n4 missed its promotion. After n1 and n2 die, n3, n4 and n5 form a quorum."""
     world = cluster()
     world.elect("n1")
     for name in ("n4", "n5"):
@@ -314,11 +312,11 @@ def test_voter_that_does_not_know_that_it_is_one_votes() -> None:
     assert world.raft("n4").configuration.voters == FIVE
 
 
-# -- S28 ------------------------------------------------------------------------------------------------
+# -- changes that would lose the quorum ------------------------------------------------------------
 
 
 @pytest.mark.scenario("S28")
-def test_voter_that_never_starts_costs_no_quorum() -> None:
+def test_node_that_never_starts_is_not_promoted() -> None:
     world = cluster()
     world.elect("n1")
     world.run_for(TIMEOUT)
@@ -353,7 +351,7 @@ def test_learner_that_lags_is_promoted_once_it_has_caught_up() -> None:
 
 
 @pytest.mark.scenario("S28")
-def test_voter_that_answers_does_not_go_while_the_rest_is_silent() -> None:
+def test_live_voter_is_not_removed_while_another_is_down() -> None:
     world = cluster()
     world.elect("n1")
     world.crash("n3")
@@ -363,11 +361,11 @@ def test_voter_that_answers_does_not_go_while_the_rest_is_silent() -> None:
     commit(world, "n1", world.change("n1", Change(REMOVE, "n3")))
     world.run_for(10 * TIMEOUT)
     assert (world.leader(), world.raft("n1").current_term) == ("n1", 1)
-    # With two voters left, the silent one may be the only other.
+    # Removing the dead voter was allowed.
     assert world.raft("n1").configuration.voters == ("n1", "n2")
 
 
-# -- leaders that go ------------------------------------------------------------------------------------
+# -- removing the leader ---------------------------------------------------------------------------
 
 
 def test_a_leader_that_removes_itself_hands_the_cluster_to_the_others() -> None:
@@ -384,7 +382,7 @@ def test_a_leader_that_removes_itself_hands_the_cluster_to_the_others() -> None:
 
 @pytest.mark.parametrize("change", [REMOVE, LEARNER])
 def test_a_removed_leader_with_the_longest_log_is_elected_once_more(change: ChangeKind) -> None:
-    """Two voters: the other one cannot be elected without it, and its log is shorter."""
+    """The other of the two voters has a shorter log and cannot be elected without the old leader's vote."""
     world = cluster("n1", "n2")
     world.elect("n1")
     world.run_for(TIMEOUT)

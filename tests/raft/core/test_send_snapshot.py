@@ -1,4 +1,4 @@
-"""The leader's side of a snapshot: part by part, one at a time (thesis section 5.3)."""
+"""Sending a snapshot, one chunk at a time (thesis section 5.3)."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from .lone import Lone, label
 HEARTBEAT = 100 * MILLISECOND
 CHUNKS = Options(chunk_bytes=4, chunk_timeout=300 * MILLISECOND, retained_entries=0)
 HELD = label(6, 3, size_bytes=10, checksum=7)
-"""What the leader has instead of its first six entries."""
+"""The snapshot that replaces the leader's first six entries."""
 
 
 def leader(snapshot: Snapshot = HELD, options: Options = CHUNKS) -> Lone:
-    """n1 leads term 4; its log has the no-op, at 7, behind ``snapshot``. n2 has everything."""
+    """n1 leads term 4. Its log holds only the no-op that follows ``snapshot``, and n2 is up to date."""
     lone = Lone(term=3, snapshot=snapshot, previous=(snapshot.last_index, snapshot.last_term), options=options)
     lone.become_leader()
     lone.acknowledge("n2", snapshot.last_index + 1)
@@ -36,26 +36,26 @@ def leader(snapshot: Snapshot = HELD, options: Options = CHUNKS) -> Lone:
 
 
 def sending() -> Lone:
-    """n3 turns out to have nothing of the log: the first part is asked for."""
+    """A leader that has found n3's log empty and requested the first chunk from disk."""
     lone = leader()
     lone.refuse("n3", 6, (0, 0))
     return lone
 
 
 def answer(lone: Lone, offset: int, *, sent_at: int | None = None, last_index: int = 6) -> None:
-    """n3 answers the part that was sent last."""
+    """Deliver n3's response to the last chunk."""
     at = lone.chunks[-1].message.sent_at if sent_at is None else sent_at
     lone.receive("n3", InstallSnapshotResponse(4, last_index, offset, False, at))
 
 
 def parts(lone: Lone) -> list[tuple[int, int]]:
-    """(offset, length) of what was asked to be read and sent since last asked."""
+    """Return (offset, length) for each chunk sent since the last call."""
     found = [(chunk.message.offset, chunk.length) for chunk in lone.chunks]
     lone.chunks.clear()
     return found
 
 
-def test_a_follower_that_lacks_what_is_gone_gets_the_snapshot_in_parts_and_then_the_log() -> None:
+def test_follower_gets_the_snapshot_in_chunks_and_then_the_log() -> None:
     lone = sending()
     (chunk,) = lone.chunks
     assert (chunk.to, chunk.length, chunk.after) == ("n3", 4, 0)
@@ -75,13 +75,13 @@ def test_a_follower_that_lacks_what_is_gone_gets_the_snapshot_in_parts_and_then_
     assert [item.index for item in message.entries] == [7, 8]
 
 
-def test_an_empty_snapshot_is_one_part() -> None:
+def test_empty_snapshot_is_one_chunk() -> None:
     lone = leader(HELD._replace(size_bytes=0))
     lone.refuse("n3", 6, (0, 0))
     assert parts(lone) == [(0, 0)]
 
 
-def test_one_part_at_a_time_and_only_its_own_answer_brings_the_next() -> None:
+def test_next_chunk_is_sent_only_after_the_response_to_the_current_one() -> None:
     lone = sending()
     first = lone.chunks[0].message.sent_at
     lone.acknowledge("n3", 0)  # Answers to heartbeats.
@@ -91,11 +91,11 @@ def test_one_part_at_a_time_and_only_its_own_answer_brings_the_next() -> None:
     assert parts(lone) == [(0, 4)]
     lone.now += 1
     answer(lone, 4, sent_at=first)
-    answer(lone, 4, sent_at=first)  # It came twice.
+    answer(lone, 4, sent_at=first)  # A duplicate response.
     assert parts(lone) == [(4, 4)]
 
 
-def test_a_part_that_is_not_answered_is_sent_again_by_a_heartbeat() -> None:
+def test_unanswered_chunk_is_resent_after_its_timeout() -> None:
     lone = sending()
     answer(lone, 4)
     parts(lone)
@@ -106,9 +106,12 @@ def test_a_part_that_is_not_answered_is_sent_again_by_a_heartbeat() -> None:
     assert parts(lone) == [(4, 4)]
 
 
-def test_a_part_that_takes_longer_than_its_timeout_is_taken_for_answered_all_the_same() -> None:
-    """The first part of a large snapshot waits for all of it to be verified, and a link may be slow: were only
-    the newest asking answered, and each is overtaken by the next, it would never get on."""
+def test_response_after_the_chunk_timeout_still_counts() -> None:
+    """The first chunk may be slow, because the whole snapshot is verified first.
+
+    If only the response to the latest resend counted, each resend would invalidate the previous one and the transfer
+    would never advance.
+    """
     lone = sending()
     for _ in range(8):
         lone.advance(HEARTBEAT)
@@ -119,12 +122,12 @@ def test_a_part_that_takes_longer_than_its_timeout_is_taken_for_answered_all_the
     answer(lone, 4, sent_at=answer_to_first)
     assert parts(lone) == [(4, 4)]
     for sent_at in late:
-        answer(lone, 4, sent_at=sent_at)  # Nor does one part bring three.
+        answer(lone, 4, sent_at=sent_at)  # Responses to the resends trigger no more chunks.
     assert parts(lone) == []
 
 
-def test_the_follower_says_where_to_go_on_whatever_was_sent() -> None:
-    """It started again, or another leader has sent it a part of the same snapshot."""
+def test_follower_chooses_the_next_offset() -> None:
+    """The follower may have restarted, or received chunks of the same snapshot from another leader."""
     lone = sending()
     answer(lone, 8)
     answer(lone, 0)
@@ -132,7 +135,7 @@ def test_the_follower_says_where_to_go_on_whatever_was_sent() -> None:
     assert parts(lone) == [(0, 4), (8, 2), (0, 4), (10, 0)]
 
 
-def test_heartbeats_go_on_during_a_snapshot_and_prove_no_more_than_they_know() -> None:
+def test_heartbeats_continue_at_index_zero_during_a_snapshot() -> None:
     lone = sending()
     for _ in range(5):
         lone.advance(HEARTBEAT)
@@ -143,7 +146,7 @@ def test_heartbeats_go_on_during_a_snapshot_and_prove_no_more_than_they_know() -
     ] * 5
 
 
-def test_a_link_that_breaks_costs_the_part_that_was_under_way() -> None:
+def test_broken_link_resends_only_the_chunk_in_flight() -> None:
     lone = sending()
     answer(lone, 4)
     parts(lone)
@@ -152,13 +155,13 @@ def test_a_link_that_breaks_costs_the_part_that_was_under_way() -> None:
     assert parts(lone) == [(4, 4)]
 
 
-def test_a_snapshot_that_is_not_kept_any_more_gives_way_to_the_newest() -> None:
+def test_transfer_switches_to_the_newest_snapshot_if_its_own_is_deleted() -> None:
     lone = sending()
     newer = label(7, 4, size_bytes=6)
     lone.step(SnapshotTaken(lone.now, newer))
     lone.settle()
     answer(lone, 4)
-    assert lone.chunks[-1].message.snapshot == HELD  # What has begun goes on while it is there.
+    assert lone.chunks[-1].message.snapshot == HELD  # A transfer continues while its snapshot exists.
     lone.step(ChunkUnavailable(lone.now, "n3"))
     lone.step(ChunkUnavailable(lone.now, "n9"))
     lone.step(ChunkUnavailable(lone.now, "n2"))
@@ -168,14 +171,14 @@ def test_a_snapshot_that_is_not_kept_any_more_gives_way_to_the_newest() -> None:
     ]
     parts(lone)
     lone.propose(b"x")
-    assert parts(lone) == []  # Not before it has answered again.
+    assert parts(lone) == []  # The leader waits until n3 responds again.
     lone.advance(HEARTBEAT)
     lone.acknowledge("n3", 0)
     assert lone.chunks[-1].message.snapshot == newer
     assert parts(lone) == [(0, 4)]
 
 
-def test_an_answer_about_a_snapshot_that_is_not_being_sent_is_late() -> None:
+def test_response_for_a_snapshot_not_being_sent_is_ignored() -> None:
     lone = leader()
     lone.acknowledge("n3", 7)
     lone.receive("n3", InstallSnapshotResponse(4, 6, 4, False, lone.now))
@@ -186,12 +189,12 @@ def test_a_follower_that_catches_up_otherwise_needs_no_snapshot() -> None:
     lone = sending()
     lone.acknowledge("n3", 5)
     assert lone.raft.progress["n3"].state is ProgressState.SNAPSHOT
-    lone.acknowledge("n3", 7)  # A late answer to an earlier term's entries cannot come; a longer log can.
+    lone.acknowledge("n3", 7)  # n3 turns out to have the whole log.
     progress = lone.raft.progress["n3"]
     assert (progress.state, progress.next_index, progress.snapshot) == (ProgressState.REPLICATE, 8, None)
 
 
-def test_answers_to_parts_count_as_contact_and_a_later_term_in_them_is_followed() -> None:
+def test_chunk_response_counts_as_contact_and_may_raise_the_term() -> None:
     lone = sending()
     lone.now += SECOND - 1
     asked = lone.now
@@ -203,20 +206,20 @@ def test_answers_to_parts_count_as_contact_and_a_later_term_in_them_is_followed(
     lone.receive("n3", InstallSnapshotResponse(4, 6, 10, True, asked))
 
 
-def test_a_leader_that_has_no_snapshot_of_what_is_gone_says_so() -> None:
+def test_missing_snapshot_of_compacted_entries_stops_the_leader() -> None:
     lone = leader()
     lone.raft.snapshot = label(5, 3)
     with pytest.raises(AssertionError, match="entries up to 6 are gone"):
         lone.refuse("n3", 6, (0, 0))
 
 
-def test_a_follower_that_does_not_get_on_holds_up_no_snapshot() -> None:
+def test_stalled_transfer_does_not_block_new_snapshots() -> None:
     options = Options(chunk_bytes=4, chunk_timeout=100 * MILLISECOND, retained_entries=0, snapshot_entries=1)
     lone = leader(options=options)
     newest = HELD
 
     def taken() -> bool:
-        """Whether another one was wanted after the next entry; it is taken then."""
+        """Commit one entry. If the core then requests a snapshot, complete it and return True."""
         nonlocal newest
         lone.propose(b"x")
         lone.settle()
@@ -233,14 +236,14 @@ def test_a_follower_that_does_not_get_on_holds_up_no_snapshot() -> None:
     lone.raft.snapshot_wanted = False
     lone.refuse("n3", 6, (0, 0))
     assert lone.chunks[-1].message.snapshot == HELD
-    assert taken()  # Beside the one that is being sent there is room for one.
+    assert taken()  # One snapshot may be kept besides the one being sent.
     assert not taken()
     lone.now += 350 * MILLISECOND
     answer(lone, 4)
     lone.now += 350 * MILLISECOND
     lone.acknowledge("n2", lone.raft.log.last_index)
-    assert not taken()  # It got on.
-    answer(lone, 0)  # What it had is damaged: it begins anew, which is no getting on.
+    assert not taken()  # The transfer has made progress.
+    answer(lone, 0)  # n3 starts over, which does not count as progress.
     lone.now += 50 * MILLISECOND
     answer(lone, 4)
     assert taken()

@@ -1,4 +1,4 @@
-"""Taking snapshots, cutting the log off, and starting with both (thesis section 5.1)."""
+"""Taking snapshots, compacting the log, and restarting from both (thesis section 5.1)."""
 
 from __future__ import annotations
 
@@ -28,16 +28,16 @@ def follower(*terms: int, options: Options = EVERY_FIVE) -> Lone:
 
 
 def taken(lone: Lone, wanted: Snapshot | None = None) -> Snapshot:
-    """The newest snapshot that was asked for has become durable."""
+    """Report that ``wanted`` (default: the last requested snapshot) is durable."""
     snapshot = (wanted or lone.wanted[-1])._replace(size_bytes=10, checksum=7)
     lone.step(SnapshotTaken(lone.now, snapshot))
     return snapshot
 
 
-# -- when one is wanted ---------------------------------------------------------------------------------
+# -- when a snapshot is requested ------------------------------------------------------------------
 
 
-def test_a_snapshot_is_wanted_after_so_many_entries_and_not_again_before_it_is_taken() -> None:
+def test_snapshot_is_requested_once_per_entry_threshold() -> None:
     lone = follower(1, 1, 1, 1)
     assert lone.wanted == []
     lone.append(1, (4, 1), entries(1, 1, start=5), commit=6)
@@ -59,7 +59,7 @@ def test_a_snapshot_is_wanted_after_so_many_entries_and_not_again_before_it_is_t
     assert lone.wanted[2].last_index == 21
 
 
-def test_a_snapshot_is_wanted_after_so_many_bytes() -> None:
+def test_snapshot_is_requested_at_the_byte_threshold() -> None:
     lone = Lone(term=1, options=Options(snapshot_bytes=100, retained_entries=0))
     lone.append(1, (0, 0), [entry(1, 1, b"x" * 99)], commit=1)
     lone.settle()
@@ -69,7 +69,7 @@ def test_a_snapshot_is_wanted_after_so_many_bytes() -> None:
     assert lone.wanted == [label(2, 1)]
     lone.append(1, (2, 1), [entry(3, 1, b"x" * 60)], commit=3)
     lone.settle()
-    taken(lone)  # Of 2: the sixty bytes since then count on.
+    taken(lone)  # The snapshot ends at index 2, so the 60 bytes after it still count.
     lone.append(1, (3, 1), [entry(4, 1, b"x" * 39)], commit=4)
     lone.settle()
     assert len(lone.wanted) == 1
@@ -78,12 +78,12 @@ def test_a_snapshot_is_wanted_after_so_many_bytes() -> None:
     assert lone.wanted[1:] == [label(5, 1)]
 
 
-def test_none_is_wanted_unless_that_is_configured() -> None:
+def test_no_snapshot_is_requested_by_default() -> None:
     lone = follower(*[1] * 100, options=Options())
     assert lone.wanted == []
 
 
-def test_one_that_could_not_be_taken_is_wanted_again_after_a_while() -> None:
+def test_failed_snapshot_is_retried_after_a_delay() -> None:
     lone = follower(*[1] * 5)
     lone.step(SnapshotNotTaken(lone.now))
     lone.append(1, (5, 1), entries(1, start=6), commit=6)
@@ -96,7 +96,7 @@ def test_one_that_could_not_be_taken_is_wanted_again_after_a_while() -> None:
     assert lone.raft.log.first_index == 1
 
 
-def test_what_is_committed_and_not_durable_here_is_in_no_snapshot() -> None:
+def test_snapshot_covers_only_locally_durable_entries() -> None:
     lone = Lone(term=1, options=EVERY_FIVE)
     lone.append(1, (0, 0), entries(1, 1, 1), commit=3)
     lone.append(1, (3, 1), entries(1, 1, 1, start=4), commit=6)
@@ -106,8 +106,8 @@ def test_what_is_committed_and_not_durable_here_is_in_no_snapshot() -> None:
     assert lone.wanted == [label(6, 1)]
 
 
-def test_a_node_that_joins_labels_nothing_before_it_knows_the_members() -> None:
-    """Its label would say that the cluster has no voters, and whoever got the snapshot would believe it."""
+def test_joining_node_takes_no_snapshot_before_it_knows_the_members() -> None:
+    """The snapshot would list no voters, and any node that installed it would adopt that configuration."""
     lone = Lone(configuration=Configuration(()), term=1, options=EVERY_FIVE)
     lone.append(1, (0, 0), entries(*[1] * 7), commit=7)
     lone.settle()
@@ -118,12 +118,12 @@ def test_a_node_that_joins_labels_nothing_before_it_knows_the_members() -> None:
     assert lone.wanted == [label(8, 1, joining, configuration_index=8)]
 
 
-# -- labels ---------------------------------------------------------------------------------------------
+# -- snapshot metadata -----------------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S19")
-def test_label_is_that_of_the_applied_index_and_not_of_a_later_one() -> None:
-    """Terms, times and members go on while the state is captured; the label does not."""
+def test_snapshot_metadata_describes_the_applied_index() -> None:
+    """Term, time and members may change while the state is being captured, but the metadata must not."""
     lone = Lone(term=1, options=EVERY_FIVE)
     changed = Entry(3, 1, EntryKind.CONFIGURATION, 30, encode_configuration(FOUR))
     later = Entry(6, 2, EntryKind.CONFIGURATION, 60, encode_configuration(Configuration(THREE, retired=("n4",))))
@@ -140,17 +140,17 @@ def test_label_is_that_of_the_applied_index_and_not_of_a_later_one() -> None:
     assert lone.raft.configuration_at(5) == (3, FOUR)
 
 
-# -- cutting off ----------------------------------------------------------------------------------------
+# -- compaction ------------------------------------------------------------------------------------
 
 
-def test_the_log_is_cut_off_behind_the_snapshot_except_for_what_is_retained() -> None:
+def test_log_is_compacted_up_to_the_retained_entries() -> None:
     lone = follower(1, 1, 1, 2, 2, 2)
     taken(lone)
     assert (lone.raft.log.first_index, lone.raft.log.previous_term) == (5, 2)
     write = lone.writes[-1]
     assert (write.compact_to, write.entries, write.truncate_from) == (4, [], 0)
     lone.settle()
-    # Below the commit index there is nothing to compare with, and no need to.
+    # Committed entries always match the leader's, so compacted ones need no comparison.
     assert lone.append(2, (3, 1), commit=6) == [AppendEntriesResponse(2, True, 3, 0, 0, 7, SECOND)]
     assert lone.append(2, (2, 1), entries(1, 2, 2, 2, 2, start=3)) == []
     assert lone.writes[-1].entries == entries(2, start=7)
@@ -165,15 +165,15 @@ def large(first: int, count: int, size: int = 10) -> list[Entry]:
     ("retained_entries", "retained_bytes", "first_index"),
     [
         (4, 0, 17),
-        (4, 1000, 17),  # The bytes would do for all of them.
-        (4, 25, 19),  # Two of them.
+        (4, 1000, 17),  # The byte limit alone would keep all entries.
+        (4, 25, 19),  # The byte limit keeps two entries.
         (4, 40, 17),
         (4, 5, 21),
         (0, 1000, 21),
         (1000, 50, 16),
     ],
 )
-def test_of_entries_and_bytes_to_retain_the_smaller_counts(
+def test_smaller_of_the_entry_and_byte_retention_limits_applies(
     retained_entries: int, retained_bytes: int, first_index: int
 ) -> None:
     options = Options(snapshot_entries=20, retained_entries=retained_entries, retained_bytes=retained_bytes)
@@ -181,7 +181,7 @@ def test_of_entries_and_bytes_to_retain_the_smaller_counts(
     for first in range(1, 21):
         lone.append(1, (first - 1, int(first > 1)), large(first, 1), commit=first)
         lone.settle()
-    lone.append(1, (20, 1), large(21, 9), commit=29)  # Behind the snapshot: this counts against nothing.
+    lone.append(1, (20, 1), large(21, 9), commit=29)  # Entries after the snapshot do not count.
     lone.settle()
     taken(lone)
     assert lone.raft.snapshot is not None
@@ -189,18 +189,18 @@ def test_of_entries_and_bytes_to_retain_the_smaller_counts(
     assert lone.raft.log.first_index == first_index
 
 
-def test_what_a_start_finds_in_the_log_counts_as_retained() -> None:
+def test_entries_loaded_at_start_count_toward_retained_bytes() -> None:
     options = Options(snapshot_entries=5, retained_entries=100, retained_bytes=55)
     log = large(3, 8)
     lone = Lone(term=1, snapshot=label(7, 1), previous=(2, 1), log=log, commit_index=7, options=options)
     lone.append(1, (10, 1), large(11, 2), commit=12)
     lone.settle()
     taken(lone)
-    assert lone.raft.log.first_index == 8  # From 8 to 12: five of them.
+    assert lone.raft.log.first_index == 8  # Five entries are retained, 8 to 12.
 
 
 @pytest.mark.parametrize(("retained_bytes", "goes_to"), [(75, 0), (45, 4), (25, 6), (9, 7)])
-def test_what_a_start_leaves_on_disk_counts_as_retained_by_groups(retained_bytes: int, goes_to: int) -> None:
+def test_entries_left_on_disk_at_start_are_retained_in_whole_groups(retained_bytes: int, goes_to: int) -> None:
     raft = Raft(
         node_id="n1",
         configuration=Configuration(THREE),
@@ -218,14 +218,14 @@ def test_what_a_start_leaves_on_disk_counts_as_retained_by_groups(retained_bytes
     assert raft.sizes.cut(7) == goes_to
 
 
-def test_nothing_is_cut_off_before_the_snapshot_is_durable() -> None:
+def test_no_compaction_before_the_snapshot_is_durable() -> None:
     lone = follower(*[1] * 8)
     assert lone.wanted
     assert lone.raft.log.first_index == 1
     assert all(write.compact_to == 0 for write in lone.writes)
 
 
-def test_a_log_may_be_cut_off_completely() -> None:
+def test_log_can_be_compacted_completely() -> None:
     lone = follower(*[1] * 5, options=Options(snapshot_entries=5, retained_entries=0))
     taken(lone)
     lone.settle()
@@ -235,7 +235,7 @@ def test_a_log_may_be_cut_off_completely() -> None:
         lone.raft.log.slice(5, 5)
 
 
-def test_a_smaller_snapshot_than_the_newest_changes_nothing() -> None:
+def test_older_snapshot_is_ignored() -> None:
     lone = follower(*[1] * 9)
     first = lone.wanted[-1]
     newest = taken(lone)

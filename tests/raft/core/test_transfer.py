@@ -242,7 +242,7 @@ def test_only_a_marked_request_passes_by_leader_stickiness() -> None:
 
 
 def writing(world: Cluster, outcomes: list[Accepted | Refused]) -> None:
-    """A client that writes to whoever leads, every few milliseconds."""
+    """Start a client that writes to the current leader every few milliseconds."""
 
     def write() -> None:
         leader = world.leader()
@@ -266,7 +266,7 @@ def test_transfer_under_steady_writes(seed: int) -> None:
     world.run_until(lambda: world.leader() == "n2", within=2 * TIMEOUT, what="n2 leads")
     world.run_for(TIMEOUT)
     assert (world.leader(), world.raft("n2").current_term) == ("n2", 2)
-    # Nothing was lost, and what was not taken was refused for now.
+    # No accepted write was lost, and every refusal was retryable.
     taken = [outcome for outcome in outcomes if isinstance(outcome, Accepted)]
     assert {outcome.code for outcome in outcomes if isinstance(outcome, Refused)} <= {"BUSY", "NOT_LEADER"}
     for outcome in taken[:-5]:
@@ -297,8 +297,8 @@ def test_transfer_that_fails_costs_no_more_than_a_timeout() -> None:
 
 
 @pytest.mark.scenario("S08")
-def test_late_word_after_a_transfer_that_was_given_up_is_a_transfer_all_the_same() -> None:
-    """The target acts when the leader has long gone on serving: the term ends, and nothing is lost."""
+def test_late_timeout_now_after_an_aborted_transfer_loses_nothing() -> None:
+    """The target campaigns after the leader has resumed serving. The term ends, and no write is lost."""
     world = Cluster(seed=1, options=QUICK)
     world.elect("n1")
     world.run_for(TIMEOUT)

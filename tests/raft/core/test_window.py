@@ -1,4 +1,4 @@
-"""The window of entries in memory: what leaves it, what is still known of that, and how it is read back."""
+"""The window of entries kept in memory: evicting entries, remembering their terms, and reading them from disk."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SMALL = Options(window_entries=4, append_bytes_max=9)
 
 
 def leader(*terms: int, options: Options = SMALL) -> Lone:
-    """A leader with these entries and its no-op, all committed with n3, and n2 not heard of yet."""
+    """A leader that has committed these entries and its no-op with n3. n2 has not responded yet."""
     lone = Lone(term=max(terms), log=entries(*terms), options=options)
     lone.become_leader()
     lone.acknowledge("n3", lone.raft.log.last_index)
@@ -35,14 +35,14 @@ def leader(*terms: int, options: Options = SMALL) -> Lone:
 
 
 def stands_at(lone: Lone, index: int) -> None:
-    """n2 refuses what a new leader tries first, and says that its log ends at ``index``."""
+    """Make n2 reject the leader's first probe and then acknowledge ``index``."""
     lone.refuse("n2", lone.raft.progress["n2"].next_index - 1, (index, 1))
     lone.acknowledge("n2", index)
     lone.take()
 
 
 def sent(lone: Lone, to: str) -> list[tuple[int, int, list[int]]]:
-    """(previous index, previous term, indexes) of what has left to ``to``."""
+    """Return (previous index, previous term, entry indexes) for each append sent to ``to``."""
     return [
         (message.prev_log_index, message.prev_log_term, [item.index for item in message.entries])
         for message in lone.take(to)
@@ -54,7 +54,7 @@ def sent(lone: Lone, to: str) -> list[tuple[int, int, list[int]]]:
 
 
 @pytest.mark.parametrize("shed", range(1, 9))
-def test_terms_are_known_of_what_has_left(shed: int) -> None:
+def test_terms_of_evicted_entries_are_known(shed: int) -> None:
     terms = (1, 1, 2, 4, 4, 4, 7, 7, 9)
     whole, log = RaftLog(entries(*terms)), RaftLog(entries(*terms))
     gone = log.shed(shed, 1, 0)
@@ -74,7 +74,7 @@ def test_terms_are_known_of_what_has_left(shed: int) -> None:
 
 @pytest.mark.parametrize("compacted", range(10))
 @pytest.mark.parametrize("shed", range(10))
-def test_compaction_before_in_and_behind_the_window(shed: int, compacted: int) -> None:
+def test_compaction_works_before_inside_and_after_the_window(shed: int, compacted: int) -> None:
     terms = (3, 3, 5, 5, 5, 6, 8, 8, 8)
     whole, log = RaftLog(entries(*terms)), RaftLog(entries(*terms))
     log.shed(shed, 1, 0)
@@ -89,7 +89,7 @@ def test_compaction_before_in_and_behind_the_window(shed: int, compacted: int) -
     assert [item.index for item in log.slice(10, 11)] == [10, 11]
 
 
-def test_nothing_leaves_above_the_index_and_nothing_while_the_window_is_little_too_large() -> None:
+def test_eviction_stops_at_the_given_index_and_skips_a_small_excess() -> None:
     log = RaftLog(entries(*[1] * 20))
     assert log.shed(20, 18, 0) == []
     assert [item.index for item in log.shed(3, 10, 0)] == [1, 2, 3]
@@ -110,7 +110,7 @@ def test_a_window_is_bounded_by_bytes_as_well() -> None:
     assert (log.last_index, log.last_term, log.term_at(8), log.term_at(7)) == (9, 2, 2, 1)
 
 
-def test_cluster_time_is_known_right_before_the_window() -> None:
+def test_time_of_the_last_evicted_entry_is_known() -> None:
     log = RaftLog([Entry(index, 1, EntryKind.EMBEDDED, 10 * index, b"") for index in range(1, 6)])
     log.shed(5, 2, 0)
     assert [log.time_at(index) for index in (3, 4, 5)] == [30, 40, 50]
@@ -118,17 +118,17 @@ def test_cluster_time_is_known_right_before_the_window() -> None:
     assert log.last_time_ns == 50
 
 
-def test_no_window_is_negative() -> None:
+def test_negative_window_is_refused() -> None:
     with pytest.raises(ConfigurationError, match="window"):
         Options(window_entries=-1)
     with pytest.raises(ConfigurationError, match="window"):
         Options(window_bytes=-1)
 
 
-# -- what leaves ----------------------------------------------------------------------------------
+# -- eviction --------------------------------------------------------------------------------------
 
 
-def test_only_what_is_durable_committed_and_applied_leaves() -> None:
+def test_only_durable_committed_and_applied_entries_are_evicted() -> None:
     lone = Lone(term=1, options=SMALL)
     lone.append(1, (0, 0), entries(*[1] * 20), commit=20)
     assert lone.raft.log.window_start == 1, "nothing is durable"
@@ -145,7 +145,7 @@ def test_only_what_is_durable_committed_and_applied_leaves() -> None:
     assert lone.raft.log.window_start == 28
 
 
-def test_a_late_append_of_what_has_left_is_known() -> None:
+def test_late_append_of_evicted_entries_is_acknowledged() -> None:
     lone = Lone(term=1, options=SMALL)
     lone.append(1, (0, 0), entries(*[1] * 20), commit=20)
     lone.settle()
@@ -157,7 +157,7 @@ def test_a_late_append_of_what_has_left_is_known() -> None:
     assert (len(lone.writes), lone.raft.log.last_index) == (writes, 23)
 
 
-def test_a_snapshot_is_labelled_right_before_the_window_too() -> None:
+def test_snapshot_can_be_taken_at_the_edge_of_the_window() -> None:
     lone = Lone(term=1, options=Options(window_entries=1, snapshot_entries=5, retained_entries=0))
     lone.append(1, (0, 0), entries(*[1] * 4), commit=4)
     lone.settle()
@@ -169,7 +169,7 @@ def test_a_snapshot_is_labelled_right_before_the_window_too() -> None:
 # -- read back for a follower ---------------------------------------------------------------------
 
 
-def test_a_slow_follower_is_sent_what_was_read_back() -> None:
+def test_slow_follower_is_sent_entries_read_from_disk() -> None:
     lone = leader(*[1] * 20)
     assert lone.raft.log.window_start > 18
     stands_at(lone, 2)
@@ -185,7 +185,7 @@ def test_a_slow_follower_is_sent_what_was_read_back() -> None:
     assert list(lone.raft.progress["n2"].in_flight) == [(5, 9)]
 
 
-def test_behind_what_was_read_back_the_window_follows() -> None:
+def test_entries_in_memory_follow_those_read_from_disk() -> None:
     lone = leader(*[1] * 20)
     start = lone.raft.log.window_start
     stands_at(lone, start - 3)
@@ -197,7 +197,7 @@ def test_behind_what_was_read_back_the_window_follows() -> None:
     assert len(lone.readings) == 1
 
 
-def test_the_flow_control_counts_what_was_read_back() -> None:
+def test_flow_control_counts_entries_read_from_disk() -> None:
     lone = leader(*[1] * 20, options=Options(window_entries=4, append_bytes_max=3, in_flight_max=2))
     stands_at(lone, 0)
     for index in (1, 2):
@@ -207,7 +207,7 @@ def test_the_flow_control_counts_what_was_read_back() -> None:
     assert lone.readings[2].start == 3
 
 
-def test_while_the_place_is_not_known_nothing_is_read() -> None:
+def test_no_disk_read_while_probing() -> None:
     lone = leader(*[1] * 20)
     lone.refuse("n2", 20, (5, 1))
     assert lone.raft.progress["n2"].state is ProgressState.PROBE
@@ -216,7 +216,7 @@ def test_while_the_place_is_not_known_nothing_is_read() -> None:
     assert lone.readings[0].start == 6
 
 
-def test_what_was_read_for_an_earlier_term_is_not_sent() -> None:
+def test_disk_read_from_an_earlier_term_is_discarded() -> None:
     lone = leader(*[1] * 20)
     stands_at(lone, 2)
     lone.step_down()
@@ -231,16 +231,16 @@ def test_what_was_read_for_an_earlier_term_is_not_sent() -> None:
     assert sent(lone, "n2") == [(2, 1, [3, 4, 5])]
 
 
-def test_what_was_read_for_another_place_is_not_sent() -> None:
+def test_disk_read_for_an_outdated_index_is_discarded() -> None:
     lone = leader(*[1] * 20)
     stands_at(lone, 2)
-    lone.acknowledge("n2", 4)  # What another leader had sent.
+    lone.acknowledge("n2", 4)  # n2 already had these entries from another leader.
     lone.answer(lone.readings[0], entries(*[1] * 3, start=3))
     assert sent(lone, "n2") == []
     assert [reading.start for reading in lone.readings] == [3, 5]
 
 
-def test_what_was_read_for_a_broken_link_is_not_sent_before_the_place_is_known() -> None:
+def test_disk_read_is_discarded_after_the_link_breaks() -> None:
     lone = leader(*[1] * 20)
     stands_at(lone, 2)
     lone.unreachable("n2")
@@ -248,7 +248,7 @@ def test_what_was_read_for_a_broken_link_is_not_sent_before_the_place_is_known()
     assert sent(lone, "n2") == [(2, 1, [])]
 
 
-def test_what_was_compacted_meanwhile_is_in_the_snapshot() -> None:
+def test_snapshot_is_sent_if_entries_are_compacted_during_the_read() -> None:
     for read in (entries(*[1] * 3, start=3), []):
         lone = leader(*[1] * 20, options=Options(window_entries=4, snapshot_entries=10, retained_entries=0))
         stands_at(lone, 2)
@@ -261,7 +261,7 @@ def test_what_was_compacted_meanwhile_is_in_the_snapshot() -> None:
         assert [chunk.message.snapshot for chunk in lone.chunks] == [snapshot]
 
 
-def test_what_could_not_be_read_is_asked_for_after_the_next_heartbeat() -> None:
+def test_failed_disk_read_is_retried_after_the_next_response() -> None:
     lone = leader(*[1] * 20)
     stands_at(lone, 2)
     lone.answer(lone.readings[0], [])
@@ -271,7 +271,7 @@ def test_what_could_not_be_read_is_asked_for_after_the_next_heartbeat() -> None:
 
 
 @pytest.mark.parametrize("found", [entries(1, 1, start=4), entries(2, 2, start=3), entries(1, 2, start=3)])
-def test_a_disk_that_gives_back_something_else_stops_the_node(found: list[Entry]) -> None:
+def test_wrong_entries_from_disk_stop_the_node(found: list[Entry]) -> None:
     lone = leader(*[1] * 20)
     stands_at(lone, 2)
     with pytest.raises(AssertionError, match="read entries"):
@@ -287,11 +287,11 @@ OLDER = OlderEntries(6, 60, [(1, 1), (5, 2)], [CHANGED], [(3, 30), (6, 40)])
 
 
 def started(options: Options = SMALL) -> Lone:
-    """A node whose log goes to 8, of which two entries were read in."""
+    """A node whose log ends at index 8, with only the last two entries loaded into memory."""
     return Lone(term=2, log=entries(2, 2, start=7), commit_index=7, older=OLDER, options=options)
 
 
-def test_a_start_knows_terms_and_configurations_of_what_it_left_on_disk() -> None:
+def test_start_knows_terms_and_configurations_of_unloaded_entries() -> None:
     lone = started()
     log = lone.raft.log
     assert [log.term_at(index) for index in range(10)] == [0, 1, 1, 1, 1, 2, 2, 2, 2, -1]
@@ -301,7 +301,7 @@ def test_a_start_knows_terms_and_configurations_of_what_it_left_on_disk() -> Non
     assert lone.applied_to == 7, "what is before it is for the node to read"
 
 
-def test_what_a_start_left_on_disk_counts_for_the_next_snapshot() -> None:
+def test_unloaded_entries_count_toward_the_next_snapshot() -> None:
     assert (OLDER.bytes_after(0), OLDER.bytes_after(3), OLDER.bytes_after(4), OLDER.bytes_after(6)) == (70, 40, 40, 0)
     for bytes_, wanted in ((73, [7]), (74, [])):
         lone = started(Options(snapshot_bytes=bytes_))
@@ -309,6 +309,6 @@ def test_what_a_start_left_on_disk_counts_for_the_next_snapshot() -> None:
         assert [item.last_index for item in lone.wanted] == wanted
 
 
-def test_a_start_leaves_nothing_on_disk_that_is_not_committed() -> None:
+def test_start_must_load_all_uncommitted_entries() -> None:
     with pytest.raises(AssertionError, match="left on disk"):
         Lone(term=2, log=entries(2, 2, start=7), commit_index=5, older=OLDER)

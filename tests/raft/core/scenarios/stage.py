@@ -1,7 +1,7 @@
-"""A few cores on a stage, moved by the directives of a scenario text, a line of text for all that happens.
+"""Runs several Raft cores under the directives of a scenario text and reports each effect as a line of text.
 
-Nothing moves by itself: messages lie in their links until they are delivered, time stands still
-until it is told to pass. Disks write at once unless they are held.
+Nothing happens without a directive: messages stay queued until they are delivered, and time advances only on ``wait``.
+Disk writes complete immediately unless the disk is held.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ ROUNDS_MAX = 200
 
 
 class Actor:
-    """One core, and the disk that outlives it."""
+    """One Raft core and its disk, which survives crashes."""
 
     def __init__(self, name: str, configuration: Configuration) -> None:
         self.name = name
@@ -109,7 +109,7 @@ class Stage:
         self._rounds = 0
 
     def do(self, line: str) -> list[str]:
-        """Raises AssertionError on a broken invariant, ValueError for a directive that is none."""
+        """Raises AssertionError for a broken invariant and ValueError for an unknown directive."""
         words = line.split()
         act: Callable[[list[str]], None] | None = getattr(self, "do_" + words[0].replace("-", "_"), None)
         if act is None:
@@ -118,10 +118,10 @@ class Stage:
         act(words[1:])
         return self.happened or ["ok"]
 
-    # -- who is there -----------------------------------------------------------------------------
+    # -- starting and stopping nodes ---------------------------------------------------------------
 
     def do_options(self, words: list[str]) -> None:
-        """options NAME=VALUE...: before anybody starts; times in milliseconds."""
+        """options NAME=VALUE...: set options before any node starts. Times are in milliseconds."""
         values: dict[str, object] = {}
         for word in words:
             name, value = word.split("=")
@@ -143,7 +143,7 @@ class Stage:
             self._start(Actor(name, Configuration(())))
 
     def do_disk(self, words: list[str]) -> None:
-        """disk NAME TERM VOTE INDEX:TERM...: what a node finds when it starts (- for no vote)."""
+        """disk NAME TERM VOTE INDEX:TERM...: restart a node with this disk content (- for no vote)."""
         name, term, vote, *places = words
         actor = self.actors[name]
         actor.raft = None
@@ -188,7 +188,7 @@ class Stage:
             return self._rounds
         return low
 
-    # -- what happens to them ---------------------------------------------------------------------
+    # -- requests to a node ------------------------------------------------------------------------
 
     def do_campaign(self, words: list[str]) -> None:
         self._step(words[0], Campaign(self.now))
@@ -202,7 +202,7 @@ class Stage:
         self._answered(name, self._step(name, Propose(self.now, 0, proposals)))
 
     def do_change(self, words: list[str]) -> None:
-        """change LEADER [unchecked] [explicit] voter|learner|remove NAME...; without a name: leave a joint one."""
+        """change LEADER [unchecked] [explicit] voter|learner|remove NAME...: with no name, leave the joint state."""
         name, *rest = words
         unchecked = "unchecked" in rest
         transition = Transition.EXPLICIT if "explicit" in rest else Transition.AUTO
@@ -221,18 +221,18 @@ class Stage:
         self._step(words[0], Read(self.now, [self._reads], "lease" in words))
 
     def do_snapshot(self, words: list[str]) -> None:
-        """snapshot NAME: of everything that it has applied; the log in front of it goes."""
+        """snapshot NAME: snapshot the applied state and compact the log."""
         raft = self._raft(words[0])
         label = label_at(raft, raft.apply_reported)._replace(size_bytes=1)
         self.actors[words[0]].snapshot = label
         self._step(words[0], SnapshotTaken(self.now, label))
 
     def do_hold(self, words: list[str]) -> None:
-        """hold NAME: from now on its writes wait."""
+        """hold NAME: keep the node's disk writes pending from now on."""
         self.actors[words[0]].disk_held = True
 
     def do_write(self, words: list[str]) -> None:
-        """write NAME: its writes are done, and wait no more."""
+        """write NAME: complete the node's pending writes and stop holding new ones."""
         actor = self.actors[words[0]]
         actor.disk_held = False
         self._write(actor)
@@ -240,7 +240,7 @@ class Stage:
     # -- network and clock ------------------------------------------------------------------------
 
     def do_cut(self, words: list[str]) -> None:
-        """cut FROM TO: what is on the way is lost, too."""
+        """cut FROM TO: cut the link in one direction and drop its queued messages."""
         self.cuts.add((words[0], words[1]))
         self.links = [link for link in self.links if (link[0], link[1]) not in self.cuts]
 
@@ -254,11 +254,11 @@ class Stage:
         self.cuts.clear()
 
     def do_lose(self, words: list[str]) -> None:
-        """lose FROM TO: what is on the way between them."""
+        """lose FROM TO: drop the messages queued on this link."""
         self.links = [link for link in self.links if (link[0], link[1]) != (words[0], words[1])]
 
     def do_deliver(self, words: list[str]) -> None:
-        """deliver [FROM] TO: what lies there now."""
+        """deliver [FROM] TO: deliver the messages that are queued now."""
         to, source = words[-1], words[0] if len(words) > 1 else ""
         arriving = [link for link in self.links if link[1] == to and source in ("", link[0])]
         self.links = [link for link in self.links if link not in arriving]
@@ -266,7 +266,7 @@ class Stage:
             self._receive(sender, to, message)
 
     def do_settle(self, words: list[str]) -> None:
-        """settle [NAME...]: deliver among these, or everywhere, until nothing is on its way."""
+        """settle [NAME...]: deliver messages among these nodes (default: all) until none is queued."""
         among = words or list(self.actors)
         for _ in range(ROUNDS_MAX):
             arriving = [link for link in self.links if link[0] in among and link[1] in among]
@@ -278,7 +278,7 @@ class Stage:
         raise AssertionError("messages without end")
 
     def do_wait(self, words: list[str]) -> None:
-        """wait MILLISECONDS [NAME...]: time passes, and the timers of these, or of all, run out."""
+        """wait MILLISECONDS [NAME...]: advance time and fire the timers of these nodes (default: all)."""
         end = self.now + int(words[0]) * MILLISECOND
         among = words[1:] or [name for name, actor in self.actors.items() if actor.raft is not None]
         while True:
@@ -290,7 +290,7 @@ class Stage:
         self.now = end
 
     def do_messages(self, words: list[str]) -> None:
-        """What is on its way."""
+        """messages: list the queued messages."""
         self.happened += [f"{source} > {to} {_said(message)}" for source, to, message in self.links]
 
     def do_state(self, words: list[str]) -> None:
@@ -308,10 +308,10 @@ class Stage:
             )
 
     def do_members(self, words: list[str]) -> None:
-        """members NAME: the configuration in force there."""
+        """members NAME: show the node's current configuration."""
         self.happened.append(_members(self._raft(words[0]).configuration))
 
-    # -- the machinery ----------------------------------------------------------------------------
+    # -- internals ---------------------------------------------------------------------------------
 
     def _raft(self, name: str) -> Raft:
         raft = self.actors[name].raft

@@ -1,4 +1,4 @@
-"""Every scenario text happens as it is written."""
+"""Runs every scenario text and compares the output with the expectations in it."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ TEXTS = sorted(FOLDER.glob("*.txt"))
 
 @pytest.mark.scenario("S08", "S15", "S16", "S23", "S24", "S25", "S26", "S27", "S28", "S29", "S30")
 @pytest.mark.parametrize("path", TEXTS, ids=[path.stem for path in TEXTS])
-def test_text(path: Path) -> None:
+def test_scenario_output_matches_its_text(path: Path) -> None:
     found = differences(path.read_text())
     assert not found, f"{path.name}, {found[0]}"
 
 
-def test_there_are_texts_and_each_says_something() -> None:
+def test_scenario_texts_are_not_trivial() -> None:
     assert len(TEXTS) >= 10
     for path in TEXTS:
         parts = parse(path.read_text())
@@ -29,13 +29,13 @@ def test_there_are_texts_and_each_says_something() -> None:
         assert any(part.expected != ["ok"] for part in parts), path.name
 
 
-def test_a_text_sees_a_planted_fault() -> None:
+def test_scenario_detects_a_planted_fault() -> None:
     text = (FOLDER / "s23_two_changes_from_one_base.txt").read_text()
     assert not differences(text)
     with planted(membership._why_not_now, "state.commit_index < state.term_start_index", "False"):
         assert differences(text)
 
 
-def test_a_directive_without_its_line_is_refused() -> None:
+def test_directive_without_separator_is_refused() -> None:
     with pytest.raises(ValueError, match="line 2"):
         parse("\ncluster n1\n")

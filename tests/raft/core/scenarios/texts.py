@@ -1,14 +1,10 @@
-"""Scenario texts: directives, and below each the whole of what has to happen.
+"""Parses and runs scenario texts.
 
-    directive
-    ----
-    what happens, a line each
+A text is a list of directives that run in order on one :class:`Stage`. Each directive is followed by a line ``----``,
+its complete expected output, and an empty line.
 
-    the next directive
-
-A text is read from top to bottom on one stage. To write a text, put the directives down with a
-``----`` below each, run ``python -m tests.raft.core.scenarios.texts FILE...``, and read what it made of them: an
-expectation is kept only when it is understood.
+To write a text, list the directives with ``----`` below each and run ``python -m tests.raft.core.scenarios.texts
+FILE...`` to fill in the output. Check that the output is correct before you commit it.
 """
 
 from __future__ import annotations
@@ -24,9 +20,9 @@ FOLDER = Path(__file__).resolve().parent
 
 class Part(NamedTuple):
     line: int
-    """Of the directive, from 1."""
+    """The directive's line number, counted from 1."""
     before: list[str]
-    """Comments and empty lines above it."""
+    """The comments and empty lines above the directive."""
     directive: str
     expected: list[str]
 
@@ -54,7 +50,7 @@ def parse(text: str) -> list[Part]:
 
 
 def differences(text: str) -> list[str]:
-    """Where what happens is not what is written; empty where everything agrees."""
+    """Describe the first directive whose output differs from the text. Returns an empty list if all match."""
     stage = Stage()
     for part in parse(text):
         happened = stage.do(part.directive)
