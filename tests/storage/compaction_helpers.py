@@ -1,4 +1,4 @@
-"""Helpers that test_compaction.py shares with other tests."""
+"""Simulated disks for compaction tests: one in storage format 1, and one that changes while it is read."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from .world import ROOT
 LOG = ROOT / "log"
 
 FORMAT_1 = Path(__file__).parent / "format_1"
-"""A data directory as version 1 of segments and manifest wrote it: three segments, 9 entries."""
+"""A data directory written in format 1, with three segments and 9 entries."""
 
 
 class TrimmedMeanwhile(SimDisk):
-    """A disk on which another process goes on, once, between looking for a file and reading it."""
+    """A disk that switches from ``before`` to ``after`` when file ``at`` is read, as if a writer had run meanwhile."""
 
     def __init__(self, before: SimDisk, after: SimDisk, at: str) -> None:
         super().__init__()

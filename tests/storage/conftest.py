@@ -1,4 +1,4 @@
-"""What all tests of storage share."""
+"""Fixtures for all storage tests."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from fencepost.storage.log import segments
 
 
 @pytest.fixture(autouse=True)
-def little_space_in_advance(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A few sectors and not a mebibyte: every image of a simulated disk is a copy of it."""
+def small_preallocation_step(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Preallocate a few sectors instead of a mebibyte, because every image of a simulated disk copies them."""
     monkeypatch.setattr(segments, "AHEAD_BYTES", 4096)
     monkeypatch.setattr(segments, "_ZEROS", bytes(4096))

@@ -1,7 +1,7 @@
-"""What every ``LogStore`` on files promises, as checks that run in any world.
+"""The contract of a file-backed ``LogStore``, written as checks that run in any :class:`World`.
 
-They are run on a real folder and on the faulty disk, with the store's thread and without it, and on
-disks and stores with a planted fault, each of which at least one check has to catch.
+The checks run on a real folder and on the simulated disk, with and without the writer thread. They also run against
+planted faults, each of which at least one check must catch.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def an_empty_directory_starts_empty(world: World) -> None:
         assert log.directory.boot == 1
 
 
-def what_was_closed_is_recovered(world: World) -> None:
+def closed_log_is_recovered(world: World) -> None:
     with opened(world) as log:
         log.write(entries(1, 3), hard_state=HardState(1, "n2"))
         log.write(entries(4, 4), commit_index=3)
@@ -55,8 +55,8 @@ def completions_come_in_order_and_each_write_is_covered(world: World) -> None:
         assert log.acknowledged[-1] == 100
 
 
-def what_was_acknowledged_survives_a_crash(world: World) -> None:
-    """S13, and S04 at the level of one acknowledged pair."""
+def acknowledged_writes_survive_a_crash(world: World) -> None:
+    """Both the entries and the term and vote must survive."""
     with opened(world) as log:
         for index in range(1, 6):
             log.wait(log.write(entries(index, index), hard_state=HardState(index, f"n{index}")))
@@ -66,8 +66,8 @@ def what_was_acknowledged_survives_a_crash(world: World) -> None:
             assert recovered.hard_state == HardState(index, f"n{index}")
 
 
-def what_is_acknowledged_is_on_the_disk_at_that_moment(world: World) -> None:
-    """S13: not a moment later."""
+def write_is_durable_when_acknowledged(world: World) -> None:
+    """The crash happens inside the acknowledgement callback."""
     found: list[tuple[int, World]] = []
     with opened(world) as log:
         log.at_durable = lambda sequence: found.append((sequence, world.crash()))
@@ -97,7 +97,7 @@ def writing_goes_on_after_a_crash(world: World) -> None:
 
 
 def a_truncation_and_its_replacement_survive_a_crash(world: World) -> None:
-    """S17: the whole tail goes, from the conflict on."""
+    """The truncation removes everything from the conflicting index on."""
     with opened(world) as log:
         log.write(entries(1, 5, term=1), commit_index=1)
         log.wait(log.write(entries(3, 3, term=2), truncate_from=3, hard_state=HardState(2, "")))
@@ -114,7 +114,7 @@ def a_bare_truncation_survives_a_crash(world: World) -> None:
 
 
 def segments_roll_and_all_of_them_survive_a_crash(world: World) -> None:
-    """S14: a new segment's name is durable before it is used."""
+    """A new segment's directory entry must be durable before the segment is used."""
     with opened(world, segment_bytes=1000) as log:
         for index in range(1, 21):
             log.wait(log.write(entries(index, index, size=300)))
@@ -124,8 +124,8 @@ def segments_roll_and_all_of_them_survive_a_crash(world: World) -> None:
     assert recover(world).entries == entries(1, 20, size=300)
 
 
-def a_reset_deletes_every_entry_and_the_log_goes_on_behind_it(world: World) -> None:
-    """S15: also where the log reaches further, with other entries."""
+def reset_deletes_all_entries_and_the_log_continues(world: World) -> None:
+    """This includes entries beyond the snapshot's index."""
     with opened(world) as log:
         log.write(entries(1, 12, term=1), hard_state=HardState(1, "n2"), commit_index=3)
         log.wait(log.write(reset=label(10, 3), hard_state=HardState(3, "")))
@@ -137,7 +137,7 @@ def a_reset_deletes_every_entry_and_the_log_goes_on_behind_it(world: World) -> N
 
 
 def a_reset_may_come_with_a_truncation_and_entries(world: World) -> None:
-    """In the order: truncation, reset, hard state, entries."""
+    """One write applies them in this order: truncation, reset, hard state, entries."""
     with opened(world) as log:
         log.write(entries(1, 12), commit_index=3)
         log.wait(
@@ -162,7 +162,7 @@ def a_log_may_begin_with_a_reset(world: World) -> None:
 
 
 def compaction_deletes_what_is_not_needed_and_nothing_else(world: World) -> None:
-    """S14: vote and term were written once, in the first segment, which goes."""
+    """The term and vote were written only in the first segment, and must survive its deletion."""
     with opened(world, segment_bytes=1100) as log:
         log.wait(log.write(hard_state=HardState(2, "n3")))
         for index in range(1, 21):
@@ -178,7 +178,7 @@ def compaction_deletes_what_is_not_needed_and_nothing_else(world: World) -> None
     assert names == [f"{number:016d}.log" for number in range(after.first_segment, after.segment + 1)]
     for there, last in ((left, 20), (world.crash(), 21)):
         found = recover(there)
-        # What is acknowledged may still be on its way: the compacted entries are there or they are not.
+        # Segments are deleted after the acknowledgement, so compacted entries may still be present.
         assert found.previous_index <= 12
         assert found.previous_term == (2 if found.previous_index else 0)
         assert [entry.index for entry in found.entries] == list(range(found.previous_index + 1, last + 1))
@@ -188,7 +188,7 @@ def compaction_deletes_what_is_not_needed_and_nothing_else(world: World) -> None
 
 
 def a_compacted_log_goes_on_after_a_crash(world: World) -> None:
-    """Write, compact, crash, open, again and again: it neither grows nor loses its place."""
+    """Repeated rounds of writing, compacting and crashing lose no entries and leak no segments."""
     for begin in range(0, 60, 12):
         with opened(world, segment_bytes=1100) as log:
             assert log.recovered.previous_index + len(log.recovered.entries) == begin
@@ -196,14 +196,14 @@ def a_compacted_log_goes_on_after_a_crash(world: World) -> None:
             for index in range(begin + 1, begin + 13):
                 log.wait(log.write(entries(index, index, size=300), commit_index=index))
             log.wait(log.write(compact_to=begin + 10))
-            # Deleted is what was compacted behind its acknowledgement, and before the next write.
+            # Segments are deleted after the compaction is acknowledged and before the next write.
             log.wait(log.write(commit_index=begin + 12))
             world = world.crash()
     assert len(world.disk.list_directory(world.root / "log")) < 8
 
 
 def close_finishes_what_was_queued(world: World) -> None:
-    """S42: nobody waits for these writes, and they happen all the same."""
+    """Queued writes are completed even though no caller waits for them."""
     log = open_log(world.disk, world.root, stepped=world.stepped)
     for index in range(1, 201):
         log.write(entries(index, index))
@@ -214,7 +214,7 @@ def close_finishes_what_was_queued(world: World) -> None:
 
 
 def a_large_write_survives(world: World) -> None:
-    """S13: short writes are completed."""
+    """Short writes must be continued."""
     with opened(world) as log:
         log.wait(log.write(entries(1, 64, size=5000)))
         left = world.crash()
@@ -222,7 +222,7 @@ def a_large_write_survives(world: World) -> None:
 
 
 def damage_in_the_middle_is_refused(world: World) -> None:
-    """S10: one bit of a payload in the middle."""
+    """One bit of a payload is flipped in the middle of the log."""
     with opened(world) as log:
         for index in range(1, 21):
             log.wait(log.write(entries(index, index)))
@@ -261,7 +261,6 @@ def every_open_raises_the_boot_count(world: World) -> None:
 
 
 def a_peers_instance_is_remembered_after_a_crash(world: World) -> None:
-    """S21"""
     directory = open_directory(world.disk, world.root)
     directory.remember_instance("n2", "aa")
     left = world.crash()
@@ -292,16 +291,16 @@ def reading_changes_nothing_and_needs_no_lock(world: World) -> None:
 
 CHECKS: tuple[Check, ...] = (
     an_empty_directory_starts_empty,
-    what_was_closed_is_recovered,
+    closed_log_is_recovered,
     completions_come_in_order_and_each_write_is_covered,
-    what_was_acknowledged_survives_a_crash,
-    what_is_acknowledged_is_on_the_disk_at_that_moment,
+    acknowledged_writes_survive_a_crash,
+    write_is_durable_when_acknowledged,
     a_crash_before_the_first_write_is_an_empty_log,
     writing_goes_on_after_a_crash,
     a_truncation_and_its_replacement_survive_a_crash,
     a_bare_truncation_survives_a_crash,
     segments_roll_and_all_of_them_survive_a_crash,
-    a_reset_deletes_every_entry_and_the_log_goes_on_behind_it,
+    reset_deletes_all_entries_and_the_log_continues,
     a_reset_may_come_with_a_truncation_and_entries,
     a_log_may_begin_with_a_reset,
     compaction_deletes_what_is_not_needed_and_nothing_else,

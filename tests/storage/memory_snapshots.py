@@ -1,4 +1,4 @@
-"""``SnapshotStore`` in memory, for tests of what uses one. It passes the port's conformance suite."""
+"""An in-memory ``SnapshotStore`` for tests. It passes the checks of snapshot_contract.py."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ CHUNK_BYTES = 1 << 16
 
 
 class MemorySnapshotStore:
-    """Keeps the two newest. ``published`` is what a crash leaves: the contents by label."""
+    """Keeps the two newest snapshots. ``published`` maps their metadata to their contents, and survives a crash."""
 
     def __init__(self, published: Mapping[Snapshot, bytes] = MappingProxyType({})) -> None:
         self.published = dict(published)

@@ -1,4 +1,4 @@
-"""What every ``LogStore`` promises about reading entries back, as checks that run on any of them."""
+"""The contract for reading entries back from a ``LogStore``, written as checks that run on any implementation."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ EVERYTHING = 1 << 30
 
 
 class Subject(Protocol):
-    """A store with nothing in it. What ``write`` returns from is durable."""
+    """An initially empty store. ``write`` returns once the write is durable."""
 
     def write(
         self,
@@ -66,7 +66,7 @@ def what_replaced_an_entry_is_read_in_its_place(subject: Subject) -> None:
         assert subject.read(start, start, EVERYTHING) == held[start - 1 : start]
 
 
-def what_came_long_after_a_bare_truncation_is_read(subject: Subject) -> None:
+def entry_written_after_a_separate_truncation_is_read(subject: Subject) -> None:
     subject.write(entries(1, 5))
     subject.write([], truncate_from=3)
     subject.write([], commit_index=2)
@@ -74,7 +74,7 @@ def what_came_long_after_a_bare_truncation_is_read(subject: Subject) -> None:
     assert subject.read(2, 3, EVERYTHING) == [*entries(2, 2), *entries(3, 3, term=7)]
 
 
-def behind_a_reset_only_what_follows_it_is_read(subject: Subject) -> None:
+def only_entries_after_a_reset_are_read(subject: Subject) -> None:
     subject.write(entries(1, 50))
     subject.write(entries(21, 23, term=2), reset_to=20)
     assert subject.read(21, 23, EVERYTHING) == entries(21, 23, term=2)
@@ -82,7 +82,7 @@ def behind_a_reset_only_what_follows_it_is_read(subject: Subject) -> None:
         subject.read(20, 20, EVERYTHING)
 
 
-def what_is_compacted_is_not_found_or_is_what_it_was(subject: Subject) -> None:
+def compacted_entries_are_intact_or_not_found(subject: Subject) -> None:
     held = entries(1, 300, size=400)
     for first in range(0, 300, 10):
         subject.write(held[first : first + 10], commit_index=first)
@@ -98,8 +98,8 @@ def what_is_compacted_is_not_found_or_is_what_it_was(subject: Subject) -> None:
     assert subject.read(251, 301, EVERYTHING) == [*held[250:], *entries(301, 301)]
 
 
-def whatever_was_written_is_read(subject: Subject) -> None:
-    """Against a model: appends, truncations, resets, compactions and restarts by chance."""
+def random_writes_are_read_back(subject: Subject) -> None:
+    """Compares random appends, truncations, resets, compactions and restarts with a model."""
     random = Random(7)
     held: list[Entry] = []
     previous = committed = term = 0
@@ -138,8 +138,8 @@ CHECKS: tuple[Check, ...] = (
     every_range_is_read_as_it_was_written,
     no_more_is_read_than_was_asked_for_and_at_least_one_entry,
     what_replaced_an_entry_is_read_in_its_place,
-    what_came_long_after_a_bare_truncation_is_read,
-    behind_a_reset_only_what_follows_it_is_read,
-    what_is_compacted_is_not_found_or_is_what_it_was,
-    whatever_was_written_is_read,
+    entry_written_after_a_separate_truncation_is_read,
+    only_entries_after_a_reset_are_read,
+    compacted_entries_are_intact_or_not_found,
+    random_writes_are_read_back,
 )

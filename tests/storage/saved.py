@@ -1,4 +1,4 @@
-"""Saved snapshots under test: writing one to a disk, restoring it, and looking at what came out."""
+"""Helpers that write a backup to a simulated disk, restore it, and start from the result."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def save(disk: SimDisk, contents: bytes = CONTENTS, *, overwrite: bool = False, 
 
 
 def saved(contents: bytes = CONTENTS) -> SimDisk:
-    """A disk with a folder and a saved snapshot in it."""
+    """A disk that holds one backup, at ``FILE``."""
     disk = with_folder(SimDisk())
     save(disk, contents)
     return disk
@@ -65,7 +65,7 @@ def restore(disk: SimDisk, configuration: Configuration | None = None, node_id: 
 
 
 def start(disk: SimDisk) -> tuple[DataDirectory, Snapshot | None, Recovered]:
-    """What a node does with its disk at a start; everything but the directory's values is closed again."""
+    """Open the data directory as a starting node does, close it again, and return what was found."""
     directory = DataDirectory.open(
         ROOT,
         cluster_id="c1",

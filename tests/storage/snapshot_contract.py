@@ -1,4 +1,4 @@
-"""What every ``SnapshotStore`` promises, as checks that run on any of them."""
+"""The contract of ``SnapshotStore``, written as checks that run on any implementation."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from fencepost.raft.ports import SnapshotStore
 from .world import label, label_of
 
 MANY = Random(1).randbytes(3_500_000)
-"""Contents that no store reads in one piece."""
+"""Contents too large for any store to read in one chunk."""
 
 
 class SnapshotWorld(Protocol):
-    """Where a store lives, for the conformance suite."""
+    """A snapshot store that the checks can crash and damage."""
 
     store: SnapshotStore
 
     def crash(self) -> SnapshotWorld:
-        """What is left if everything stops now, opened again."""
+        """Simulate a crash and return the reopened store."""
 
     def damage(self, snapshot: Snapshot) -> None:
         """Flip one bit in the last byte of the contents of a snapshot."""
@@ -49,7 +49,7 @@ def drain(parts: Iterator[bytes], into: bytearray) -> None:
 
 
 def receive(world: SnapshotWorld, snapshot: Snapshot, data: bytes, length: int = 1000) -> None:
-    """Store all of the parts, in order."""
+    """Store all chunks in order."""
     stored = 0
     for part in cut(data, length):
         assert world.store.store_chunk(snapshot, stored, part) == stored + len(part)
@@ -74,7 +74,7 @@ def what_was_written_is_the_newest_and_survives_a_crash(world: SnapshotWorld) ->
 
 
 def a_label_comes_back_as_it_was_given(world: SnapshotWorld) -> None:
-    """S27: with every part of a configuration, however long."""
+    """This includes every field of a large joint configuration."""
     many = tuple(f"node-{number:04d}" for number in range(200))
     configuration = Configuration(
         many[:90], many[50:100], many[100:150], many[90:100], True, many[150:], (("node-0001", "[::1]:4000"),)
@@ -113,8 +113,8 @@ def a_part_ends_where_the_contents_end(world: SnapshotWorld) -> None:
     assert world.store.read(made, 3, 0) == b""
 
 
-def contents_that_cannot_be_drawn_leave_nothing(world: SnapshotWorld) -> None:
-    """Whoever makes them may raise anything, at any time."""
+def failing_content_source_leaves_nothing(world: SnapshotWorld) -> None:
+    """The iterator that supplies the contents may raise any exception at any time."""
     before = world.store.write(label(10), [b"before"])
 
     def broken() -> Iterator[bytes]:
@@ -141,7 +141,7 @@ def the_two_newest_are_kept(world: SnapshotWorld) -> None:
 
 
 def the_two_newest_can_be_read_until_a_newer_one_is_whole(world: SnapshotWorld) -> None:
-    """A leader goes on sending the one before the newest, and takes no third until the follower has it."""
+    """A leader may still be sending the second newest snapshot to a follower."""
     made = [world.store.write(label(index), [b"%d" % index]) for index in (10, 20)]
     seen: list[bytes] = []
 
@@ -159,8 +159,8 @@ def the_two_newest_can_be_read_until_a_newer_one_is_whole(world: SnapshotWorld) 
     assert contents(world, received) == b"fourth"
 
 
-def an_older_one_that_comes_later_is_not_the_newest(world: SnapshotWorld) -> None:
-    """One is received while another is being written."""
+def older_snapshot_written_later_is_not_the_newest(world: SnapshotWorld) -> None:
+    """This happens if a snapshot is received while a local one is being written."""
     newer = label_of(b"newer", 50, 2)
     receive(world, newer, b"newer")
     assert world.store.finish(newer)
@@ -171,7 +171,7 @@ def an_older_one_that_comes_later_is_not_the_newest(world: SnapshotWorld) -> Non
         assert contents(there, newer) == b"newer"
 
 
-def one_of_the_same_index_takes_the_place_of_the_other(world: SnapshotWorld) -> None:
+def snapshot_replaces_one_of_the_same_index(world: SnapshotWorld) -> None:
     first = world.store.write(label(10), [b"first"])
     second = world.store.write(label(10), [b"second"])
     assert world.store.newest() == second
@@ -180,7 +180,7 @@ def one_of_the_same_index_takes_the_place_of_the_other(world: SnapshotWorld) -> 
         world.store.read(first, 0, 1)
 
 
-def what_is_received_is_there_once_it_is_finished(world: SnapshotWorld) -> None:
+def received_snapshot_is_visible_once_finished(world: SnapshotWorld) -> None:
     data = MANY[:50_001]
     snapshot = label_of(data, 30, 4)
     receive(world, snapshot, data)
@@ -193,8 +193,8 @@ def what_is_received_is_there_once_it_is_finished(world: SnapshotWorld) -> None:
     assert not world.store.finish(snapshot)
 
 
-def a_part_in_the_wrong_place_changes_nothing(world: SnapshotWorld) -> None:
-    """Late, early and twice: the answer says where to go on."""
+def chunk_at_the_wrong_offset_is_ignored(world: SnapshotWorld) -> None:
+    """For a late, early or duplicate chunk, the store returns the offset that it expects."""
     snapshot = label_of(b"0123456789", 30)
     assert world.store.store_chunk(snapshot, 4, b"4567") == 0
     assert world.store.store_chunk(snapshot, 0, b"0123") == 4
@@ -207,8 +207,8 @@ def a_part_in_the_wrong_place_changes_nothing(world: SnapshotWorld) -> None:
     assert contents(world, snapshot) == b"0123456789"
 
 
-def the_first_part_begins_anew(world: SnapshotWorld) -> None:
-    """Of the same snapshot or of another."""
+def first_chunk_restarts_the_transfer(world: SnapshotWorld) -> None:
+    """This holds for the same snapshot and for a different one."""
     snapshot, other = label_of(b"0123456789", 30), label_of(b"abcdef", 40)
     world.store.store_chunk(snapshot, 0, b"01234")
     assert world.store.store_chunk(snapshot, 0, b"0") == 1
@@ -222,7 +222,7 @@ def the_first_part_begins_anew(world: SnapshotWorld) -> None:
     assert contents(world, other) == b"abcdef"
 
 
-def what_is_damaged_on_its_way_is_not_kept(world: SnapshotWorld) -> None:
+def snapshot_damaged_in_transit_is_discarded(world: SnapshotWorld) -> None:
     before = world.store.write(label(10), [b"before"])
     snapshot = label_of(b"0123456789", 30)
     for damaged in (b"0123456788", b"012345678", b""):
@@ -244,11 +244,11 @@ def more_than_was_announced_is_not_stored(world: SnapshotWorld) -> None:
     assert world.store.finish(snapshot)
 
 
-def nothing_under_way_cannot_be_finished(world: SnapshotWorld) -> None:
+def finish_without_a_transfer_fails(world: SnapshotWorld) -> None:
     assert not world.store.finish(label_of(b"", 30))
 
 
-def what_is_under_way_ends_with_the_process(world: SnapshotWorld) -> None:
+def crash_discards_a_partial_transfer(world: SnapshotWorld) -> None:
     snapshot = label_of(b"0123456789", 30)
     world.store.store_chunk(snapshot, 0, b"01234")
     left = world.crash()
@@ -257,7 +257,7 @@ def what_is_under_way_ends_with_the_process(world: SnapshotWorld) -> None:
     assert left.store.newest() is None
 
 
-def writing_and_receiving_do_not_meet(world: SnapshotWorld) -> None:
+def writing_and_receiving_are_independent(world: SnapshotWorld) -> None:
     received = label_of(b"0123456789", 30)
     world.store.store_chunk(received, 0, b"01234")
     made = world.store.write(label(20), [b"made"])
@@ -267,7 +267,7 @@ def writing_and_receiving_do_not_meet(world: SnapshotWorld) -> None:
 
 
 def damage_is_found_before_the_last_part(world: SnapshotWorld) -> None:
-    """S10: also by whoever would send it to another."""
+    """Reading the first chunk for a transfer must detect the damage too."""
     for data in (b"small", MANY):
         made = world.store.write(label(len(data)), cut(data, 1 << 20))
         world.damage(made)
@@ -286,18 +286,18 @@ CHECKS: tuple[Check, ...] = (
     a_snapshot_may_be_empty,
     a_large_snapshot_comes_back_in_parts,
     a_part_ends_where_the_contents_end,
-    contents_that_cannot_be_drawn_leave_nothing,
+    failing_content_source_leaves_nothing,
     the_two_newest_are_kept,
     the_two_newest_can_be_read_until_a_newer_one_is_whole,
-    an_older_one_that_comes_later_is_not_the_newest,
-    one_of_the_same_index_takes_the_place_of_the_other,
-    what_is_received_is_there_once_it_is_finished,
-    a_part_in_the_wrong_place_changes_nothing,
-    the_first_part_begins_anew,
-    what_is_damaged_on_its_way_is_not_kept,
+    older_snapshot_written_later_is_not_the_newest,
+    snapshot_replaces_one_of_the_same_index,
+    received_snapshot_is_visible_once_finished,
+    chunk_at_the_wrong_offset_is_ignored,
+    first_chunk_restarts_the_transfer,
+    snapshot_damaged_in_transit_is_discarded,
     more_than_was_announced_is_not_stored,
-    nothing_under_way_cannot_be_finished,
-    what_is_under_way_ends_with_the_process,
-    writing_and_receiving_do_not_meet,
+    finish_without_a_transfer_fails,
+    crash_discards_a_partial_transfer,
+    writing_and_receiving_are_independent,
     damage_is_found_before_the_last_part,
 )

@@ -1,4 +1,4 @@
-"""Helpers that test_snapshots.py shares with other tests."""
+"""Opens the snapshot store of a simulated disk."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The first failed write or sync is final, and a full disk leaves nothing half-written (S11, S12, S18, S42)."""
+"""The first failed write or sync is final, and a full disk leaves no partial record."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ from .world import FIRST, ROOT, Log, entries, open_directory, open_log, opened, 
 
 
 @pytest.fixture
-def nothing_ahead(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No space written in advance: it would let a record fit where a test wants the disk full."""
+def no_preallocation(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Disable preallocation, which would let a record fit although the test has filled the disk."""
     monkeypatch.setattr(segments.ActiveSegment, "write_ahead", lambda self, limit: None)
 
 
@@ -33,9 +33,9 @@ def write_three(log: Log) -> None:
 @pytest.mark.scenario("S12")
 @pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC])
 @pytest.mark.parametrize("operation", ["write", "sync_data"])
-@pytest.mark.usefixtures("nothing_ahead")
+@pytest.mark.usefixtures("no_preallocation")
 def test_the_first_failure_is_final(operation: str, code: int) -> None:
-    """The third sync fails and the fourth would succeed: nothing from there on is acknowledged, ever."""
+    """One call fails and the next would succeed, but no later write is ever acknowledged."""
     disk = SimDisk()
     log = open_log(disk)
     write_three(log)
@@ -61,8 +61,8 @@ def test_the_first_failure_is_final(operation: str, code: int) -> None:
 
 
 @pytest.mark.scenario("S12")
-def test_after_a_failed_sync_the_disk_says_what_exists_and_not_the_cache() -> None:
-    """The process restarts on the same running system, whose cache calls the lost pages clean."""
+def test_recovery_after_a_failed_sync_bypasses_the_page_cache() -> None:
+    """The process restarts without a reboot, so the page cache still holds the lost pages and marks them clean."""
     disk = SimDisk()
     log = open_log(disk)
     write_three(log)
@@ -79,21 +79,21 @@ def test_after_a_failed_sync_the_disk_says_what_exists_and_not_the_cache() -> No
 
 
 @pytest.mark.scenario("S12")
-def test_that_test_catches_a_store_that_trusts_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_store_that_trusts_the_page_cache_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(SimFile, "drop_cache", lambda self: None)
     with pytest.raises((AssertionError, StorageError)):
-        test_after_a_failed_sync_the_disk_says_what_exists_and_not_the_cache()
+        test_recovery_after_a_failed_sync_bypasses_the_page_cache()
 
 
 @pytest.mark.scenario("S12")
 @pytest.mark.parametrize("operation", ["sync", "create", "rename", "sync_directory", "truncate", "write"])
-@pytest.mark.usefixtures("nothing_ahead")
+@pytest.mark.usefixtures("no_preallocation")
 def test_a_failure_at_any_step_of_a_roll_is_final(operation: str) -> None:
     disk = SimDisk()
     log = open_log(disk, segment_bytes=1100)
     log.wait(log.write(entries(1, 1, size=100)))
     with disk.mutex:
-        # The next of its kind after the record itself, which is a write and a sync of data.
+        # Skip the write of the record itself.
         disk.fail(operation, 2 if operation == "write" else 1)
         log.write(entries(2, 2, size=600))
     log.wait_failed()
@@ -108,8 +108,8 @@ def test_a_failure_at_any_step_of_a_roll_is_final(operation: str) -> None:
 
 @pytest.mark.scenario("S12")
 @pytest.mark.parametrize("operation", ["write", "sync_data"])
-def test_a_failure_while_writing_zeros_ahead_is_final_too(operation: str) -> None:
-    """A sync that failed may have lost anything in the file, whoever asked for it."""
+def test_failure_while_preallocating_is_final(operation: str) -> None:
+    """A failed sync may have lost any unsynced data in the file."""
     disk = SimDisk()
     log = open_log(disk)
     disk.fail(operation, 2)
@@ -122,8 +122,8 @@ def test_a_failure_while_writing_zeros_ahead_is_final_too(operation: str) -> Non
 
 
 @pytest.mark.scenario("S12")
-def test_no_room_at_a_sync_of_zeros_ahead_is_final_as_well() -> None:
-    """Where blocks are given out late, a sync is what finds the disk full; and what it lost is not known."""
+def test_full_disk_at_a_preallocation_sync_is_final() -> None:
+    """With delayed allocation, a full disk is reported by the sync, and what it lost is unknown."""
     disk = SimDisk()
     log = open_log(disk)
     disk.fail("sync_data", 2, errno.ENOSPC)
@@ -136,8 +136,8 @@ def test_no_room_at_a_sync_of_zeros_ahead_is_final_as_well() -> None:
 
 
 @pytest.mark.scenario("S11")
-@pytest.mark.usefixtures("nothing_ahead")
-def test_a_full_disk_leaves_no_half_record_and_space_alone_mends_it() -> None:
+@pytest.mark.usefixtures("no_preallocation")
+def test_full_disk_leaves_no_partial_record_and_recovers_once_space_is_freed() -> None:
     disk = SimDisk()
     log = open_log(disk)
     for index in range(1, 12):
@@ -163,8 +163,8 @@ def test_a_full_disk_leaves_no_half_record_and_space_alone_mends_it() -> None:
 
 
 @pytest.mark.scenario("S11")
-def test_the_half_record_would_be_cut_at_the_next_open_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    """If even the cut fails, recovery makes it."""
+def test_partial_record_is_truncated_at_the_next_open(monkeypatch: pytest.MonkeyPatch) -> None:
+    """If truncating the partial record fails too, recovery does it."""
     disk = SimDisk()
     monkeypatch.setattr(segments.ActiveSegment, "write_ahead", lambda self, limit: None)
     log = open_log(disk)
@@ -183,7 +183,7 @@ def test_the_half_record_would_be_cut_at_the_next_open_too(monkeypatch: pytest.M
 
 
 @pytest.mark.scenario("S11")
-def test_no_space_for_space_in_advance_is_no_failure() -> None:
+def test_full_disk_during_preallocation_is_tolerated() -> None:
     disk = SimDisk()
     log = open_log(disk)
     disk.capacity_bytes = disk.used_bytes + 8000
@@ -195,7 +195,7 @@ def test_no_space_for_space_in_advance_is_no_failure() -> None:
 
 
 @pytest.mark.scenario("S11")
-def test_a_start_without_a_free_byte_says_so() -> None:
+def test_start_on_a_full_disk_reports_it() -> None:
     disk = SimDisk()
     with opened(disk) as log:
         write_three(log)
@@ -209,7 +209,7 @@ def test_a_start_without_a_free_byte_says_so() -> None:
 
 
 @pytest.mark.scenario("S11")
-def test_close_on_a_full_disk_is_no_failure() -> None:
+def test_close_on_a_full_disk_succeeds() -> None:
     """Everything acknowledged is durable; only the seal is missing."""
     disk = SimDisk()
     log = open_log(disk)
@@ -222,7 +222,7 @@ def test_close_on_a_full_disk_is_no_failure() -> None:
 
 @pytest.mark.scenario("S18")
 def test_a_completion_says_nothing_about_a_later_write() -> None:
-    """1..3 of term 1 and their replacement are two writes; each is covered by its own sync only."""
+    """Entries 1..3 and their replacement are separate writes, and each is durable only after its own sync."""
     disk = SimDisk()
     held: list[tuple[int, list[int]]] = []
     log = open_log(disk)
@@ -240,7 +240,7 @@ def test_a_completion_says_nothing_about_a_later_write() -> None:
     )
     log.write(entries(1, 3, term=1))
     assert at_sync.wait(60)
-    # The old write is on its way to the disk; what replaces it is queued behind it.
+    # The first write is in progress, and its replacement is queued after it.
     log.write(entries(1, 3, term=2), truncate_from=1, hard_state=HardState(2, ""))
     go_on.set()
     log.wait(2)
@@ -250,7 +250,7 @@ def test_a_completion_says_nothing_about_a_later_write() -> None:
 
 @pytest.mark.scenario("S42")
 def test_writes_happen_though_nobody_waits_for_them() -> None:
-    """What the caller stops waiting for is written all the same, in order, and close waits for it."""
+    """Queued writes complete in order even if no caller waits, and ``close`` waits for them."""
     disk = SimDisk()
     log = open_log(disk)
     stuck = threading.Event()
@@ -301,7 +301,7 @@ def test_queued_writes_share_one_sync() -> None:
 
 
 @pytest.mark.scenario("S41")
-def test_a_listener_that_raises_ends_the_store_loudly() -> None:
+def test_listener_exception_fails_the_threaded_store() -> None:
     disk = SimDisk()
     directory = open_directory(disk)
     store, _ = FileLogStore.open(directory)
@@ -318,7 +318,7 @@ def test_a_listener_that_raises_ends_the_store_loudly() -> None:
 
 
 @pytest.mark.scenario("S41")
-def test_close_survives_a_listener_of_failures_that_raises() -> None:
+def test_close_survives_a_failure_listener_that_raises() -> None:
     disk = SimDisk()
     directory = open_directory(disk)
     store, _ = FileLogStore.open(directory)
@@ -346,7 +346,7 @@ def test_a_store_that_was_never_started_writes_at_close() -> None:
 
 @pytest.mark.scenario("S17")
 def test_writes_that_do_not_fit_the_log_are_refused_at_once() -> None:
-    """Bugs of the caller, stopped before they reach the disk."""
+    """These are bugs in the caller, and must be stopped before they reach the disk."""
     disk = SimDisk()
     log = open_log(disk)
     log.wait(log.write(entries(1, 5, term=2), hard_state=HardState(2, "n1"), commit_index=3))
@@ -378,7 +378,7 @@ def test_writes_that_do_not_fit_the_log_are_refused_at_once() -> None:
 
 @pytest.mark.scenario("S43")
 @pytest.mark.requirement(91)
-def test_the_writer_is_a_thread_of_its_own_and_ends_with_close(tmp_path: Path) -> None:
+def test_writer_thread_ends_with_close(tmp_path: Path) -> None:
     before = set(threading.enumerate())
     log = open_log(RealDisk(), tmp_path / "n1")
     (writer,) = set(threading.enumerate()) - before

@@ -28,11 +28,11 @@ FIRST = "log/0000000000000001.log"
 FIRST_TIME_NS = 1_700_000_000_000_000_000
 NEVER_S = 3600.0
 PATIENCE_S = 60.0
-"""A bound on waiting for another thread; reaching it is a failure, never a result."""
+"""The timeout for waiting on another thread. Reaching it fails the test."""
 
 
 def entries(first: int, last: int, term: int = 1, size: int = 20) -> list[Entry]:
-    """Entries ``first..last``; the data tells index and term, so that a replaced one is seen."""
+    """Entries ``first..last``. Each payload contains its index and term, so a replaced entry is recognizable."""
     return [
         Entry(
             index,
@@ -49,12 +49,12 @@ VOTERS = Configuration(("n1", "n2", "n3"))
 
 
 def label(last_index: int, last_term: int = 1, configuration: Configuration = VOTERS) -> Snapshot:
-    """A snapshot's label without size and checksum."""
+    """Snapshot metadata without size and checksum."""
     return Snapshot(last_index, last_term, FIRST_TIME_NS + last_index, configuration, 0)
 
 
 def label_of(contents: bytes, last_index: int, last_term: int = 1) -> Snapshot:
-    """The label of a snapshot with these contents."""
+    """The metadata of a snapshot with these contents."""
     return label(last_index, last_term)._replace(size_bytes=len(contents), checksum=google_crc32c.value(contents))
 
 
@@ -80,7 +80,7 @@ def open_directory(
 
 @dataclass
 class Log:
-    """An open store that remembers what it was told and what it answered."""
+    """An open log store, with a record of its acknowledgements and failures."""
 
     directory: DataDirectory
     store: FileLogStore
@@ -92,7 +92,7 @@ class Log:
     at_durable: Callable[[int], None] = lambda sequence: None
     """Called at the moment of an acknowledgement, on the store's thread."""
     stepped: bool = False
-    """The store has no thread: it is driven where something is waited for."""
+    """If true, the store has no thread, and the ``wait`` methods drive it."""
 
     def write(
         self,
@@ -104,7 +104,7 @@ class Log:
         reset: Snapshot | None = None,
         compact_to: int = 0,
     ) -> int:
-        """Append without waiting; the write's sequence number."""
+        """Append without waiting, and return the write's sequence number."""
         self.sequence += 1
         self.store.append(
             Persist(self.sequence, hard_state, truncate_from, list(entries), commit_index, reset, compact_to)
@@ -112,7 +112,7 @@ class Log:
         return self.sequence
 
     def wait(self, sequence: int) -> None:
-        """Until this write is acknowledged."""
+        """Wait until write ``sequence`` is acknowledged."""
         self._until(lambda: self.acknowledged[-1:] >= [sequence] or bool(self.failures))
         assert self.acknowledged[-1:] >= [sequence], self.failures
 
@@ -174,28 +174,28 @@ def opened(disk: Disk, root: Path = ROOT, *, segment_bytes: int = 1 << 20, stepp
 
 
 def recover(disk: Disk, root: Path = ROOT, *, stepped: bool = False) -> Recovered:
-    """What an open finds; everything closed again."""
+    """Open and close the log, and return what was recovered."""
     with opened(disk, root, stepped=stepped) as log:
         return log.recovered
 
 
 class World(Protocol):
-    """Where a data directory lives, for the conformance suite."""
+    """A data directory that the contract checks can crash and damage."""
 
     disk: Disk
     root: Path
     stepped: bool
-    """Its stores are driven without a thread."""
+    """Whether stores run without a thread."""
 
     def crash(self) -> World:
-        """What is left if everything stops now, as hard as this world can make it."""
+        """Return what would be left after the worst crash that this world can simulate."""
 
     def damage(self, name: str, change: Callable[[bytes], bytes]) -> None:
         """Change the bytes of a file in the data directory."""
 
 
 class Guarded:
-    """A disk or file whose operations each hold a mutex, so that a copy can be made between two of them."""
+    """Wraps a disk or file so that each operation holds a mutex, which allows a consistent copy between operations."""
 
     def __init__(self, target: object, mutex: RLock) -> None:
         self._target = target
@@ -213,7 +213,7 @@ class Guarded:
 
 
 class RealWorld:
-    """A folder. A crash is a copy of it: what a kill leaves (the cache outlives the process)."""
+    """A real folder. A crash copies it, which matches a killed process because the page cache survives."""
 
     def __init__(self, folder: Path, *, stepped: bool = False) -> None:
         self.stepped = stepped
@@ -235,7 +235,7 @@ class RealWorld:
 
 
 class FakeWorld:
-    """A faulty disk. A crash is a power loss."""
+    """A simulated disk. A crash is a power loss."""
 
     def __init__(self, disk: SimDisk | None = None, *, stepped: bool = False) -> None:
         self.stepped = stepped

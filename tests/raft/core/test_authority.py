@@ -39,32 +39,32 @@ from fencepost.raft.core.messages import (
 from fencepost.raft.core.options import MILLISECOND, SECOND, Options
 from fencepost.raft.core.progress import ProgressState
 
-from .lone import FIVE, THREE, Lone, entries, label
+from .single_node import FIVE, THREE, SingleNode, entries, label
 
 
-def leader(configuration: Configuration | None = None, options: Options | None = None) -> Lone:
+def leader(configuration: Configuration | None = None, options: Options | None = None) -> SingleNode:
     """Return n1 as leader of term 2. All peers have just responded, and the no-op at index 11 is committed."""
-    lone = Lone(
+    node = SingleNode(
         configuration=configuration or Configuration(THREE),
         term=1,
         snapshot=label(10, 1, configuration),
         previous=(10, 1),
         options=options,
     )
-    lone.become_leader()
-    for peer in lone.raft.peers:
-        lone.acknowledge(peer, 11)
-    lone.take()
-    return lone
+    node.become_leader()
+    for peer in node.raft.peers:
+        node.acknowledge(peer, 11)
+    node.take()
+    return node
 
 
-def cut_off(lone: Lone) -> None:
+def cut_off(node: SingleNode) -> None:
     """Advance the clock by an election timeout without delivering a message or a tick."""
-    lone.now += lone.raft.options.election_timeout
+    node.now += node.raft.options.election_timeout
 
 
-def renews(lone: Lone) -> bool:
-    return bool(lone.chunks) or any(isinstance(message, AppendEntries) for message in lone.take())
+def renews(node: SingleNode) -> bool:
+    return bool(node.chunks) or any(isinstance(message, AppendEntries) for message in node.take())
 
 
 EVENTS: dict[str, Callable[[int], Event]] = {
@@ -85,14 +85,14 @@ EVENTS: dict[str, Callable[[int], Event]] = {
 @pytest.mark.scenario("S30")
 @pytest.mark.parametrize("event", EVENTS.values(), ids=EVENTS.keys())
 def test_leader_without_quorum_steps_down_on_any_local_event(event: Callable[[int], Event]) -> None:
-    lone = leader()
-    lone.propose(b"x")
-    lone.take()
-    cut_off(lone)
-    effects = lone.step(event(lone.now))
-    assert lone.raft.role is not Role.LEADER
+    node = leader()
+    node.propose(b"x")
+    node.take()
+    cut_off(node)
+    effects = node.step(event(node.now))
+    assert node.raft.role is not Role.LEADER
     assert effects.role_changes[0].reason == "no contact with a quorum"
-    assert not renews(lone)
+    assert not renews(node)
     assert (effects.proposed is not None) is isinstance(event(0), Propose | ChangeConfiguration)
     for answer in (effects.proposed, effects.transfer):
         assert answer is None or (isinstance(answer, Refused) and answer.code == "NOT_LEADER")
@@ -117,112 +117,112 @@ MESSAGES: dict[str, Message] = {
 @pytest.mark.scenario("S30")
 @pytest.mark.parametrize("message", MESSAGES.values(), ids=MESSAGES.keys())
 def test_leader_without_quorum_sends_no_appends_and_steps_down_on_tick(message: Message) -> None:
-    lone = leader(options=Options(append_bytes_max=1, in_flight_max=1))
+    node = leader(options=Options(append_bytes_max=1, in_flight_max=1))
     for data in (b"x", b"y", b"z"):
-        lone.propose(data)
-    lone.settle()
+        node.propose(data)
+    node.settle()
     if not isinstance(message, ReadIndex):  # Only the first pending read triggers heartbeats.
-        lone.read(7)
-    lone.take()
-    cut_off(lone)
-    lone.receive("n3", message)
-    assert lone.raft.role is Role.LEADER
-    assert not renews(lone)
-    assert lone.raft.deadline() <= lone.now
-    lone.advance(0)
-    assert lone.raft.role is not Role.LEADER
+        node.read(7)
+    node.take()
+    cut_off(node)
+    node.receive("n3", message)
+    assert node.raft.role is Role.LEADER
+    assert not renews(node)
+    assert node.raft.deadline() <= node.now
+    node.advance(0)
+    assert node.raft.role is not Role.LEADER
 
 
 @pytest.mark.scenario("S30")
 def test_joint_configuration_is_not_left_without_a_quorum() -> None:
     joint = Configuration(("n1", "n4", "n5"), outgoing=THREE, auto_leave=True)
-    lone = Lone(configuration=joint, term=1)
-    lone.become_leader()
+    node = SingleNode(configuration=joint, term=1)
+    node.become_leader()
     for peer in ("n2", "n4"):
-        lone.acknowledge(peer, 0)
-    lone.take()
-    cut_off(lone)
+        node.acknowledge(peer, 0)
+    node.take()
+    cut_off(node)
     for peer in ("n2", "n4"):  # Late responses to a no-op that was sent long ago.
-        lone.acknowledge(peer, 1, sent_at=5)
-    assert (lone.raft.commit_index, lone.raft.configuration.is_joint) == (1, True)
-    assert not renews(lone)
+        node.acknowledge(peer, 1, sent_at=5)
+    assert (node.raft.commit_index, node.raft.configuration.is_joint) == (1, True)
+    assert not renews(node)
 
 
 def test_queued_response_restores_quorum_contact_before_the_tick() -> None:
     """The response sat in the socket while the process was paused. It is handled before the timer fires."""
-    lone = leader()
-    cut_off(lone)
-    lone.acknowledge("n2", 11, sent_at=lone.now - MILLISECOND)
-    lone.tick()
-    assert lone.raft.role is Role.LEADER
-    assert lone.raft.quorum_contact == lone.now - MILLISECOND
+    node = leader()
+    cut_off(node)
+    node.acknowledge("n2", 11, sent_at=node.now - MILLISECOND)
+    node.tick()
+    assert node.raft.role is Role.LEADER
+    assert node.raft.quorum_contact == node.now - MILLISECOND
 
 
 def test_quorum_contact_dates_from_the_request() -> None:
-    lone = leader()
-    lone.now += SECOND // 2
-    lone.acknowledge("n2", 11, sent_at=lone.now - SECOND // 4)
-    lone.now += SECOND * 3 // 4 - 1
-    lone.tick()
-    assert lone.raft.role is Role.LEADER
-    lone.now += 1
-    lone.tick()
-    assert lone.raft.role is Role.FOLLOWER
+    node = leader()
+    node.now += SECOND // 2
+    node.acknowledge("n2", 11, sent_at=node.now - SECOND // 4)
+    node.now += SECOND * 3 // 4 - 1
+    node.tick()
+    assert node.raft.role is Role.LEADER
+    node.now += 1
+    node.tick()
+    assert node.raft.role is Role.FOLLOWER
 
 
 def test_future_or_outdated_timestamp_does_not_change_quorum_contact() -> None:
-    lone = leader()
-    lone.now += MILLISECOND
-    lone.acknowledge("n2", 11)
-    contact = lone.raft.quorum_contact
-    lone.acknowledge("n2", 11, sent_at=lone.now + SECOND)
-    lone.acknowledge("n2", 11, sent_at=lone.now - 1)
-    assert lone.raft.quorum_contact == contact == lone.now
+    node = leader()
+    node.now += MILLISECOND
+    node.acknowledge("n2", 11)
+    contact = node.raft.quorum_contact
+    node.acknowledge("n2", 11, sent_at=node.now + SECOND)
+    node.acknowledge("n2", 11, sent_at=node.now - 1)
+    assert node.raft.quorum_contact == contact == node.now
 
 
 def test_learners_removed_and_unknown_nodes_do_not_count_for_quorum() -> None:
-    lone = leader(Configuration(("n1", "n2", "n3", "n5"), learners=("n4",)))
-    lone.change(Change(ChangeKind.REMOVE, "n5"))
-    lone.settle()
+    node = leader(Configuration(("n1", "n2", "n3", "n5"), learners=("n4",)))
+    node.change(Change(ChangeKind.REMOVE, "n5"))
+    node.settle()
     for _ in range(12):
-        lone.advance(100 * MILLISECOND)
+        node.advance(100 * MILLISECOND)
         for peer in ("n4", "n5", "n9"):
-            lone.acknowledge(peer, 11)
-    assert lone.raft.role is Role.FOLLOWER
+            node.acknowledge(peer, 11)
+    assert node.raft.role is Role.FOLLOWER
 
 
 def test_joint_leader_needs_contact_with_both_majorities() -> None:
     joint = Configuration(("n1", "n4", "n5"), outgoing=THREE)
     for silent in (("n2", "n3"), ("n4", "n5")):
-        lone = leader(joint)
+        node = leader(joint)
         for _ in range(12):
-            lone.advance(100 * MILLISECOND)
-            for peer in lone.raft.peers:
+            node.advance(100 * MILLISECOND)
+            for peer in node.raft.peers:
                 if peer not in silent:
-                    lone.acknowledge(peer, 11)
-        assert lone.raft.role is Role.FOLLOWER
-    lone = leader(joint)
+                    node.acknowledge(peer, 11)
+        assert node.raft.role is Role.FOLLOWER
+    node = leader(joint)
     for _ in range(12):
-        lone.advance(100 * MILLISECOND)
+        node.advance(100 * MILLISECOND)
         for peer in ("n2", "n5"):
-            lone.acknowledge(peer, 11)
-    assert lone.raft.role is Role.LEADER
+            node.acknowledge(peer, 11)
+    assert node.raft.role is Role.LEADER
 
 
 def test_single_voter_keeps_leading_without_responses() -> None:
-    lone = leader(Configuration(("n1",), learners=("n2",)))
-    lone.advance(60 * SECOND)
-    assert lone.raft.role is Role.LEADER
-    assert lone.raft.holds_lease(lone.now)
+    node = leader(Configuration(("n1",), learners=("n2",)))
+    node.advance(60 * SECOND)
+    assert node.raft.role is Role.LEADER
+    assert node.raft.holds_lease(node.now)
 
 
 def test_without_check_quorum_leader_stays_and_accepts_higher_terms() -> None:
-    lone = leader(options=Options(check_quorum=False))
-    lone.advance(60 * SECOND)
-    assert lone.raft.role is Role.LEADER
-    assert not lone.raft.holds_lease(lone.now)
-    lone.receive("n2", RequestVote(9, 99, 9, False))
-    assert lone.raft.current_term == 9
+    node = leader(options=Options(check_quorum=False))
+    node.advance(60 * SECOND)
+    assert node.raft.role is Role.LEADER
+    assert not node.raft.holds_lease(node.now)
+    node.receive("n2", RequestVote(9, 99, 9, False))
+    assert node.raft.current_term == 9
 
 
 @pytest.mark.scenario("S49")
@@ -230,115 +230,115 @@ def test_without_check_quorum_leader_stays_and_accepts_higher_terms() -> None:
 @pytest.mark.parametrize("theirs", [SECOND // 2, SECOND, 4 * SECOND])
 def test_shortest_election_timeout_limits_the_lease(own: int, theirs: int) -> None:
     """A follower withholds its vote for its own election timeout, which may differ from the leader's."""
-    lone = leader(options=Options(election_timeout=own, lease_reads=True, clock_drift_ppm=0))
-    lone.acknowledge("n2", 11, promise=theirs)
-    asked_at = lone.now
-    lone.now = asked_at + min(own, theirs) - 1
-    assert lone.raft.holds_lease(lone.now)
-    assert lone.read(1, lease=True) == [ReadReady(1, 11)]
-    lone.now += 1
-    assert not lone.raft.holds_lease(lone.now)
-    assert lone.read(2, lease=True) in ([], [ReadRefused(2, "NOT_LEADER", "")])
+    node = leader(options=Options(election_timeout=own, lease_reads=True, clock_drift_ppm=0))
+    node.acknowledge("n2", 11, promise=theirs)
+    asked_at = node.now
+    node.now = asked_at + min(own, theirs) - 1
+    assert node.raft.holds_lease(node.now)
+    assert node.read(1, lease=True) == [ReadReady(1, 11)]
+    node.now += 1
+    assert not node.raft.holds_lease(node.now)
+    assert node.read(2, lease=True) in ([], [ReadRefused(2, "NOT_LEADER", "")])
 
 
 @pytest.mark.scenario("S49")
 def test_follower_reports_how_long_it_withholds_its_vote() -> None:
-    lone = Lone(term=1, options=Options(election_timeout=3 * SECOND))
-    assert [answer.promise for answer in lone.append(1, (0, 0))] == [3 * SECOND]  # type: ignore[union-attr]
-    assert [answer.promise for answer in lone.append(1, (9, 1))] == [3 * SECOND]  # type: ignore[union-attr]
-    lone.now += 3 * SECOND - 1
-    lone.receive("n3", RequestVote(2, 99, 1, False))
-    assert lone.raft.current_term == 1
-    lone.now += 1
-    lone.receive("n3", RequestVote(2, 99, 1, False))
-    assert lone.raft.current_term == 2
+    node = SingleNode(term=1, options=Options(election_timeout=3 * SECOND))
+    assert [answer.promise for answer in node.append(1, (0, 0))] == [3 * SECOND]  # type: ignore[union-attr]
+    assert [answer.promise for answer in node.append(1, (9, 1))] == [3 * SECOND]  # type: ignore[union-attr]
+    node.now += 3 * SECOND - 1
+    node.receive("n3", RequestVote(2, 99, 1, False))
+    assert node.raft.current_term == 1
+    node.now += 1
+    node.receive("n3", RequestVote(2, 99, 1, False))
+    assert node.raft.current_term == 2
 
 
 def test_timer_fires_when_quorum_contact_expires() -> None:
     """The deadline may fall between two heartbeats and must not be rounded up to the next one."""
-    lone = leader()
-    begun = lone.now
-    lone.now += 30 * MILLISECOND
-    lone.acknowledge("n2", 11)
-    lone.advance(begun + SECOND - lone.now)
-    assert lone.raft.deadline() == begun + SECOND + 30 * MILLISECOND
-    lone = leader()
-    begun = lone.now
-    lone.advance(20 * MILLISECOND)
-    lone.propose(b"x")
+    node = leader()
+    begun = node.now
+    node.now += 30 * MILLISECOND
+    node.acknowledge("n2", 11)
+    node.advance(begun + SECOND - node.now)
+    assert node.raft.deadline() == begun + SECOND + 30 * MILLISECOND
+    node = leader()
+    begun = node.now
+    node.advance(20 * MILLISECOND)
+    node.propose(b"x")
     for _ in range(2):
-        lone.advance(490 * MILLISECOND)
-        lone.acknowledge("n2", 11)
-    assert lone.raft.deadline() == begun + SECOND + 20 * MILLISECOND + 1
+        node.advance(490 * MILLISECOND)
+        node.acknowledge("n2", 11)
+    assert node.raft.deadline() == begun + SECOND + 20 * MILLISECOND + 1
 
 
 def test_new_leader_has_one_timeout_to_reach_a_quorum() -> None:
-    lone = Lone(voters=FIVE, term=1)
-    lone.become_leader()
-    lone.advance(SECOND - 1)
-    assert lone.raft.role is Role.LEADER
-    lone.advance(1)
-    assert lone.raft.role is Role.FOLLOWER
+    node = SingleNode(voters=FIVE, term=1)
+    node.become_leader()
+    node.advance(SECOND - 1)
+    assert node.raft.role is Role.LEADER
+    node.advance(1)
+    assert node.raft.role is Role.FOLLOWER
 
 
 @pytest.mark.scenario("S46")
 def test_suspended_leader_steps_down_on_any_event() -> None:
     for event in EVENTS.values():
-        lone = leader(options=Options(lease_reads=True))
-        assert lone.raft.holds_lease(lone.now)
-        lone.now += 3600 * SECOND
-        assert not lone.raft.holds_lease(lone.now)
-        effects = lone.step(event(lone.now))
+        node = leader(options=Options(lease_reads=True))
+        assert node.raft.holds_lease(node.now)
+        node.now += 3600 * SECOND
+        assert not node.raft.holds_lease(node.now)
+        effects = node.step(event(node.now))
         assert not any(type(read) is not ReadRefused for read in effects.reads)
-        assert lone.raft.role is not Role.LEADER
+        assert node.raft.role is not Role.LEADER
 
 
 @pytest.mark.scenario("S07")
 def test_leader_with_stalled_disk_steps_down_despite_quorum() -> None:
-    lone = leader()
-    lone.propose(b"x")
+    node = leader()
+    node.propose(b"x")
     for _ in range(11):
-        lone.advance(100 * MILLISECOND)
+        node.advance(100 * MILLISECOND)
         for peer in ("n2", "n3"):
-            lone.acknowledge(peer, 11)
-    assert lone.raft.role is Role.FOLLOWER
+            node.acknowledge(peer, 11)
+    assert node.raft.role is Role.FOLLOWER
 
 
 def test_leader_without_quorum_sends_no_snapshot_chunks() -> None:
-    lone = leader()
-    lone.raft.snapshot = label(10, 1, size_bytes=1 << 20)
-    lone.unreachable("n3")
-    lone.raft.progress["n3"].match_index = 0
-    lone.raft.progress["n3"].become_probe()
-    lone.acknowledge("n3", 0)
-    assert lone.raft.progress["n3"].state is ProgressState.SNAPSHOT
-    sent_at = lone.chunks[-1].message.sent_at
-    lone.chunks.clear()
-    cut_off(lone)
-    lone.receive("n3", InstallSnapshotResponse(2, 10, 4, False, sent_at))
-    assert lone.chunks == []
+    node = leader()
+    node.raft.snapshot = label(10, 1, size_bytes=1 << 20)
+    node.unreachable("n3")
+    node.raft.progress["n3"].match_index = 0
+    node.raft.progress["n3"].become_probe()
+    node.acknowledge("n3", 0)
+    assert node.raft.progress["n3"].state is ProgressState.SNAPSHOT
+    sent_at = node.chunks[-1].message.sent_at
+    node.chunks.clear()
+    cut_off(node)
+    node.receive("n3", InstallSnapshotResponse(2, 10, 4, False, sent_at))
+    assert node.chunks == []
 
 
 def test_follower_rejects_a_deposed_leader() -> None:
-    lone = Lone(term=3, log=entries(3))
-    assert lone.append(2, (1, 2), source="n2") == [AppendEntriesResponse(3, False, 1, 0, 0, 7, SECOND)]
-    assert lone.raft.leader == ""
+    node = SingleNode(term=3, log=entries(3))
+    assert node.append(2, (1, 2), source="n2") == [AppendEntriesResponse(3, False, 1, 0, 0, 7, SECOND)]
+    assert node.raft.leader == ""
 
 
 def test_acknowledgement_past_the_end_of_the_log_is_ignored() -> None:
-    lone = leader()
-    lone.propose(b"x")
-    lone.settle()
-    lone.acknowledge("n2", 13)
-    assert (lone.raft.commit_index, lone.raft.progress["n2"].match_index) == (11, 11)
+    node = leader()
+    node.propose(b"x")
+    node.settle()
+    node.acknowledge("n2", 13)
+    assert (node.raft.commit_index, node.raft.progress["n2"].match_index) == (11, 11)
 
 
 def test_stale_age_is_time_since_last_contact() -> None:
-    lone = leader()
-    lone.now += 5 * MILLISECOND
-    assert lone.raft.stale_age(lone.now) == 5 * MILLISECOND
-    assert leader(Configuration(("n1",))).raft.stale_age(lone.now) == 0
-    follower = Lone(term=3, log=entries(3))
+    node = leader()
+    node.now += 5 * MILLISECOND
+    assert node.raft.stale_age(node.now) == 5 * MILLISECOND
+    assert leader(Configuration(("n1",))).raft.stale_age(node.now) == 0
+    follower = SingleNode(term=3, log=entries(3))
     assert follower.raft.stale_age(follower.now) is None
     follower.append(3, (1, 3), source="n2")
     follower.now += 7 * MILLISECOND
@@ -347,27 +347,27 @@ def test_stale_age_is_time_since_last_contact() -> None:
 
 @pytest.mark.scenario("S29")
 def test_stale_age_is_unknown_while_follower_lacks_committed_entries() -> None:
-    follower = Lone(term=3, log=entries(3))
+    follower = SingleNode(term=3, log=entries(3))
     follower.append(3, (50, 3), commit=40)
     assert follower.raft.leader == "n2"
     assert follower.raft.stale_age(follower.now) is None
 
 
 def test_a_node_whose_storage_has_failed_refuses_everything_at_once() -> None:
-    lone = leader()
-    lone.storage_failed()
-    assert lone.propose(b"x") == Refused("NOT_LEADER", "")
-    assert lone.change(Change(ChangeKind.ADD_LEARNER, "n4")) == Refused("NOT_LEADER", "")
-    assert lone.transfer("n2") == Refused("NOT_LEADER", "")
-    assert lone.read(1, 2) == [ReadRefused(1, "NOT_LEADER", ""), ReadRefused(2, "NOT_LEADER", "")]
-    assert lone.raft.stale_age(lone.now) is None
-    lone.advance(60 * SECOND)
-    assert (lone.take(), lone.raft.role) == ([], Role.FOLLOWER)
+    node = leader()
+    node.storage_failed()
+    assert node.propose(b"x") == Refused("NOT_LEADER", "")
+    assert node.change(Change(ChangeKind.ADD_LEARNER, "n4")) == Refused("NOT_LEADER", "")
+    assert node.transfer("n2") == Refused("NOT_LEADER", "")
+    assert node.read(1, 2) == [ReadRefused(1, "NOT_LEADER", ""), ReadRefused(2, "NOT_LEADER", "")]
+    assert node.raft.stale_age(node.now) is None
+    node.advance(60 * SECOND)
+    assert (node.take(), node.raft.role) == ([], Role.FOLLOWER)
 
 
 def test_granting_a_vote_ends_own_pre_vote() -> None:
-    lone = Lone(term=3)
-    lone.campaign()
-    assert lone.raft.role is Role.PRE_CANDIDATE
-    lone.receive("n2", RequestVote(3, 0, 0, False))
-    assert (lone.raft.role, lone.raft.voted_for) == (Role.FOLLOWER, "n2")
+    node = SingleNode(term=3)
+    node.campaign()
+    assert node.raft.role is Role.PRE_CANDIDATE
+    node.receive("n2", RequestVote(3, 0, 0, False))
+    assert (node.raft.role, node.raft.voted_for) == (Role.FOLLOWER, "n2")

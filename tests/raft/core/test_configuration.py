@@ -23,7 +23,7 @@ from fencepost.raft.core.configuration import (
 from fencepost.raft.core.errors import UnknownEntry
 from fencepost.raft.core.quorum import VoteResult, quorum_value, vote_result
 
-from .lone import FIVE, THREE
+from .single_node import FIVE, THREE
 
 VOTER, LEARNER, REMOVE, UPDATE = ChangeKind.ADD_VOTER, ChangeKind.ADD_LEARNER, ChangeKind.REMOVE, ChangeKind.UPDATE
 THREE_VOTERS = Configuration(THREE)

@@ -7,71 +7,71 @@ from fencepost.raft.core.events import PeerDown
 from fencepost.raft.core.messages import PreVote
 from fencepost.raft.core.options import MILLISECOND, SECOND, Options
 
-from .lone import Lone
+from .single_node import SingleNode
 
 
 def follower_of_n2(down="", **arguments):
-    lone = Lone(**arguments)
-    lone.append(1, (0, 0))
-    lone.settle()
-    lone.step(PeerDown(lone.now, down))
-    lone.take()
-    return lone
+    node = SingleNode(**arguments)
+    node.append(1, (0, 0))
+    node.settle()
+    node.step(PeerDown(node.now, down))
+    node.take()
+    return node
 
 
-def pre_votes_within(lone, duration):
-    lone.advance(duration)
-    return sum(isinstance(message, PreVote) for message in lone.take("n2"))
+def pre_votes_within(node, duration):
+    node.advance(duration)
+    return sum(isinstance(message, PreVote) for message in node.take("n2"))
 
 
-def grants(lone):
-    return lone.receive("n3", PreVote(2, 0, 0, 1))[0].granted
+def grants(node):
+    return node.receive("n3", PreVote(2, 0, 0, 1))[0].granted
 
 
 def test_followers_of_a_dead_leader_campaign_in_turn():
     first, second = follower_of_n2("n2"), follower_of_n2("n2", name="n3")
     assert grants(first)
-    assert [pre_votes_within(lone, 25 * MILLISECOND) for lone in (first, second)] == [1, 0]
-    assert [pre_votes_within(lone, 25 * MILLISECOND) for lone in (first, second)] == [0, 1]
+    assert [pre_votes_within(node, 25 * MILLISECOND) for node in (first, second)] == [1, 0]
+    assert [pre_votes_within(node, 25 * MILLISECOND) for node in (first, second)] == [0, 1]
 
 
 def test_early_attempts_are_bounded_and_do_not_postpone_the_timeout():
-    lone = follower_of_n2("n2")
-    assert pre_votes_within(lone, SECOND - 1) == 3
-    assert pre_votes_within(lone, 1) == 1
-    assert lone.raft.current_term == 1
+    node = follower_of_n2("n2")
+    assert pre_votes_within(node, SECOND - 1) == 3
+    assert pre_votes_within(node, 1) == 1
+    assert node.raft.current_term == 1
 
 
 @pytest.mark.parametrize(
     ("down", "options"), [("n3", Options()), ("n2", Options(lease_reads=True)), ("n2", Options(pre_vote=False))]
 )
 def test_no_early_campaign_for_a_dead_follower_with_leases_or_without_pre_vote(down, options):
-    lone = follower_of_n2(down, options=options)
-    assert pre_votes_within(lone, SECOND - 1) == 0
-    assert not grants(lone)
+    node = follower_of_n2(down, options=options)
+    assert pre_votes_within(node, SECOND - 1) == 0
+    assert not grants(node)
 
 
 def test_heartbeat_cancels_the_early_campaign():
-    lone = follower_of_n2("n2")
-    lone.append(1, (0, 0))
-    assert pre_votes_within(lone, SECOND - 1) == 0
-    assert not grants(lone)
+    node = follower_of_n2("n2")
+    node.append(1, (0, 0))
+    assert pre_votes_within(node, SECOND - 1) == 0
+    assert not grants(node)
 
 
 def test_lease_ignores_peers_whose_connection_broke():
-    lone = Lone()
-    lone.become_leader()
-    sent_at = lone.now
+    node = SingleNode()
+    node.become_leader()
+    sent_at = node.now
     for peer in ("n2", "n3"):
-        lone.acknowledge(peer, 1)
-    lone.unreachable("n2")
-    assert lone.raft.holds_lease(lone.now)
-    lone.unreachable("n3")
-    lone.advance(MILLISECOND)
-    lone.acknowledge("n3", 1, sent_at=sent_at)
-    assert not lone.raft.holds_lease(lone.now)
-    lone.acknowledge("n3", 1)
-    assert lone.raft.holds_lease(lone.now)
+        node.acknowledge(peer, 1)
+    node.unreachable("n2")
+    assert node.raft.holds_lease(node.now)
+    node.unreachable("n3")
+    node.advance(MILLISECOND)
+    node.acknowledge("n3", 1, sent_at=sent_at)
+    assert not node.raft.holds_lease(node.now)
+    node.acknowledge("n3", 1)
+    assert node.raft.holds_lease(node.now)
 
 
 @pytest.mark.parametrize(("fault", "early"), [(World.kill, True), (World.pause, False)])

@@ -13,7 +13,7 @@ from fencepost.raft.core.messages import AppendEntries
 from fencepost.raft.core.options import MILLISECOND, Options
 from fencepost.raft.core.progress import Progress, ProgressState
 
-from .lone import Lone, entries, entry, label
+from .single_node import SingleNode, entries, entry, label
 
 HEARTBEAT = 100 * MILLISECOND
 PROBE, REPLICATE, SNAPSHOT = ProgressState.PROBE, ProgressState.REPLICATE, ProgressState.SNAPSHOT
@@ -25,10 +25,10 @@ def replicating(match: int = 5) -> Progress:
     return progress
 
 
-def appends(lone: Lone, to: str) -> list[tuple[int, list[int]]]:
+def appends(node: SingleNode, to: str) -> list[tuple[int, list[int]]]:
     """Return (previous index, entry indexes) for each append sent to ``to`` since the last call."""
-    sent = [send.message for send in lone.visible if send.to == to and isinstance(send.message, AppendEntries)]
-    lone.visible = [send for send in lone.visible if send.to != to]
+    sent = [send.message for send in node.visible if send.to == to and isinstance(send.message, AppendEntries)]
+    node.visible = [send for send in node.visible if send.to != to]
     return [(message.prev_log_index, [item.index for item in message.entries]) for message in sent]
 
 
@@ -117,41 +117,41 @@ def test_random_responses_keep_progress_consistent() -> None:
 # -- windows --------------------------------------------------------------------------------------------
 
 
-def leader(log: int = 0, options: Options | None = None) -> Lone:
+def leader(log: int = 0, options: Options | None = None) -> SingleNode:
     """A leader of term 2 with ``log`` entries of term 1, followed by its no-op."""
-    lone = Lone(term=1, log=entries(*[1] * log), options=options)
-    lone.become_leader()
-    return lone
+    node = SingleNode(term=1, log=entries(*[1] * log), options=options)
+    node.become_leader()
+    return node
 
 
 def test_in_flight_bytes_are_limited_but_one_message_is_always_allowed() -> None:
-    lone = leader(options=Options(append_bytes_max=8, in_flight_bytes_max=16))
-    lone.acknowledge("n2", 1)
+    node = leader(options=Options(append_bytes_max=8, in_flight_bytes_max=16))
+    node.acknowledge("n2", 1)
     for _ in range(4):
-        lone.propose(b"12345678")
-    assert appends(lone, "n2") == [(1, [2]), (2, [3])]
-    lone.acknowledge("n2", 2)
-    assert appends(lone, "n2") == [(3, [4])]
-    lone.acknowledge("n2", 5)
-    lone.propose(b"x" * 100)
-    assert appends(lone, "n2")[-1] == (5, [6])
-    lone.propose(b"y")
-    assert appends(lone, "n2") == []
+        node.propose(b"12345678")
+    assert appends(node, "n2") == [(1, [2]), (2, [3])]
+    node.acknowledge("n2", 2)
+    assert appends(node, "n2") == [(3, [4])]
+    node.acknowledge("n2", 5)
+    node.propose(b"x" * 100)
+    assert appends(node, "n2")[-1] == (5, [6])
+    node.propose(b"y")
+    assert appends(node, "n2") == []
 
 
 def test_catch_up_respects_the_in_flight_limit() -> None:
-    lone = leader(options=Options(append_bytes_max=10, in_flight_max=3))
+    node = leader(options=Options(append_bytes_max=10, in_flight_max=3))
     for _ in range(50):
-        lone.propose(b"1234567890")
-    lone.acknowledge("n2", 1)
-    assert len(appends(lone, "n2")) == 3
+        node.propose(b"1234567890")
+    node.acknowledge("n2", 1)
+    assert len(appends(node, "n2")) == 3
     for match in range(2, 49):
-        lone.acknowledge("n2", match)
-        assert len(appends(lone, "n2")) == 1
+        node.acknowledge("n2", match)
+        assert len(appends(node, "n2")) == 1
     for match in (49, 50, 51):
-        lone.acknowledge("n2", match)
-        assert appends(lone, "n2") == []
-    assert lone.raft.progress["n2"].match_index == 51
+        node.acknowledge("n2", match)
+        assert appends(node, "n2") == []
+    assert node.raft.progress["n2"].match_index == 51
 
 
 def test_entries_without_payload_are_bounded_by_their_number() -> None:
@@ -171,69 +171,69 @@ def test_compacted_log_is_sliced_by_index(start: int) -> None:
 # -- after compaction ------------------------------------------------------------------------------
 
 
-def cut_off_in_front() -> Lone:
+def compacted_leader() -> SingleNode:
     """A leader of term 3 whose log starts at index 7. It is probing n2 and n3 with its no-op at index 10."""
-    lone = Lone(term=2, snapshot=label(8, 2, size_bytes=5), previous=(6, 2), log=entries(2, 2, 2, start=7))
-    lone.become_leader()
-    return lone
+    node = SingleNode(term=2, snapshot=label(8, 2, size_bytes=5), previous=(6, 2), log=entries(2, 2, 2, start=7))
+    node.become_leader()
+    return node
 
 
 def test_follower_matching_the_compaction_point_needs_no_snapshot() -> None:
-    lone = cut_off_in_front()
-    lone.refuse("n2", 9, (6, 2))
-    assert appends(lone, "n2") == [(6, [7, 8, 9, 10])]
-    assert lone.raft.progress["n2"].state is PROBE
-    lone.refuse("n2", 6, (6, 1))  # n2's entry 6 has a different term.
-    assert (appends(lone, "n2"), lone.raft.progress["n2"].state) == ([], SNAPSHOT)
-    assert [chunk.to for chunk in lone.chunks] == ["n2"]
+    node = compacted_leader()
+    node.refuse("n2", 9, (6, 2))
+    assert appends(node, "n2") == [(6, [7, 8, 9, 10])]
+    assert node.raft.progress["n2"].state is PROBE
+    node.refuse("n2", 6, (6, 1))  # n2's entry 6 has a different term.
+    assert (appends(node, "n2"), node.raft.progress["n2"].state) == ([], SNAPSHOT)
+    assert [chunk.to for chunk in node.chunks] == ["n2"]
 
 
 @pytest.mark.parametrize("hint", [(0, 0), (3, 1), (5, 2)])
 def test_follower_lacking_compacted_entries_gets_the_snapshot(hint: tuple[int, int]) -> None:
-    lone = cut_off_in_front()
-    lone.refuse("n2", 9, hint)
-    assert lone.raft.progress["n2"].state is SNAPSHOT
-    assert lone.raft.progress["n2"].next_index == 9
+    node = compacted_leader()
+    node.refuse("n2", 9, hint)
+    assert node.raft.progress["n2"].state is SNAPSHOT
+    assert node.raft.progress["n2"].next_index == 9
 
 
 def test_heartbeat_uses_index_zero_if_the_match_is_compacted() -> None:
-    lone = cut_off_in_front()
-    lone.acknowledge("n2", 0)
-    lone.unreachable("n2")
-    lone.advance(HEARTBEAT)
-    assert appends(lone, "n2")[-1] == (0, [])
+    node = compacted_leader()
+    node.acknowledge("n2", 0)
+    node.unreachable("n2")
+    node.advance(HEARTBEAT)
+    assert appends(node, "n2")[-1] == (0, [])
     # Index 0 always matches, so the response shows that n2 is alive but says nothing about its log.
-    lone.acknowledge("n2", 0)
-    assert lone.raft.progress["n2"].state is SNAPSHOT
+    node.acknowledge("n2", 0)
+    assert node.raft.progress["n2"].state is SNAPSHOT
 
 
 # -- members --------------------------------------------------------------------------------------------
 
 
 def test_new_member_is_probed_and_old_members_keep_their_progress() -> None:
-    lone = leader()
+    node = leader()
     for peer in ("n2", "n3"):
-        lone.acknowledge(peer, 1)
-    lone.propose(b"x")
-    progress = lone.raft.progress["n2"]
-    lone.change(Change(ChangeKind.ADD_LEARNER, "n4"))
-    assert lone.raft.progress["n2"] is progress
+        node.acknowledge(peer, 1)
+    node.propose(b"x")
+    progress = node.raft.progress["n2"]
+    node.change(Change(ChangeKind.ADD_LEARNER, "n4"))
+    assert node.raft.progress["n2"] is progress
     assert (progress.state, progress.next_index) == (REPLICATE, 4)
-    new = lone.raft.progress["n4"]
+    new = node.raft.progress["n4"]
     assert (new.state, new.next_index, new.probe_sent, new.heard) == (PROBE, 3, True, False)
-    lone.propose(b"y")
-    assert appends(lone, "n4") == [(2, [3])]
+    node.propose(b"y")
+    assert appends(node, "n4") == [(2, [3])]
 
 
 def test_promoted_learner_keeps_its_progress() -> None:
-    lone = leader()
-    lone.acknowledge("n2", 1)
-    lone.change(Change(ChangeKind.ADD_LEARNER, "n4"))
-    lone.settle()
-    lone.acknowledge("n2", 2)
-    lone.refuse("n4", 1, (0, 0))
-    lone.acknowledge("n4", 2)
-    progress = lone.raft.progress["n4"]
-    lone.change(Change(ChangeKind.ADD_VOTER, "n4"))
-    assert lone.raft.progress["n4"] is progress
-    assert appends(lone, "n4")[-1] == (2, [3])
+    node = leader()
+    node.acknowledge("n2", 1)
+    node.change(Change(ChangeKind.ADD_LEARNER, "n4"))
+    node.settle()
+    node.acknowledge("n2", 2)
+    node.refuse("n4", 1, (0, 0))
+    node.acknowledge("n4", 2)
+    progress = node.raft.progress["n4"]
+    node.change(Change(ChangeKind.ADD_VOTER, "n4"))
+    assert node.raft.progress["n4"] is progress
+    assert appends(node, "n4")[-1] == (2, [3])

@@ -26,7 +26,7 @@ from fencepost.raft.core.messages import (
 from fencepost.raft.core.options import MILLISECOND, SECOND, Options
 
 from .cluster import Cluster
-from .lone import THREE, Lone, entries, entry, label
+from .single_node import THREE, SingleNode, entries, entry, label
 
 FIVE_FOUR = Configuration(("n1", "n4", "n5"))
 GIVEN = label(10, 3, FIVE_FOUR, configuration_index=8, size_bytes=10, checksum=7)
@@ -35,204 +35,204 @@ PLAIN = GIVEN._replace(configuration=Configuration(THREE), configuration_index=0
 
 
 def part(
-    lone: Lone, offset: int, data: bytes, snapshot: Snapshot = GIVEN, *, term: int = 3, sent_at: int = 7
+    node: SingleNode, offset: int, data: bytes, snapshot: Snapshot = GIVEN, *, term: int = 3, sent_at: int = 7
 ) -> list[Message]:
-    return lone.receive("n2", InstallSnapshot(term, snapshot, offset, data, sent_at))
+    return node.receive("n2", InstallSnapshot(term, snapshot, offset, data, sent_at))
 
 
-def stored(lone: Lone, offset: int, snapshot: Snapshot = GIVEN) -> list[Message]:
-    start = len(lone.visible)
-    lone.step(ChunkStored(lone.now, snapshot, offset))
-    return [send.message for send in lone.visible[start:]]
+def stored(node: SingleNode, offset: int, snapshot: Snapshot = GIVEN) -> list[Message]:
+    start = len(node.visible)
+    node.step(ChunkStored(node.now, snapshot, offset))
+    return [send.message for send in node.visible[start:]]
 
 
-def received(lone: Lone, snapshot: Snapshot = GIVEN) -> list[Message]:
-    start = len(lone.visible)
-    lone.step(SnapshotReceived(lone.now, snapshot))
-    return [send.message for send in lone.visible[start:]]
+def received(node: SingleNode, snapshot: Snapshot = GIVEN) -> list[Message]:
+    start = len(node.visible)
+    node.step(SnapshotReceived(node.now, snapshot))
+    return [send.message for send in node.visible[start:]]
 
 
 def partial(offset: int, sent_at: int = 7, term: int = 3, last_index: int = 10) -> InstallSnapshotResponse:
     return InstallSnapshotResponse(term, last_index, offset, False, sent_at, SECOND)
 
 
-def behind(*terms: int, commit_index: int = 0, options: Options | None = None) -> Lone:
-    return Lone(term=3, log=entries(*terms), commit_index=commit_index, options=options)
+def behind(*terms: int, commit_index: int = 0, options: Options | None = None) -> SingleNode:
+    return SingleNode(term=3, log=entries(*terms), commit_index=commit_index, options=options)
 
 
 def test_chunks_are_stored_in_order_and_acknowledged_once_stored() -> None:
-    lone = behind()
-    assert part(lone, 0, b"0123") == []
-    assert stored(lone, 4) == [partial(4)]
-    assert part(lone, 4, b"4567", sent_at=8) == []
-    assert stored(lone, 8) == [partial(8, sent_at=8)]
-    assert part(lone, 8, b"89", sent_at=9) == []
-    assert lone.stores == [
+    node = behind()
+    assert part(node, 0, b"0123") == []
+    assert stored(node, 4) == [partial(4)]
+    assert part(node, 4, b"4567", sent_at=8) == []
+    assert stored(node, 8) == [partial(8, sent_at=8)]
+    assert part(node, 8, b"89", sent_at=9) == []
+    assert node.stores == [
         StoreChunk(GIVEN, 0, b"0123", False),
         StoreChunk(GIVEN, 4, b"4567", False),
         StoreChunk(GIVEN, 8, b"89", True),
     ]
-    assert received(lone) == [InstallSnapshotResponse(3, 10, 10, True, 9, SECOND)]
-    assert lone.restored == [GIVEN]
-    raft = lone.raft
+    assert received(node) == [InstallSnapshotResponse(3, 10, 10, True, 9, SECOND)]
+    assert node.restored == [GIVEN]
+    raft = node.raft
     assert (raft.commit_index, raft.apply_reported, raft.durable_index) == (10, 10, 10)
     assert (raft.log.previous_index, raft.log.last_index, raft.configuration) == (10, 10, FIVE_FOUR)
-    assert lone.configurations == [FIVE_FOUR]
-    assert lone.writes[-1].reset == GIVEN
+    assert node.configurations == [FIVE_FOUR]
+    assert node.writes[-1].reset == GIVEN
     assert raft.incoming is None
 
 
 def test_unexpected_chunk_is_answered_with_the_expected_offset() -> None:
-    lone = behind()
-    assert part(lone, 4, b"4567") == [partial(0)]  # The transfer began before this node started.
-    assert lone.stores == []
-    part(lone, 0, b"0123")
-    assert part(lone, 0, b"0123", sent_at=8) == []  # Still being stored; one response covers both copies.
-    assert stored(lone, 4) == [partial(4, sent_at=8)]
-    assert part(lone, 0, b"0123", sent_at=9) == [partial(4, sent_at=9)]
-    assert part(lone, 8, b"89", sent_at=10) == [partial(4, sent_at=10)]
-    assert len(lone.stores) == 1
+    node = behind()
+    assert part(node, 4, b"4567") == [partial(0)]  # The transfer began before this node started.
+    assert node.stores == []
+    part(node, 0, b"0123")
+    assert part(node, 0, b"0123", sent_at=8) == []  # Still being stored; one response covers both copies.
+    assert stored(node, 4) == [partial(4, sent_at=8)]
+    assert part(node, 0, b"0123", sent_at=9) == [partial(4, sent_at=9)]
+    assert part(node, 8, b"89", sent_at=10) == [partial(4, sent_at=10)]
+    assert len(node.stores) == 1
 
 
 def test_new_leader_resumes_the_same_snapshot() -> None:
-    lone = behind()
-    part(lone, 0, b"0123")
-    lone.receive("n3", InstallSnapshot(4, GIVEN, 0, b"0123", 70))
-    lone.settle()
-    assert stored(lone, 4) == [partial(4, sent_at=70, term=4)]
-    assert lone.visible[-1].to == "n3"
+    node = behind()
+    part(node, 0, b"0123")
+    node.receive("n3", InstallSnapshot(4, GIVEN, 0, b"0123", 70))
+    node.settle()
+    assert stored(node, 4) == [partial(4, sent_at=70, term=4)]
+    assert node.visible[-1].to == "n3"
 
 
 def test_no_chunk_response_is_sent_after_the_leader_changed() -> None:
-    lone = behind()
-    part(lone, 0, b"0123")
-    lone.append(4, (0, 0), source="n3")
-    lone.settle()
-    lone.take()
-    assert stored(lone, 4) == []
-    assert received(lone) == []
-    assert lone.restored == [GIVEN]  # A snapshot is committed state, so it is valid from any leader.
+    node = behind()
+    part(node, 0, b"0123")
+    node.append(4, (0, 0), source="n3")
+    node.settle()
+    node.take()
+    assert stored(node, 4) == []
+    assert received(node) == []
+    assert node.restored == [GIVEN]  # A snapshot is committed state, so it is valid from any leader.
 
 
 def test_new_snapshot_replaces_a_transfer_in_progress() -> None:
-    lone = behind()
+    node = behind()
     newer = GIVEN._replace(last_index=20)
-    part(lone, 0, b"0123")
-    assert part(lone, 4, b"4567", newer) == [partial(0, last_index=20)]
-    part(lone, 0, b"abcd", newer)
-    assert stored(lone, 4) == []  # This completion belongs to the replaced snapshot.
-    assert stored(lone, 4, newer) == [partial(4, last_index=20)]
+    part(node, 0, b"0123")
+    assert part(node, 4, b"4567", newer) == [partial(0, last_index=20)]
+    part(node, 0, b"abcd", newer)
+    assert stored(node, 4) == []  # This completion belongs to the replaced snapshot.
+    assert stored(node, 4, newer) == [partial(4, last_index=20)]
 
 
 def test_the_end_of_one_snapshot_does_not_stop_the_next() -> None:
-    lone = behind()
+    node = behind()
     newer = GIVEN._replace(last_index=20)
-    part(lone, 0, b"0123456789")
-    part(lone, 0, b"abcd", newer)
-    assert received(lone) == []
-    assert lone.restored == [GIVEN]
-    assert stored(lone, 4, newer) == [partial(4, last_index=20)]
+    part(node, 0, b"0123456789")
+    part(node, 0, b"abcd", newer)
+    assert received(node) == []
+    assert node.restored == [GIVEN]
+    assert stored(node, 4, newer) == [partial(4, last_index=20)]
 
 
 def test_damaged_snapshot_restarts_from_offset_zero() -> None:
-    lone = behind()
-    part(lone, 0, b"0123456789")
-    lone.step(SnapshotUnusable(lone.now, GIVEN._replace(last_index=9)))
-    assert lone.raft.incoming is not None
-    lone.step(SnapshotUnusable(lone.now, GIVEN))
-    assert lone.raft.incoming is None
-    assert part(lone, 8, b"89") == [partial(0)]
-    part(lone, 0, b"0123")
-    assert len(lone.stores) == 2
+    node = behind()
+    part(node, 0, b"0123456789")
+    node.step(SnapshotUnusable(node.now, GIVEN._replace(last_index=9)))
+    assert node.raft.incoming is not None
+    node.step(SnapshotUnusable(node.now, GIVEN))
+    assert node.raft.incoming is None
+    assert part(node, 8, b"89") == [partial(0)]
+    part(node, 0, b"0123")
+    assert len(node.stores) == 2
 
 
 def test_late_store_results_change_nothing() -> None:
-    lone = behind()
-    part(lone, 0, b"0123")
-    lone.step(SnapshotUnusable(lone.now, GIVEN))
-    assert stored(lone, 4) == []
-    lone.step(SnapshotUnusable(lone.now, GIVEN))
-    assert (lone.raft.incoming, lone.restored) == (None, [])
-    assert received(lone) == []  # No response is due, but the snapshot is complete and newer, so it is restored.
-    assert lone.restored == [GIVEN]
+    node = behind()
+    part(node, 0, b"0123")
+    node.step(SnapshotUnusable(node.now, GIVEN))
+    assert stored(node, 4) == []
+    node.step(SnapshotUnusable(node.now, GIVEN))
+    assert (node.raft.incoming, node.restored) == (None, [])
+    assert received(node) == []  # No response is due, but the snapshot is complete and newer, so it is restored.
+    assert node.restored == [GIVEN]
 
 
 def test_late_chunk_of_an_older_snapshot_does_not_stop_the_transfer() -> None:
-    lone = behind(*[1] * 5, commit_index=5)
+    node = behind(*[1] * 5, commit_index=5)
     earlier = label(4, 1, size_bytes=10)
-    part(lone, 0, b"0123")
-    assert part(lone, 4, b"4567", earlier) == [InstallSnapshotResponse(3, 4, 10, True, 7, SECOND)]
-    assert stored(lone, 4) == [partial(4)]
+    part(node, 0, b"0123")
+    assert part(node, 4, b"4567", earlier) == [InstallSnapshotResponse(3, 4, 10, True, 7, SECOND)]
+    assert stored(node, 4) == [partial(4)]
     # The transfer is dropped once the log has caught up with the snapshot.
-    lone.append(3, (5, 1), entries(*[3] * 6, start=6), commit=11)
-    lone.settle()
-    part(lone, 4, b"4567")
-    assert lone.raft.incoming is None
+    node.append(3, (5, 1), entries(*[3] * 6, start=6), commit=11)
+    node.settle()
+    part(node, 4, b"4567")
+    assert node.raft.incoming is None
 
 
 def test_installed_snapshot_replaces_the_local_one() -> None:
-    lone = Lone(
+    node = SingleNode(
         term=3, snapshot=label(4, 1), previous=(4, 1), log=entries(1, 1, start=5), options=Options(snapshot_bytes=100)
     )
-    lone.append(3, (6, 1), [entry(7, 3, b"x" * 60)], commit=7)
-    lone.settle()
-    part(lone, 0, b"0123456789")
-    received(lone)
-    assert (lone.raft.snapshot, lone.restored) == (GIVEN, [GIVEN])
-    lone.append(3, (10, 3), [entry(11, 3, b"x" * 60)], commit=11)
-    lone.settle()
-    assert lone.wanted == []  # Bytes applied before the snapshot do not count toward the next one.
+    node.append(3, (6, 1), [entry(7, 3, b"x" * 60)], commit=7)
+    node.settle()
+    part(node, 0, b"0123456789")
+    received(node)
+    assert (node.raft.snapshot, node.restored) == (GIVEN, [GIVEN])
+    node.append(3, (10, 3), [entry(11, 3, b"x" * 60)], commit=11)
+    node.settle()
+    assert node.wanted == []  # Bytes applied before the snapshot do not count toward the next one.
 
 
 @pytest.mark.parametrize("term", [3, 4])
 def test_chunk_makes_the_receiver_follow_its_sender(term: int) -> None:
-    lone = behind()
-    lone.campaign()
-    part(lone, 0, b"0123", term=term)
-    assert (lone.raft.role, lone.raft.leader, lone.raft.current_term) == (Role.FOLLOWER, "n2", term)
-    part(lone, 0, b"0123", term=term + 1)  # n2 was re-elected.
-    assert (lone.raft.leader, lone.raft.current_term) == ("n2", term + 1)
-    lone.receive("n3", InstallSnapshot(term + 2, GIVEN, 0, b"0123", 7))
-    assert lone.raft.leader == "n3"
+    node = behind()
+    node.campaign()
+    part(node, 0, b"0123", term=term)
+    assert (node.raft.role, node.raft.leader, node.raft.current_term) == (Role.FOLLOWER, "n2", term)
+    part(node, 0, b"0123", term=term + 1)  # n2 was re-elected.
+    assert (node.raft.leader, node.raft.current_term) == ("n2", term + 1)
+    node.receive("n3", InstallSnapshot(term + 2, GIVEN, 0, b"0123", 7))
+    assert node.raft.leader == "n3"
 
 
 def test_chunk_of_a_later_term_deposes_a_leader() -> None:
-    lone = Lone(term=1)
-    lone.become_leader()
-    part(lone, 0, b"0123", term=3)
-    assert (lone.raft.role, lone.raft.leader) == (Role.FOLLOWER, "n2")
-    assert len(lone.stores) == 1
+    node = SingleNode(term=1)
+    node.become_leader()
+    part(node, 0, b"0123", term=3)
+    assert (node.raft.role, node.raft.leader) == (Role.FOLLOWER, "n2")
+    assert len(node.stores) == 1
 
 
 def test_only_current_term_chunks_count_as_leader_contact() -> None:
-    lone = behind()
-    lone.now += 5 * SECOND
-    part(lone, 0, b"0123")
-    assert (lone.raft.leader, lone.raft.last_leader_contact) == ("n2", lone.now)
-    lone.now += SECOND // 2
-    assert part(lone, 4, b"4567", term=2) == [partial(0)]
-    assert lone.raft.last_leader_contact == lone.now - SECOND // 2
+    node = behind()
+    node.now += 5 * SECOND
+    part(node, 0, b"0123")
+    assert (node.raft.leader, node.raft.last_leader_contact) == ("n2", node.now)
+    node.now += SECOND // 2
+    assert part(node, 4, b"4567", term=2) == [partial(0)]
+    assert node.raft.last_leader_contact == node.now - SECOND // 2
 
 
 def test_snapshot_of_committed_entries_is_acknowledged_without_transfer() -> None:
-    lone = behind(*[1] * 12, commit_index=11)
-    assert part(lone, 0, b"0123") == [InstallSnapshotResponse(3, 10, 10, True, 7, SECOND)]
-    assert lone.stores == []
+    node = behind(*[1] * 12, commit_index=11)
+    assert part(node, 0, b"0123") == [InstallSnapshotResponse(3, 10, 10, True, 7, SECOND)]
+    assert node.stores == []
 
 
 def test_snapshot_of_committed_entries_is_acknowledged_once_they_are_durable() -> None:
-    lone = behind()
-    lone.append(3, (0, 0), entries(*[1] * 9, 3), commit=10)
-    lone.take()
-    assert part(lone, 0, b"0123") == []
-    assert lone.durable()[-1:] == [InstallSnapshotResponse(3, 10, 10, True, 7, SECOND)]
+    node = behind()
+    node.append(3, (0, 0), entries(*[1] * 9, 3), commit=10)
+    node.take()
+    assert part(node, 0, b"0123") == []
+    assert node.durable()[-1:] == [InstallSnapshotResponse(3, 10, 10, True, 7, SECOND)]
 
 
 def test_two_leaders_in_one_term_are_detected() -> None:
-    lone = Lone(term=1)
-    lone.become_leader()
+    node = SingleNode(term=1)
+    node.become_leader()
     with pytest.raises(AssertionError, match="two leaders in term 2"):
-        lone.receive("n2", InstallSnapshot(2, GIVEN, 0, b"", 7))
+        node.receive("n2", InstallSnapshot(2, GIVEN, 0, b"", 7))
 
 
 # -- reconciling a snapshot with the log -----------------------------------------------------------
@@ -240,59 +240,59 @@ def test_two_leaders_in_one_term_are_detected() -> None:
 
 @pytest.mark.scenario("S15")
 def test_conflict_at_the_snapshot_index_discards_the_log() -> None:
-    lone = behind(*[1] * 9, 2, 2, 2)
-    part(lone, 0, b"0123456789")
-    assert received(lone) == [InstallSnapshotResponse(3, 10, 10, True, 7, SECOND)]
-    assert (lone.raft.log.last_index, lone.raft.log.last_term) == (10, 3)
-    assert lone.append(3, (10, 3), entries(3, start=11)) == []
-    assert lone.durable() == [AppendEntriesResponse(3, True, 11, 0, 0, 7, SECOND)]
+    node = behind(*[1] * 9, 2, 2, 2)
+    part(node, 0, b"0123456789")
+    assert received(node) == [InstallSnapshotResponse(3, 10, 10, True, 7, SECOND)]
+    assert (node.raft.log.last_index, node.raft.log.last_term) == (10, 3)
+    assert node.append(3, (10, 3), entries(3, start=11)) == []
+    assert node.durable() == [AppendEntriesResponse(3, True, 11, 0, 0, 7, SECOND)]
 
 
 @pytest.mark.scenario("S15")
 def test_log_that_has_the_snapshots_last_entry_keeps_what_follows() -> None:
-    lone = behind(*[1] * 9, 3, 3, 3)
-    part(lone, 0, b"0123456789", PLAIN)
-    assert received(lone, PLAIN) == [InstallSnapshotResponse(3, 10, 10, True, 7, SECOND)]
-    assert (lone.raft.log.first_index, lone.raft.log.last_index) == (1, 12)
-    assert (lone.restored, lone.writes) == ([], [])
-    assert (lone.raft.commit_index, lone.applied_to, lone.raft.snapshot) == (10, 10, PLAIN)
+    node = behind(*[1] * 9, 3, 3, 3)
+    part(node, 0, b"0123456789", PLAIN)
+    assert received(node, PLAIN) == [InstallSnapshotResponse(3, 10, 10, True, 7, SECOND)]
+    assert (node.raft.log.first_index, node.raft.log.last_index) == (1, 12)
+    assert (node.restored, node.writes) == ([], [])
+    assert (node.raft.commit_index, node.applied_to, node.raft.snapshot) == (10, 10, PLAIN)
 
 
 @pytest.mark.scenario("S15", "S18")
 def test_writes_from_before_a_snapshot_do_not_make_later_entries_durable() -> None:
     """Writes that were issued before the snapshot was installed complete after it."""
-    lone = behind()
-    lone.append(3, (0, 0), entries(*[1] * 15))
-    part(lone, 0, b"0123456789")
-    received(lone)
-    lone.append(3, (10, 3), entries(3, start=11))
-    lone.durable(1)
-    assert lone.raft.durable_index == 10
-    assert lone.append(3, (11, 3)) == [AppendEntriesResponse(3, True, 10, 0, 0, 7, SECOND)]
-    lone.durable(1)
-    assert lone.durable(1) == [AppendEntriesResponse(3, True, 11, 0, 0, 7, SECOND)]
+    node = behind()
+    node.append(3, (0, 0), entries(*[1] * 15))
+    part(node, 0, b"0123456789")
+    received(node)
+    node.append(3, (10, 3), entries(3, start=11))
+    node.durable(1)
+    assert node.raft.durable_index == 10
+    assert node.append(3, (11, 3)) == [AppendEntriesResponse(3, True, 10, 0, 0, 7, SECOND)]
+    node.durable(1)
+    assert node.durable(1) == [AppendEntriesResponse(3, True, 11, 0, 0, 7, SECOND)]
 
 
 @pytest.mark.scenario("S16")
 def test_follower_commits_no_stale_entries_after_a_snapshot() -> None:
-    lone = behind(*[1] * 19, *[2] * 6)
+    node = behind(*[1] * 19, *[2] * 6)
     snapshot = label(20, 3, size_bytes=1)
-    part(lone, 0, b"x", snapshot)
-    received(lone, snapshot)
-    lone.append(3, (20, 3), commit=26)
-    lone.settle()
-    assert (lone.raft.commit_index, lone.applied_to, lone.raft.log.last_index) == (20, 0, 20)
+    part(node, 0, b"x", snapshot)
+    received(node, snapshot)
+    node.append(3, (20, 3), commit=26)
+    node.settle()
+    assert (node.raft.commit_index, node.applied_to, node.raft.log.last_index) == (20, 0, 20)
 
 
 @pytest.mark.scenario("S16")
 def test_entries_kept_after_a_snapshot_are_not_committed_by_it() -> None:
-    lone = Lone(term=4, log=[*entries(*[1] * 19, 3), *entries(*[3] * 5, start=21)], commit_index=1)
+    node = SingleNode(term=4, log=[*entries(*[1] * 19, 3), *entries(*[3] * 5, start=21)], commit_index=1)
     snapshot = label(20, 3, size_bytes=1)
-    part(lone, 0, b"x", snapshot, term=4)
-    received(lone, snapshot)
-    assert lone.raft.log.last_index == 25
-    lone.append(4, (20, 3), commit=26)
-    assert (lone.raft.commit_index, lone.applied_to) == (20, 20)
+    part(node, 0, b"x", snapshot, term=4)
+    received(node, snapshot)
+    assert node.raft.log.last_index == 25
+    node.append(4, (20, 3), commit=26)
+    assert (node.raft.commit_index, node.applied_to) == (20, 20)
 
 
 @pytest.mark.scenario("S27")
@@ -300,19 +300,21 @@ def test_snapshot_replaces_every_configuration_that_it_covers() -> None:
     """n1 has the uncommitted configuration {1,2,3} at index 12, then installs a snapshot in which it is a learner."""
     own = Entry(12, 2, EntryKind.CONFIGURATION, 0, encode_configuration(Configuration(THREE)))
     real = Configuration(("n2", "n4", "n5"), learners=("n1",))
-    lone = Lone(configuration=Configuration(("n1", "n2")), term=2, log=[*entries(*[1] * 11), own])
-    assert lone.raft.configuration == Configuration(THREE)
+    node = SingleNode(configuration=Configuration(("n1", "n2")), term=2, log=[*entries(*[1] * 11), own])
+    assert node.raft.configuration == Configuration(THREE)
     snapshot = label(15, 4, real, configuration_index=13, size_bytes=1)
-    part(lone, 0, b"x", snapshot, term=4)
-    received(lone, snapshot)
-    lone.settle()
-    assert (lone.raft.configuration, lone.raft.configuration_index) == (real, 13)
-    lone.take()
-    lone.campaign()
-    lone.advance(60 * SECOND)
-    assert lone.take() == []
+    part(node, 0, b"x", snapshot, term=4)
+    received(node, snapshot)
+    node.settle()
+    assert (node.raft.configuration, node.raft.configuration_index) == (real, 13)
+    node.take()
+    node.campaign()
+    node.advance(60 * SECOND)
+    assert node.take() == []
     # It does not campaign after a restart either.
-    again = Lone(configuration=Configuration(("n1", "n2")), term=4, snapshot=snapshot, log=[*entries(*[1] * 11), own])
+    again = SingleNode(
+        configuration=Configuration(("n1", "n2")), term=4, snapshot=snapshot, log=[*entries(*[1] * 11), own]
+    )
     assert again.raft.configuration == real
     again.campaign()
     assert again.raft.role is Role.FOLLOWER
@@ -322,54 +324,54 @@ def test_snapshot_replaces_every_configuration_that_it_covers() -> None:
 @pytest.mark.parametrize("role", [Role.PRE_CANDIDATE, Role.CANDIDATE])
 def test_candidate_that_installs_a_snapshot_becomes_a_follower(role: Role) -> None:
     """The disk now holds this snapshot. If the core ignored it, the core would later offer a deleted one."""
-    lone = behind()
-    part(lone, 0, b"0123456789")
+    node = behind()
+    part(node, 0, b"0123456789")
     if role is Role.CANDIDATE:
-        lone.become_candidate()
+        node.become_candidate()
     else:
-        lone.advance(2 * SECOND)
-    assert lone.raft.role is role
-    assert received(lone) == []
-    assert (lone.raft.role, lone.raft.snapshot, lone.restored) == (Role.FOLLOWER, GIVEN, [GIVEN])
-    lone.receive("n3", RequestVoteResponse(lone.raft.current_term, True, ""))
-    assert lone.raft.role is Role.FOLLOWER
+        node.advance(2 * SECOND)
+    assert node.raft.role is role
+    assert received(node) == []
+    assert (node.raft.role, node.raft.snapshot, node.restored) == (Role.FOLLOWER, GIVEN, [GIVEN])
+    node.receive("n3", RequestVoteResponse(node.raft.current_term, True, ""))
+    assert node.raft.role is Role.FOLLOWER
 
 
 def test_node_elected_during_a_transfer_keeps_its_log_and_commit_index() -> None:
-    lone = behind(*[1] * 9, 3)
-    part(lone, 0, b"0123456789", PLAIN)
-    lone.become_leader()
-    received(lone, PLAIN)
-    assert (lone.raft.role, lone.raft.commit_index, lone.raft.snapshot) == (Role.LEADER, 0, PLAIN)
-    assert (lone.raft.log.first_index, lone.restored) == (1, [])
-    lone.acknowledge("n2", 11)
-    assert (lone.raft.commit_index, lone.applied_to) == (11, 11)
+    node = behind(*[1] * 9, 3)
+    part(node, 0, b"0123456789", PLAIN)
+    node.become_leader()
+    received(node, PLAIN)
+    assert (node.raft.role, node.raft.commit_index, node.raft.snapshot) == (Role.LEADER, 0, PLAIN)
+    assert (node.raft.log.first_index, node.restored) == (1, [])
+    node.acknowledge("n2", 11)
+    assert (node.raft.commit_index, node.applied_to) == (11, 11)
 
 
 def test_joining_node_learns_the_members_from_a_snapshot_despite_a_matching_log() -> None:
     """The cluster still has its initial members, so no log entry lists them."""
-    lone = Lone(configuration=Configuration(()), term=3, log=entries(*[1] * 9, 3, 3))
-    part(lone, 0, b"0123456789", PLAIN)
-    received(lone, PLAIN)
-    assert (lone.raft.log.last_index, lone.raft.commit_index) == (11, 10)
-    assert lone.raft.configuration == Configuration(THREE)
-    assert lone.configurations == [Configuration(THREE)]
+    node = SingleNode(configuration=Configuration(()), term=3, log=entries(*[1] * 9, 3, 3))
+    part(node, 0, b"0123456789", PLAIN)
+    received(node, PLAIN)
+    assert (node.raft.log.last_index, node.raft.commit_index) == (11, 10)
+    assert node.raft.configuration == Configuration(THREE)
+    assert node.configurations == [Configuration(THREE)]
 
 
 def test_newer_local_snapshot_is_kept() -> None:
-    lone = behind(*[1] * 9, 3, 3, commit_index=9, options=Options(snapshot_entries=5))
-    part(lone, 0, b"0123456789")
-    lone.append(3, (11, 3), commit=11)
-    newest = lone.wanted[-1]
+    node = behind(*[1] * 9, 3, 3, commit_index=9, options=Options(snapshot_entries=5))
+    part(node, 0, b"0123456789")
+    node.append(3, (11, 3), commit=11)
+    newest = node.wanted[-1]
     assert newest.last_index == 9
-    lone.step(SnapshotTaken(lone.now, newest))
-    lone.append(3, (11, 3), entries(*[3] * 3, start=12), commit=14)
-    lone.settle()
-    newest = lone.wanted[-1]
+    node.step(SnapshotTaken(node.now, newest))
+    node.append(3, (11, 3), entries(*[3] * 3, start=12), commit=14)
+    node.settle()
+    newest = node.wanted[-1]
     assert newest.last_index == 14
-    lone.step(SnapshotTaken(lone.now, newest))
-    received(lone)
-    assert (lone.raft.snapshot, lone.restored) == (newest, [])
+    node.step(SnapshotTaken(node.now, newest))
+    received(node)
+    assert (node.raft.snapshot, node.restored) == (newest, [])
 
 
 # -- whole clusters --------------------------------------------------------------------------------

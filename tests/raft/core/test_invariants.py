@@ -39,18 +39,18 @@ from fencepost.raft.core.progress import Progress
 from fencepost.raft.core.step import Raft
 
 from .cluster import Cluster
-from .lone import THREE, Lone, entries, entry, label
+from .single_node import THREE, SingleNode, entries, entry, label
 
 
 def leading() -> Raft:
     """A leader of term 3 with five entries, the first three committed."""
-    lone = Lone(term=2, log=entries(1, 2), commit_index=2)
-    lone.become_leader()
-    lone.propose(b"x", b"y")
-    lone.settle()
-    lone.acknowledge("n2", 3)
-    assert (lone.raft.commit_index, lone.raft.log.last_index) == (3, 5)
-    return lone.raft
+    node = SingleNode(term=2, log=entries(1, 2), commit_index=2)
+    node.become_leader()
+    node.propose(b"x", b"y")
+    node.settle()
+    node.acknowledge("n2", 3)
+    assert (node.raft.commit_index, node.raft.log.last_index) == (3, 5)
+    return node.raft
 
 
 def breaking(raft: Raft, what: str) -> None:
@@ -141,19 +141,21 @@ def test_broken_step_is_detected(before: Callable[[Summary], Summary], effects: 
         check_step(before(summarize(raft)), raft, Tick(0), effects)
 
 
-def behind_a_snapshot() -> Lone:
+def behind_a_snapshot() -> SingleNode:
     """A leader of term 3 whose log begins at 3; n3 is being sent the snapshot, n2 has everything."""
     members = Configuration(THREE, learners=("n9",))
     changed = Entry(4, 2, EntryKind.CONFIGURATION, 0, encode_configuration(members))
-    lone = Lone(term=2, snapshot=label(2, 1, size_bytes=9), previous=(2, 1), log=[entry(3, 2), changed], commit_index=4)
-    lone.become_leader()
-    lone.refuse("n3", 4, (0, 0))
-    lone.acknowledge("n2", 5)
-    lone.take()
-    return lone
+    node = SingleNode(
+        term=2, snapshot=label(2, 1, size_bytes=9), previous=(2, 1), log=[entry(3, 2), changed], commit_index=4
+    )
+    node.become_leader()
+    node.refuse("n3", 4, (0, 0))
+    node.acknowledge("n2", 5)
+    node.take()
+    return node
 
 
-def breaking_what_is_new(raft: Raft, what: str) -> None:
+def break_membership_or_snapshot_state(raft: Raft, what: str) -> None:
     match what:
         case "gone and in no snapshot":
             raft.snapshot = label(1, 1)
@@ -213,7 +215,7 @@ def breaking_what_is_new(raft: Raft, what: str) -> None:
 def test_broken_membership_or_snapshot_state_is_detected(what: str, says: str) -> None:
     raft = behind_a_snapshot().raft
     check(raft)
-    breaking_what_is_new(raft, what)
+    break_membership_or_snapshot_state(raft, what)
     with pytest.raises(AssertionError, match=says):
         check(raft)
 
@@ -246,8 +248,8 @@ def test_broken_snapshot_or_transfer_step_is_detected(effects: Effects, says: st
 
 
 def test_sending_as_leader_without_role_or_quorum_is_detected() -> None:
-    lone = behind_a_snapshot()
-    raft = lone.raft
+    node = behind_a_snapshot()
+    raft = node.raft
     chunk = ReadChunk("n3", InstallSnapshot(3, label(2, 1), 0, b"", 0), 9, 0)
     heartbeat = spoken(AppendEntries(3, 5, 3, 5, 0, []))
     check_step(summarize(raft), raft, Tick(0), Effects(chunks=[chunk]))
@@ -264,7 +266,7 @@ def test_sending_as_leader_without_role_or_quorum_is_detected() -> None:
 
 
 def test_commit_without_proof_from_snapshot_or_leader_is_detected() -> None:
-    raft = Lone(term=3, log=entries(1, 1, 3), commit_index=3).raft
+    raft = SingleNode(term=3, log=entries(1, 1, 3), commit_index=3).raft
     before = summarize(raft)._replace(commit_index=1, commit_term=1)
     check_step(before, raft, SnapshotReceived(0, label(3, 3)), Effects())
     with pytest.raises(AssertionError, match="committed 3 by a snapshot of 2"):
@@ -296,7 +298,7 @@ def test_violation_reports_the_seed_and_the_events() -> None:
 
 
 def test_message_that_deposes_a_leader_may_also_advance_its_commit_index() -> None:
-    lone = Lone(term=1, log=entries(1, 1))
-    lone.become_leader()
-    assert lone.append(5, (2, 1), [entry(3, 5)], commit=2) == []
-    assert (lone.raft.role, lone.raft.commit_index) == (Role.FOLLOWER, 2)
+    node = SingleNode(term=1, log=entries(1, 1))
+    node.become_leader()
+    assert node.append(5, (2, 1), [entry(3, 5)], commit=2) == []
+    assert (node.raft.role, node.raft.commit_index) == (Role.FOLLOWER, 2)

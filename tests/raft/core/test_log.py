@@ -11,7 +11,7 @@ from fencepost.raft.core.log import ENTRIES_PER_MESSAGE_MAX, RaftLog
 from fencepost.raft.core.options import MILLISECOND, SECOND, Options
 from fencepost.raft.core.quorum import VoteResult, quorum_value, vote_result
 
-from .lone import FIVE, THREE, Lone, entries, entry
+from .single_node import FIVE, THREE, SingleNode, entries, entry
 
 
 def test_empty_log_ends_at_index_and_term_zero() -> None:
@@ -130,4 +130,4 @@ def test_limits_are_positive() -> None:
 
 def test_start_fails_if_the_log_ends_before_the_commit_index() -> None:
     with pytest.raises(AssertionError, match="past the log's end"):
-        Lone(term=1, log=entries(1), commit_index=2)
+        SingleNode(term=1, log=entries(1), commit_index=2)

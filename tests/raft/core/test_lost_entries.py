@@ -10,128 +10,128 @@ from fencepost.raft.core.events import LostEntries
 from fencepost.raft.core.messages import AppendEntries, AppendEntriesResponse
 from fencepost.raft.core.options import MILLISECOND
 
-from .lone import FIVE, Lone, entries, entry
+from .single_node import FIVE, SingleNode, entries, entry
 
 HEARTBEAT = 100 * MILLISECOND
 
 
-def leader(log: int = 0) -> Lone:
+def leader(log: int = 0) -> SingleNode:
     """A leader of term 2 with ``log`` entries of term 1 and its no-op after them."""
-    lone = Lone(term=1, log=entries(*[1] * log))
-    lone.become_leader()
-    return lone
+    node = SingleNode(term=1, log=entries(*[1] * log))
+    node.become_leader()
+    return node
 
 
-def sent(lone: Lone, peer: str) -> list[AppendEntries]:
+def sent(node: SingleNode, peer: str) -> list[AppendEntries]:
     """Return the appends sent to ``peer`` since the last call."""
-    found = [send.message for send in lone.visible if send.to == peer and isinstance(send.message, AppendEntries)]
-    lone.visible = []
+    found = [send.message for send in node.visible if send.to == peer and isinstance(send.message, AppendEntries)]
+    node.visible = []
     return found
 
 
-def question(lone: Lone, peer: str = "n2") -> AppendEntries:
+def question(node: SingleNode, peer: str = "n2") -> AppendEntries:
     """Advance one heartbeat interval and return the last append sent to ``peer``."""
-    lone.take()
-    lone.advance(HEARTBEAT)
-    return sent(lone, peer)[-1]
+    node.take()
+    node.advance(HEARTBEAT)
+    return sent(node, peer)[-1]
 
 
-def refuse(lone: Lone, message: AppendEntries, hint: tuple[int, int], peer: str = "n2") -> list[LostEntries]:
+def refuse(node: SingleNode, message: AppendEntries, hint: tuple[int, int], peer: str = "n2") -> list[LostEntries]:
     answer = AppendEntriesResponse(2, False, message.prev_log_index, hint[0], hint[1], message.sent_at)
-    lone.receive(peer, answer)
-    return lone.raft.out.lost_entries
+    node.receive(peer, answer)
+    return node.raft.out.lost_entries
 
 
 @pytest.mark.scenario("S21")
 def test_follower_that_lost_entries_is_reported_and_not_counted() -> None:
-    lone = Lone(term=1, log=entries(1, 1, 1), voters=FIVE)
-    lone.become_leader()
-    lone.acknowledge("n2", 4)
-    asked = question(lone)
+    node = SingleNode(term=1, log=entries(1, 1, 1), voters=FIVE)
+    node.become_leader()
+    node.acknowledge("n2", 4)
+    asked = question(node)
     assert asked.prev_log_index == 4
-    assert refuse(lone, asked, (2, 1)) == [LostEntries("n2", 4, 2)]
+    assert refuse(node, asked, (2, 1)) == [LostEntries("n2", 4, 2)]
     # n1 and n3 have the no-op. Counting n2's earlier acknowledgement would wrongly make a majority of five.
-    lone.acknowledge("n3", 4)
-    assert lone.raft.commit_index == 0
-    lone.acknowledge("n4", 4)
-    assert lone.raft.commit_index == 4
+    node.acknowledge("n3", 4)
+    assert node.raft.commit_index == 0
+    node.acknowledge("n4", 4)
+    assert node.raft.commit_index == 4
     # n2's lower acknowledgements are ignored from now on, and the leader keeps probing the lost index.
-    lone.acknowledge("n2", 3)
-    assert lone.raft.progress["n2"].match_index == 0
-    again = question(lone)
+    node.acknowledge("n2", 3)
+    assert node.raft.progress["n2"].match_index == 0
+    again = question(node)
     assert again.prev_log_index == 4
-    assert refuse(lone, again, (2, 1)) == [LostEntries("n2", 4, 2)]
+    assert refuse(node, again, (2, 1)) == [LostEntries("n2", 4, 2)]
 
 
 @pytest.mark.scenario("S21")
 def test_follower_counts_again_once_its_entries_are_back() -> None:
     """For example, an operator has restored its data directory."""
-    lone = leader(log=3)
-    lone.acknowledge("n2", 4)
-    assert refuse(lone, question(lone), (2, 1))
-    asked = question(lone)
-    lone.acknowledge("n2", 4, sent_at=asked.sent_at)
-    assert lone.raft.progress["n2"].match_index == 4
-    lone.propose(b"x")
-    assert [item.index for item in sent(lone, "n2")[-1].entries] == [5]
-    lone.settle()
-    lone.acknowledge("n2", 5)
-    assert lone.raft.commit_index == 5
+    node = leader(log=3)
+    node.acknowledge("n2", 4)
+    assert refuse(node, question(node), (2, 1))
+    asked = question(node)
+    node.acknowledge("n2", 4, sent_at=asked.sent_at)
+    assert node.raft.progress["n2"].match_index == 4
+    node.propose(b"x")
+    assert [item.index for item in sent(node, "n2")[-1].entries] == [5]
+    node.settle()
+    node.acknowledge("n2", 5)
+    assert node.raft.commit_index == 5
 
 
 @pytest.mark.scenario("S21")
 def test_late_rejection_is_not_reported_as_loss() -> None:
     """A message sent before the acknowledgement arrived may have been rejected before the follower had the entries."""
-    lone = leader(log=3)
-    lone.acknowledge("n2", 3)
-    lone.propose(b"x")
-    before = sent(lone, "n2")
+    node = leader(log=3)
+    node.acknowledge("n2", 3)
+    node.propose(b"x")
+    before = sent(node, "n2")
     assert before
-    beat = question(lone)
-    lone.acknowledge("n2", 5)
+    beat = question(node)
+    node.acknowledge("n2", 5)
     for message in [*before, beat]:
-        assert refuse(lone, message, (2, 1)) == []
+        assert refuse(node, message, (2, 1)) == []
     # Rejecting a different message or index than the leader's probe does not prove a loss either.
-    asked = question(lone)
+    asked = question(node)
     assert asked.prev_log_index == 5
-    assert refuse(lone, asked._replace(sent_at=asked.sent_at - 1), (2, 1)) == []
-    assert refuse(lone, asked._replace(prev_log_index=4), (2, 1)) == []
-    assert lone.raft.progress["n2"].match_index == 5
+    assert refuse(node, asked._replace(sent_at=asked.sent_at - 1), (2, 1)) == []
+    assert refuse(node, asked._replace(prev_log_index=4), (2, 1)) == []
+    assert node.raft.progress["n2"].match_index == 5
 
 
 @pytest.mark.scenario("S21")
 def test_rejection_with_an_ambiguous_timestamp_is_not_reported_as_loss() -> None:
     """Two messages share a timestamp and a previous index, so the rejection may be for the earlier one."""
-    lone = leader(log=3)
-    lone.acknowledge("n2", 4)
-    lone.take()
-    lone.now += 1
-    lone.propose(b"x")
-    lone.propose(b"y")
-    early = sent(lone, "n2")[-1]
+    node = leader(log=3)
+    node.acknowledge("n2", 4)
+    node.take()
+    node.now += 1
+    node.propose(b"x")
+    node.propose(b"y")
+    early = sent(node, "n2")[-1]
     assert early.prev_log_index == 5
-    lone.acknowledge("n2", 5)
-    lone.unreachable("n2")
-    lone.propose(b"z")
-    later = sent(lone, "n2")[-1]
+    node.acknowledge("n2", 5)
+    node.unreachable("n2")
+    node.propose(b"z")
+    later = sent(node, "n2")[-1]
     assert (later.prev_log_index, later.sent_at) == (5, early.sent_at)
-    assert refuse(lone, early, (4, 2)) == []
+    assert refuse(node, early, (4, 2)) == []
     # Rejecting a later message does prove the loss.
-    assert refuse(lone, question(lone), (4, 2)) == [LostEntries("n2", 5, 4)]
+    assert refuse(node, question(node), (4, 2)) == [LostEntries("n2", 5, 4)]
 
 
 @pytest.mark.scenario("S21")
 def test_new_leader_forgets_acknowledgements_of_earlier_terms() -> None:
-    lone = leader(log=3)
-    lone.acknowledge("n2", 4)
-    asked = question(lone)
-    lone.append(3, (4, 2), source="n3")
-    lone.become_leader()
+    node = leader(log=3)
+    node.acknowledge("n2", 4)
+    asked = question(node)
+    node.append(3, (4, 2), source="n3")
+    node.become_leader()
     for index in (4, 3, 2):
-        lone.refuse("n2", index, (0, 0))
-        assert lone.raft.out.lost_entries == []
-    lone.receive("n2", AppendEntriesResponse(4, False, 4, 2, 1, asked.sent_at))
-    assert lone.raft.out.lost_entries == []
+        node.refuse("n2", index, (0, 0))
+        assert node.raft.out.lost_entries == []
+    node.receive("n2", AppendEntriesResponse(4, False, 4, 2, 1, asked.sent_at))
+    assert node.raft.out.lost_entries == []
 
 
 # -- a leader that lacks committed entries ---------------------------------------------------------
@@ -146,21 +146,19 @@ def test_new_leader_forgets_acknowledgements_of_earlier_terms() -> None:
         ((2, 3), []),  # A heartbeat.
     ],
 )
-def test_leader_lacking_committed_entries_stops_the_follower(
-    prev: tuple[int, int], came: list[Entry]
-) -> None:
+def test_leader_lacking_committed_entries_stops_the_follower(prev: tuple[int, int], came: list[Entry]) -> None:
     """A node that lost its data helped elect this leader. Following it would fork the committed history."""
-    lone = Lone(term=2, log=entries(1, 1, 2), commit_index=2)
+    node = SingleNode(term=2, log=entries(1, 1, 2), commit_index=2)
     with pytest.raises(CommittedConflict, match="entry 2 of term 1 is committed here, and n2") as caught:
-        lone.append(3, prev, came)
+        node.append(3, prev, came)
     assert caught.value.code == "COMMITTED_CONFLICT"
-    assert lone.raft.log.slice(1, 3) == entries(1, 1, 2)
+    assert node.raft.log.slice(1, 3) == entries(1, 1, 2)
 
 
 @pytest.mark.scenario("S21")
 def test_repeated_committed_entries_do_not_conflict() -> None:
-    lone = Lone(term=2, log=entries(1, 1, 2), commit_index=3)
+    node = SingleNode(term=2, log=entries(1, 1, 2), commit_index=3)
     for start in range(3):
-        lone.append(3, (start, [0, 1, 1][start]), entries(1, 1, 2)[start:])
-    lone.append(3, (3, 2))
-    assert lone.raft.log.last_index == 3
+        node.append(3, (start, [0, 1, 1][start]), entries(1, 1, 2)[start:])
+    node.append(3, (3, 2))
+    assert node.raft.log.last_index == 3

@@ -27,7 +27,7 @@ from fencepost.raft.core.options import MILLISECOND, SECOND, Options
 from fencepost.raft.core.progress import ProgressState
 
 from .cluster import Cluster
-from .lone import FIVE, THREE, Lone, entries, label
+from .single_node import FIVE, THREE, SingleNode, entries, label
 
 VOTER, LEARNER, REMOVE = ChangeKind.ADD_VOTER, ChangeKind.ADD_LEARNER, ChangeKind.REMOVE
 HEARTBEAT = 100 * MILLISECOND
@@ -40,114 +40,114 @@ def configured(index: int, term: int, configuration: Configuration) -> Entry:
 
 def leading(
     configuration: Configuration | None = None, *, committed: bool = True, options: Options | None = None
-) -> Lone:
+) -> SingleNode:
     """n1 leads term 2; its no-op, the entry at 1, is committed by the other voters."""
-    lone = Lone(configuration=configuration or Configuration(THREE), term=1, options=options)
-    lone.become_leader()
+    node = SingleNode(configuration=configuration or Configuration(THREE), term=1, options=options)
+    node.become_leader()
     if committed:
-        for peer in lone.raft.voting_peers:
-            lone.acknowledge(peer, 1)
-    lone.take()
-    return lone
+        for peer in node.raft.voting_peers:
+            node.acknowledge(peer, 1)
+    node.take()
+    return node
 
 
-def sent(lone: Lone, to: str) -> list[AppendEntries]:
+def sent(node: SingleNode, to: str) -> list[AppendEntries]:
     """Return the appends sent to ``to`` since the last call."""
-    found = [send.message for send in lone.visible if send.to == to and isinstance(send.message, AppendEntries)]
-    lone.visible = [send for send in lone.visible if send.to != to]
+    found = [send.message for send in node.visible if send.to == to and isinstance(send.message, AppendEntries)]
+    node.visible = [send for send in node.visible if send.to != to]
     return found
 
 
-def commit(lone: Lone, *peers: str) -> None:
+def commit(node: SingleNode, *peers: str) -> None:
     """Make the whole log durable on this node and on ``peers``."""
-    lone.settle()
+    node.settle()
     for peer in peers:
-        if lone.raft.role is Role.LEADER:
-            lone.acknowledge(peer, lone.raft.log.last_index)
+        if node.raft.role is Role.LEADER:
+            node.acknowledge(peer, node.raft.log.last_index)
 
 
 # -- a change takes effect when it is appended -----------------------------------------------------
 
 
 def test_change_takes_effect_at_once_and_new_member_gets_the_log() -> None:
-    lone = leading()
-    assert lone.change(Change(LEARNER, "n4", "host4:7000")) == Accepted(2, 2)
+    node = leading()
+    assert node.change(Change(LEARNER, "n4", "host4:7000")) == Accepted(2, 2)
     after = Configuration(THREE, learners=("n4",), addresses=(("n4", "host4:7000"),))
-    assert lone.raft.configuration == after
-    assert lone.configurations == [after]
-    assert lone.raft.committed_configuration() == Configuration(THREE)
-    (entry,) = lone.writes[-1].entries
+    assert node.raft.configuration == after
+    assert node.configurations == [after]
+    assert node.raft.committed_configuration() == Configuration(THREE)
+    (entry,) = node.writes[-1].entries
     assert (entry.kind, decode_configuration(entry.data)) == (EntryKind.CONFIGURATION, after)
-    (probe,) = sent(lone, "n4")
+    (probe,) = sent(node, "n4")
     assert (probe.prev_log_index, probe.entries) == (1, [entry])
-    lone.refuse("n4", 1, (0, 0))
-    assert [item.index for item in sent(lone, "n4")[0].entries] == [1, 2]
+    node.refuse("n4", 1, (0, 0))
+    assert [item.index for item in sent(node, "n4")[0].entries] == [1, 2]
 
 
 def test_follower_reverts_an_overwritten_configuration() -> None:
-    lone = Lone(term=1)
+    node = SingleNode(term=1)
     four = Configuration(FOUR)
-    lone.append(1, (0, 0), [configured(1, 1, four)])
-    assert lone.raft.configuration == four
-    lone.append(2, (0, 0), entries(2), source="n3")
-    assert lone.raft.configuration == Configuration(THREE)
-    assert lone.configurations == [four, Configuration(THREE)]
+    node.append(1, (0, 0), [configured(1, 1, four)])
+    assert node.raft.configuration == four
+    node.append(2, (0, 0), entries(2), source="n3")
+    assert node.raft.configuration == Configuration(THREE)
+    assert node.configurations == [four, Configuration(THREE)]
 
 
 def test_a_configuration_of_another_version_stops_the_node() -> None:
-    lone = Lone(term=1)
+    node = SingleNode(term=1)
     strange = Entry(1, 1, EntryKind.CONFIGURATION, 0, b"voters n1 n2 n3\nwitnesses n4")
     with pytest.raises(UnknownEntry, match="witnesses"):
-        lone.append(1, (0, 0), [strange])
+        node.append(1, (0, 0), [strange])
     with pytest.raises(UnknownEntry):
-        Lone(term=1, log=[strange])
+        SingleNode(term=1, log=[strange])
 
 
 def test_quorum_uses_the_current_configuration() -> None:
-    lone = leading(Configuration(THREE, learners=("n4", "n5")))
-    lone.propose(b"x")
-    commit(lone, "n4", "n5")
-    assert lone.raft.commit_index == 1  # Learners are counted in no quorum.
-    commit(lone, "n2")
-    assert lone.raft.commit_index == 2
-    lone.change(Change(VOTER, "n4"))
-    commit(lone, "n2")
-    assert lone.raft.commit_index == 2  # Three of the four voters are needed now.
-    commit(lone, "n4")
-    assert lone.raft.commit_index == 3
+    node = leading(Configuration(THREE, learners=("n4", "n5")))
+    node.propose(b"x")
+    commit(node, "n4", "n5")
+    assert node.raft.commit_index == 1  # Learners are counted in no quorum.
+    commit(node, "n2")
+    assert node.raft.commit_index == 2
+    node.change(Change(VOTER, "n4"))
+    commit(node, "n2")
+    assert node.raft.commit_index == 2  # Three of the four voters are needed now.
+    commit(node, "n4")
+    assert node.raft.commit_index == 3
 
 
 # -- when a change is accepted ---------------------------------------------------------------------
 
 
 def test_only_a_leader_takes_changes() -> None:
-    lone = Lone(term=1)
-    assert lone.change(Change(LEARNER, "n4"))[:2] == ("NOT_LEADER", "")
-    lone.append(1, (0, 0), source="n3")
-    assert lone.change(Change(LEARNER, "n4"))[:2] == ("NOT_LEADER", "n3")
-    assert lone.raft.log.last_index == 0
+    node = SingleNode(term=1)
+    assert node.change(Change(LEARNER, "n4"))[:2] == ("NOT_LEADER", "")
+    node.append(1, (0, 0), source="n3")
+    assert node.change(Change(LEARNER, "n4"))[:2] == ("NOT_LEADER", "n3")
+    assert node.raft.log.last_index == 0
 
 
 def test_one_change_at_a_time() -> None:
-    lone = leading()
-    assert isinstance(lone.change(Change(LEARNER, "n4")), Accepted)
-    assert lone.change(Change(LEARNER, "n5")) == (
+    node = leading()
+    assert isinstance(node.change(Change(LEARNER, "n4")), Accepted)
+    assert node.change(Change(LEARNER, "n5")) == (
         "BUSY",
         "n1",
         "the change at index 2 is not committed yet",
     )
-    commit(lone, "n2")
-    assert lone.change(Change(LEARNER, "n5")) == Accepted(3, 2)
+    commit(node, "n2")
+    assert node.change(Change(LEARNER, "n5")) == Accepted(3, 2)
 
 
 def test_no_change_while_leadership_is_handed_over() -> None:
-    lone = leading()
-    lone.transfer("n2")
-    assert lone.change(Change(LEARNER, "n4"))[0] == "BUSY"
+    node = leading()
+    node.transfer("n2")
+    assert node.change(Change(LEARNER, "n4"))[0] == "BUSY"
 
 
 def test_invalid_changes_are_refused_and_append_nothing() -> None:
-    lone = leading(Configuration(("n1", "n2"), retired=("n9",)))
+    node = leading(Configuration(("n1", "n2"), retired=("n9",)))
     for changes in (
         [],
         [Change(VOTER, "n9")],
@@ -155,194 +155,194 @@ def test_invalid_changes_are_refused_and_append_nothing() -> None:
         [Change(REMOVE, "n1"), Change(REMOVE, "n2")],
         [Change(LEARNER, "n 3")],
     ):
-        assert lone.change(*changes, unchecked=True)[0] == "CHANGE_REFUSED"
-    assert (lone.raft.log.last_index, lone.raft.configuration_index) == (1, 0)
+        assert node.change(*changes, unchecked=True)[0] == "CHANGE_REFUSED"
+    assert (node.raft.log.last_index, node.raft.configuration_index) == (1, 0)
 
 
 def test_an_id_that_was_removed_never_comes_back() -> None:
-    lone = leading(Configuration(FOUR))
-    lone.change(Change(REMOVE, "n4"))
-    commit(lone, "n2", "n3")
+    node = leading(Configuration(FOUR))
+    node.change(Change(REMOVE, "n4"))
+    commit(node, "n2", "n3")
     for change in (Change(VOTER, "n4"), Change(LEARNER, "n4")):
-        refused = lone.change(change, unchecked=True)
+        refused = node.change(change, unchecked=True)
         assert refused == ("CHANGE_REFUSED", "n1", "n4 was removed, and ids cannot be reused: give it a new one")
     # Adding it together with other nodes, through a joint configuration, is refused too.
-    assert lone.change(Change(VOTER, "n5"), Change(VOTER, "n4"), unchecked=True)[0] == "CHANGE_REFUSED"
+    assert node.change(Change(VOTER, "n5"), Change(VOTER, "n4"), unchecked=True)[0] == "CHANGE_REFUSED"
 
 
 # -- who may become a voter -----------------------------------------------------------------------------
 
 
 def test_promotion_needs_a_responsive_caught_up_learner() -> None:
-    lone = leading(Configuration(THREE, learners=("n4",)), options=Options(promotion_lag_max=3))
-    assert lone.change(Change(VOTER, "n5")) == ("NOT_CAUGHT_UP", "n1", "n5 is not a learner: add it as one first")
-    assert lone.change(Change(VOTER, "n4")) == ("NOT_CAUGHT_UP", "n1", "n4 is behind by 1, last seen never")
-    lone.propose(*[b"x"] * 4)
-    commit(lone, "n2", "n3")
-    lone.acknowledge("n4", 1)
-    refused = lone.change(Change(VOTER, "n4"))
+    node = leading(Configuration(THREE, learners=("n4",)), options=Options(promotion_lag_max=3))
+    assert node.change(Change(VOTER, "n5")) == ("NOT_CAUGHT_UP", "n1", "n5 is not a learner: add it as one first")
+    assert node.change(Change(VOTER, "n4")) == ("NOT_CAUGHT_UP", "n1", "n4 is behind by 1, last seen never")
+    node.propose(*[b"x"] * 4)
+    commit(node, "n2", "n3")
+    node.acknowledge("n4", 1)
+    refused = node.change(Change(VOTER, "n4"))
     assert refused == ("NOT_CAUGHT_UP", "n1", "n4 is behind by 4, at most 3 is allowed")
-    lone.acknowledge("n4", 2)
-    heard_at = lone.now
-    lone.now += SECOND - 1
-    lone.acknowledge("n2", 5)
-    lone.now = heard_at + SECOND
-    refused = lone.change(Change(VOTER, "n4"))
+    node.acknowledge("n4", 2)
+    heard_at = node.now
+    node.now += SECOND - 1
+    node.acknowledge("n2", 5)
+    node.now = heard_at + SECOND
+    refused = node.change(Change(VOTER, "n4"))
     assert refused == ("NOT_CAUGHT_UP", "n1", "n4 is behind by 3, last seen 1.0 s ago")
-    lone.acknowledge("n4", 2)
-    assert isinstance(lone.change(Change(VOTER, "n4")), Accepted)
+    node.acknowledge("n4", 2)
+    assert isinstance(node.change(Change(VOTER, "n4")), Accepted)
 
 
 @pytest.mark.scenario("S28")
 def test_learner_that_needs_a_snapshot_is_not_promoted() -> None:
     held = label(6, 3, size_bytes=10)
-    lone = Lone(term=3, snapshot=held, previous=(6, 3), options=Options(retained_entries=0))
-    lone.become_leader()
-    lone.acknowledge("n2", 7)
-    lone.change(Change(LEARNER, "n4"))
-    commit(lone, "n2")
-    lone.refuse("n4", lone.raft.progress["n4"].next_index - 1, (0, 0))
-    assert lone.raft.progress["n4"].state is ProgressState.SNAPSHOT
-    refused = lone.change(Change(VOTER, "n4"))
+    node = SingleNode(term=3, snapshot=held, previous=(6, 3), options=Options(retained_entries=0))
+    node.become_leader()
+    node.acknowledge("n2", 7)
+    node.change(Change(LEARNER, "n4"))
+    commit(node, "n2")
+    node.refuse("n4", node.raft.progress["n4"].next_index - 1, (0, 0))
+    assert node.raft.progress["n4"].state is ProgressState.SNAPSHOT
+    refused = node.change(Change(VOTER, "n4"))
     assert refused == ("NOT_CAUGHT_UP", "n1", "n4 is behind by 8, and needs a snapshot")
-    lone.receive("n4", InstallSnapshotResponse(4, 6, 10, True, lone.now))
-    assert isinstance(lone.change(Change(VOTER, "n4")), Accepted)
+    node.receive("n4", InstallSnapshotResponse(4, 6, 10, True, node.now))
+    assert isinstance(node.change(Change(VOTER, "n4")), Accepted)
 
 
 def test_unchecked_change_adds_an_unreachable_voter() -> None:
-    lone = leading()
-    assert isinstance(lone.change(Change(VOTER, "n4"), unchecked=True), Accepted)
-    assert lone.raft.configuration.voters == FOUR
+    node = leading()
+    assert isinstance(node.change(Change(VOTER, "n4"), unchecked=True), Accepted)
+    assert node.raft.configuration.voters == FOUR
 
 
 def test_removal_is_refused_if_the_remaining_voters_lack_a_live_quorum() -> None:
     """Without a responsive majority in the new configuration, the leader would have to step down at once."""
-    lone = leading()  # n2 and n3 have answered.
-    lone.now += SECOND // 2
-    lone.acknowledge("n2", 1)
-    lone.now += SECOND // 2
+    node = leading()  # n2 and n3 have answered.
+    node.now += SECOND // 2
+    node.acknowledge("n2", 1)
+    node.now += SECOND // 2
     for change in (Change(REMOVE, "n2"), Change(LEARNER, "n2")):
-        refused = lone.change(change)
+        refused = node.change(change)
         assert refused == ("NOT_CAUGHT_UP", "n1", "too few of the resulting voters have responded recently")
-    assert isinstance(lone.change(Change(REMOVE, "n3")), Accepted)  # Removing the unresponsive voter is allowed.
+    assert isinstance(node.change(Change(REMOVE, "n3")), Accepted)  # Removing the unresponsive voter is allowed.
 
 
 def test_unchecked_change_to_unresponsive_voters_deposes_the_leader() -> None:
-    lone = leading()
-    lone.now += SECOND // 2
-    lone.acknowledge("n2", 1)
-    lone.now += SECOND // 2
-    lone.take()
-    assert isinstance(lone.change(Change(REMOVE, "n2"), unchecked=True), Accepted)
-    assert lone.raft.lost_quorum()
-    assert lone.take() == []
-    lone.advance(1)
-    assert lone.raft.role is Role.FOLLOWER
+    node = leading()
+    node.now += SECOND // 2
+    node.acknowledge("n2", 1)
+    node.now += SECOND // 2
+    node.take()
+    assert isinstance(node.change(Change(REMOVE, "n2"), unchecked=True), Accepted)
+    assert node.raft.lost_quorum()
+    assert node.take() == []
+    node.advance(1)
+    assert node.raft.role is Role.FOLLOWER
 
 
 # -- joint configurations -------------------------------------------------------------------------------
 
 
 def test_joint_configuration_is_left_once_both_majorities_commit_it() -> None:
-    lone = leading(Configuration(("n1", "n2"), learners=("n3", "n4")))
+    node = leading(Configuration(("n1", "n2"), learners=("n3", "n4")))
     for peer in ("n3", "n4"):
-        lone.acknowledge(peer, 1)
-    assert lone.change(Change(REMOVE, "n2"), Change(VOTER, "n3"), Change(VOTER, "n4")) == Accepted(2, 2)
-    assert (lone.raft.configuration.voters, lone.raft.configuration.outgoing) == (("n1", "n3", "n4"), ("n1", "n2"))
-    commit(lone, "n3", "n4")
-    assert lone.raft.commit_index == 1  # The new voters have a majority, but the old ones do not.
-    lone.acknowledge("n2", 2)
-    assert lone.raft.commit_index == 2
-    assert lone.raft.configuration == Configuration(("n1", "n3", "n4"), retired=("n2",))
-    commit(lone, "n3")
-    assert lone.raft.commit_index == 3  # Now the new voters alone decide.
+        node.acknowledge(peer, 1)
+    assert node.change(Change(REMOVE, "n2"), Change(VOTER, "n3"), Change(VOTER, "n4")) == Accepted(2, 2)
+    assert (node.raft.configuration.voters, node.raft.configuration.outgoing) == (("n1", "n3", "n4"), ("n1", "n2"))
+    commit(node, "n3", "n4")
+    assert node.raft.commit_index == 1  # The new voters have a majority, but the old ones do not.
+    node.acknowledge("n2", 2)
+    assert node.raft.commit_index == 2
+    assert node.raft.configuration == Configuration(("n1", "n3", "n4"), retired=("n2",))
+    commit(node, "n3")
+    assert node.raft.commit_index == 3  # Now the new voters alone decide.
 
 
 def test_single_voter_change_is_joint_only_on_request() -> None:
-    lone = leading()
-    lone.change(Change(VOTER, "n4"), unchecked=True)
-    assert not lone.raft.configuration.is_joint
+    node = leading()
+    node.change(Change(VOTER, "n4"), unchecked=True)
+    assert not node.raft.configuration.is_joint
     for transition, leaves in ((Transition.IMPLICIT, True), (Transition.EXPLICIT, False)):
-        lone = leading()
-        lone.change(Change(VOTER, "n4"), transition=transition, unchecked=True)
-        assert lone.raft.configuration.outgoing == THREE
-        assert lone.raft.configuration.auto_leave is leaves
+        node = leading()
+        node.change(Change(VOTER, "n4"), transition=transition, unchecked=True)
+        assert node.raft.configuration.outgoing == THREE
+        assert node.raft.configuration.auto_leave is leaves
 
 
 def test_explicit_joint_configuration_is_left_on_request() -> None:
-    lone = leading()
-    lone.change(Change(VOTER, "n4"), transition=Transition.EXPLICIT, unchecked=True)
-    assert lone.change()[0] == "BUSY"  # Not committed yet.
-    commit(lone, "n2", "n4")
-    lone.advance(5 * HEARTBEAT)
-    assert lone.raft.configuration.is_joint
-    assert lone.change(Change(LEARNER, "n5"))[0] == "CHANGE_REFUSED"
-    assert lone.change() == Accepted(3, 2)
-    assert lone.raft.configuration == Configuration(FOUR)
+    node = leading()
+    node.change(Change(VOTER, "n4"), transition=Transition.EXPLICIT, unchecked=True)
+    assert node.change()[0] == "BUSY"  # Not committed yet.
+    commit(node, "n2", "n4")
+    node.advance(5 * HEARTBEAT)
+    assert node.raft.configuration.is_joint
+    assert node.change(Change(LEARNER, "n5"))[0] == "CHANGE_REFUSED"
+    assert node.change() == Accepted(3, 2)
+    assert node.raft.configuration == Configuration(FOUR)
 
 
 def test_leaving_a_joint_configuration_waits_for_a_leadership_transfer() -> None:
-    lone = leading(options=Options(transfer_timeout=5 * HEARTBEAT))
-    lone.change(Change(VOTER, "n4"), transition=Transition.IMPLICIT, unchecked=True)
-    lone.settle()
-    assert lone.transfer("n2")[0] == "n2"
-    commit(lone, "n2", "n4")
-    assert (lone.raft.commit_index, lone.raft.configuration.is_joint) == (2, True)
-    lone.advance(6 * HEARTBEAT)
-    assert lone.raft.configuration == Configuration(FOUR)
+    node = leading(options=Options(transfer_timeout=5 * HEARTBEAT))
+    node.change(Change(VOTER, "n4"), transition=Transition.IMPLICIT, unchecked=True)
+    node.settle()
+    assert node.transfer("n2")[0] == "n2"
+    commit(node, "n2", "n4")
+    assert (node.raft.commit_index, node.raft.configuration.is_joint) == (2, True)
+    node.advance(6 * HEARTBEAT)
+    assert node.raft.configuration == Configuration(FOUR)
 
 
 # -- removing nodes --------------------------------------------------------------------------------
 
 
 def test_removed_leader_leads_until_the_removal_commits_without_counting_itself() -> None:
-    lone = leading(Configuration(FOUR))
-    assert isinstance(lone.change(Change(REMOVE, "n1")), Accepted)
-    assert lone.raft.role is Role.LEADER
-    assert isinstance(lone.propose(b"x"), Accepted)
-    lone.settle()
-    lone.acknowledge("n2", 3)
-    assert lone.raft.commit_index == 1  # Only one of n2, n3, n4 has it; n1's copy does not count.
-    lone.take()
-    lone.acknowledge("n3", 2)
-    assert (lone.raft.commit_index, lone.raft.role) == (2, Role.FOLLOWER)
+    node = leading(Configuration(FOUR))
+    assert isinstance(node.change(Change(REMOVE, "n1")), Accepted)
+    assert node.raft.role is Role.LEADER
+    assert isinstance(node.propose(b"x"), Accepted)
+    node.settle()
+    node.acknowledge("n2", 3)
+    assert node.raft.commit_index == 1  # Only one of n2, n3, n4 has it; n1's copy does not count.
+    node.take()
+    node.acknowledge("n3", 2)
+    assert (node.raft.commit_index, node.raft.role) == (2, Role.FOLLOWER)
     # The leader announces the commit before it steps down.
-    assert {message.leader_commit for message in sent(lone, "n4")} == {2}
-    assert lone.propose(b"y")[:2] == ("NOT_LEADER", "")
-    lone.take()
-    lone.advance(20 * SECOND)
-    assert lone.take() == []  # It no longer campaigns.
+    assert {message.leader_commit for message in sent(node, "n4")} == {2}
+    assert node.propose(b"y")[:2] == ("NOT_LEADER", "")
+    node.take()
+    node.advance(20 * SECOND)
+    assert node.take() == []  # It no longer campaigns.
 
 
 def test_removed_leader_transfers_to_the_most_up_to_date_voter() -> None:
-    lone = leading(Configuration(FOUR, learners=("n5",)))
+    node = leading(Configuration(FOUR, learners=("n5",)))
     for peer in ("n2", "n3", "n4", "n5"):
-        lone.acknowledge(peer, 1)
-    lone.change(Change(REMOVE, "n1"))
-    lone.propose(b"x")
-    lone.settle()
-    lone.acknowledge("n5", 3)
-    lone.acknowledge("n3", 3)
-    lone.take()
-    lone.acknowledge("n2", 2)
-    assert lone.raft.role is Role.FOLLOWER
-    last = [(send.to, send.message) for send in lone.visible if isinstance(send.message, TimeoutNow)]
+        node.acknowledge(peer, 1)
+    node.change(Change(REMOVE, "n1"))
+    node.propose(b"x")
+    node.settle()
+    node.acknowledge("n5", 3)
+    node.acknowledge("n3", 3)
+    node.take()
+    node.acknowledge("n2", 2)
+    assert node.raft.role is Role.FOLLOWER
+    last = [(send.to, send.message) for send in node.visible if isinstance(send.message, TimeoutNow)]
     assert last == [("n3", TimeoutNow(2))]
     # TimeoutNow is sent last, so every node learns of the commit first.
-    assert lone.visible[-1].message == TimeoutNow(2)
+    assert node.visible[-1].message == TimeoutNow(2)
 
 
 def test_removed_leader_keeps_the_target_of_a_running_transfer() -> None:
-    lone = leading(Configuration(FOUR))
+    node = leading(Configuration(FOUR))
     for peer in ("n2", "n3", "n4"):
-        lone.acknowledge(peer, 1)
-    lone.change(Change(REMOVE, "n1"))
-    lone.transfer("n2")
-    lone.settle()
-    lone.acknowledge("n4", 2)
-    lone.acknowledge("n2", 2)
-    assert lone.raft.role is Role.FOLLOWER
-    assert {send.to for send in lone.visible if isinstance(send.message, TimeoutNow)} == {"n2"}
+        node.acknowledge(peer, 1)
+    node.change(Change(REMOVE, "n1"))
+    node.transfer("n2")
+    node.settle()
+    node.acknowledge("n4", 2)
+    node.acknowledge("n2", 2)
+    assert node.raft.role is Role.FOLLOWER
+    assert {send.to for send in node.visible if isinstance(send.message, TimeoutNow)} == {"n2"}
 
 
 def test_removed_leader_is_replaced_before_the_election_timeout() -> None:
@@ -354,72 +354,72 @@ def test_removed_leader_is_replaced_before_the_election_timeout() -> None:
 
 
 def test_a_removed_leader_that_is_told_not_to_step_down_takes_no_proposals() -> None:
-    lone = leading(options=Options(step_down_on_removal=False))
-    lone.change(Change(REMOVE, "n1"))
-    commit(lone, "n2", "n3")
-    assert (lone.raft.commit_index, lone.raft.role) == (2, Role.LEADER)
-    assert lone.propose(b"x") == ("NOT_LEADER", "", "this leader is no longer a voter")
+    node = leading(options=Options(step_down_on_removal=False))
+    node.change(Change(REMOVE, "n1"))
+    commit(node, "n2", "n3")
+    assert (node.raft.commit_index, node.raft.role) == (2, Role.LEADER)
+    assert node.propose(b"x") == ("NOT_LEADER", "", "this leader is no longer a voter")
 
 
 def test_removed_member_is_dropped_after_learning_of_its_removal() -> None:
-    lone = leading(Configuration(FOUR))
-    lone.acknowledge("n4", 1)
-    sent(lone, "n4")
-    lone.change(Change(REMOVE, "n4"))
-    (farewell,) = sent(lone, "n4")
+    node = leading(Configuration(FOUR))
+    node.acknowledge("n4", 1)
+    sent(node, "n4")
+    node.change(Change(REMOVE, "n4"))
+    (farewell,) = sent(node, "n4")
     assert [entry.index for entry in farewell.entries] == [2]
-    lone.acknowledge("n4", 2)
-    assert "n4" in lone.raft.progress  # It does not know yet that this is committed.
-    commit(lone, "n2", "n3")
-    lone.advance(HEARTBEAT)
-    assert sent(lone, "n4")[-1].leader_commit == 2
-    lone.acknowledge("n4", 2)
-    assert (sorted(lone.raft.progress), lone.raft.departing) == (["n2", "n3"], {})
+    node.acknowledge("n4", 2)
+    assert "n4" in node.raft.progress  # It does not know yet that this is committed.
+    commit(node, "n2", "n3")
+    node.advance(HEARTBEAT)
+    assert sent(node, "n4")[-1].leader_commit == 2
+    node.acknowledge("n4", 2)
+    assert (sorted(node.raft.progress), node.raft.departing) == (["n2", "n3"], {})
 
 
 def test_removed_member_is_kept_until_it_responds() -> None:
-    lone = leading(Configuration(FOUR))
-    lone.acknowledge("n4", 1)
-    lone.change(Change(REMOVE, "n4"))
-    commit(lone, "n2", "n3")
-    lone.advance(HEARTBEAT)
-    commit(lone, "n2", "n3")
-    assert lone.raft.progress["n4"].commit_sent == 2
-    assert "n4" in lone.raft.departing
-    lone.acknowledge("n4", 2)
-    assert "n4" not in lone.raft.progress
+    node = leading(Configuration(FOUR))
+    node.acknowledge("n4", 1)
+    node.change(Change(REMOVE, "n4"))
+    commit(node, "n2", "n3")
+    node.advance(HEARTBEAT)
+    commit(node, "n2", "n3")
+    assert node.raft.progress["n4"].commit_sent == 2
+    assert "n4" in node.raft.departing
+    node.acknowledge("n4", 2)
+    assert "n4" not in node.raft.progress
 
 
 def test_unreachable_removed_member_is_eventually_dropped() -> None:
-    lone = leading(Configuration(FOUR))
-    lone.change(Change(REMOVE, "n4"))
-    commit(lone, "n2", "n3")
+    node = leading(Configuration(FOUR))
+    node.change(Change(REMOVE, "n4"))
+    commit(node, "n2", "n3")
     for _ in range(25):
-        lone.advance(HEARTBEAT)
-        commit(lone, "n2", "n3")
-    assert "n4" not in lone.raft.progress
-    sent(lone, "n4")
-    lone.advance(5 * HEARTBEAT)
-    assert sent(lone, "n4") == []
+        node.advance(HEARTBEAT)
+        commit(node, "n2", "n3")
+    assert "n4" not in node.raft.progress
+    sent(node, "n4")
+    node.advance(5 * HEARTBEAT)
+    assert sent(node, "n4") == []
 
 
 def test_a_member_is_not_forgotten_before_its_removal_is_committed() -> None:
-    lone = leading(Configuration(FOUR))
-    lone.change(Change(REMOVE, "n4"))
-    lone.settle()
-    lone.acknowledge("n4", 2)
+    node = leading(Configuration(FOUR))
+    node.change(Change(REMOVE, "n4"))
+    node.settle()
+    node.acknowledge("n4", 2)
     for _ in range(30):
-        lone.advance(HEARTBEAT)
-        lone.acknowledge("n2", 1)
-    assert (lone.raft.role, lone.raft.commit_index) == (Role.LEADER, 1)
-    assert "n4" in lone.raft.progress
+        node.advance(HEARTBEAT)
+        node.acknowledge("n2", 1)
+    assert (node.raft.role, node.raft.commit_index) == (Role.LEADER, 1)
+    assert "n4" in node.raft.progress
 
 
 def test_removed_node_stops_campaigning_when_a_voter_reports_its_removal() -> None:
-    voter = Lone(term=2, log=[configured(1, 2, Configuration(("n1", "n2"), retired=("n3",)))], commit_index=1)
+    voter = SingleNode(term=2, log=[configured(1, 2, Configuration(("n1", "n2"), retired=("n3",)))], commit_index=1)
     voter.append(2, (1, 2))
     assert voter.receive("n3", PreVote(3, 1, 2, 5)) == [PreVoteResponse(2, False, 5, "removed")]
-    removed = Lone(term=2)
+    removed = SingleNode(term=2)
     removed.campaign()
     removed.receive("n2", PreVoteResponse(2, False, removed.raft.pre_vote_round, "removed"))
     assert (removed.raft.role, removed.raft.removed) == (Role.FOLLOWER, True)
@@ -431,7 +431,7 @@ def test_removed_node_stops_campaigning_when_a_voter_reports_its_removal() -> No
 
 
 def test_uncommitted_removal_is_not_reported_to_the_node() -> None:
-    voter = Lone(term=2, log=[configured(1, 2, Configuration(("n1", "n2"), retired=("n3",)))])
+    voter = SingleNode(term=2, log=[configured(1, 2, Configuration(("n1", "n2"), retired=("n3",)))])
     assert voter.receive("n3", PreVote(3, 1, 2, 5)) == [PreVoteResponse(2, True, 5, "")]
 
 
@@ -441,10 +441,10 @@ def test_learner_or_non_member_does_not_campaign() -> None:
         Configuration(("n2", "n3")),
         Configuration(()),
     ):
-        lone = Lone(configuration=configuration, term=1)
-        lone.campaign()
-        lone.advance(20 * SECOND)
-        assert (lone.raft.role, lone.take()) == (Role.FOLLOWER, [])
+        node = SingleNode(configuration=configuration, term=1)
+        node.campaign()
+        node.advance(20 * SECOND)
+        assert (node.raft.role, node.take()) == (Role.FOLLOWER, [])
 
 
 def test_node_with_uncommitted_removal_campaigns_without_counting_itself() -> None:
@@ -452,35 +452,35 @@ def test_node_with_uncommitted_removal_campaigns_without_counting_itself() -> No
     joint = Configuration(("n2", "n3"), outgoing=("n1", "n2"), auto_leave=True, retired=("n1",))
     after = Configuration(("n2", "n3"), retired=("n1",))
     log = [configured(1, 1, joint), configured(2, 1, after)]
-    lone = Lone(term=1, log=log, commit_index=1)
-    lone.campaign()
-    assert [send.to for send in lone.visible] == ["n2", "n3"]
-    round_ = lone.raft.pre_vote_round
-    lone.receive("n2", PreVoteResponse(1, True, round_, ""))
-    assert lone.raft.role is Role.PRE_CANDIDATE
-    lone.receive("n3", PreVoteResponse(1, True, round_, ""))
-    lone.settle()
-    lone.receive("n2", RequestVoteResponse(2, True, ""))
-    assert lone.raft.role is Role.CANDIDATE
-    lone.receive("n3", RequestVoteResponse(2, True, ""))
-    assert lone.raft.role is Role.LEADER
-    lone.settle()
+    node = SingleNode(term=1, log=log, commit_index=1)
+    node.campaign()
+    assert [send.to for send in node.visible] == ["n2", "n3"]
+    round_ = node.raft.pre_vote_round
+    node.receive("n2", PreVoteResponse(1, True, round_, ""))
+    assert node.raft.role is Role.PRE_CANDIDATE
+    node.receive("n3", PreVoteResponse(1, True, round_, ""))
+    node.settle()
+    node.receive("n2", RequestVoteResponse(2, True, ""))
+    assert node.raft.role is Role.CANDIDATE
+    node.receive("n3", RequestVoteResponse(2, True, ""))
+    assert node.raft.role is Role.LEADER
+    node.settle()
     for peer in ("n2", "n3"):
-        lone.acknowledge(peer, 3)
-    assert (lone.raft.commit_index, lone.raft.role) == (3, Role.FOLLOWER)
-    lone.take()
-    lone.advance(20 * SECOND)  # Now it is committed.
-    assert lone.take() == []
+        node.acknowledge(peer, 3)
+    assert (node.raft.commit_index, node.raft.role) == (3, Role.FOLLOWER)
+    node.take()
+    node.advance(20 * SECOND)  # Now it is committed.
+    assert node.take() == []
 
 
 def test_node_that_votes_in_an_uncommitted_configuration_still_campaigns() -> None:
     """n1 was promoted and then removed, both uncommitted. Other nodes may still use the configuration in between."""
     middle = Configuration(("n1", "n2"))
     log = [configured(1, 1, middle), configured(2, 1, Configuration(("n2",), retired=("n1",)))]
-    lone = Lone(configuration=Configuration(("n2",), learners=("n1",)), term=1, log=log)
-    assert not lone.raft.is_voter
-    lone.campaign()
-    assert lone.raft.role is Role.PRE_CANDIDATE
+    node = SingleNode(configuration=Configuration(("n2",), learners=("n1",)), term=1, log=log)
+    assert not node.raft.is_voter
+    node.campaign()
+    assert node.raft.role is Role.PRE_CANDIDATE
 
 
 # -- after a leader change -------------------------------------------------------------------------
@@ -489,45 +489,45 @@ def test_node_that_votes_in_an_uncommitted_configuration_still_campaigns() -> No
 @pytest.mark.parametrize("durable_first", [True, False])
 def test_a_new_leader_leaves_a_joint_configuration_once_its_no_op_is_committed(durable_first: bool) -> None:
     joint = Configuration(("n1", "n4", "n5"), outgoing=THREE, auto_leave=True, retired=("n2", "n3"))
-    lone = Lone(term=1, log=[configured(1, 1, joint)], commit_index=1)
-    lone.become_candidate()
-    lone.durable()
+    node = SingleNode(term=1, log=[configured(1, 1, joint)], commit_index=1)
+    node.become_candidate()
+    node.durable()
     for peer in ("n2", "n4"):
-        assert lone.raft.role is Role.CANDIDATE
-        lone.receive(peer, RequestVoteResponse(2, True, ""))
-    assert lone.raft.role is Role.LEADER
+        assert node.raft.role is Role.CANDIDATE
+        node.receive(peer, RequestVoteResponse(2, True, ""))
+    assert node.raft.role is Role.LEADER
     if durable_first:
-        lone.settle()
-    lone.acknowledge("n4", 2)
-    assert lone.raft.configuration.is_joint  # Only the new voters have a majority so far.
-    lone.acknowledge("n2", 2)
-    lone.settle()
-    assert lone.raft.commit_index == 2
-    assert lone.raft.configuration == Configuration(("n1", "n4", "n5"), retired=("n2", "n3"))
-    assert lone.raft.log.last_index == 3  # Exactly one entry leaves the joint configuration.
-    lone.advance(3 * HEARTBEAT)
-    assert lone.raft.log.last_index == 3
+        node.settle()
+    node.acknowledge("n4", 2)
+    assert node.raft.configuration.is_joint  # Only the new voters have a majority so far.
+    node.acknowledge("n2", 2)
+    node.settle()
+    assert node.raft.commit_index == 2
+    assert node.raft.configuration == Configuration(("n1", "n4", "n5"), retired=("n2", "n3"))
+    assert node.raft.log.last_index == 3  # Exactly one entry leaves the joint configuration.
+    node.advance(3 * HEARTBEAT)
+    assert node.raft.log.last_index == 3
 
 
 def test_new_leader_stays_joint_until_its_no_op_is_committed() -> None:
     joint = Configuration(("n1", "n4"), outgoing=("n1", "n2"), auto_leave=True)
-    lone = Lone(term=1, log=[configured(1, 1, joint)], commit_index=1)
-    lone.become_leader()
-    lone.advance(3 * HEARTBEAT)
-    assert (lone.raft.configuration.is_joint, lone.raft.log.last_index) == (True, 2)
+    node = SingleNode(term=1, log=[configured(1, 1, joint)], commit_index=1)
+    node.become_leader()
+    node.advance(3 * HEARTBEAT)
+    assert (node.raft.configuration.is_joint, node.raft.log.last_index) == (True, 2)
 
 
 def test_votes_are_counted_in_both_halves_of_a_joint_configuration() -> None:
     joint = Configuration(("n1", "n4", "n5"), outgoing=THREE, auto_leave=True)
-    lone = Lone(configuration=joint, term=1)
-    lone.become_candidate()
-    lone.durable()
+    node = SingleNode(configuration=joint, term=1)
+    node.become_candidate()
+    node.durable()
     for peer in ("n4", "n5"):
-        lone.receive(peer, RequestVoteResponse(2, True, ""))
-    assert lone.raft.role is Role.CANDIDATE
-    lone.receive("n3", RequestVoteResponse(2, True, ""))
-    assert lone.raft.role is Role.LEADER
-    again = Lone(configuration=joint, term=1)
+        node.receive(peer, RequestVoteResponse(2, True, ""))
+    assert node.raft.role is Role.CANDIDATE
+    node.receive("n3", RequestVoteResponse(2, True, ""))
+    assert node.raft.role is Role.LEADER
+    again = SingleNode(configuration=joint, term=1)
     again.become_candidate()
     again.durable()
     for peer in ("n2", "n3"):
@@ -537,16 +537,16 @@ def test_votes_are_counted_in_both_halves_of_a_joint_configuration() -> None:
 
 def test_vote_is_granted_to_a_non_member() -> None:
     """The candidate's configuration decides which votes count, not the voter's."""
-    lone = Lone(term=1)
-    lone.receive("n9", RequestVote(2, 0, 0, False))
-    assert lone.durable() == [RequestVoteResponse(2, True, "")]
+    node = SingleNode(term=1)
+    node.receive("n9", RequestVote(2, 0, 0, False))
+    assert node.durable() == [RequestVoteResponse(2, True, "")]
 
 
 def test_peers_include_old_voters_new_voters_and_learners() -> None:
     joint = Configuration(("n1", "n4"), outgoing=THREE, learners=("n5",))
-    lone = Lone(configuration=joint, term=1)
-    assert lone.raft.voting_peers == ["n2", "n3", "n4"]
-    assert ("n1", *lone.raft.peers) == FIVE
+    node = SingleNode(configuration=joint, term=1)
+    assert node.raft.voting_peers == ["n2", "n3", "n4"]
+    assert ("n1", *node.raft.peers) == FIVE
 
 
 def test_an_earlier_commit_does_not_end_a_joint_configuration() -> None:

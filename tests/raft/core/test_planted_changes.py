@@ -211,14 +211,14 @@ FAULTS = (
         replication._refusal,
         "(state.transfer.told_at or not event.internal)",
         "False",
-        test_transfer.test_a_target_that_lags_catches_up_first_and_nothing_new_is_admitted_meanwhile,
+        test_transfer.test_lagging_target_catches_up_while_proposals_are_refused,
     ),
     Fault(
         "the target is told before it has everything (S08)",
         transfer.drive_transfer,
         "match_index == state.log.last_index and",
         "",
-        test_transfer.test_a_target_that_lags_catches_up_first_and_nothing_new_is_admitted_meanwhile,
+        test_transfer.test_lagging_target_catches_up_while_proposals_are_refused,
     ),
     Fault(
         "the target asks first (S08)",
@@ -239,7 +239,7 @@ FAULTS = (
         RaftState.become_follower,
         "    self.transfer = None\n",
         "",
-        test_transfer.test_a_transfer_dies_with_the_term,
+        test_transfer.test_transfer_ends_with_the_term,
     ),
     # -- reads
     Fault(
@@ -340,7 +340,7 @@ FAULTS = (
         "superseded = snapshot is not None and not self.log.matches(snapshot.last_index, snapshot.last_term)",
         "superseded = False",
         partial(
-            test_snapshots.test_snapshot_that_the_log_was_not_told_of_replaces_it_at_the_start,
+            test_snapshots.test_start_resets_a_log_that_does_not_match_the_snapshot,
             (1,) * 4,
         ),
     ),
@@ -370,7 +370,7 @@ FAULTS = (
         snapshot.compact,
         "index = min(index, progress.snapshot.last_index)",
         "pass",
-        test_snapshots.test_a_leader_keeps_what_a_follower_will_need_after_its_snapshot,
+        test_snapshots.test_leader_keeps_the_entries_after_a_snapshot_being_sent,
     ),
     Fault(
         "new snapshots take the one that is being sent away (S15)",
@@ -468,7 +468,7 @@ FAULTS = (
         RaftLog.__init__,
         "self._shed_time_ns = previous_time_ns",
         "self._shed_time_ns = 0",
-        test_snapshots.test_cluster_time_goes_on_from_a_snapshot_behind_which_there_is_nothing,
+        test_snapshots.test_cluster_time_continues_from_a_snapshot_with_an_empty_log,
     ),
     # -- authority
     Fault(

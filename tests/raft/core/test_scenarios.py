@@ -19,7 +19,7 @@ from fencepost.raft.core.messages import (
 from fencepost.raft.core.options import MILLISECOND, SECOND, Options
 
 from .cluster import Cluster
-from .lone import FIVE, Lone, entries, entry
+from .single_node import FIVE, SingleNode, entries, entry
 
 TIMEOUT = 150 * MILLISECOND
 QUICK = Options(
@@ -54,20 +54,20 @@ def write_to(world: Cluster, name: str, *data: bytes) -> int:
 
 @pytest.mark.scenario("S01")
 def test_pre_vote_grant_with_an_old_term_counts() -> None:
-    lone = Lone(term=5, log=entries(1, 5))
-    lone.campaign()
-    (question, _) = lone.take()
+    node = SingleNode(term=5, log=entries(1, 5))
+    node.campaign()
+    (question, _) = node.take()
     assert isinstance(question, PreVote)
     assert question.term == 6
-    lone.receive("n3", PreVoteResponse(1, True, question.round, ""))
-    assert (lone.raft.role, lone.raft.current_term) == (Role.CANDIDATE, 6)
+    node.receive("n3", PreVoteResponse(1, True, question.round, ""))
+    assert (node.raft.role, node.raft.current_term) == (Role.CANDIDATE, 6)
 
 
 @pytest.mark.scenario("S01")
 def test_granting_a_pre_vote_leaves_the_term_alone() -> None:
-    lone = Lone(term=1)
-    assert lone.receive("n3", PreVote(6, 9, 5, 77)) == [PreVoteResponse(1, True, 77, "")]
-    assert (lone.raft.current_term, lone.raft.voted_for, lone.writes) == (1, "", [])
+    node = SingleNode(term=1)
+    assert node.receive("n3", PreVote(6, 9, 5, 77)) == [PreVoteResponse(1, True, 77, "")]
+    assert (node.raft.current_term, node.raft.voted_for, node.writes) == (1, "", [])
 
 
 @pytest.mark.scenario("S01")
@@ -114,15 +114,15 @@ def test_isolated_node_keeps_its_term_and_rejoins_without_an_election() -> None:
 
 @pytest.mark.scenario("S02")
 def test_high_term_vote_request_is_refused_while_the_leader_is_alive() -> None:
-    lone = Lone(term=3, log=entries(3))
-    lone.append(3, (1, 3), source="n2")
-    answer = lone.receive("n3", RequestVote(40, 9, 3, False))
+    node = SingleNode(term=3, log=entries(3))
+    node.append(3, (1, 3), source="n2")
+    answer = node.receive("n3", RequestVote(40, 9, 3, False))
     assert answer == [RequestVoteResponse(3, False, "leader-alive")]
-    assert (lone.raft.current_term, lone.raft.leader) == (3, "n2")
-    assert lone.receive("n3", PreVote(40, 9, 3, 5)) == [PreVoteResponse(3, False, 5, "leader-alive")]
+    assert (node.raft.current_term, node.raft.leader) == (3, "n2")
+    assert node.receive("n3", PreVote(40, 9, 3, 5)) == [PreVoteResponse(3, False, 5, "leader-alive")]
     # In a leadership transfer the leader itself requested the election, so the vote is granted.
-    lone.receive("n3", RequestVote(40, 9, 3, True))
-    assert lone.durable() == [RequestVoteResponse(40, True, "")]
+    node.receive("n3", RequestVote(40, 9, 3, True))
+    assert node.durable() == [RequestVoteResponse(40, True, "")]
 
 
 # -- terms after a restart -------------------------------------------------------------------------
@@ -130,14 +130,14 @@ def test_high_term_vote_request_is_refused_while_the_leader_is_alive() -> None:
 
 @pytest.mark.scenario("S03")
 def test_start_raises_the_term_to_that_of_the_last_entry() -> None:
-    lone = Lone(term=2, voted_for="n3", log=entries(1, 2, 5))
-    assert (lone.raft.current_term, lone.raft.voted_for) == (5, "")
-    lone.campaign()
-    assert lone.take() == []  # Nothing is sent before the repaired term is durable.
-    (question, _) = lone.durable()
+    node = SingleNode(term=2, voted_for="n3", log=entries(1, 2, 5))
+    assert (node.raft.current_term, node.raft.voted_for) == (5, "")
+    node.campaign()
+    assert node.take() == []  # Nothing is sent before the repaired term is durable.
+    (question, _) = node.durable()
     assert isinstance(question, PreVote)
     assert question.term == 6
-    assert lone.writes[0].hard_state == HardState(5, "")
+    assert node.writes[0].hard_state == HardState(5, "")
 
 
 @pytest.mark.scenario("S03")
@@ -169,42 +169,42 @@ def test_staggered_cold_start_keeps_what_was_acknowledged() -> None:
 @pytest.mark.scenario("S05")
 @pytest.mark.requirement(29)
 def test_vote_response_waits_until_the_vote_is_durable() -> None:
-    lone = Lone(term=4)
-    assert lone.receive("n2", RequestVote(5, 0, 0, False)) == []
-    assert lone.receive("n2", RequestVote(5, 0, 0, False)) == []  # A repeated request waits too.
+    node = SingleNode(term=4)
+    assert node.receive("n2", RequestVote(5, 0, 0, False)) == []
+    assert node.receive("n2", RequestVote(5, 0, 0, False)) == []  # A repeated request waits too.
     # A crash at this point loses the vote, so the node may vote for another candidate.
-    again = Lone(term=4)
+    again = SingleNode(term=4)
     again.receive("n3", RequestVote(5, 0, 0, False))
     assert again.durable() == [RequestVoteResponse(5, True, "")]
     # Once the vote is durable, the node refuses other candidates.
-    assert lone.durable() == [RequestVoteResponse(5, True, ""), RequestVoteResponse(5, True, "")]
-    saved = Lone(term=5, voted_for="n2")
+    assert node.durable() == [RequestVoteResponse(5, True, ""), RequestVoteResponse(5, True, "")]
+    saved = SingleNode(term=5, voted_for="n2")
     assert saved.receive("n3", RequestVote(5, 0, 0, False)) == [RequestVoteResponse(5, False, "already-voted")]
 
 
 @pytest.mark.scenario("S05")
 def test_append_response_waits_until_its_entries_are_durable() -> None:
-    lone = Lone(term=1)
-    assert lone.append(1, (0, 0), entries(1, 1)) == []
-    assert lone.append(1, (2, 1), entries(1, start=3)) == []
-    assert lone.durable(1) == [AppendEntriesResponse(1, True, 2, 0, 0, 7, SECOND)]
-    assert lone.durable(1) == [AppendEntriesResponse(1, True, 3, 0, 0, 7, SECOND)]
+    node = SingleNode(term=1)
+    assert node.append(1, (0, 0), entries(1, 1)) == []
+    assert node.append(1, (2, 1), entries(1, start=3)) == []
+    assert node.durable(1) == [AppendEntriesResponse(1, True, 2, 0, 0, 7, SECOND)]
+    assert node.durable(1) == [AppendEntriesResponse(1, True, 3, 0, 0, 7, SECOND)]
 
 
 @pytest.mark.scenario("S05")
 def test_candidates_first_request_waits_for_its_own_vote() -> None:
-    lone = Lone(term=4)
-    lone.become_candidate()
-    assert lone.take() == []
-    assert lone.durable() == [RequestVote(5, 0, 0, False), RequestVote(5, 0, 0, False)]
+    node = SingleNode(term=4)
+    node.become_candidate()
+    assert node.take() == []
+    assert node.durable() == [RequestVote(5, 0, 0, False), RequestVote(5, 0, 0, False)]
 
 
 @pytest.mark.scenario("S05")
 def test_nothing_is_sent_before_the_term_is_durable() -> None:
-    lone = Lone(term=4, log=entries(4))
-    assert lone.append(9, (0, 0)) == []  # A heartbeat has no entries, but its response waits for the term.
-    assert lone.receive("n3", PreVote(4, 0, 0, 3)) == []
-    assert [message.term for message in lone.durable()] == [9, 9]
+    node = SingleNode(term=4, log=entries(4))
+    assert node.append(9, (0, 0)) == []  # A heartbeat has no entries, but its response waits for the term.
+    assert node.receive("n3", PreVote(4, 0, 0, 3)) == []
+    assert [message.term for message in node.durable()] == [9, 9]
 
 
 # -- counting votes --------------------------------------------------------------------------------
@@ -213,36 +213,36 @@ def test_nothing_is_sent_before_the_term_is_durable() -> None:
 @pytest.mark.scenario("S06")
 @pytest.mark.requirement(18)
 def test_votes_are_counted_by_voter_term_and_phase() -> None:
-    lone = Lone(voters=FIVE, term=1)
-    lone.campaign()
-    question = lone.visible[0].message
+    node = SingleNode(voters=FIVE, term=1)
+    node.campaign()
+    question = node.visible[0].message
     assert isinstance(question, PreVote)
     for voter in ("n2", "n2", "n9"):
-        lone.receive(voter, PreVoteResponse(1, True, question.round, ""))
-    assert lone.raft.role is Role.PRE_CANDIDATE
-    lone.receive("n3", PreVoteResponse(1, True, question.round, ""))
-    assert (lone.raft.role, lone.raft.current_term) == (Role.CANDIDATE, 2)
-    lone.durable()
-    lone.receive("n2", RequestVoteResponse(2, True, ""))
-    lone.receive("n2", RequestVoteResponse(2, True, ""))  # A duplicate.
-    lone.receive("n3", RequestVoteResponse(1, True, ""))  # A late vote from an earlier term.
-    lone.receive("n4", PreVoteResponse(2, True, question.round, ""))  # A pre-vote, not a vote.
-    lone.receive("n9", RequestVoteResponse(2, True, ""))  # n9 is not a voter.
-    assert lone.raft.role is Role.CANDIDATE
-    assert [voter for voter in FIVE if lone.raft.votes.get(voter)] == ["n1", "n2"]
-    lone.receive("n5", RequestVoteResponse(2, True, ""))
-    assert lone.raft.role is Role.LEADER
+        node.receive(voter, PreVoteResponse(1, True, question.round, ""))
+    assert node.raft.role is Role.PRE_CANDIDATE
+    node.receive("n3", PreVoteResponse(1, True, question.round, ""))
+    assert (node.raft.role, node.raft.current_term) == (Role.CANDIDATE, 2)
+    node.durable()
+    node.receive("n2", RequestVoteResponse(2, True, ""))
+    node.receive("n2", RequestVoteResponse(2, True, ""))  # A duplicate.
+    node.receive("n3", RequestVoteResponse(1, True, ""))  # A late vote from an earlier term.
+    node.receive("n4", PreVoteResponse(2, True, question.round, ""))  # A pre-vote, not a vote.
+    node.receive("n9", RequestVoteResponse(2, True, ""))  # n9 is not a voter.
+    assert node.raft.role is Role.CANDIDATE
+    assert [voter for voter in FIVE if node.raft.votes.get(voter)] == ["n1", "n2"]
+    node.receive("n5", RequestVoteResponse(2, True, ""))
+    assert node.raft.role is Role.LEADER
 
 
 @pytest.mark.scenario("S06")
 def test_only_the_first_response_of_a_voter_counts() -> None:
-    lone = Lone(voters=FIVE, term=1)
-    lone.become_candidate()
-    lone.durable()
-    lone.receive("n2", RequestVoteResponse(2, False, "log-behind"))
-    lone.receive("n2", RequestVoteResponse(2, True, ""))
-    lone.receive("n3", RequestVoteResponse(2, True, ""))
-    assert lone.raft.role is Role.CANDIDATE
+    node = SingleNode(voters=FIVE, term=1)
+    node.become_candidate()
+    node.durable()
+    node.receive("n2", RequestVoteResponse(2, False, "log-behind"))
+    node.receive("n2", RequestVoteResponse(2, True, ""))
+    node.receive("n3", RequestVoteResponse(2, True, ""))
+    assert node.raft.role is Role.CANDIDATE
 
 
 # -- stalled disks ---------------------------------------------------------------------------------
@@ -289,21 +289,21 @@ def test_short_stall_causes_no_election() -> None:
 
 @pytest.mark.scenario("S12")
 def test_first_storage_failure_is_final() -> None:
-    lone = Lone(term=1)
-    lone.become_leader()
-    lone.propose(b"x")
-    lone.take()
-    lone.storage_failed()
-    assert lone.raft.role is Role.FOLLOWER
+    node = SingleNode(term=1)
+    node.become_leader()
+    node.propose(b"x")
+    node.take()
+    node.storage_failed()
+    assert node.raft.role is Role.FOLLOWER
     for peer in ("n2", "n3"):
-        lone.acknowledge(peer, 2)
-    lone.durable()  # The sync that "succeeds" after the one that failed.
-    lone.receive("n3", RequestVote(9, 9, 9, False))
-    lone.advance(100 * SECOND)
-    assert lone.propose(b"y")[:2] == ("NOT_LEADER", "")
-    assert lone.take() == []
-    assert (lone.applied_to, lone.raft.current_term) == (0, 2)
-    assert not lone.raft.holds_lease(lone.now)
+        node.acknowledge(peer, 2)
+    node.durable()  # The sync that "succeeds" after the one that failed.
+    node.receive("n3", RequestVote(9, 9, 9, False))
+    node.advance(100 * SECOND)
+    assert node.propose(b"y")[:2] == ("NOT_LEADER", "")
+    assert node.take() == []
+    assert (node.applied_to, node.raft.current_term) == (0, 2)
+    assert not node.raft.holds_lease(node.now)
 
 
 @pytest.mark.scenario("S12")
@@ -345,34 +345,34 @@ def test_acknowledged_entry_survives_power_loss_and_a_pause() -> None:
 
 @pytest.mark.scenario("S13")
 def test_leaders_own_copy_counts_only_when_durable() -> None:
-    lone = Lone(term=1)
-    lone.become_leader()
-    lone.propose(b"x")
-    lone.acknowledge("n2", 2)
-    assert lone.raft.commit_index == 1  # n1's copy is not durable yet, so only n2 counts.
-    lone.durable()
-    assert (lone.raft.commit_index, lone.applied_to) == (2, 2)
+    node = SingleNode(term=1)
+    node.become_leader()
+    node.propose(b"x")
+    node.acknowledge("n2", 2)
+    assert node.raft.commit_index == 1  # n1's copy is not durable yet, so only n2 counts.
+    node.durable()
+    assert (node.raft.commit_index, node.applied_to) == (2, 2)
 
 
 @pytest.mark.scenario("S13")
 def test_heartbeat_response_acknowledges_only_durable_entries() -> None:
-    lone = Lone(term=1)
-    lone.append(1, (0, 0), entries(1, 1, 1))
-    assert lone.append(1, (3, 1)) == [AppendEntriesResponse(1, True, 0, 0, 0, 7, SECOND)]
-    lone.durable()
-    assert lone.append(1, (3, 1)) == [AppendEntriesResponse(1, True, 3, 0, 0, 7, SECOND)]
+    node = SingleNode(term=1)
+    node.append(1, (0, 0), entries(1, 1, 1))
+    assert node.append(1, (3, 1)) == [AppendEntriesResponse(1, True, 0, 0, 0, 7, SECOND)]
+    node.durable()
+    assert node.append(1, (3, 1)) == [AppendEntriesResponse(1, True, 3, 0, 0, 7, SECOND)]
 
 
 @pytest.mark.scenario("S13")
 def test_committed_entry_is_applied_only_when_locally_durable() -> None:
-    lone = Lone(term=1)
-    lone.become_leader()
-    lone.propose(b"x")
-    lone.acknowledge("n2", 2)
-    lone.acknowledge("n3", 2)
-    assert (lone.raft.commit_index, lone.applied_to) == (2, 1)
-    lone.durable()
-    assert lone.applied_to == 2
+    node = SingleNode(term=1)
+    node.become_leader()
+    node.propose(b"x")
+    node.acknowledge("n2", 2)
+    node.acknowledge("n3", 2)
+    assert (node.raft.commit_index, node.applied_to) == (2, 1)
+    node.durable()
+    assert node.applied_to == 2
 
 
 # -- the follower's commit index -------------------------------------------------------------------
@@ -380,19 +380,19 @@ def test_committed_entry_is_applied_only_when_locally_durable() -> None:
 
 @pytest.mark.scenario("S16")
 def test_follower_commits_no_leftover_entries() -> None:
-    lone = Lone(term=2, log=entries(*[1] * 19, *[2] * 6), commit_index=20)  # Entries 21 to 25 are stale.
-    lone.append(3, (20, 2), commit=26)
-    lone.durable()
-    assert (lone.raft.commit_index, lone.applied_to) == (20, 20)
+    node = SingleNode(term=2, log=entries(*[1] * 19, *[2] * 6), commit_index=20)  # Entries 21 to 25 are stale.
+    node.append(3, (20, 2), commit=26)
+    node.durable()
+    assert (node.raft.commit_index, node.applied_to) == (20, 20)
 
 
 @pytest.mark.scenario("S16")
 def test_commit_index_stops_at_the_last_entry_matched_by_the_message() -> None:
-    lone = Lone(term=2, log=entries(1, 1, 2, 2))
-    lone.append(3, (1, 1), entries(1, start=2), commit=4)
-    assert lone.raft.commit_index == 2
-    lone.append(3, (4, 2), commit=3)
-    assert lone.raft.commit_index == 3
+    node = SingleNode(term=2, log=entries(1, 1, 2, 2))
+    node.append(3, (1, 1), entries(1, start=2), commit=4)
+    assert node.raft.commit_index == 2
+    node.append(3, (4, 2), commit=3)
+    assert node.raft.commit_index == 3
 
 
 # -- truncation ------------------------------------------------------------------------------------
@@ -400,40 +400,40 @@ def test_commit_index_stops_at_the_last_entry_matched_by_the_message() -> None:
 
 @pytest.mark.scenario("S17")
 def test_late_append_of_a_prefix_truncates_nothing() -> None:
-    lone = Lone(term=1, log=entries(1, 1))
-    assert lone.append(1, (0, 0), entries(1)) == [AppendEntriesResponse(1, True, 1, 0, 0, 7, SECOND)]
-    assert (lone.raft.log.last_index, lone.writes) == (2, [])
-    assert lone.append(1, (0, 0), entries(1, 1)) == [AppendEntriesResponse(1, True, 2, 0, 0, 7, SECOND)]
-    assert lone.writes == []
+    node = SingleNode(term=1, log=entries(1, 1))
+    assert node.append(1, (0, 0), entries(1)) == [AppendEntriesResponse(1, True, 1, 0, 0, 7, SECOND)]
+    assert (node.raft.log.last_index, node.writes) == (2, [])
+    assert node.append(1, (0, 0), entries(1, 1)) == [AppendEntriesResponse(1, True, 2, 0, 0, 7, SECOND)]
+    assert node.writes == []
 
 
 @pytest.mark.scenario("S17")
 def test_conflict_removes_the_entry_and_everything_after_it() -> None:
-    lone = Lone(term=2, log=entries(1, 1, 1, 2))
-    lone.append(3, (1, 1), [entry(2, 3)])
-    (write,) = lone.writes
+    node = SingleNode(term=2, log=entries(1, 1, 1, 2))
+    node.append(3, (1, 1), [entry(2, 3)])
+    (write,) = node.writes
     assert (write.truncate_from, write.entries, write.hard_state) == (2, [entry(2, 3)], HardState(3, ""))
-    assert lone.raft.log.slice(1, 9) == [entry(1, 1), entry(2, 3)]
-    assert lone.durable() == [AppendEntriesResponse(3, True, 2, 0, 0, 7, SECOND)]
+    assert node.raft.log.slice(1, 9) == [entry(1, 1), entry(2, 3)]
+    assert node.durable() == [AppendEntriesResponse(3, True, 2, 0, 0, 7, SECOND)]
 
 
 @pytest.mark.scenario("S17")
 def test_known_entries_before_a_conflict_are_not_written_again() -> None:
-    lone = Lone(term=2, log=entries(1, 1, 2, 2))
-    lone.append(3, (0, 0), [*entries(1, 1), entry(3, 3)])
-    (write,) = lone.writes
+    node = SingleNode(term=2, log=entries(1, 1, 2, 2))
+    node.append(3, (0, 0), [*entries(1, 1), entry(3, 3)])
+    (write,) = node.writes
     assert (write.truncate_from, write.entries) == (3, [entry(3, 3)])
 
 
 @pytest.mark.scenario("S17")
 def test_committed_entries_cannot_be_truncated() -> None:
-    lone = Lone(term=2, log=entries(1, 1, 2), commit_index=2)
+    node = SingleNode(term=2, log=entries(1, 1, 2), commit_index=2)
     with pytest.raises(AssertionError, match="committed"):
-        lone.raft.truncate_from(2)
+        node.raft.truncate_from(2)
     # An append that conflicts with committed entries raises an error and truncates nothing.
     with pytest.raises(CommittedConflict, match="entry 1 of term 1 is committed here, and n2"):
-        lone.append(3, (0, 0), [entry(1, 3), entry(2, 3)])
-    assert lone.raft.log.slice(1, 2) == entries(1, 1)
+        node.append(3, (0, 0), [entry(1, 3), entry(2, 3)])
+    assert node.raft.log.slice(1, 2) == entries(1, 1)
 
 
 # -- overwritten writes ----------------------------------------------------------------------------
@@ -441,31 +441,31 @@ def test_committed_entries_cannot_be_truncated() -> None:
 
 @pytest.mark.scenario("S18")
 def test_completing_an_overwritten_write_does_not_make_its_replacement_durable() -> None:
-    lone = Lone(term=1)
-    lone.append(1, (0, 0), entries(1, 1, 1))
-    lone.append(2, (0, 0), entries(2, 2, 2), source="n3")
-    first = lone.durable(1)
-    assert lone.raft.durable_index == 0
+    node = SingleNode(term=1)
+    node.append(1, (0, 0), entries(1, 1, 1))
+    node.append(2, (0, 0), entries(2, 2, 2), source="n3")
+    first = node.durable(1)
+    assert node.raft.durable_index == 0
     # The term 1 response may still be sent, because its entries were on disk at that moment.
     assert first == [AppendEntriesResponse(1, True, 3, 0, 0, 7, SECOND)]
-    assert lone.append(2, (3, 2), source="n3") == []  # Term 2 is not saved yet.
-    assert lone.durable(1) == [
+    assert node.append(2, (3, 2), source="n3") == []  # Term 2 is not saved yet.
+    assert node.durable(1) == [
         AppendEntriesResponse(2, True, 3, 0, 0, 7, SECOND),
         AppendEntriesResponse(2, True, 0, 0, 0, 7, SECOND),
     ]
-    assert lone.raft.durable_index == 3
-    assert lone.writes[1].truncate_from == 1
+    assert node.raft.durable_index == 3
+    assert node.writes[1].truncate_from == 1
 
 
 @pytest.mark.scenario("S18")
 def test_partly_overwritten_write_is_durable_only_up_to_the_conflict() -> None:
-    lone = Lone(term=1)
-    lone.append(1, (0, 0), entries(1, 1, 1))
-    lone.append(2, (1, 1), entries(2, start=2), source="n3")
-    lone.durable(1)
-    assert lone.raft.durable_index == 1
-    lone.durable(1)
-    assert lone.raft.durable_index == 2
+    node = SingleNode(term=1)
+    node.append(1, (0, 0), entries(1, 1, 1))
+    node.append(2, (1, 1), entries(2, start=2), source="n3")
+    node.durable(1)
+    assert node.raft.durable_index == 1
+    node.durable(1)
+    assert node.raft.durable_index == 2
 
 
 # -- entries of earlier terms ----------------------------------------------------------------------
@@ -474,16 +474,16 @@ def test_partly_overwritten_write_is_durable_only_up_to_the_conflict() -> None:
 @pytest.mark.scenario("S22")
 def test_entry_of_an_earlier_term_is_not_committed_by_counting() -> None:
     """Figure 3.7: S1 leads term 4 with 2:2 on S1, S2 and now S3."""
-    lone = Lone(voters=FIVE, term=3, log=entries(1, 2), commit_index=1)
-    lone.become_leader()
-    assert (lone.raft.current_term, lone.raft.term_start_index) == (4, 3)
-    lone.acknowledge("n2", 2)
-    lone.acknowledge("n3", 2)
-    assert lone.raft.commit_index == 1
-    lone.acknowledge("n2", 3)
-    assert lone.raft.commit_index == 1
-    lone.acknowledge("n3", 3)
-    assert lone.raft.commit_index == 3
+    node = SingleNode(voters=FIVE, term=3, log=entries(1, 2), commit_index=1)
+    node.become_leader()
+    assert (node.raft.current_term, node.raft.term_start_index) == (4, 3)
+    node.acknowledge("n2", 2)
+    node.acknowledge("n3", 2)
+    assert node.raft.commit_index == 1
+    node.acknowledge("n2", 3)
+    assert node.raft.commit_index == 1
+    node.acknowledge("n3", 3)
+    assert node.raft.commit_index == 3
 
 
 # -- isolated leaders ------------------------------------------------------------------------------
@@ -526,44 +526,44 @@ def test_leader_that_receives_no_responses_is_replaced() -> None:
 
 @pytest.mark.scenario("S30")
 def test_no_lease_before_a_quorum_has_followed_in_this_term() -> None:
-    lone = Lone(term=1)
-    lone.become_leader()
-    assert not lone.raft.holds_lease(lone.now)  # A vote is not a promise to refuse other candidates.
-    lone.acknowledge("n2", 1)
-    assert lone.raft.holds_lease(lone.now)
-    assert lone.raft.holds_lease(lone.now + lone.raft.options.election_timeout - 1)
-    assert not lone.raft.holds_lease(lone.now + lone.raft.options.election_timeout)
+    node = SingleNode(term=1)
+    node.become_leader()
+    assert not node.raft.holds_lease(node.now)  # A vote is not a promise to refuse other candidates.
+    node.acknowledge("n2", 1)
+    assert node.raft.holds_lease(node.now)
+    assert node.raft.holds_lease(node.now + node.raft.options.election_timeout - 1)
+    assert not node.raft.holds_lease(node.now + node.raft.options.election_timeout)
 
 
 @pytest.mark.scenario("S30")
 @pytest.mark.requirement(20, 41)
 def test_lease_starts_when_the_request_was_sent() -> None:
-    lone = Lone(term=1)
-    lone.become_leader()
-    lone.now += SECOND // 4
-    asked = lone.now
-    lone.now += SECOND // 2
-    lone.acknowledge("n2", 1, sent_at=asked)
-    assert lone.raft.holds_lease(asked + SECOND - 1)
-    assert not lone.raft.holds_lease(asked + SECOND)
-    lone.acknowledge("n3", 1, sent_at=lone.now + 5 * SECOND)  # A timestamp from the future is ignored.
-    assert not lone.raft.holds_lease(asked + SECOND)
+    node = SingleNode(term=1)
+    node.become_leader()
+    node.now += SECOND // 4
+    asked = node.now
+    node.now += SECOND // 2
+    node.acknowledge("n2", 1, sent_at=asked)
+    assert node.raft.holds_lease(asked + SECOND - 1)
+    assert not node.raft.holds_lease(asked + SECOND)
+    node.acknowledge("n3", 1, sent_at=node.now + 5 * SECOND)  # A timestamp from the future is ignored.
+    assert not node.raft.holds_lease(asked + SECOND)
 
 
 @pytest.mark.scenario("S30")
 def test_follower_refuses_votes_while_the_leaders_lease_may_hold() -> None:
-    lone = Lone(term=1, log=entries(1))
-    lone.append(1, (1, 1), source="n2")
-    lone.now += SECOND - 1
-    assert lone.receive("n3", RequestVote(2, 9, 1, False)) == [RequestVoteResponse(1, False, "leader-alive")]
+    node = SingleNode(term=1, log=entries(1))
+    node.append(1, (1, 1), source="n2")
+    node.now += SECOND - 1
+    assert node.receive("n3", RequestVote(2, 9, 1, False)) == [RequestVoteResponse(1, False, "leader-alive")]
     # Learning of a later term clears the known leader, but the old leader's lease still relies on this node.
-    lone.receive("n3", RequestVoteResponse(3, False, "stale-term"))
-    lone.durable()
-    assert (lone.raft.current_term, lone.raft.leader) == (3, "")
-    assert lone.receive("n3", RequestVote(4, 9, 3, False)) == [RequestVoteResponse(3, False, "leader-alive")]
-    lone.now += 1
-    lone.receive("n3", RequestVote(4, 9, 3, False))
-    assert lone.durable() == [RequestVoteResponse(4, True, "")]
+    node.receive("n3", RequestVoteResponse(3, False, "stale-term"))
+    node.durable()
+    assert (node.raft.current_term, node.raft.leader) == (3, "")
+    assert node.receive("n3", RequestVote(4, 9, 3, False)) == [RequestVoteResponse(3, False, "leader-alive")]
+    node.now += 1
+    node.receive("n3", RequestVote(4, 9, 3, False))
+    assert node.durable() == [RequestVoteResponse(4, True, "")]
 
 
 # -- unknown outcomes ------------------------------------------------------------------------------
@@ -597,16 +597,16 @@ def test_write_that_looked_lost_is_committed_by_the_next_leader() -> None:
 @pytest.mark.scenario("S46")
 @pytest.mark.requirement(39, 40, 116)
 def test_wall_clock_only_stamps_entries_and_never_goes_back() -> None:
-    lone = Lone(term=1)
-    lone.become_leader()
+    node = SingleNode(term=1)
+    node.become_leader()
     hour = 3600 * SECOND
     for time_ns in (10 * hour, 9 * hour, 11 * hour):
-        lone.step(Propose(lone.now, time_ns, [(EntryKind.EMBEDDED, b"x")]))
-    deadline = lone.raft.deadline()
-    assert deadline - lone.now <= lone.raft.options.heartbeat_interval
-    assert [item.time_ns for item in lone.raft.log.slice(2, 4)] == [10 * hour, 10 * hour, 11 * hour]
+        node.step(Propose(node.now, time_ns, [(EntryKind.EMBEDDED, b"x")]))
+    deadline = node.raft.deadline()
+    assert deadline - node.now <= node.raft.options.heartbeat_interval
+    assert [item.time_ns for item in node.raft.log.slice(2, 4)] == [10 * hour, 10 * hour, 11 * hour]
     # A leader whose clock is behind reuses the last entry's time.
-    other = Lone(term=1, log=[Entry(1, 1, EntryKind.EMBEDDED, 10 * hour, b"x")])
+    other = SingleNode(term=1, log=[Entry(1, 1, EntryKind.EMBEDDED, 10 * hour, b"x")])
     other.become_leader()
     other.propose(b"y")
     assert [item.time_ns for item in other.raft.log.slice(2, 3)] == [10 * hour, 10 * hour]
@@ -615,25 +615,25 @@ def test_wall_clock_only_stamps_entries_and_never_goes_back() -> None:
 @pytest.mark.scenario("S46")
 @pytest.mark.requirement(115)
 def test_no_lease_and_no_authority_after_a_suspend() -> None:
-    lone = Lone(term=1)
-    lone.become_leader()
-    lone.acknowledge("n2", 1)
-    lone.now += 3 * SECOND  # After a pause, the queued response is handled before the tick.
-    lone.acknowledge("n2", 1, sent_at=lone.now - 3 * SECOND)
-    assert not lone.raft.holds_lease(lone.now)
-    lone.tick()
-    assert lone.raft.role is Role.FOLLOWER
-    assert not any(isinstance(message, AppendEntries) for message in lone.take())
+    node = SingleNode(term=1)
+    node.become_leader()
+    node.acknowledge("n2", 1)
+    node.now += 3 * SECOND  # After a pause, the queued response is handled before the tick.
+    node.acknowledge("n2", 1, sent_at=node.now - 3 * SECOND)
+    assert not node.raft.holds_lease(node.now)
+    node.tick()
+    assert node.raft.role is Role.FOLLOWER
+    assert not any(isinstance(message, AppendEntries) for message in node.take())
 
 
 @pytest.mark.scenario("S46")
 @pytest.mark.requirement(117)
 def test_event_with_an_earlier_timestamp_does_not_move_time_back() -> None:
-    lone = Lone(term=1)
-    now = lone.now
-    lone.now -= SECOND
-    lone.append(1, (0, 0))
-    assert (lone.raft.now, lone.raft.last_leader_contact) == (now, now)
+    node = SingleNode(term=1)
+    now = node.now
+    node.now -= SECOND
+    node.append(1, (0, 0))
+    assert (node.raft.now, node.raft.last_leader_contact) == (now, now)
 
 
 @pytest.mark.scenario("S46")

@@ -14,8 +14,8 @@ from fencepost.raft.core.messages import PreVoteResponse, RequestVote, RequestVo
 from fencepost.raft.core.options import MILLISECOND
 
 from .cluster import Cluster
-from .lone import FIVE, THREE, Lone, entries
 from .scenarios_members_helpers import QUICK, TIMEOUT, is_settled
+from .single_node import FIVE, THREE, SingleNode, entries
 
 VOTER, LEARNER, REMOVE = ChangeKind.ADD_VOTER, ChangeKind.ADD_LEARNER, ChangeKind.REMOVE
 
@@ -160,8 +160,6 @@ def steps_of_a_replacement() -> int:
     return world.steps - first
 
 
-
-
 def kill(world: Cluster) -> None:
     leader = world.leader()
     assert leader is not None
@@ -251,17 +249,17 @@ def test_leaving_a_joint_configuration_twice_is_refused() -> None:
 def test_restart_keeps_an_uncommitted_configuration_until_it_is_overwritten() -> None:
     five = Configuration(FIVE)
     log = [*entries(1, 1), configured(3, 1, five)]
-    lone = Lone(term=1, log=log, commit_index=2)
-    assert (lone.raft.configuration, lone.raft.configuration_index) == (five, 3)
-    lone.become_candidate()
-    lone.durable()
-    assert [send.to for send in lone.visible if isinstance(send.message, RequestVote)] == ["n2", "n3", "n4", "n5"]
-    lone.receive("n2", RequestVoteResponse(2, True, ""))
-    assert lone.raft.role is Role.CANDIDATE  # Two votes of five are not enough.
-    lone.append(3, (2, 1), entries(3, start=3))
-    assert (lone.raft.configuration, lone.raft.configuration_index) == (Configuration(THREE), 0)
-    lone.settle()
-    assert Lone(term=3, log=lone.raft.log.slice(1, 3)).raft.configuration == Configuration(THREE)
+    node = SingleNode(term=1, log=log, commit_index=2)
+    assert (node.raft.configuration, node.raft.configuration_index) == (five, 3)
+    node.become_candidate()
+    node.durable()
+    assert [send.to for send in node.visible if isinstance(send.message, RequestVote)] == ["n2", "n3", "n4", "n5"]
+    node.receive("n2", RequestVoteResponse(2, True, ""))
+    assert node.raft.role is Role.CANDIDATE  # Two votes of five are not enough.
+    node.append(3, (2, 1), entries(3, start=3))
+    assert (node.raft.configuration, node.raft.configuration_index) == (Configuration(THREE), 0)
+    node.settle()
+    assert SingleNode(term=3, log=node.raft.log.slice(1, 3)).raft.configuration == Configuration(THREE)
 
 
 @pytest.mark.scenario("S25")

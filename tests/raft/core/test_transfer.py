@@ -1,4 +1,4 @@
-"""Handing leadership over (thesis section 3.10)."""
+"""Leadership transfer (thesis section 3.10)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from fencepost.raft.core.messages import Message, PreVote, RequestVote, RequestV
 from fencepost.raft.core.options import MILLISECOND, SECOND, Options
 
 from .cluster import Cluster
-from .lone import FIVE, THREE, Lone, entries
+from .single_node import FIVE, THREE, SingleNode, entries
 
 TIMEOUT = 150 * MILLISECOND
 QUICK = Options(
@@ -23,84 +23,84 @@ QUICK = Options(
 )
 
 
-def leader(configuration: Configuration | None = None, *, match: int = 1) -> Lone:
+def leader(configuration: Configuration | None = None, *, match: int = 1) -> SingleNode:
     """n1 leads term 2; its no-op, the entry at 1, is committed; everybody is at ``match``."""
-    lone = Lone(configuration=configuration or Configuration(THREE), term=1)
-    lone.become_leader()
-    for peer in lone.raft.peers:
-        lone.acknowledge(peer, match)
-    lone.take()
-    return lone
+    node = SingleNode(configuration=configuration or Configuration(THREE), term=1)
+    node.become_leader()
+    for peer in node.raft.peers:
+        node.acknowledge(peer, match)
+    node.take()
+    return node
 
 
-def told(lone: Lone, to: str) -> int:
-    """How often ``to`` was told to campaign since last asked."""
-    found = [send for send in lone.visible if send.to == to and isinstance(send.message, TimeoutNow)]
-    lone.visible = [send for send in lone.visible if send.to != to]
+def told(node: SingleNode, to: str) -> int:
+    """Return the number of TimeoutNow messages sent to ``to`` since the last call."""
+    found = [send for send in node.visible if send.to == to and isinstance(send.message, TimeoutNow)]
+    node.visible = [send for send in node.visible if send.to != to]
     return len(found)
 
 
 # -- the leader -----------------------------------------------------------------------------------------
 
 
-def test_a_target_that_has_everything_is_told_at_once() -> None:
-    lone = leader()
-    assert lone.transfer("n2") == TransferBegun("n2", lone.now + SECOND)
-    assert lone.take("n2") == [TimeoutNow(2)]
+def test_up_to_date_target_gets_timeout_now_at_once() -> None:
+    node = leader()
+    assert node.transfer("n2") == TransferBegun("n2", node.now + SECOND)
+    assert node.take("n2") == [TimeoutNow(2)]
 
 
 @pytest.mark.requirement(72)
-def test_a_target_that_lags_catches_up_first_and_nothing_new_is_admitted_meanwhile() -> None:
-    lone = leader()
-    lone.propose(b"x")
-    lone.transfer("n2")
-    assert told(lone, "n2") == 0
-    refused = lone.propose(b"y")
+def test_lagging_target_catches_up_while_proposals_are_refused() -> None:
+    node = leader()
+    node.propose(b"x")
+    node.transfer("n2")
+    assert told(node, "n2") == 0
+    refused = node.propose(b"y")
     assert refused == Refused("BUSY", "n1", "leadership is being handed over to n2")
-    assert lone.raft.is_busy
-    # What the leader itself has to finish comes in until the target is told, and never after.
-    internal = Propose(lone.now, 0, [(int(EntryKind.OUTBOX), b"outcome")], internal=True)
-    assert isinstance(lone.step(internal).proposed, Accepted)
-    lone.acknowledge("n2", 2)
-    assert told(lone, "n2") == 0
-    lone.acknowledge("n2", 3)
-    assert told(lone, "n2") == 1
-    assert isinstance(lone.step(internal).proposed, Refused)
-    assert lone.raft.log.last_index == 3
+    assert node.raft.is_busy
+    # The leader's internal proposals are accepted until TimeoutNow is sent, and refused after that.
+    internal = Propose(node.now, 0, [(int(EntryKind.OUTBOX), b"outcome")], internal=True)
+    assert isinstance(node.step(internal).proposed, Accepted)
+    node.acknowledge("n2", 2)
+    assert told(node, "n2") == 0
+    node.acknowledge("n2", 3)
+    assert told(node, "n2") == 1
+    assert isinstance(node.step(internal).proposed, Refused)
+    assert node.raft.log.last_index == 3
 
 
-def test_word_that_may_be_lost_is_repeated_every_heartbeat() -> None:
-    lone = leader()
-    lone.transfer("n2")
-    lone.take()
-    lone.acknowledge("n2", 1)
-    assert told(lone, "n2") == 0
+def test_timeout_now_is_repeated_every_heartbeat() -> None:
+    node = leader()
+    node.transfer("n2")
+    node.take()
+    node.acknowledge("n2", 1)
+    assert told(node, "n2") == 0
     for _ in range(3):
-        lone.advance(100 * MILLISECOND)
-        lone.acknowledge("n2", 1)
-        assert told(lone, "n2") == 1
+        node.advance(100 * MILLISECOND)
+        node.acknowledge("n2", 1)
+        assert told(node, "n2") == 1
 
 
-def test_without_a_target_it_is_the_voter_that_has_most_of_the_log() -> None:
-    lone = leader(Configuration(("n1", "n2", "n3"), learners=("n4",)))
-    lone.propose(b"x")
-    lone.acknowledge("n2", 1)
-    lone.acknowledge("n3", 2)
-    lone.acknowledge("n4", 2)
-    assert lone.transfer()[0] == "n3"
-    # A voter that is going is no choice, but may be asked for.
+def test_default_target_is_the_most_up_to_date_voter() -> None:
+    node = leader(Configuration(("n1", "n2", "n3"), learners=("n4",)))
+    node.propose(b"x")
+    node.acknowledge("n2", 1)
+    node.acknowledge("n3", 2)
+    node.acknowledge("n4", 2)
+    assert node.transfer()[0] == "n3"
+    # An outgoing voter is never the default target, but it can be named explicitly.
     joint = leader(Configuration(("n1", "n3"), outgoing=THREE))
     assert joint.transfer()[0] == "n3"
     assert leader(Configuration(("n1", "n3"), outgoing=THREE)).transfer("n2")[0] == "n2"
 
 
-def test_the_same_transfer_again_changes_nothing_and_another_one_is_refused() -> None:
-    lone = leader()
-    lone.propose(b"x")
-    begun = lone.transfer("n2")
-    lone.now += SECOND // 2
-    assert lone.transfer("n2") == begun
-    assert lone.transfer("n3") == Refused("TRANSFER_REFUSED", "n1", "leadership is being handed over to n2")
+def test_repeated_transfer_is_idempotent_and_another_target_is_refused() -> None:
+    node = leader()
+    node.propose(b"x")
+    begun = node.transfer("n2")
+    node.now += SECOND // 2
+    assert node.transfer("n2") == begun
+    assert node.transfer("n3") == Refused("TRANSFER_REFUSED", "n1", "leadership is being handed over to n2")
 
 
 @pytest.mark.parametrize(
@@ -113,132 +113,132 @@ def test_the_same_transfer_again_changes_nothing_and_another_one_is_refused() ->
     ],
 )
 def test_targets_that_cannot_take_over_are_refused(target: str, why: str) -> None:
-    lone = leader(Configuration(THREE, learners=("n4",)))
-    lone.now += SECOND // 2
-    lone.acknowledge("n2", 1)
-    lone.now += SECOND // 2
-    assert lone.transfer(target) == Refused("TRANSFER_REFUSED", "n1", why)
-    assert isinstance(lone.propose(b"x"), Accepted)
+    node = leader(Configuration(THREE, learners=("n4",)))
+    node.now += SECOND // 2
+    node.acknowledge("n2", 1)
+    node.now += SECOND // 2
+    assert node.transfer(target) == Refused("TRANSFER_REFUSED", "n1", why)
+    assert isinstance(node.propose(b"x"), Accepted)
 
 
-def test_a_voter_that_has_not_answered_in_this_term_is_no_target() -> None:
-    lone = Lone(term=1)
-    lone.become_leader()
-    lone.acknowledge("n2", 1)
-    assert lone.transfer("n3") == Refused("TRANSFER_REFUSED", "n1", "n3 has not responded recently")
-    assert lone.transfer()[0] == "n2"
+def test_voter_that_has_not_responded_in_this_term_is_refused_as_target() -> None:
+    node = SingleNode(term=1)
+    node.become_leader()
+    node.acknowledge("n2", 1)
+    assert node.transfer("n3") == Refused("TRANSFER_REFUSED", "n1", "n3 has not responded recently")
+    assert node.transfer()[0] == "n2"
 
 
-def test_with_nobody_there_is_nobody_to_hand_over_to() -> None:
-    lone = leader(Configuration(("n1",)))
-    assert lone.transfer() == Refused("TRANSFER_REFUSED", "n1", "no other voter has responded recently")
-    follower = Lone(term=1)
+def test_transfer_is_refused_by_a_single_voter_and_by_a_follower() -> None:
+    node = leader(Configuration(("n1",)))
+    assert node.transfer() == Refused("TRANSFER_REFUSED", "n1", "no other voter has responded recently")
+    follower = SingleNode(term=1)
     follower.append(1, (0, 0), source="n3")
     assert follower.transfer("n3") == Refused("NOT_LEADER", "n3")
 
 
-def test_a_transfer_that_takes_too_long_ends_and_the_leader_serves_on() -> None:
-    lone = leader()
-    lone.propose(b"x")
-    lone.settle()
-    lone.transfer("n2")
+def test_leader_resumes_after_the_transfer_times_out() -> None:
+    node = leader()
+    node.propose(b"x")
+    node.settle()
+    node.transfer("n2")
     for _ in range(9):
-        lone.advance(100 * MILLISECOND)
-        lone.acknowledge("n3", 2)
-    assert lone.propose(b"y")[0] == "BUSY"
-    lone.advance(100 * MILLISECOND)
-    assert lone.transfers[1:] == [TransferEnded("n2", "n2 did not take over in time")]
-    assert (lone.raft.role, lone.raft.is_busy) == (Role.LEADER, False)
-    assert isinstance(lone.propose(b"y"), Accepted)
-    lone.acknowledge("n2", 3)
-    assert told(lone, "n2") == 0
+        node.advance(100 * MILLISECOND)
+        node.acknowledge("n3", 2)
+    assert node.propose(b"y")[0] == "BUSY"
+    node.advance(100 * MILLISECOND)
+    assert node.transfers[1:] == [TransferEnded("n2", "n2 did not take over in time")]
+    assert (node.raft.role, node.raft.is_busy) == (Role.LEADER, False)
+    assert isinstance(node.propose(b"y"), Accepted)
+    node.acknowledge("n2", 3)
+    assert told(node, "n2") == 0
 
 
-def test_who_is_on_the_way_out_is_no_target() -> None:
-    lone = leader(Configuration(FIVE))
-    lone.change(Change(ChangeKind.REMOVE, "n2"))
-    assert lone.transfer("n2") == Refused("TRANSFER_REFUSED", "n1", "n2 is not a voter")
+def test_node_being_removed_is_refused_as_target() -> None:
+    node = leader(Configuration(FIVE))
+    node.change(Change(ChangeKind.REMOVE, "n2"))
+    assert node.transfer("n2") == Refused("TRANSFER_REFUSED", "n1", "n2 is not a voter")
 
 
-def test_a_transfer_dies_with_the_term() -> None:
-    lone = leader()
-    lone.transfer("n2")
-    lone.receive("n2", RequestVote(3, 1, 2, True))
-    assert lone.durable() == [RequestVoteResponse(3, True, "")]
-    assert (lone.raft.role, lone.raft.transfer, lone.raft.lease_forfeited) == (Role.FOLLOWER, None, False)
-    assert not lone.raft.is_busy
+def test_transfer_ends_with_the_term() -> None:
+    node = leader()
+    node.transfer("n2")
+    node.receive("n2", RequestVote(3, 1, 2, True))
+    assert node.durable() == [RequestVoteResponse(3, True, "")]
+    assert (node.raft.role, node.raft.transfer, node.raft.lease_forfeited) == (Role.FOLLOWER, None, False)
+    assert not node.raft.is_busy
 
 
-def test_no_authority_while_it_is_being_given_away() -> None:
-    lone = leader()
-    assert lone.raft.holds_lease(lone.now)
-    lone.transfer("n2")
-    assert not lone.raft.holds_lease(lone.now)
+def test_no_lease_during_a_transfer() -> None:
+    node = leader()
+    assert node.raft.holds_lease(node.now)
+    node.transfer("n2")
+    assert not node.raft.holds_lease(node.now)
 
 
 # -- the target -----------------------------------------------------------------------------------------
 
 
-def target() -> Lone:
-    lone = Lone(term=2, log=entries(2))
-    lone.append(2, (1, 2), source="n2")
-    lone.take()
-    return lone
+def target() -> SingleNode:
+    node = SingleNode(term=2, log=entries(2))
+    node.append(2, (1, 2), source="n2")
+    node.take()
+    return node
 
 
 @pytest.mark.scenario("S08")
 @pytest.mark.requirement(74)
-def test_target_campaigns_at_once_without_asking_first_and_says_why() -> None:
-    lone = target()
-    assert lone.receive("n2", TimeoutNow(2)) == []
-    assert lone.raft.role is Role.CANDIDATE
-    assert lone.durable() == [RequestVote(3, 1, 2, True), RequestVote(3, 1, 2, True)]
-    # A heartbeat of the old leader's term does not knock it out of that.
-    lone.append(2, (1, 2), source="n2")
-    assert (lone.raft.role, lone.raft.current_term) == (Role.CANDIDATE, 3)
+def test_target_skips_pre_vote_and_marks_its_request_as_a_transfer() -> None:
+    node = target()
+    assert node.receive("n2", TimeoutNow(2)) == []
+    assert node.raft.role is Role.CANDIDATE
+    assert node.durable() == [RequestVote(3, 1, 2, True), RequestVote(3, 1, 2, True)]
+    # A heartbeat from the old leader does not end the candidacy.
+    node.append(2, (1, 2), source="n2")
+    assert (node.raft.role, node.raft.current_term) == (Role.CANDIDATE, 3)
     # If it does not win, its next attempt is an election like any other.
-    lone.take()
-    lone.advance(2 * SECOND)
-    (question, *_) = lone.take()
+    node.take()
+    node.advance(2 * SECOND)
+    (question, *_) = node.take()
     assert isinstance(question, PreVote)
 
 
-def test_word_of_another_term_from_another_node_or_to_no_voter_is_late() -> None:
+def test_invalid_timeout_now_is_ignored() -> None:
     for source, message in (("n2", TimeoutNow(1)), ("n2", TimeoutNow(3)), ("n3", TimeoutNow(2))):
-        lone = target()
-        lone.receive(source, message)
-        assert (lone.raft.role, lone.raft.current_term) == (Role.FOLLOWER, 2)
-    lone = target()
-    lone.campaign()
-    lone.receive("n2", TimeoutNow(2))  # It has gone its own way since.
-    assert lone.raft.role is Role.PRE_CANDIDATE
-    learner = Lone(configuration=Configuration(("n2", "n3"), learners=("n1",)), term=2)
+        node = target()
+        node.receive(source, message)
+        assert (node.raft.role, node.raft.current_term) == (Role.FOLLOWER, 2)
+    node = target()
+    node.campaign()
+    node.receive("n2", TimeoutNow(2))  # n1 has already started its own pre-vote.
+    assert node.raft.role is Role.PRE_CANDIDATE
+    learner = SingleNode(configuration=Configuration(("n2", "n3"), learners=("n1",)), term=2)
     learner.append(2, (0, 0), source="n2")
     learner.receive("n2", TimeoutNow(2))
     assert learner.raft.role is Role.FOLLOWER
 
 
-def test_a_target_whose_disk_is_stalled_leaves_it_to_others() -> None:
-    lone = target()
-    lone.append(2, (1, 2), entries(2, start=2), source="n2")
-    lone.now += 2 * SECOND
-    lone.append(2, (2, 2), source="n2")
-    lone.receive("n2", TimeoutNow(2))
-    assert lone.raft.role is Role.FOLLOWER
+def test_target_with_a_stalled_disk_does_not_campaign() -> None:
+    node = target()
+    node.append(2, (1, 2), entries(2, start=2), source="n2")
+    node.now += 2 * SECOND
+    node.append(2, (2, 2), source="n2")
+    node.receive("n2", TimeoutNow(2))
+    assert node.raft.role is Role.FOLLOWER
 
 
 @pytest.mark.scenario("S08")
-def test_only_a_marked_request_passes_by_leader_stickiness() -> None:
-    lone = Lone(term=2, log=entries(2))
-    lone.append(2, (1, 2), source="n2")
-    assert lone.receive("n3", RequestVote(3, 1, 2, False)) == [RequestVoteResponse(2, False, "leader-alive")]
-    assert lone.receive("n3", RequestVote(3, 0, 0, True)) == []
-    assert lone.durable() == [RequestVoteResponse(3, False, "log-behind")]  # The log decides all the same.
-    lone.receive("n3", RequestVote(4, 1, 2, True))
-    assert lone.durable() == [RequestVoteResponse(4, True, "")]
+def test_only_a_transfer_request_bypasses_leader_stickiness() -> None:
+    node = SingleNode(term=2, log=entries(2))
+    node.append(2, (1, 2), source="n2")
+    assert node.receive("n3", RequestVote(3, 1, 2, False)) == [RequestVoteResponse(2, False, "leader-alive")]
+    assert node.receive("n3", RequestVote(3, 0, 0, True)) == []
+    assert node.durable() == [RequestVoteResponse(3, False, "log-behind")]  # The log check still applies.
+    node.receive("n3", RequestVote(4, 1, 2, True))
+    assert node.durable() == [RequestVoteResponse(4, True, "")]
 
 
-# -- together -------------------------------------------------------------------------------------------
+# -- whole clusters --------------------------------------------------------------------------------
 
 
 def writing(world: Cluster, outcomes: list[Accepted | Refused]) -> None:

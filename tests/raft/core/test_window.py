@@ -15,37 +15,37 @@ from fencepost.raft.core.messages import AppendEntries
 from fencepost.raft.core.options import Options
 from fencepost.raft.core.progress import ProgressState
 
-from .lone import Lone, entries, entry, label
+from .single_node import SingleNode, entries, entry, label
 
 SMALL = Options(window_entries=4, append_bytes_max=9)
 """Payloads of :func:`entry` have three bytes: three entries fit a message."""
 
 
-def leader(*terms: int, options: Options = SMALL) -> Lone:
+def leader(*terms: int, options: Options = SMALL) -> SingleNode:
     """A leader that has committed these entries and its no-op with n3. n2 has not responded yet."""
-    lone = Lone(term=max(terms), log=entries(*terms), options=options)
-    lone.become_leader()
-    lone.acknowledge("n3", lone.raft.log.last_index)
-    lone.propose(b"and")
-    lone.settle()
-    lone.acknowledge("n3", lone.raft.log.last_index)
-    lone.settle()
-    lone.take()
-    return lone
+    node = SingleNode(term=max(terms), log=entries(*terms), options=options)
+    node.become_leader()
+    node.acknowledge("n3", node.raft.log.last_index)
+    node.propose(b"and")
+    node.settle()
+    node.acknowledge("n3", node.raft.log.last_index)
+    node.settle()
+    node.take()
+    return node
 
 
-def stands_at(lone: Lone, index: int) -> None:
+def stands_at(node: SingleNode, index: int) -> None:
     """Make n2 reject the leader's first probe and then acknowledge ``index``."""
-    lone.refuse("n2", lone.raft.progress["n2"].next_index - 1, (index, 1))
-    lone.acknowledge("n2", index)
-    lone.take()
+    node.refuse("n2", node.raft.progress["n2"].next_index - 1, (index, 1))
+    node.acknowledge("n2", index)
+    node.take()
 
 
-def sent(lone: Lone, to: str) -> list[tuple[int, int, list[int]]]:
+def sent(node: SingleNode, to: str) -> list[tuple[int, int, list[int]]]:
     """Return (previous index, previous term, entry indexes) for each append sent to ``to``."""
     return [
         (message.prev_log_index, message.prev_log_term, [item.index for item in message.entries])
-        for message in lone.take(to)
+        for message in node.take(to)
         if isinstance(message, AppendEntries)
     ]
 
@@ -129,154 +129,154 @@ def test_negative_window_is_refused() -> None:
 
 
 def test_only_durable_committed_and_applied_entries_are_evicted() -> None:
-    lone = Lone(term=1, options=SMALL)
-    lone.append(1, (0, 0), entries(*[1] * 20), commit=20)
-    assert lone.raft.log.window_start == 1, "nothing is durable"
-    lone.settle()
-    assert (lone.applied_to, lone.raft.log.window_start) == (20, 1), "it is being applied from memory"
-    lone.append(1, (20, 1), entries(*[1] * 10, start=21), commit=22)
-    lone.settle()
-    assert (lone.applied_to, lone.raft.log.window_start) == (22, 21)
-    lone.append(1, (30, 1), commit=23)
-    assert lone.raft.log.window_start == 23, "eight that are not committed stay, whatever the bound"
-    lone.append(2, (30, 1), commit=30)
-    lone.append(2, (30, 1), entries(2, start=31), commit=31)
-    lone.settle()
-    assert lone.raft.log.window_start == 28
+    node = SingleNode(term=1, options=SMALL)
+    node.append(1, (0, 0), entries(*[1] * 20), commit=20)
+    assert node.raft.log.window_start == 1, "nothing is durable"
+    node.settle()
+    assert (node.applied_to, node.raft.log.window_start) == (20, 1), "it is being applied from memory"
+    node.append(1, (20, 1), entries(*[1] * 10, start=21), commit=22)
+    node.settle()
+    assert (node.applied_to, node.raft.log.window_start) == (22, 21)
+    node.append(1, (30, 1), commit=23)
+    assert node.raft.log.window_start == 23, "eight that are not committed stay, whatever the bound"
+    node.append(2, (30, 1), commit=30)
+    node.append(2, (30, 1), entries(2, start=31), commit=31)
+    node.settle()
+    assert node.raft.log.window_start == 28
 
 
 def test_late_append_of_evicted_entries_is_acknowledged() -> None:
-    lone = Lone(term=1, options=SMALL)
-    lone.append(1, (0, 0), entries(*[1] * 20), commit=20)
-    lone.settle()
-    lone.append(1, (20, 1), entries(*[1] * 3, start=21), commit=23)
-    lone.settle()
-    writes = len(lone.writes)
-    answers = lone.append(1, (2, 1), entries(*[1] * 5, start=3), commit=23)
+    node = SingleNode(term=1, options=SMALL)
+    node.append(1, (0, 0), entries(*[1] * 20), commit=20)
+    node.settle()
+    node.append(1, (20, 1), entries(*[1] * 3, start=21), commit=23)
+    node.settle()
+    writes = len(node.writes)
+    answers = node.append(1, (2, 1), entries(*[1] * 5, start=3), commit=23)
     assert [answer.match_index for answer in answers] == [7]  # type: ignore[union-attr]
-    assert (len(lone.writes), lone.raft.log.last_index) == (writes, 23)
+    assert (len(node.writes), node.raft.log.last_index) == (writes, 23)
 
 
 def test_snapshot_can_be_taken_at_the_edge_of_the_window() -> None:
-    lone = Lone(term=1, options=Options(window_entries=1, snapshot_entries=5, retained_entries=0))
-    lone.append(1, (0, 0), entries(*[1] * 4), commit=4)
-    lone.settle()
-    lone.append(1, (4, 1), entries(1, start=5), commit=5)
-    lone.settle()
-    assert lone.wanted == [label(5, 1)]
+    node = SingleNode(term=1, options=Options(window_entries=1, snapshot_entries=5, retained_entries=0))
+    node.append(1, (0, 0), entries(*[1] * 4), commit=4)
+    node.settle()
+    node.append(1, (4, 1), entries(1, start=5), commit=5)
+    node.settle()
+    assert node.wanted == [label(5, 1)]
 
 
 # -- read back for a follower ---------------------------------------------------------------------
 
 
 def test_slow_follower_is_sent_entries_read_from_disk() -> None:
-    lone = leader(*[1] * 20)
-    assert lone.raft.log.window_start > 18
-    stands_at(lone, 2)
-    (reading,) = lone.readings
+    node = leader(*[1] * 20)
+    assert node.raft.log.window_start > 18
+    stands_at(node, 2)
+    (reading,) = node.readings
     assert (reading.to, reading.term, reading.start, reading.bytes_max) == ("n2", 2, 3, 9)
-    assert reading.end == lone.raft.log.window_start - 1
-    assert sent(lone, "n2") == []
-    lone.acknowledge("n2", 2)
-    assert len(lone.readings) == 1, "one reading at a time"
-    lone.answer(reading, entries(*[1] * 3, start=3))
-    assert sent(lone, "n2") == [(2, 1, [3, 4, 5])]
-    assert lone.readings[1][2] == 6, "and the next, without waiting for the answer"
-    assert list(lone.raft.progress["n2"].in_flight) == [(5, 9)]
+    assert reading.end == node.raft.log.window_start - 1
+    assert sent(node, "n2") == []
+    node.acknowledge("n2", 2)
+    assert len(node.readings) == 1, "one reading at a time"
+    node.answer(reading, entries(*[1] * 3, start=3))
+    assert sent(node, "n2") == [(2, 1, [3, 4, 5])]
+    assert node.readings[1][2] == 6, "and the next, without waiting for the answer"
+    assert list(node.raft.progress["n2"].in_flight) == [(5, 9)]
 
 
 def test_entries_in_memory_follow_those_read_from_disk() -> None:
-    lone = leader(*[1] * 20)
-    start = lone.raft.log.window_start
-    stands_at(lone, start - 3)
-    lone.answer(lone.readings[0], entries(1, 1, start=start - 2))
-    found = sent(lone, "n2")
+    node = leader(*[1] * 20)
+    start = node.raft.log.window_start
+    stands_at(node, start - 3)
+    node.answer(node.readings[0], entries(1, 1, start=start - 2))
+    found = sent(node, "n2")
     assert found[0] == (start - 3, 1, [start - 2, start - 1])
     assert [index for _, _, indexes in found for index in indexes] == list(range(start - 2, 23))
     assert all(before[2][-1] == behind[0] for before, behind in pairwise(found))
-    assert len(lone.readings) == 1
+    assert len(node.readings) == 1
 
 
 def test_flow_control_counts_entries_read_from_disk() -> None:
-    lone = leader(*[1] * 20, options=Options(window_entries=4, append_bytes_max=3, in_flight_max=2))
-    stands_at(lone, 0)
+    node = leader(*[1] * 20, options=Options(window_entries=4, append_bytes_max=3, in_flight_max=2))
+    stands_at(node, 0)
     for index in (1, 2):
-        lone.answer(lone.readings[-1], entries(1, start=index))
-    assert (len(lone.readings), sent(lone, "n2")) == (2, [(0, 0, [1]), (1, 1, [2])])
-    lone.acknowledge("n2", 1)
-    assert lone.readings[2].start == 3
+        node.answer(node.readings[-1], entries(1, start=index))
+    assert (len(node.readings), sent(node, "n2")) == (2, [(0, 0, [1]), (1, 1, [2])])
+    node.acknowledge("n2", 1)
+    assert node.readings[2].start == 3
 
 
 def test_no_disk_read_while_probing() -> None:
-    lone = leader(*[1] * 20)
-    lone.refuse("n2", 20, (5, 1))
-    assert lone.raft.progress["n2"].state is ProgressState.PROBE
-    assert (lone.readings, sent(lone, "n2")) == ([], [(5, 1, [])])
-    lone.acknowledge("n2", 5)
-    assert lone.readings[0].start == 6
+    node = leader(*[1] * 20)
+    node.refuse("n2", 20, (5, 1))
+    assert node.raft.progress["n2"].state is ProgressState.PROBE
+    assert (node.readings, sent(node, "n2")) == ([], [(5, 1, [])])
+    node.acknowledge("n2", 5)
+    assert node.readings[0].start == 6
 
 
 def test_disk_read_from_an_earlier_term_is_discarded() -> None:
-    lone = leader(*[1] * 20)
-    stands_at(lone, 2)
-    lone.step_down()
-    lone.become_leader()
-    stands_at(lone, 2)
-    lone.take()
-    first, second = lone.readings
+    node = leader(*[1] * 20)
+    stands_at(node, 2)
+    node.step_down()
+    node.become_leader()
+    stands_at(node, 2)
+    node.take()
+    first, second = node.readings
     assert (first.term, second.term) == (2, 3)
-    lone.answer(first, entries(*[1] * 3, start=3))
-    assert sent(lone, "n2") == []
-    lone.answer(second, entries(*[1] * 3, start=3))
-    assert sent(lone, "n2") == [(2, 1, [3, 4, 5])]
+    node.answer(first, entries(*[1] * 3, start=3))
+    assert sent(node, "n2") == []
+    node.answer(second, entries(*[1] * 3, start=3))
+    assert sent(node, "n2") == [(2, 1, [3, 4, 5])]
 
 
 def test_disk_read_for_an_outdated_index_is_discarded() -> None:
-    lone = leader(*[1] * 20)
-    stands_at(lone, 2)
-    lone.acknowledge("n2", 4)  # n2 already had these entries from another leader.
-    lone.answer(lone.readings[0], entries(*[1] * 3, start=3))
-    assert sent(lone, "n2") == []
-    assert [reading.start for reading in lone.readings] == [3, 5]
+    node = leader(*[1] * 20)
+    stands_at(node, 2)
+    node.acknowledge("n2", 4)  # n2 already had these entries from another leader.
+    node.answer(node.readings[0], entries(*[1] * 3, start=3))
+    assert sent(node, "n2") == []
+    assert [reading.start for reading in node.readings] == [3, 5]
 
 
 def test_disk_read_is_discarded_after_the_link_breaks() -> None:
-    lone = leader(*[1] * 20)
-    stands_at(lone, 2)
-    lone.unreachable("n2")
-    lone.answer(lone.readings[0], entries(*[1] * 3, start=3))
-    assert sent(lone, "n2") == [(2, 1, [])]
+    node = leader(*[1] * 20)
+    stands_at(node, 2)
+    node.unreachable("n2")
+    node.answer(node.readings[0], entries(*[1] * 3, start=3))
+    assert sent(node, "n2") == [(2, 1, [])]
 
 
 def test_snapshot_is_sent_if_entries_are_compacted_during_the_read() -> None:
     for read in (entries(*[1] * 3, start=3), []):
-        lone = leader(*[1] * 20, options=Options(window_entries=4, snapshot_entries=10, retained_entries=0))
-        stands_at(lone, 2)
-        (reading,) = lone.readings
-        snapshot = lone.wanted[0]
-        lone.step(SnapshotTaken(lone.now, snapshot))
-        assert lone.raft.log.previous_index == snapshot.last_index > 2
-        lone.answer(reading, read)
-        assert sent(lone, "n2") == []
-        assert [chunk.message.snapshot for chunk in lone.chunks] == [snapshot]
+        node = leader(*[1] * 20, options=Options(window_entries=4, snapshot_entries=10, retained_entries=0))
+        stands_at(node, 2)
+        (reading,) = node.readings
+        snapshot = node.wanted[0]
+        node.step(SnapshotTaken(node.now, snapshot))
+        assert node.raft.log.previous_index == snapshot.last_index > 2
+        node.answer(reading, read)
+        assert sent(node, "n2") == []
+        assert [chunk.message.snapshot for chunk in node.chunks] == [snapshot]
 
 
 def test_failed_disk_read_is_retried_after_the_next_response() -> None:
-    lone = leader(*[1] * 20)
-    stands_at(lone, 2)
-    lone.answer(lone.readings[0], [])
-    assert len(lone.readings) == 1
-    lone.acknowledge("n2", 2)
-    assert [reading.start for reading in lone.readings] == [3, 3]
+    node = leader(*[1] * 20)
+    stands_at(node, 2)
+    node.answer(node.readings[0], [])
+    assert len(node.readings) == 1
+    node.acknowledge("n2", 2)
+    assert [reading.start for reading in node.readings] == [3, 3]
 
 
 @pytest.mark.parametrize("found", [entries(1, 1, start=4), entries(2, 2, start=3), entries(1, 2, start=3)])
 def test_wrong_entries_from_disk_stop_the_node(found: list[Entry]) -> None:
-    lone = leader(*[1] * 20)
-    stands_at(lone, 2)
+    node = leader(*[1] * 20)
+    stands_at(node, 2)
     with pytest.raises(AssertionError, match="read entries"):
-        lone.answer(lone.readings[0], found)
-    assert sent(lone, "n2") == []
+        node.answer(node.readings[0], found)
+    assert sent(node, "n2") == []
 
 
 # -- after a start --------------------------------------------------------------------------------
@@ -286,29 +286,29 @@ CHANGED = Entry(3, 1, EntryKind.CONFIGURATION, 0, encode_configuration(ALONE))
 OLDER = OlderEntries(6, 60, [(1, 1), (5, 2)], [CHANGED], [(3, 30), (6, 40)])
 
 
-def started(options: Options = SMALL) -> Lone:
+def started(options: Options = SMALL) -> SingleNode:
     """A node whose log ends at index 8, with only the last two entries loaded into memory."""
-    return Lone(term=2, log=entries(2, 2, start=7), commit_index=7, older=OLDER, options=options)
+    return SingleNode(term=2, log=entries(2, 2, start=7), commit_index=7, older=OLDER, options=options)
 
 
 def test_start_knows_terms_and_configurations_of_unloaded_entries() -> None:
-    lone = started()
-    log = lone.raft.log
+    node = started()
+    log = node.raft.log
     assert [log.term_at(index) for index in range(10)] == [0, 1, 1, 1, 1, 2, 2, 2, 2, -1]
     assert (log.first_index, log.window_start, log.last_index, log.time_at(6)) == (1, 7, 8, 60)
-    assert (lone.raft.configuration, lone.raft.configuration_index) == (ALONE, 3)
-    lone.tick()
-    assert lone.applied_to == 7, "what is before it is for the node to read"
+    assert (node.raft.configuration, node.raft.configuration_index) == (ALONE, 3)
+    node.tick()
+    assert node.applied_to == 7, "what is before it is for the node to read"
 
 
 def test_unloaded_entries_count_toward_the_next_snapshot() -> None:
     assert (OLDER.bytes_after(0), OLDER.bytes_after(3), OLDER.bytes_after(4), OLDER.bytes_after(6)) == (70, 40, 40, 0)
     for bytes_, wanted in ((73, [7]), (74, [])):
-        lone = started(Options(snapshot_bytes=bytes_))
-        lone.tick()
-        assert [item.last_index for item in lone.wanted] == wanted
+        node = started(Options(snapshot_bytes=bytes_))
+        node.tick()
+        assert [item.last_index for item in node.wanted] == wanted
 
 
 def test_start_must_load_all_uncommitted_entries() -> None:
     with pytest.raises(AssertionError, match="left on disk"):
-        Lone(term=2, log=entries(2, 2, start=7), commit_index=5, older=OLDER)
+        SingleNode(term=2, log=entries(2, 2, start=7), commit_index=5, older=OLDER)

@@ -1,4 +1,4 @@
-"""A forced recovery: what it goes on with, and that it may be cut short anywhere (S04, S14, S27)."""
+"""Forced recovery: the state that it produces, and crashes at each of its steps."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from ..world import FIRST_TIME_NS, ROOT, entries, entropy, label, open_directory
 
 
 def used() -> SimDisk:
-    """Of a node that has met n2, knows index 4 to be committed, and has two entries more."""
+    """The disk of a node that has met n2 and holds six entries, four of them known to be committed."""
     disk = SimDisk()
     with opened(disk) as log:
         log.directory.remember_instance("n2", "aa")
@@ -47,7 +47,9 @@ def force(disk: SimDisk) -> RecoveryPlan:
 
 
 def check_recovered(disk: SimDisk, what: str = "") -> None:
-    """Old entries, one new one, a new incarnation, and nothing remembered of the old one."""
+    """Assert that the old entries are kept, a configuration is appended, and the incarnation is new with no known
+    peers.
+    """
     recovered = recover(disk)
     data = encode_configuration(Configuration(("n1",), addresses=(("n1", "h:1"),)))
     added = Entry(7, 6, int(EntryKind.CONFIGURATION), FIRST_TIME_NS + 6, data)
@@ -59,7 +61,7 @@ def check_recovered(disk: SimDisk, what: str = "") -> None:
 
 
 @pytest.mark.requirement(133)
-def test_the_node_goes_on_alone_in_a_new_incarnation() -> None:
+def test_recovered_node_is_the_only_voter_of_a_new_incarnation() -> None:
     disk = used()
     instance = preview_recovery(ROOT, disk).identity.instance_id
     prospect = force(disk)
@@ -72,7 +74,7 @@ def test_the_node_goes_on_alone_in_a_new_incarnation() -> None:
     assert after.configuration.voters == ("n1",)
 
 
-def test_looking_changes_nothing_and_takes_no_lock() -> None:
+def test_preview_changes_nothing_and_takes_no_lock() -> None:
     disk = used()
     with opened(disk):
         steps: list[str] = []
@@ -88,12 +90,12 @@ def test_a_directory_in_use_is_refused() -> None:
         force(disk)
 
 
-def test_what_is_no_directory_is_refused() -> None:
+def test_missing_data_directory_is_refused() -> None:
     with pytest.raises(DirectoryMismatch):
         force(SimDisk())
 
 
-def test_the_others_may_stay_as_learners() -> None:
+def test_other_members_may_stay_as_learners() -> None:
     made = recovered_configuration("n1", {"n1": "h:1", "n2": "h:2"}, ("n0", "n2"))
     assert made == Configuration(("n1",), learners=("n2",), retired=("n0",), addresses=(("n1", "h:1"), ("n2", "h:2")))
 
@@ -116,7 +118,7 @@ def test_the_configuration_in_force_is_found_in_log_and_snapshot() -> None:
 
 
 @pytest.mark.scenario("S15")
-def test_a_snapshot_that_the_log_was_not_told_of_is_gone_on_from() -> None:
+def test_recovery_continues_from_a_snapshot_newer_than_the_log() -> None:
     disk = used()
     directory = open_directory(disk)
     FileSnapshotStore.open(directory).write(label(20, 5), [b"state"])
@@ -129,8 +131,8 @@ def test_a_snapshot_that_the_log_was_not_told_of_is_gone_on_from() -> None:
 
 
 @pytest.mark.scenario("S14")
-def test_a_forced_recovery_may_be_cut_anywhere_and_a_second_one_completes_it() -> None:
-    """The incarnation is raised once, however often it is run; the directory is the old one, the new one, or none."""
+def test_recovery_interrupted_at_any_step_can_be_completed() -> None:
+    """A crash leaves the old directory, the new one, or one marked unfinished. The incarnation rises only once."""
     disk = used()
 
     def act(acknowledge: Callable[[], None]) -> None:
@@ -163,7 +165,7 @@ def test_a_forced_recovery_may_be_cut_anywhere_and_a_second_one_completes_it() -
 
 
 @pytest.mark.scenario("S14")
-def test_the_completion_may_itself_be_cut_anywhere() -> None:
+def test_resumed_recovery_can_itself_be_interrupted() -> None:
     disk = used()
     halves: list[SimDisk] = []
 

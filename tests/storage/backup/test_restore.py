@@ -1,4 +1,4 @@
-"""Saved snapshots and what is made of them: whole or refused, and cut short nowhere for good (S04, S14, S55, S57)."""
+"""Backups and restore: damaged files are refused, and an interrupted restore can be completed."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def read_all(disk: Disk) -> bytes:
 
 
 @pytest.mark.parametrize("size", [0, 1, 512, 3 << 20])
-def test_what_was_saved_is_read(size: int) -> None:
+def test_backup_round_trips(size: int) -> None:
     contents = bytes(range(256)) * (size // 256) + bytes(size % 256)
     disk = saved(contents)
     file = read_backup(disk, FILE)
@@ -49,7 +49,7 @@ def test_what_was_saved_is_read(size: int) -> None:
     assert file.label.snapshot.configuration == VOTERS
 
 
-def test_a_file_that_is_there_is_not_replaced_unasked() -> None:
+def test_existing_file_is_replaced_only_with_overwrite() -> None:
     disk = saved()
     with pytest.raises(SnapshotExists, match="exists; nothing was written"):
         save(disk, b"other")
@@ -58,7 +58,7 @@ def test_a_file_that_is_there_is_not_replaced_unasked() -> None:
     assert read_all(disk) == b"other"
 
 
-def test_a_file_that_came_while_another_was_written_is_not_replaced() -> None:
+def test_file_created_during_the_backup_is_not_replaced() -> None:
     disk = with_folder(SimDisk())
     draft = BackupDraft(disk, FILE, backup_label())
     disk.open(FILE, create=True).close()
@@ -67,7 +67,7 @@ def test_a_file_that_came_while_another_was_written_is_not_replaced() -> None:
 
 
 @pytest.mark.scenario("S14")
-def test_saving_may_be_cut_anywhere_and_leaves_nothing_or_all_of_it() -> None:
+def test_interrupted_backup_is_complete_or_absent() -> None:
     disk = with_folder(SimDisk())
 
     def act(acknowledge: Callable[[], None]) -> None:
@@ -87,7 +87,7 @@ def test_saving_may_be_cut_anywhere_and_leaves_nothing_or_all_of_it() -> None:
     assert seen == {"whole", "none"}
 
 
-def test_every_bit_flip_of_a_saved_snapshot_is_refused() -> None:
+def test_every_bit_flip_of_a_backup_is_refused() -> None:
     disk = saved(CONTENTS[:300])
     whole = disk.read(FILE)
     for position in range(len(whole)):
@@ -99,7 +99,7 @@ def test_every_bit_flip_of_a_saved_snapshot_is_refused() -> None:
                 read_all(disk)
 
 
-def test_every_truncation_of_a_saved_snapshot_is_refused() -> None:
+def test_every_truncation_of_a_backup_is_refused() -> None:
     disk = saved(CONTENTS[:300])
     whole = disk.read(FILE)
     for change in (*(whole[:size] for size in range(len(whole))), whole + b"\0"):
@@ -109,7 +109,7 @@ def test_every_truncation_of_a_saved_snapshot_is_refused() -> None:
 
 
 @pytest.mark.scenario("S55")
-def test_a_saved_snapshot_of_a_newer_format_is_refused() -> None:
+def test_backup_of_a_newer_format_is_refused() -> None:
     disk = saved()
     whole = disk.read(FILE)
     disk.poke(FILE, whole[:8] + b"\0\3 laid out otherwise")
@@ -118,7 +118,7 @@ def test_a_saved_snapshot_of_a_newer_format_is_refused() -> None:
 
 
 @pytest.mark.scenario("S11")
-def test_a_snapshot_that_does_not_fit_leaves_nothing() -> None:
+def test_backup_on_a_full_disk_leaves_no_file() -> None:
     disk = with_folder(SimDisk())
     draft = BackupDraft(disk, FILE, backup_label())
     disk.fail("write", 1, errno.ENOSPC)
@@ -139,7 +139,7 @@ def names_in_root(disk: SimDisk) -> list[str]:
 
 
 @pytest.mark.requirement(133)
-def test_a_restored_directory_is_one_of_a_new_incarnation_with_no_vote() -> None:
+def test_restored_directory_has_a_new_incarnation_and_no_vote() -> None:
     disk = saved()
     made = restore(disk)
     directory, newest, recovered = start(disk)
@@ -150,7 +150,7 @@ def test_a_restored_directory_is_one_of_a_new_incarnation_with_no_vote() -> None
     assert directory.known_instances() == {}
 
 
-def test_every_node_has_an_instance_of_its_own_and_all_else_alike() -> None:
+def test_restored_nodes_differ_only_in_node_and_instance_id() -> None:
     made = []
     for node, salt in (("n1", b"a"), ("n2", b"b")):
         disk = saved()
@@ -173,7 +173,7 @@ def test_every_node_has_an_instance_of_its_own_and_all_else_alike() -> None:
     assert one.identity._replace(node_id="n2", instance_id=two.identity.instance_id) == two.identity
 
 
-def test_the_members_may_be_others() -> None:
+def test_restore_may_change_the_members() -> None:
     disk = saved()
     configuration = restored_configuration(VOTERS, {"n1": "h:1", "n9": "h:9"})
     restore(disk, configuration)
@@ -183,7 +183,7 @@ def test_the_members_may_be_others() -> None:
     assert directory.voters == ("n1", "n9")
 
 
-def test_which_members_a_restored_cluster_has() -> None:
+def test_restored_configuration_leaves_the_joint_state_and_rejects_unknown_ids() -> None:
     joint = Configuration(("n1", "n2", "n4"), outgoing=("n1", "n2", "n3"), learners_next=("n3",), retired=("n0",))
     assert restored_configuration(joint, None) == Configuration(("n1", "n2", "n4"), learners=("n3",), retired=("n0",))
     assert restored_configuration(VOTERS, None) == VOTERS
@@ -195,7 +195,7 @@ def test_which_members_a_restored_cluster_has() -> None:
 
 @pytest.mark.scenario("S57")
 @pytest.mark.parametrize("there", ["used", "formatted", "foreign"])
-def test_a_restore_over_something_is_refused_and_touches_nothing(there: str) -> None:
+def test_restore_into_an_occupied_directory_is_refused_and_changes_nothing(there: str) -> None:
     disk = saved()
     if there == "foreign":
         disk.make_directory(ROOT.parent)
@@ -205,7 +205,7 @@ def test_a_restore_over_something_is_refused_and_touches_nothing(there: str) -> 
         with opened(disk) as log:
             log.wait(log.write(entries(1, 2), hard_state=HardState(1, "")))
     if there == "formatted":
-        # Interrupted while it was being formatted: a node will make it its own.
+        # Simulate an interrupted format, which the node will complete at its next start.
         disk.rename(ROOT / "identity", ROOT / "identity.new")
     before = sorted(disk.list_directory(ROOT))
     with pytest.raises(DirectoryOccupied, match="nothing was changed"):
@@ -214,8 +214,8 @@ def test_a_restore_over_something_is_refused_and_touches_nothing(there: str) -> 
 
 
 @pytest.mark.scenario("S14", "S56")
-def test_a_restore_may_be_cut_anywhere_and_is_completed_by_another() -> None:
-    """No node starts on half of it; what a node starts on is all of it."""
+def test_restore_interrupted_at_any_step_can_be_completed() -> None:
+    """A node refuses to start on a partly restored directory."""
     disk = saved()
 
     def act(acknowledge: Callable[[], None]) -> None:
@@ -262,7 +262,7 @@ def test_a_restore_that_failed_is_completed_by_another(operation: str) -> None:
     assert nth > 1
 
 
-def test_a_restore_from_a_damaged_file_gives_no_directory() -> None:
+def test_damaged_backup_leaves_no_usable_directory() -> None:
     disk = saved()
     whole = disk.read(FILE)
     disk.poke(FILE, flipped(whole, -1))
@@ -275,7 +275,7 @@ def test_a_restore_from_a_damaged_file_gives_no_directory() -> None:
     start(disk)
 
 
-def test_contents_that_are_no_state_give_no_directory() -> None:
+def test_backup_with_invalid_state_leaves_no_usable_directory() -> None:
     disk = saved(b"sealed, and no state")
     with pytest.raises(AssertionError):
         restore(disk)
@@ -283,8 +283,8 @@ def test_contents_that_are_no_state_give_no_directory() -> None:
         start(disk)
 
 
-def test_a_restore_that_was_given_up_leaves_nothing_to_another_from_an_older_file() -> None:
-    """Its snapshot has its name already, and would be the newest."""
+def test_failed_restore_does_not_affect_a_later_one_from_an_older_backup() -> None:
+    """The failed restore has already published its snapshot, which would otherwise count as the newest."""
     disk = saved(b"sealed, and no state")
     with pytest.raises(AssertionError):
         restore(disk)
@@ -296,7 +296,7 @@ def test_a_restore_that_was_given_up_leaves_nothing_to_another_from_an_older_fil
 
 
 @pytest.mark.scenario("S14")
-def test_two_that_save_under_one_name_do_not_name_what_is_half_written() -> None:
+def test_concurrent_backups_to_one_path_publish_no_partial_file() -> None:
     disk = saved(b"of last week")
     first = BackupDraft(disk, FILE, backup_label(label(7, 3)), overwrite=True)
     first.append(CONTENTS)

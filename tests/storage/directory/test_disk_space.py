@@ -1,4 +1,4 @@
-"""A disk that gets full: who is told before, what is given up, what is left, and what heals by itself (S11)."""
+"""A disk that fills up: the warning, releasing the reserve file, and recovery once space is freed."""
 
 from __future__ import annotations
 
@@ -46,12 +46,12 @@ def has_reserve(disk: SimDisk) -> bool:
 
 
 def fill(disk: SimDisk) -> None:
-    """Somebody else takes what is left."""
+    """Simulate another program using all remaining space."""
     disk.capacity_bytes = disk.used_bytes
 
 
 def write_until_it_fails(log: Log, size: int = 500) -> int:
-    """How many writes were made durable."""
+    """Return the last index that became durable."""
     index = log.store._write_order.last_index
     while not log.failures:
         index += 1
@@ -60,7 +60,7 @@ def write_until_it_fails(log: Log, size: int = 500) -> int:
     return index - 1
 
 
-def test_the_reserve_is_made_once_and_is_the_directorys_own() -> None:
+def test_reserve_file_is_durable_and_survives_reopening() -> None:
     disk = SimDisk()
     for _ in range(2):
         log = open_with_reserve(disk)
@@ -70,7 +70,7 @@ def test_the_reserve_is_made_once_and_is_the_directorys_own() -> None:
     assert disk.read(ROOT / RESERVE) == bytes(RESERVE_BYTES)
 
 
-def test_the_last_room_is_not_taken_for_a_reserve() -> None:
+def test_no_reserve_is_created_if_space_is_short() -> None:
     disk = SimDisk()
     recover(disk)
     disk.capacity_bytes = disk.used_bytes + FREE_SPACE_FACTOR * RESERVE_BYTES - 1
@@ -79,7 +79,7 @@ def test_the_last_room_is_not_taken_for_a_reserve() -> None:
     log.close()
 
 
-def test_nobody_waits_for_a_write_until_the_room_was_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_free_space_is_measured_after_the_write_is_acknowledged(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = SimDisk()
     seen: list[str] = []
     with opened(disk, segment_bytes=8 << 20, stepped=True) as log:
@@ -97,7 +97,7 @@ def test_nobody_waits_for_a_write_until_the_room_was_looked_at(monkeypatch: pyte
 
 
 @pytest.mark.scenario("S11")
-def test_a_full_disk_costs_the_reserve_first_and_then_the_node() -> None:
+def test_full_disk_releases_the_reserve_before_the_log_fails() -> None:
     disk = SimDisk()
     log = open_with_reserve(disk)
     log.wait(log.write(entries(1, 1), hard_state=HardState(1, "n1")))
@@ -112,7 +112,7 @@ def test_a_full_disk_costs_the_reserve_first_and_then_the_node() -> None:
     assert "free space" in log.failures[0].next_step
     log.close()
     for left in (disk.after_kill(), disk.after_power_loss()):
-        # Nothing half-written stays, and what was acknowledged is there.
+        # No partial record remains, and every acknowledged entry does.
         assert read_log(ROOT, left).torn_bytes == 0
         assert read_log(ROOT, left).last_index == held
         left.capacity_bytes = NO_LIMIT
@@ -124,13 +124,13 @@ def test_a_full_disk_costs_the_reserve_first_and_then_the_node() -> None:
 
 
 @pytest.mark.scenario("S11")
-def test_a_record_that_found_no_room_may_be_cut_anywhere_and_tried_again() -> None:
-    """Half of it is written, cut away, the reserve deleted, and all of it written: every boundary."""
+def test_retry_after_a_full_disk_is_crash_safe_at_every_step() -> None:
+    """The store writes part of the record, truncates it, deletes the reserve, and writes the whole record again."""
     disk = SimDisk()
     log = open_with_reserve(disk)
     log.wait(log.write(entries(1, 3), hard_state=HardState(1, "n1")))
     disk.capacity_bytes = disk.used_bytes + 700
-    # Into what is there in zeros first, then over its end.
+    # The record starts in the preallocated space and extends past it.
     whole = [*entries(1, 3), *entries(4, 4, size=6000)]
 
     def act(acknowledge: Callable[[], None]) -> None:
@@ -148,7 +148,7 @@ def test_a_record_that_found_no_room_may_be_cut_anywhere_and_tried_again() -> No
 
 
 @pytest.mark.scenario("S11")
-def test_what_compaction_frees_is_room_again_and_makes_the_reserve_again() -> None:
+def test_reserve_is_recreated_after_compaction_frees_space() -> None:
     disk = SimDisk()
     log = open_with_reserve(disk, segment_bytes=16 * 512)
     for index in range(1, 41):
@@ -169,7 +169,7 @@ def test_what_compaction_frees_is_room_again_and_makes_the_reserve_again() -> No
 
 @pytest.mark.scenario("S11")
 @pytest.mark.parametrize("segment_bytes", [1 << 20, 16 * 512])
-def test_a_start_without_a_free_byte_lives_from_the_reserve(segment_bytes: int) -> None:
+def test_start_on_a_full_disk_uses_the_reserve(segment_bytes: int) -> None:
     disk = SimDisk()
     log = open_with_reserve(disk, segment_bytes=segment_bytes)
     for index in range(1, 12):
@@ -185,7 +185,7 @@ def test_a_start_without_a_free_byte_lives_from_the_reserve(segment_bytes: int) 
 
 
 @pytest.mark.scenario("S11")
-def test_a_start_without_a_free_byte_or_a_reserve_says_so_and_harms_nothing() -> None:
+def test_start_on_a_full_disk_without_reserve_fails_and_changes_nothing() -> None:
     disk = SimDisk()
     with opened(disk, stepped=True) as log:
         log.wait(log.write(entries(1, 3)))
@@ -214,7 +214,7 @@ def test_an_instance_is_remembered_on_a_full_disk() -> None:
 
 
 @pytest.mark.scenario("S12")
-def test_a_sync_that_finds_no_room_is_final_whatever_could_be_given_up() -> None:
+def test_sync_failing_with_no_space_is_final_despite_the_reserve() -> None:
     disk = SimDisk()
     log = open_with_reserve(disk)
     log.wait(log.write(entries(1, 1)))
@@ -248,7 +248,7 @@ def events(lines: list[Any]) -> list[str]:
     return [line["event"] for line in lines if line["event"].startswith("disk_")]
 
 
-def test_a_warning_comes_before_the_disk_is_full_and_once() -> None:
+def test_low_disk_warning_is_logged_once() -> None:
     disk = SimDisk()
     log = open_with_reserve(disk, low_bytes=100_000)
     with structlog.testing.capture_logs() as lines:
@@ -263,7 +263,7 @@ def test_a_warning_comes_before_the_disk_is_full_and_once() -> None:
             log.store.seal()
             assert log.store.status().low
             assert log.store.status().free_bytes <= room
-        # A disk that stands at the mark does not fill the journal.
+        # Free space that hovers around the threshold does not repeat the warning.
         assert events(lines) == ["disk_low"]
         disk.capacity_bytes = disk.used_bytes + 200_000
         log.wait(log.write(entries(log.sequence + 1, log.sequence + 1)))
@@ -276,7 +276,7 @@ def test_a_warning_comes_before_the_disk_is_full_and_once() -> None:
     log.close()
 
 
-def test_a_disk_that_is_low_at_the_start_is_told_at_the_start() -> None:
+def test_low_disk_is_reported_at_start() -> None:
     disk = SimDisk()
     recover(disk)
     disk.capacity_bytes = disk.used_bytes + 50_000
@@ -286,7 +286,7 @@ def test_a_disk_that_is_low_at_the_start_is_told_at_the_start() -> None:
     log.close()
 
 
-def test_under_the_mark_nothing_is_kept_for_later() -> None:
+def test_no_spare_segment_is_kept_while_the_disk_is_low() -> None:
     disk = SimDisk()
     log = open_with_reserve(disk, low_bytes=1 << 40, segment_bytes=16 * 512)
     disk.capacity_bytes = disk.used_bytes + (1 << 20)
@@ -336,8 +336,8 @@ def fill_up(ballast: Path) -> None:
 
 
 @pytest.mark.scenario("S11")
-def test_a_file_system_that_is_really_full(small_file_system: Path) -> None:
-    """Warned, reserve given up, ended; started on no free byte; healed by space alone."""
+def test_full_real_file_system_fails_cleanly_and_recovers(small_file_system: Path) -> None:
+    """The log warns, releases the reserve and fails. It cannot start on the full disk, but can once space is freed."""
     log = open_real(small_file_system)
     with structlog.testing.capture_logs() as lines:
         held = write_until_it_fails(log, size=30_000)

@@ -1,4 +1,4 @@
-"""Whose directory it is: locks, mismatches, damage and amnesia (S04, S21, S55, S56, S57)."""
+"""The identity of a data directory: locking, mismatches, and damaged or missing state files."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def used_directory() -> SimDisk:
     return disk
 
 
-def test_a_new_directory_knows_who_it_is() -> None:
+def test_new_directory_records_its_identity() -> None:
     disk = SimDisk()
     directory = open_directory(disk)
     assert (directory.cluster_id, directory.incarnation, directory.node_id) == ("c1", 1, "n1")
@@ -57,8 +57,8 @@ def test_a_reader_of_format_1_accepts_the_identity_only_at_level_1() -> None:
     assert open_directory(disk.after_power_loss()).level == 2
 
 
-def test_two_directories_are_two_instances(tmp_path: Path) -> None:
-    """S21: a wiped disk comes back as somebody else."""
+def test_each_directory_has_its_own_instance_id(tmp_path: Path) -> None:
+    """This is how peers recognize a node whose disk was wiped."""
     instances = set()
     for name in ("a", "b"):
         directory = DataDirectory.open(tmp_path / name, cluster_id="c1", node_id="n1", voters=("n1",))
@@ -80,7 +80,7 @@ def test_another_nodes_directory_is_refused_naming_both() -> None:
 
 
 @pytest.mark.scenario("S57")
-def test_the_voters_of_formatting_stay() -> None:
+def test_initial_voters_are_not_changed_by_reopening() -> None:
     disk = used_directory()
     directory = DataDirectory.open(ROOT, cluster_id="c1", node_id="n1", voters=("n1", "n9"), disk=disk)
     assert directory.voters == ("n1", "n2", "n3")
@@ -167,7 +167,7 @@ def test_a_state_file_under_another_name_is_refused() -> None:
         {"cluster_id": "c1", "incarnation": 1, "node_id": "n1", "instance_id": "00" * 16, "voters": 7},
     ],
 )
-def test_an_identity_of_another_shape_is_refused(body: dict[str, object]) -> None:
+def test_malformed_identity_is_refused(body: dict[str, object]) -> None:
     disk = used_directory()
     disk.poke(ROOT / "identity", statefiles.encode_state("identity", body))
     with pytest.raises(StorageCorrupt, match="identity"):
@@ -175,7 +175,7 @@ def test_an_identity_of_another_shape_is_refused(body: dict[str, object]) -> Non
 
 
 @pytest.mark.parametrize(("name", "body"), [("boot", {"boot": -1}), ("boot", {}), ("instances", {"n2": 7})])
-def test_other_state_of_another_shape_is_refused(name: str, body: dict[str, object]) -> None:
+def test_malformed_state_file_is_refused(name: str, body: dict[str, object]) -> None:
     disk = used_directory()
     disk.poke(ROOT / name, statefiles.encode_state(name, body))
     with pytest.raises(StorageCorrupt, match=name):
@@ -220,7 +220,7 @@ def test_an_instance_that_could_not_be_saved_is_not_remembered() -> None:
 
 
 def test_another_process_is_kept_out_and_named(tmp_path: Path) -> None:
-    """flock, held by a process that a kill -9 frees it from."""
+    """The holder is a real process with an flock, which the kernel releases when the process is killed."""
     root = tmp_path / "n1"
     program = (
         "import sys\n"
@@ -255,7 +255,7 @@ def test_a_refused_directory_is_not_left_locked() -> None:
     assert not disk.locked
 
 
-def test_a_folder_above_that_may_not_be_read_is_no_hindrance() -> None:
+def test_unreadable_parent_directory_is_tolerated() -> None:
     disk = used_directory()
     disk.fail("sync_directory", 1, errno.EACCES)
     open_directory(disk).close()
@@ -267,12 +267,12 @@ def test_a_file_in_the_place_of_the_directory_is_a_clear_error(tmp_path: Path) -
         open_directory(RealDisk(), tmp_path / "n1")
 
 
-def test_reading_a_folder_that_is_none_of_ours(tmp_path: Path) -> None:
+def test_reading_a_foreign_folder_is_refused(tmp_path: Path) -> None:
     with pytest.raises(DirectoryMismatch, match="not a fencepost data directory"):
         read_log(tmp_path)
 
 
-async def test_identity_for_a_coroutine(tmp_path: Path) -> None:
+async def test_identity_can_be_loaded_asynchronously(tmp_path: Path) -> None:
     directory = open_directory(RealDisk(), tmp_path / "n1")
     identity = await load_identity(tmp_path / "n1")
     assert identity.instance_id == directory.instance_id

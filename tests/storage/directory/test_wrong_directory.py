@@ -1,4 +1,4 @@
-"""Each way in which a directory can be the wrong one has a code of its own, and leaves it as it was (S21, S56, S57)."""
+"""Each kind of wrong data directory is refused with a specific error code and left unchanged."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def of_a_peer_that_came_back_as_another(disk: SimDisk) -> None:
         (of_a_peer_that_came_back_as_another, "DIRECTORY_MISMATCH", 2),
     ],
 )
-def test_the_code_says_what_is_wrong(act: Callable[[SimDisk], None], code: str, exit_code: int) -> None:
+def test_error_code_names_the_problem(act: Callable[[SimDisk], None], code: str, exit_code: int) -> None:
     disk = used()
     with pytest.raises(StorageError) as caught:
         act(disk)
@@ -97,7 +97,7 @@ def test_the_code_says_what_is_wrong(act: Callable[[SimDisk], None], code: str, 
 
 
 @pytest.mark.parametrize("act", [as_another_node, as_another_cluster, restored_over_data])
-def test_what_is_refused_is_left_as_it_was(act: Callable[[SimDisk], None]) -> None:
+def test_refused_directory_is_unchanged(act: Callable[[SimDisk], None]) -> None:
     disk = used()
     before = contents(disk.node(ROOT))
     with pytest.raises(StorageError):

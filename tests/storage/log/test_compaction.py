@@ -1,4 +1,4 @@
-"""A log that is trimmed or reset: what is deleted, what is kept, and what is refused (S10, S11, S12, S14)."""
+"""Compacting and resetting the log: which segments are deleted, and which damage is refused."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def write_each(log: Log, first: int, last: int, term: int = 1) -> None:
 
 
 def trimmed() -> SimDisk:
-    """A log of entries 1..20 whose first segments are gone; closed."""
+    """A closed log of entries 1..20 whose first segments have been deleted."""
     disk = SimDisk()
     log = open_stepped(disk)
     log.wait(log.write(hard_state=HardState(1, "n2")))
@@ -51,7 +51,7 @@ def trimmed() -> SimDisk:
 
 
 @pytest.mark.scenario("S14")
-def test_the_order_is_write_sync_manifest_unlink_or_recycle() -> None:
+def test_compaction_syncs_and_updates_the_manifest_before_deleting() -> None:
     disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 20)
@@ -68,7 +68,7 @@ def test_the_order_is_write_sync_manifest_unlink_or_recycle() -> None:
 
 
 def test_a_small_log_keeps_its_entries() -> None:
-    """A segment is not ended for a compaction before it is an eighth of its full size."""
+    """Compaction rolls the active segment only if it has reached an eighth of its full size."""
     disk = SimDisk()
     log = open_stepped(disk, segment_bytes=8 * 4096)
     write_each(log, 1, 3)
@@ -77,7 +77,7 @@ def test_a_small_log_keeps_its_entries() -> None:
     write_each(log, 4, 6)
     log.wait(log.write(compact_to=6))
     assert (log.store.status().segment, log.store.status().first_segment) == (2, 2)
-    # Nothing in the new segment is compacted: it is not ended for saying so again.
+    # The new segment has no compacted entries, so repeating the compaction does not roll it.
     write_each(log, 7, 14)
     log.wait(log.write(compact_to=6))
     assert log.store.status().segment == 2
@@ -102,8 +102,8 @@ def test_a_log_that_is_compacted_as_it_grows_stays_small() -> None:
     assert found.previous_index >= 890
 
 
-def test_a_segment_whose_beginning_was_truncated_is_no_place_to_begin() -> None:
-    """Read from there, the log would delete entries that it lacks."""
+def test_log_never_starts_at_a_segment_followed_by_an_earlier_truncation() -> None:
+    """A replay from that segment would have to truncate entries that it has not read."""
     disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 2)
@@ -113,8 +113,8 @@ def test_a_segment_whose_beginning_was_truncated_is_no_place_to_begin() -> None:
     log.wait(log.write(entries(3, 6, term=2), truncate_from=3, hard_state=HardState(2, "")))
     assert log.store.status().segment == crossed
     log.wait(log.write(commit_index=5, compact_to=5))
-    # Entry 5 was in segment 3 once, and segment 4 starts after it. But then it was replaced: the log has
-    # to be read from segment 2, where entry 2 is the last before it.
+    # Entry 5 was originally in segment 3, but entries from 3 on were later replaced. The replay must therefore start at
+    # segment 2, which follows entry 2.
     assert log.store.status().first_segment == 2
     log.wait(log.write(entries(7, 9, term=2, size=300), commit_index=9))
     log.wait(log.write(compact_to=9))
@@ -124,8 +124,8 @@ def test_a_segment_whose_beginning_was_truncated_is_no_place_to_begin() -> None:
     assert (found.previous_index, found.previous_term, found.entries) == (9, 2, [])
 
 
-def test_the_term_behind_a_bare_truncation_is_known() -> None:
-    """A segment that starts after it says so in its header."""
+def test_last_term_is_known_after_a_truncation_without_entries() -> None:
+    """The header of the next segment must record that term."""
     disk = SimDisk()
     log = open_stepped(disk)
     log.wait(log.write(entries(1, 2, term=1), hard_state=HardState(3, "")))
@@ -139,7 +139,7 @@ def test_the_term_behind_a_bare_truncation_is_known() -> None:
     assert (found.previous_index, found.previous_term, found.entries) == (5, 3, [])
 
 
-def test_after_a_reset_everything_before_it_goes() -> None:
+def test_reset_deletes_all_earlier_segments() -> None:
     disk = SimDisk()
     log = open_stepped(disk)
     for index in range(1, 21):
@@ -151,7 +151,7 @@ def test_after_a_reset_everything_before_it_goes() -> None:
     assert recover(disk) == (HardState(2, ""), entries(6, 6, term=2), 5, 0, 5, 2, None)
 
 
-def test_what_a_crash_left_of_deleted_segments_is_deleted_at_the_next_open() -> None:
+def test_open_deletes_segments_left_by_an_interrupted_compaction() -> None:
     disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 20)
@@ -172,7 +172,7 @@ def test_what_a_crash_left_of_deleted_segments_is_deleted_at_the_next_open() -> 
 
 
 @pytest.mark.scenario("S11")
-def test_what_is_given_up_makes_room_before_a_new_segment_needs_some(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compaction_frees_space_before_creating_a_segment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(segments.ActiveSegment, "write_ahead", lambda self, limit: None)
     disk = SimDisk()
     log = open_stepped(disk)
@@ -207,7 +207,7 @@ def test_a_failure_at_any_step_of_a_trim_is_final(operation: str, code: int) -> 
 # -- what is refused ----------------------------------------------------------------------------------
 
 
-def test_a_trimmed_log_reads_the_same_for_a_reader_and_in_the_next_life() -> None:
+def test_reader_and_recovery_agree_on_a_compacted_log() -> None:
     disk = trimmed()
     found = read_log(ROOT, disk)
     assert found == recover(disk) == read_log(ROOT, disk)
@@ -218,8 +218,8 @@ def test_a_trimmed_log_reads_the_same_for_a_reader_and_in_the_next_life() -> Non
 
 @pytest.mark.scenario("S10")
 @pytest.mark.endure
-def test_every_bit_of_the_header_that_a_trimmed_log_begins_with_counts() -> None:
-    """Vote, term, index: nothing else says them any more."""
+def test_every_bit_flip_in_the_first_header_of_a_compacted_log_is_refused() -> None:
+    """After compaction, this header is the only record of the term, vote and start index."""
     disk = trimmed()
     path = LOG / segment_files(disk)[0]
     whole = disk.read(path)
@@ -232,7 +232,7 @@ def test_every_bit_of_the_header_that_a_trimmed_log_begins_with_counts() -> None
                 read_log(ROOT, disk)
 
 
-def test_a_reader_beside_a_log_that_is_trimmed_is_not_misled() -> None:
+def test_reader_tolerates_concurrent_compaction() -> None:
     disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 20)
@@ -255,8 +255,8 @@ def test_a_segment_that_is_missing_from_a_trimmed_log_is_refused(which: int) -> 
 
 
 @pytest.mark.scenario("S10")
-def test_a_header_that_tells_of_another_log_than_the_one_before_it_is_refused() -> None:
-    """A segment whose content was replaced as a whole, checksums and length included."""
+def test_header_that_contradicts_the_previous_segment_is_refused() -> None:
+    """The forged header has valid checksums and a valid length."""
     disk = SimDisk()
     with opened(disk, segment_bytes=SEGMENT_BYTES) as log:
         write_each(log, 1, 8)
@@ -278,8 +278,8 @@ def test_a_header_that_tells_of_another_log_than_the_one_before_it_is_refused() 
 
 
 @pytest.mark.scenario("S10")
-def test_a_trimmed_log_that_does_not_know_why_is_refused() -> None:
-    """The record that gave the entries up was durable before they went. Without it something is missing."""
+def test_compacted_log_without_its_compaction_record_is_refused() -> None:
+    """The compaction record is durable before any segment is deleted, so its absence means that data was lost."""
     disk = SimDisk()
     log = open_stepped(disk)
     for index in range(1, 9):
@@ -304,7 +304,7 @@ def test_a_vote_for_a_name_too_long_for_a_header_is_refused_before_it_is_written
             log.write(hard_state=HardState(2, "n" * 256))
 
 
-def test_writes_that_reset_or_compact_too_much_are_refused_at_once() -> None:
+def test_invalid_reset_or_compaction_is_refused_at_once() -> None:
     with opened(SimDisk()) as log:
         log.wait(log.write(entries(1, 9), commit_index=6))
         with pytest.raises(AssertionError, match="reset to index 5; committed up to 6"):
@@ -320,7 +320,7 @@ def test_writes_that_reset_or_compact_too_much_are_refused_at_once() -> None:
             log.write(truncate_from=20)
 
 
-# -- the version before -------------------------------------------------------------------------------
+# -- format 1 --------------------------------------------------------------------------------------
 
 
 HELD = [*entries(1, 3, size=100), *entries(4, 6, term=2, size=100), *entries(7, 8, term=2, size=300)]
@@ -332,12 +332,12 @@ def assert_as_version_1_left_it(disk: SimDisk) -> None:
 
 
 @pytest.mark.scenario("S55")
-def test_a_log_of_version_1_is_read_and_goes_on() -> None:
+def test_format_1_log_is_read_and_continued() -> None:
     disk = format_1()
     assert_as_version_1_left_it(disk)
     written = {name: disk.read(LOG / name) for name in segment_files(disk)}
     assert recover(disk) == (HardState(2, ""), HELD, 8, 0, 0, 0, None)
-    # What version 1 wrote stays; what it could not read is in a segment that it refuses by its version.
+    # The format 1 files are unchanged. New records go into a format 2 segment, which older releases refuse.
     assert {name: disk.read(LOG / name) for name in written} == written
     instance = decode_segment_header(LOG / segment_name(4), disk.read(LOG / segment_name(4)), 10).instance
     assert read_manifest(disk, LOG, instance) == Manifest(1, 4)
@@ -354,8 +354,8 @@ def test_a_log_of_version_1_is_read_and_goes_on() -> None:
 
 
 @pytest.mark.scenario("S55")
-def test_a_segment_of_version_1_is_no_place_to_begin() -> None:
-    """Its header does not say what was before it."""
+def test_compacted_log_never_starts_at_a_format_1_segment() -> None:
+    """A format 1 header does not record the log's state at the start of the segment."""
     disk = format_1()
     log = open_stepped(disk)
     log.wait(log.write(compact_to=8))
@@ -365,7 +365,7 @@ def test_a_segment_of_version_1_is_no_place_to_begin() -> None:
 
 
 @pytest.mark.scenario("S14")
-def test_the_step_from_version_1_may_be_cut_anywhere() -> None:
+def test_upgrade_from_format_1_is_crash_safe() -> None:
     disk = format_1()
     aftermaths = crash_at_every_step(disk, lambda acknowledge: _go_on(disk))
     assert len(aftermaths) >= 10
@@ -379,7 +379,7 @@ def _go_on(disk: SimDisk) -> None:
     recover(disk, stepped=True)
 
 
-def test_a_header_says_what_it_was_given() -> None:
+def test_segment_header_round_trips() -> None:
     state = LogState(HardState(7, "nœud-1"), 2**40, 6, 2**40 - 1)
     header = segments.SegmentHeader(9, 4096, b"s" * 16, b"i" * 16, state)
     for one in (header, header._replace(state=None)):

@@ -1,4 +1,4 @@
-"""The conformance suite on a real folder and on the faulty disk, and proof that it can fail."""
+"""Runs the log store's contract on a real folder and a simulated disk, and checks that it catches faults."""
 
 from __future__ import annotations
 
@@ -27,20 +27,20 @@ both_drives = pytest.mark.parametrize("stepped", [False, True], ids=["thread", "
 
 @each_check
 @both_drives
-def test_on_a_real_folder(check: Check, tmp_path: Path, stepped: bool) -> None:
+def test_contract_holds_on_a_real_folder(check: Check, tmp_path: Path, stepped: bool) -> None:
     check(RealWorld(tmp_path, stepped=stepped))
 
 
 @pytest.mark.scenario("S13", "S42")
 @each_check
 @both_drives
-def test_on_the_faulty_disk(check: Check, stepped: bool) -> None:
+def test_contract_holds_on_the_simulated_disk(check: Check, stepped: bool) -> None:
     check(FakeWorld(stepped=stepped))
 
 
 @each_check
-def test_on_a_disk_of_short_writes(check: Check) -> None:
-    """S13: a write may take fewer bytes than it was given."""
+def test_contract_holds_with_short_writes(check: Check) -> None:
+    """A write call may accept fewer bytes than it was given."""
     disk = SimDisk()
     disk.write_bytes_max = 1000
     check(FakeWorld(disk))
@@ -50,12 +50,12 @@ def test_on_a_disk_of_short_writes(check: Check) -> None:
 
 
 def no_data_sync(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Acknowledges what is only in the page cache (S13)."""
+    """Acknowledges data that is only in the page cache."""
     monkeypatch.setattr(SimFile, "sync_data", lambda self: None)
 
 
 def no_directory_sync(monkeypatch: pytest.MonkeyPatch) -> None:
-    """New segments and state files without durable names (S14)."""
+    """Leaves the directory entries of new segments and state files unsynced."""
     monkeypatch.setattr(SimDisk, "sync_directory", lambda self, path: None)
 
 
@@ -75,7 +75,7 @@ def no_content_sync_of_state_files(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def no_checksum(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Takes whatever the disk returns (S10)."""
+    """Accepts whatever the disk returns."""
     monkeypatch.setattr(google_crc32c, "value", lambda data: 0)
     monkeypatch.setattr(google_crc32c, "extend", lambda check, data: 0)
 
@@ -99,7 +99,7 @@ def _short_disk(genuine: Callable[[SimDisk], None]) -> Callable[[SimDisk], None]
 
 
 def damage_is_always_a_torn_tail(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Cuts the log at any damage (S10)."""
+    """Treats any damage as a torn write and truncates the log there."""
     monkeypatch.setattr(recovery, "header_after", lambda data, seed, offset: None)
 
 
@@ -121,7 +121,7 @@ def acknowledged_before_the_write(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def close_forgets_the_queue(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Ends the thread at the next record, whatever is queued (S42)."""
+    """Stops the writer thread on close, even if writes are queued."""
     genuine = log_store.FileLogStore._collect
 
     def hasty(self: log_store.FileLogStore, write: Persist) -> tuple[list[bytes], int, bool]:
@@ -133,7 +133,7 @@ def close_forgets_the_queue(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def truncations_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
-    """S17"""
+    """Ignores truncations during replay."""
     monkeypatch.setattr(recovery.Replay, "_truncate", lambda self, truncate_from: None)
 
 
@@ -147,14 +147,14 @@ class _NoLock:
 
 
 FAULTS: dict[Callable[[pytest.MonkeyPatch], None], Check] = {
-    no_data_sync: contract.what_was_acknowledged_survives_a_crash,
+    no_data_sync: contract.acknowledged_writes_survive_a_crash,
     no_directory_sync: contract.every_open_raises_the_boot_count,
     no_directory_sync_in_the_log: contract.segments_roll_and_all_of_them_survive_a_crash,
     no_content_sync_of_state_files: contract.a_peers_instance_is_remembered_after_a_crash,
     no_checksum: contract.damage_in_the_middle_is_refused,
     short_writes_left_short: contract.a_large_write_survives,
     damage_is_always_a_torn_tail: contract.damage_in_the_middle_is_refused,
-    acknowledged_before_the_write: contract.what_is_acknowledged_is_on_the_disk_at_that_moment,
+    acknowledged_before_the_write: contract.write_is_durable_when_acknowledged,
     close_forgets_the_queue: contract.close_finishes_what_was_queued,
     truncations_are_forgotten: contract.a_bare_truncation_survives_a_crash,
     the_lock_is_not_taken: contract.an_open_directory_is_locked,
@@ -162,7 +162,9 @@ FAULTS: dict[Callable[[pytest.MonkeyPatch], None], Check] = {
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.__name__)
-def test_the_suite_catches(fault: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_contract_catches_a_planted_fault(
+    fault: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
     fault(monkeypatch)
     with pytest.raises((AssertionError, FencepostError, pytest.fail.Exception)):
         FAULTS[fault](FakeWorld())

@@ -1,4 +1,4 @@
-"""Entries read back from the files, on every store that there is, beside its writer, and from a disk that fails."""
+"""Reading entries back from the log's files, also during writes and from a failing disk."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ SEGMENT_BYTES = 32 << 10
 
 
 class FileSubject:
-    """A store of small files, so that segments roll and marks lie apart."""
+    """A store with small segments, so that tests cross segment boundaries and index points."""
 
     def __init__(self, disk: Disk, root: Path = ROOT) -> None:
         self._disk = disk
@@ -69,19 +69,19 @@ each_check = pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__
 
 @pytest.fixture(autouse=True)
 def near_marks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As many marks, and readings of a file, as large logs have."""
+    """Shrink the index stride and read size, so that small logs behave like large ones."""
     monkeypatch.setattr(entry_reader, "STRIDE_BYTES", 2048)
     monkeypatch.setattr(entry_reader, "READ_BYTES", 4096)
 
 
 @each_check
-def test_on_a_real_folder(check: Check, tmp_path: Path) -> None:
+def test_reading_contract_holds_on_a_real_folder(check: Check, tmp_path: Path) -> None:
     world = RealWorld(tmp_path)
     check(FileSubject(world.disk, world.root))
 
 
 @each_check
-def test_on_the_faulty_disk(check: Check) -> None:
+def test_reading_contract_holds_on_the_simulated_disk(check: Check) -> None:
     check(FileSubject(SimDisk()))
 
 
@@ -111,7 +111,9 @@ def keeps_what_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("fault", [forgets_truncations, forgets_resets, keeps_what_is_dropped])
-def test_the_suite_catches(fault: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reading_contract_catches_a_planted_fault(
+    fault: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
     def check_all() -> None:
         for check in CHECKS:
             check(FileSubject(SimDisk()))
@@ -129,15 +131,15 @@ def a_truncation_in_the_record_of_what_it_deletes(log: Log) -> None:
     assert log.store.read(1, 3, EVERYTHING) == [*entries(1, 1), *entries(2, 3, term=2)]
 
 
-def test_a_truncation_in_the_record_of_what_it_deletes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_entries_replaced_within_one_record_are_read_correctly(monkeypatch: pytest.MonkeyPatch) -> None:
     a_truncation_in_the_record_of_what_it_deletes(FileSubject(SimDisk()).log)
     counts_a_record_as_a_whole(monkeypatch)
     with pytest.raises(AssertionError):
         a_truncation_in_the_record_of_what_it_deletes(FileSubject(SimDisk()).log)
 
 
-def test_beside_the_writers_thread(tmp_path: Path) -> None:
-    """While segments roll and go, a reading finds what it asks for or that it is compacted, and nothing else."""
+def test_reads_are_correct_while_the_writer_thread_runs(tmp_path: Path) -> None:
+    """While segments are rolled and deleted, a read returns the right entries or raises NotFound."""
     world = RealWorld(tmp_path)
     log = open_log(world.disk, world.root, segment_bytes=SEGMENT_BYTES)
     wrong: list[BaseException] = []
@@ -187,7 +189,7 @@ def written(disk: SimDisk, last: int = 60) -> Iterator[FileLogStore]:
     subject.log.close()
 
 
-def test_a_flipped_bit_is_seen_whatever_it_hits() -> None:
+def test_bit_flip_in_header_or_payload_is_detected() -> None:
     disk = SimDisk()
     with written(disk) as store:
         path = ROOT / "log" / "0000000000000001.log"
@@ -201,7 +203,7 @@ def test_a_flipped_bit_is_seen_whatever_it_hits() -> None:
         assert store.read(5, 5, EVERYTHING) == entries(5, 5, size=1000)
 
 
-def test_a_segment_that_is_gone_is_damage() -> None:
+def test_missing_segment_is_reported_as_corruption() -> None:
     disk = SimDisk()
     with written(disk) as store:
         disk.unlink(ROOT / "log" / "0000000000000001.log")
@@ -209,7 +211,7 @@ def test_a_segment_that_is_gone_is_damage() -> None:
             store.read(1, 5, EVERYTHING)
 
 
-def test_an_error_of_the_disk_is_told_as_one() -> None:
+def test_read_error_is_reported_as_a_storage_error() -> None:
     disk = SimDisk()
     with written(disk) as store:
         disk.fail("read", 1, errno.EIO)
@@ -220,7 +222,7 @@ def test_an_error_of_the_disk_is_told_as_one() -> None:
 # -- what a start keeps in memory -----------------------------------------------------------------
 
 
-def test_a_start_keeps_the_newest_entries_and_knows_the_others() -> None:
+def test_start_loads_the_newest_entries_and_summarizes_the_rest() -> None:
     disk = SimDisk()
     subject = FileSubject(disk)
     configuration = Entry(3, 1, EntryKind.CONFIGURATION, 0, encode_configuration(Configuration(("n1",))))
@@ -240,7 +242,7 @@ def test_a_start_keeps_the_newest_entries_and_knows_the_others() -> None:
     assert older.bytes_after(0) == sum(len(entry.data) for entry in held[: older.last_index])
 
 
-def test_a_start_keeps_whatever_is_not_known_to_be_committed() -> None:
+def test_start_loads_all_uncommitted_entries() -> None:
     disk = SimDisk()
     subject = FileSubject(disk)
     subject.write(entries(1, 20), commit_index=5)
@@ -251,7 +253,7 @@ def test_a_start_keeps_whatever_is_not_known_to_be_committed() -> None:
     assert (found.older.last_index, found.entries) == (5, [*entries(6, 20), *entries(21, 60)])
 
 
-def test_a_reset_is_the_end_of_what_is_known_before_it() -> None:
+def test_reset_discards_the_summary_of_older_entries() -> None:
     disk = SimDisk()
     subject = FileSubject(disk)
     subject.write(entries(1, 40), commit_index=40)
@@ -274,7 +276,7 @@ def recovered(disk: Disk, window: Window) -> Recovered:
     return found
 
 
-def test_what_a_start_holds_does_not_grow_with_the_log() -> None:
+def test_memory_at_start_does_not_grow_with_the_log() -> None:
     held = {}
     for last in (10_000, 40_000):
         disk = SimDisk()
@@ -291,6 +293,6 @@ def test_what_a_start_holds_does_not_grow_with_the_log() -> None:
         assert found.last_index == last
         store.close()
         directory.close()
-    # Each of the thirty thousand entries more would take more than two hundred bytes.
+    # Keeping the 30,000 extra entries in memory would take more than 200 bytes each.
     assert held[40_000] < held[10_000] + 30_000 * 50
     assert held[10_000] < 10_000 * 300

@@ -1,9 +1,9 @@
-"""Every bit and every length of small files: refused by name, or repaired as promised; never silently different (S10).
+"""Flips every bit and truncates at every length of a small data directory's files.
 
-Compared is everything that a node goes by: entries, term and vote, commit index, the newest snapshot and its
-contents, the instances that were met, the identity. The promise is that of docs/formats.md: in the last record
-of the last segment damage passes for a torn write and is cut away, and so is a missing end of that segment;
-everything else is refused, by file, offset and index.
+Each result is compared with the original: entries, term and vote, commit index, newest snapshot, known peer instances
+and identity. As docs/formats.md promises, damage in the last record of the last segment is treated as a torn write and
+truncated, and so is a missing end of that segment. Other damage to live data is refused with the file, offset and
+index.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from fencepost.storage.log.segments import HEADER_BYTES, decode_segment_header
 ROOT = Path("/data/n1")
 SEED, STEPS = 63, 14
 STRIDE = 127
-"""In the default run: every so many bits, and every so many eighths of bytes. Prime, so that all bits are met."""
+"""The quick run flips every 127th bit. The stride is prime, so it reaches every bit position within a byte."""
 
 REFUSED, SAME, REPAIRED = "refused", "same", "repaired"
 
@@ -45,14 +45,14 @@ class Held(NamedTuple):
 
 
 class Files(NamedTuple):
-    """A directory, what it holds, and where its log ends."""
+    """An image of a data directory, its contents, and the offsets at the end of its log."""
 
     image: Image
     held: Held
     before: tuple[State, ...]
-    """What the log may be without its last record."""
+    """The valid states of the log if its last record is lost."""
     earlier: tuple[State, ...]
-    """What it may be without several."""
+    """The valid states of the log if several records are lost."""
     last_segment: str
     last_record: int
     end: int
@@ -60,7 +60,7 @@ class Files(NamedTuple):
 
 
 def find(image: Image, also: Callable[[Any], object] = lambda found: None) -> tuple[Held, Any]:
-    """Open everything as a node does. Raises what it raises."""
+    """Open the directory as a node does, and let any error propagate."""
     with opened(SimDisk(image), ROOT) as found:
         log, directory, newest = found.recovered, found.directory, found.snapshots.newest()
         contents = b"" if newest is None else b"".join(found.snapshots.contents(newest))
@@ -71,7 +71,7 @@ def find(image: Image, also: Callable[[Any], object] = lambda found: None) -> tu
 
 
 def live(*, closed: bool) -> Files:
-    """A life that ends in order, or is killed behind its last write."""
+    """Run a workload, then either close the store or kill it after its last write."""
     disk, plan = SimDisk({"/data": None}), make_plan(SEED, STEPS)
     image: Image = {}
     acknowledged = 0
@@ -87,7 +87,7 @@ def live(*, closed: bool) -> Files:
         held, _ = find(image)
     last_segment = max(path for path in image if path.endswith(".log"))
     starts = record_starts(last_segment, image[last_segment] or b"")
-    # A seal says nothing new: without it the log is what it was.
+    # A closed log ends with a seal, so losing its last record loses no data.
     before = acknowledged if closed else acknowledged - batch_of(plan, acknowledged)
     return Files(
         image,
@@ -112,7 +112,7 @@ def record_starts(path: str, content: bytes) -> list[int]:
 
 
 def batch_of(plan: Plan, acknowledged: int) -> int:
-    """How many writes the last record of a life that ends so holds."""
+    """Return the number of writes in the last record."""
     last = next(step for step in reversed(plan.steps) if isinstance(step, Writes))
     assert plan.reach[acknowledged - 1] == acknowledged
     return len(last.writes)
@@ -125,16 +125,16 @@ def files(request: pytest.FixtureRequest) -> Iterator[Files]:
 
 
 def believed(files: Files) -> list[str]:
-    """Every file of which something is believed. The reserve, the lock and what is half made are not read."""
+    """The files that recovery reads: all except the reserve, the lock and temporary files."""
     unread = (f"/{RESERVE}", "/lock", ".tmp")
     return sorted(path for path, content in files.image.items() if content and not path.endswith(unread))
 
 
 def promised(files: Files, path: str, place: int, *, cut: bool) -> set[str]:
-    """What may come of damage at this place, or of a cut there."""
+    """The allowed outcomes of a bit flip or, with ``cut``, a truncation at offset ``place``."""
     if path.endswith(".snapshot"):
         newest = max(each for each in files.image if each.endswith(".snapshot"))
-        # The older one is for those who are still reading it; nobody begins with it.
+        # A node never starts from the older snapshot, which is kept only for transfers in progress.
         return {REFUSED} if path == newest else {SAME}
     if path != files.last_segment or place < HEADER_BYTES:
         return {REFUSED}
@@ -142,12 +142,12 @@ def promised(files: Files, path: str, place: int, *, cut: bool) -> set[str]:
         return {SAME}
     if place >= files.last_record:
         return {REPAIRED, SAME}
-    # What is missing at the end cannot be told from what never came, unless something knew of it.
+    # A missing tail looks like data that was never written, unless another file refers to it.
     return {REPAIRED, REFUSED, SAME} if cut else {REFUSED}
 
 
 def try_damage(files: Files, path: str, content: bytes, place: int, *, cut: bool) -> str:
-    """What comes of it; asserts that it is what was promised."""
+    """Open the directory with the damaged file, assert that the outcome is allowed, and return it."""
     what = f"{path}, {'cut to' if cut else 'changed at'} byte {place}"
     possible = files.earlier if cut else files.before
     became, refusal = REFUSED, None
@@ -169,9 +169,9 @@ def try_damage(files: Files, path: str, content: bytes, place: int, *, cut: bool
 
 
 def names_the_place(path: str, place: int, error: StorageCorrupt | StorageFormatUnknown) -> bool:
-    """The file and, in a log, an offset that is not behind the damage, and an index.
+    """Whether the error names the file and, for a segment, an index and an offset at or before the damage.
 
-    Of a log the damage of one file may be seen at the next one only.
+    Damage in one segment may only be detected in a later segment.
     """
     name = path.rpartition("/")[2]
     if not path.endswith(".log"):
@@ -185,7 +185,7 @@ def names_the_place(path: str, place: int, error: StorageCorrupt | StorageFormat
 
 
 def damage_all(files: Files, stride: int) -> Counter[str]:
-    """Flip every so many bits of every file, and cut it at every so many eighths of a byte."""
+    """Flip every ``stride``-th bit of each file, and truncate it at every ``stride // 8``-th byte."""
     seen: Counter[str] = Counter()
     with logging_to(lambda level, event: None):
         for path in believed(files):
@@ -201,7 +201,7 @@ def damage_all(files: Files, stride: int) -> Counter[str]:
 
 
 @pytest.mark.scenario("S10")
-def test_every_so_many_bits_and_lengths_are_refused_or_repaired(files: Files) -> None:
+def test_sampled_bit_flips_and_truncations_are_refused_or_repaired(files: Files) -> None:
     seen = damage_all(files, STRIDE)
     assert set(seen) >= {REFUSED, SAME}
     assert seen.total() > 500
@@ -210,7 +210,7 @@ def test_every_so_many_bits_and_lengths_are_refused_or_repaired(files: Files) ->
 @pytest.mark.scenario("S10")
 @pytest.mark.endure
 def test_every_bit_and_every_length_is_refused_or_repaired(files: Files, capsys: pytest.CaptureFixture[str]) -> None:
-    """All of a killed directory; of a closed one, which differs by its seal alone, every seventh bit."""
+    """Every bit of a killed directory is flipped. A closed one differs only by its seal, so it gets every seventh."""
     stride = 7 if files.closed else 1
     seen = damage_all(files, stride)
     with capsys.disabled():
@@ -220,8 +220,8 @@ def test_every_bit_and_every_length_is_refused_or_repaired(files: Files, capsys:
 
 
 @pytest.mark.scenario("S09")
-def test_a_killed_log_is_repaired_in_its_last_record_and_nowhere_else() -> None:
-    """The promise is no empty one: there are bits in each of its parts."""
+def test_killed_log_is_repaired_only_in_its_last_record() -> None:
+    """Shows that the sample directory has bytes of both kinds: repairable and refused."""
     with small_preallocation(), logging_to(lambda level, event: None):
         files = live(closed=False)
         content = files.image[files.last_segment]
@@ -232,7 +232,7 @@ def test_a_killed_log_is_repaired_in_its_last_record_and_nowhere_else() -> None:
             assert try_damage(files, files.last_segment, changed, place, cut=False) == became
 
 
-def test_a_checksum_that_is_not_compared_is_found_out() -> None:
+def test_missing_checksum_check_is_detected() -> None:
     unchecked = "if len(padded) != end - start:"
     checked = "if len(padded) != end - start or google_crc32c.value(padded) != header.body_check:"
     with small_preallocation(), logging_to(lambda level, event: None):

@@ -1,4 +1,4 @@
-"""Framing by itself: what is a record, and what can never be taken for one."""
+"""Record framing: encoding, checksums, and data that must not be mistaken for a record."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def encoded(offset: int, body: bytes, seed: int = SEED) -> bytes:
 
 
 @pytest.mark.parametrize("size", [0, 1, SECTOR_BYTES - HEADER_BYTES - 1, SECTOR_BYTES - HEADER_BYTES, 488 + 1, 5000])
-def test_a_record_comes_back_and_fills_whole_sectors(size: int) -> None:
+def test_record_round_trips_and_fills_whole_sectors(size: int) -> None:
     data = encoded(0, b"x" * size)
     assert len(data) % SECTOR_BYTES == 0
     assert len(data) - HEADER_BYTES - size < SECTOR_BYTES
@@ -37,7 +37,7 @@ def test_a_record_comes_back_and_fills_whole_sectors(size: int) -> None:
 
 @pytest.mark.scenario("S09")
 def test_zeros_are_never_a_record() -> None:
-    """Under any salt: there is no magic in zeros."""
+    """This holds for any salt, because a record starts with nonzero magic bytes."""
     assert record_at(bytes(4096), SEED, 0) is None
     assert header_after(bytes(4096), SEED, 0) is None
     assert is_zero_from(bytes(4096), 0)
@@ -47,7 +47,7 @@ def test_zeros_are_never_a_record() -> None:
 
 
 @pytest.mark.scenario("S10")
-def test_a_record_counts_only_in_its_own_place_and_file() -> None:
+def test_record_is_valid_only_at_its_own_offset_and_salt() -> None:
     data = encoded(512, b"payload")
     assert record_at(bytes(512) + data, SEED, 512) is not None
     assert record_at(data, SEED, 0) is None
@@ -65,8 +65,8 @@ def test_every_bit_of_a_record_is_covered() -> None:
 
 
 @pytest.mark.scenario("S10")
-def test_the_search_finds_a_header_and_nothing_that_imitates_one() -> None:
-    """Payloads full of magic, of headers for other offsets, and of noise."""
+def test_header_search_ignores_imitations() -> None:
+    """The payload contains magic bytes, headers for other offsets, and random noise."""
     noise = Random(1).randbytes(4096)
     imitations = (
         records.MAGIC * 1024 + b"".join(encoded(offset, b"a")[:HEADER_BYTES] for offset in range(1, 40)) + noise
@@ -86,7 +86,7 @@ def test_a_body_over_the_limit_is_refused(monkeypatch: pytest.MonkeyPatch) -> No
         encode_record(SEED, 0, RecordType.WRITES, b"x" * 11)
 
 
-def test_a_body_in_pieces_is_the_body_and_no_piece_is_copied() -> None:
+def test_body_in_pieces_is_encoded_without_copying() -> None:
     pieces = [b"", b"a" * 700, b"b", b"c" * 5000, b""]
     record = encode_record(SEED, 512, RecordType.WRITES, *pieces)
     assert b"".join(record) == encoded(512, b"".join(pieces))

@@ -1,4 +1,4 @@
-"""What a replay accepts: contiguous entries, terms that never fall, votes that never change (S03, S10, S17)."""
+"""Replaying the log: entries must be contiguous, terms must not fall, and votes must not change."""
 
 from __future__ import annotations
 
@@ -94,20 +94,20 @@ def test_a_replay_keeps_what_was_written_in_order() -> None:
         ([None], "a malformed"),
     ],
 )
-def test_what_does_not_fit_is_refused_naming_the_place(writes: list[object], complaint: str) -> None:
+def test_inconsistent_write_is_refused_with_its_position(writes: list[object], complaint: str) -> None:
     with pytest.raises(
         StorageCorrupt, match=rf"/x\.log is damaged at offset {len(writes) - 1}, log index \d+: .*{complaint}"
     ):
         replay(*([one] for one in writes))
 
 
-def test_writes_of_version_1_end_before_reset_and_compaction() -> None:
+def test_format_1_writes_lack_the_reset_and_compaction_fields() -> None:
     found = replay([write(entries(1, 3), hard_state=(1, "n1"))[:5], write(commit_index=2)[:5]])
     assert found.entries == entries(1, 3)
     assert found.tracker.commit_index == 2
 
 
-def test_a_replay_that_begins_behind_other_entries_counts_from_there() -> None:
+def test_replay_can_start_after_a_compacted_prefix() -> None:
     found = Replay(LogState(HardState(3, "n2"), 10, 2, 8), number=4)
     assert found.next_index == 11
     rows = [write(entries(11, 13, term=3), commit_index=11), write(entries(13, 13, term=4), truncate_from=13)]
@@ -124,8 +124,8 @@ def test_a_replay_that_begins_behind_other_entries_counts_from_there() -> None:
 @pytest.mark.parametrize(
     "body", [b"", b"\xc1", b"\x91", b"\x90\x90", b"\x81\x01\x02", b"\xc7\x01\x05x", b"\xdd\xff\xff\xff\xff"]
 )
-def test_a_body_that_is_no_list_of_writes_is_refused(body: bytes) -> None:
-    """Including lengths that claim more than there is."""
+def test_malformed_record_body_is_refused(body: bytes) -> None:
+    """This includes length fields that exceed the data."""
     with pytest.raises(StorageCorrupt, match="a malformed"):
         Replay().apply(PATH, Record(0, RecordType.WRITES, body, 1))
 
@@ -149,8 +149,8 @@ def test_a_seal_that_does_not_describe_the_log_is_refused() -> None:
         (None, HardState(6, "")),
     ],
 )
-def test_the_first_term_is_never_below_the_last_entrys(hard_state: tuple[int, str] | None, start: HardState) -> None:
-    """With the vote of the last entry's term unknown, only the term after it is certainly free of one."""
+def test_start_term_is_never_below_the_last_entrys_term(hard_state: tuple[int, str] | None, start: HardState) -> None:
+    """If the vote in the last entry's term is unknown, the node starts in the next term to avoid voting twice."""
     found = replay([write(entries(1, 3, term=5), hard_state=hard_state)])
     assert found.start_state() == start
 
@@ -179,11 +179,11 @@ def test_opening_and_closing_does_not_make_the_log_grow() -> None:
     assert disk.used_bytes == size
 
 
-def test_a_reader_beside_a_writer_is_not_misled() -> None:
-    """What it reads while a record is written may look like damage; it looks again."""
+def test_reader_tolerates_a_concurrent_writer() -> None:
+    """A record that is being written may look damaged, so the reader reads again."""
 
     class Racing(SimDisk):
-        """Once, shows a hole where the second of three records is still to come."""
+        """On the first read only, shows zeros in the second of three records."""
 
         hole = b"2:1:"
 
@@ -204,8 +204,8 @@ def test_a_reader_beside_a_writer_is_not_misled() -> None:
     assert racing.hole == b"never"
 
 
-def test_a_manifest_that_grows_while_it_is_read() -> None:
-    """A roll between looking at the manifest and at the folder."""
+def test_reader_tolerates_a_growing_manifest() -> None:
+    """A segment is rolled between reading the manifest and listing the folder."""
     disk = SimDisk()
     directory = open_directory(disk)
     instance = bytes.fromhex(directory.instance_id)
@@ -219,11 +219,11 @@ def test_a_manifest_that_grows_while_it_is_read() -> None:
 @pytest.mark.parametrize(
     "name", ["1.log", "0000000000000001.log.tmp", "000000000000000x.log", "manifest", "0000000000000001"]
 )
-def test_what_is_no_segment(name: str) -> None:
+def test_other_file_names_are_not_segments(name: str) -> None:
     assert segment_number(name) is None
 
 
-def test_a_long_recovery_says_how_far_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_recovery_logs_its_progress(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = SimDisk()
     with opened(disk, segment_bytes=1100) as log:
         for index in range(1, 9):

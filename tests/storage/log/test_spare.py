@@ -1,4 +1,4 @@
-"""Segments that are ready before they are needed: recycled ones, and ones of zeros."""
+"""Spare segments, which are prepared in advance by recycling an old segment or writing zeros."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ SEGMENT_BYTES = 16 * 512
 
 @pytest.fixture(autouse=True)
 def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
-    """So that a spare of zeros takes several."""
+    """Shrink the preallocation step, so that zeroing a spare takes several writes."""
     monkeypatch.setattr(segments, "AHEAD_BYTES", 1024)
     monkeypatch.setattr(segments, "_ZEROS", bytes(1024))
 
@@ -35,7 +35,7 @@ def open_stepped(disk: SimDisk) -> Log:
 
 
 def write_each(log: Log, first: int, last: int, *, size: int = 900) -> None:
-    """A record each, with what is before it committed."""
+    """Write one record per entry, each committing the previous entry."""
     for index in range(first, last + 1):
         log.wait(log.write(entries(index, index, size=size), commit_index=index - 1))
 
@@ -45,32 +45,32 @@ def has_spare(disk: SimDisk) -> bool:
 
 
 def write_into_a_recycled_segment(disk: SimDisk) -> Log:
-    """A log whose segment in use is a recycled one, with a record of its own in front of older ones."""
+    """A log whose active segment is recycled, so that stale records follow its end."""
     log = open_stepped(disk)
     log.write(hard_state=HardState(1, "n1"))
     write_each(log, 1, 7)
     log.wait(log.write(compact_to=4, commit_index=7))
     write_each(log, 8, 14)
-    # The segment behind which the log goes on now is rolled away, and the next one is the one before.
+    # This compaction rolls the active segment, and the next segment reuses an earlier file.
     log.wait(log.write(compact_to=12, commit_index=14))
-    assert old_seeds(disk, log), "no old record lies behind the new ones"
+    assert has_stale_records(disk, log), "no old record lies behind the new ones"
     return log
 
 
 def active(disk: SimDisk, log: Log) -> tuple[bytes, int, int]:
-    """The content of the segment in use, its seed, and where its last record ends."""
+    """Return the active segment's content, its checksum seed, and the end of its last record."""
     status = log.store.status()
     path = ROOT / "log" / segment_name(status.segment)
     data = disk.after_kill().read(path)
     return data, decode_segment_header(path, data, 1).seed, status.segment_bytes
 
 
-def old_seeds(disk: SimDisk, log: Log) -> bool:
+def has_stale_records(disk: SimDisk, log: Log) -> bool:
     data, _, end = active(disk, log)
     return any(data[end:])
 
 
-def test_a_segment_that_was_given_up_is_the_next_one() -> None:
+def test_compacted_segment_is_reused() -> None:
     disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 7)
@@ -81,7 +81,7 @@ def test_a_segment_that_was_given_up_is_the_next_one() -> None:
     log.wait(log.write(compact_to=12, commit_index=13))
     second_life = disk.node(ROOT / "log" / segment_name(log.store.status().segment))
     assert log.store.status().segment >= 3
-    # No file was made for it but the manifest's.
+    # Only the manifest's file was created.
     assert disk.calls["create"] - before <= 2
     assert second_life is first or has_spare(disk)
     log.close()
@@ -89,7 +89,7 @@ def test_a_segment_that_was_given_up_is_the_next_one() -> None:
     assert recover(disk).entries[-1:] == entries(14, 14, size=900)
 
 
-def test_old_records_are_none_of_the_new_segment_and_no_torn_write() -> None:
+def test_stale_records_are_neither_replayed_nor_reported_as_torn() -> None:
     disk = SimDisk()
     log = write_into_a_recycled_segment(disk)
     data, seed, end = active(disk, log)
@@ -101,12 +101,12 @@ def test_old_records_are_none_of_the_new_segment_and_no_torn_write() -> None:
         assert found.last_index == 14
         again = recover(left)
         assert (again.torn_bytes, again.last_index) == (0, 14)
-        # What is old is cut away at the start, and is not met again.
+        # Recovery removes the stale records.
         assert not any(left.read(ROOT / "log" / segment_name(log.store.status().segment))[end + 512 :])
     log.close()
 
 
-def test_damage_in_a_recycled_segment_is_still_told_from_a_torn_write() -> None:
+def test_damage_in_a_recycled_segment_is_distinguished_from_a_torn_write() -> None:
     disk = SimDisk()
     log = write_into_a_recycled_segment(disk)
     write_each(log, 15, 17, size=300)
@@ -127,13 +127,13 @@ def test_damage_in_a_recycled_segment_is_still_told_from_a_torn_write() -> None:
     image.poke(path, data[: last + 100] + bytes([data[last + 100] ^ 4]) + data[last + 101 :])
     found = read_log(ROOT, image)
     assert found.last_index == 16
-    # Of the record that is cut, and not of the old ones behind it.
+    # Only the torn record counts, not the stale records after it.
     assert 0 < found.torn_bytes <= starts[-1] - last
     log.close()
 
 
 def test_every_sector_of_a_record_in_a_recycled_segment_may_be_lost() -> None:
-    """Then what was there before is there: an old record's sector, or the end mark."""
+    """A lost sector keeps its previous content: part of a stale record, or the end mark."""
     disk = SimDisk()
     log = write_into_a_recycled_segment(disk)
     before, _, start = active(disk, log)
@@ -153,7 +153,7 @@ def test_every_sector_of_a_record_in_a_recycled_segment_may_be_lost() -> None:
     log.close()
 
 
-def test_a_salt_under_which_an_old_record_would_count_is_not_used() -> None:
+def test_salt_that_would_validate_stale_records_is_not_used() -> None:
     disk = SimDisk()
     with opened(disk, segment_bytes=SEGMENT_BYTES, stepped=True) as log:
         write_each(log, 1, 7)
@@ -167,7 +167,7 @@ def test_a_salt_under_which_an_old_record_would_count_is_not_used() -> None:
     assert salt_seed(b"another salt of it"[:16]) != header.seed
 
 
-def test_a_segment_of_zeros_is_ready_when_the_one_in_use_is_full() -> None:
+def test_zeroed_spare_is_ready_when_the_active_segment_fills() -> None:
     disk = SimDisk()
     log = open_stepped(disk)
     sizes: list[int] = []
@@ -186,8 +186,10 @@ def test_a_segment_of_zeros_is_ready_when_the_one_in_use_is_full() -> None:
 
 @pytest.mark.parametrize("operation", ["write", "sync_data", "create"])
 @pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC])
-def test_a_failure_while_preparing(operation: str, code: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """No room is no failure: the segment is made when it is needed. Anything else is final (S12)."""
+def test_failure_while_preparing_a_spare_is_final_unless_the_disk_is_full(
+    operation: str, code: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """On a full disk the store skips the spare and creates the segment when it is needed."""
     disk = SimDisk()
     log = open_stepped(disk)
     genuine = Spare.prepare
@@ -221,7 +223,7 @@ def test_a_failure_at_any_step_of_a_recycling_is_final(operation: str) -> None:
     log.wait(log.write(compact_to=4, commit_index=7))
     write_each(log, 8, 14)
     log.write(compact_to=12, commit_index=14)
-    # Behind the record's own write and sync.
+    # Skip the write and sync of the record itself.
     disk.fail(operation, 2 if operation in ("write", "sync_data") else 1)
     log.store.step()
     assert len(log.failures) == 1
@@ -233,8 +235,8 @@ def test_a_failure_at_any_step_of_a_recycling_is_final(operation: str) -> None:
 
 
 @pytest.mark.scenario("S14")
-def test_a_life_that_recycles_may_be_cut_anywhere_and_goes_on() -> None:
-    """Give up, rename, new header, new name, manifest, use: every boundary, and what is written after it."""
+def test_recycling_is_crash_safe_at_every_step() -> None:
+    """After each crash, the test also checks that new writes survive."""
     disk = SimDisk()
     recycled = 0
 
@@ -246,7 +248,7 @@ def test_a_life_that_recycles_may_be_cut_anywhere_and_goes_on() -> None:
         for index in range(1, 30):
             compact_to = index - 3 if index % 5 == 0 else 0
             log.wait(log.write(entries(index, index, size=700), commit_index=index - 1, compact_to=compact_to))
-            recycled += old_seeds(disk, log)
+            recycled += has_stale_records(disk, log)
         log.close()
 
     aftermaths = crash_at_every_step(disk, act, torn_per_step=4)
@@ -254,7 +256,7 @@ def test_a_life_that_recycles_may_be_cut_anywhere_and_goes_on() -> None:
     for left, acknowledged, what in aftermaths:
         with opened(left, segment_bytes=SEGMENT_BYTES, stepped=True) as log:
             found = log.recovered
-            # The first write is the term.
+            # The first write holds only the term.
             assert found.last_index in (max(0, acknowledged - 1), acknowledged), what
             expected = entries(found.previous_index + 1, found.last_index, size=700)
             assert found.entries == expected, what
@@ -282,8 +284,8 @@ def test_a_segment_with_a_damaged_header_is_deleted_and_not_recycled() -> None:
     log.close()
 
 
-def test_who_reads_beside_a_writer_that_recycles_reads_the_log() -> None:
-    """At every step of it: what a reading meets half made it does not take for damage."""
+def test_reader_tolerates_concurrent_recycling() -> None:
+    """At no step may the reader mistake a half-prepared segment for damage."""
     disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 7)

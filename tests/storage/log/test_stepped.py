@@ -1,4 +1,4 @@
-"""A store without a thread: the same turns, in the caller's hand, and the same twice."""
+"""The stepped mode of the log store, in which the caller drives it deterministically without a thread."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_nothing_happens_between_two_steps() -> None:
     log.close()
 
 
-def test_a_seal_is_written_when_asked_for_and_only_where_it_says_something() -> None:
+def test_seal_is_written_on_request_only_after_new_writes() -> None:
     disk = SimDisk()
     log = open_stepped(disk)
     assert not log.store.seal()
@@ -101,7 +101,7 @@ def test_a_seal_that_fails_is_final_too() -> None:
 
 
 @pytest.mark.scenario("S41")
-def test_a_listener_that_raises_ends_the_store_loudly() -> None:
+def test_listener_exception_fails_the_store() -> None:
     disk = SimDisk()
     log = open_stepped(disk)
 
@@ -116,7 +116,7 @@ def test_a_listener_that_raises_ends_the_store_loudly() -> None:
 
 
 @pytest.mark.scenario("S42")
-def test_close_does_the_steps_that_were_not_made() -> None:
+def test_close_finishes_queued_writes() -> None:
     disk = SimDisk()
     log = open_stepped(disk)
     for index in range(1, 6):
@@ -126,8 +126,8 @@ def test_close_does_the_steps_that_were_not_made() -> None:
     assert recover(disk.after_power_loss()).entries == entries(1, 5)
 
 
-def steps_of_a_life(stepped: bool) -> list[str]:
-    """What a store does to its disk, operation by operation, and at which bytes."""
+def disk_operations_of_a_run(stepped: bool) -> list[str]:
+    """Run a workload and return each disk operation with the disk usage after it."""
     disk = SimDisk()
     seen: list[str] = []
     disk.after_step = lambda operation: seen.append(f"{operation} {disk.used_bytes}")
@@ -141,11 +141,11 @@ def steps_of_a_life(stepped: bool) -> list[str]:
     return seen
 
 
-def test_a_stepped_life_is_the_same_every_time_and_the_same_as_the_threads() -> None:
-    first = steps_of_a_life(stepped=True)
+def test_stepped_run_is_deterministic_and_matches_the_threaded_run() -> None:
+    first = disk_operations_of_a_run(stepped=True)
     assert len(first) > 60
-    assert steps_of_a_life(stepped=True) == first
-    assert steps_of_a_life(stepped=False) == first
+    assert disk_operations_of_a_run(stepped=True) == first
+    assert disk_operations_of_a_run(stepped=False) == first
 
 
 def closed(log: Log) -> None:
@@ -161,7 +161,7 @@ def closed(log: Log) -> None:
         closed,
     ],
 )
-def test_a_drive_is_chosen_once(misuse: Callable[[Log], None]) -> None:
+def test_store_cannot_be_started_twice_or_stepped_after_close(misuse: Callable[[Log], None]) -> None:
     log = open_stepped(SimDisk())
     with pytest.raises(AssertionError):
         misuse(log)

@@ -1,4 +1,4 @@
-"""Torn writes are repaired, damage is refused, and nothing is ever silently different (S09, S10)."""
+"""Recovery repairs torn writes, refuses other damage, and never silently returns different data."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ from ..world import FIRST, ROOT, entries, open_log, opened, recover
 Damage = Callable[[bytes], bytes]
 SYNCED = 4
 STRIDES = pytest.mark.parametrize("stride", [7, pytest.param(1, marks=pytest.mark.endure)])
-"""Every seventh place in every run, all of them in the long one."""
+"""The quick suite tries every seventh position, and the long suite tries all."""
 
 
 @pytest.fixture(scope="module")
 def running() -> tuple[SimDisk, bytes, list[int]]:
-    """A killed node's disk: one segment of single-entry records, and where each of them begins.
+    """Return a killed node's disk, its only segment, and the offsets of that segment's single-entry records.
 
-    The last offset is the end of the last record; the zeros written in advance are left out.
+    The last offset is the end of the last record. The returned segment omits the preallocated zeros.
     """
     disk = SimDisk()
     with opened(disk) as log:
         for index in range(1, SYNCED + 2):
-            # Long enough to have sectors inside, the last one most of all.
+            # The last record spans several sectors.
             size = 1800 if index > SYNCED else 40
             hard_state = HardState(1, "n1") if index == 1 else None
             log.wait(log.write(entries(index, index, size=size), hard_state=hard_state))
@@ -55,7 +55,7 @@ def damaged(disk: SimDisk, data: bytes) -> SimDisk:
 
 
 def assert_repaired(disk: SimDisk, kept: int, size: int) -> None:
-    """Exactly ``kept`` entries; the cut is durable at once; writing goes on behind it."""
+    """Assert that recovery keeps ``kept`` entries, that its truncation is durable, and that writing continues."""
     log = open_log(disk)
     assert [entry.index for entry in log.recovered.entries] == list(range(1, kept + 1))
     assert log.recovered.entries[:SYNCED] == entries(1, min(kept, SYNCED), size=40)
@@ -72,7 +72,7 @@ def assert_repaired(disk: SimDisk, kept: int, size: int) -> None:
 
 @pytest.mark.scenario("S09")
 @STRIDES
-def test_every_cut_offset_of_the_last_record(running: tuple[SimDisk, bytes, list[int]], stride: int) -> None:
+def test_last_record_cut_at_any_offset_is_repaired(running: tuple[SimDisk, bytes, list[int]], stride: int) -> None:
     disk, data, starts = running
     start, end = starts[-2], starts[-1]
     for cut in range(start, end, stride):
@@ -82,7 +82,7 @@ def test_every_cut_offset_of_the_last_record(running: tuple[SimDisk, bytes, list
 
 
 @pytest.mark.scenario("S09")
-def test_every_sector_of_the_last_record_zeroed(running: tuple[SimDisk, bytes, list[int]]) -> None:
+def test_last_record_with_any_sector_zeroed_is_repaired(running: tuple[SimDisk, bytes, list[int]]) -> None:
     disk, data, starts = running
     start, end = starts[-2], starts[-1]
     assert start % 512 == 0
@@ -93,7 +93,7 @@ def test_every_sector_of_the_last_record_zeroed(running: tuple[SimDisk, bytes, l
 
 
 @pytest.mark.scenario("S09")
-def test_a_zero_tail_of_four_mebibytes(running: tuple[SimDisk, bytes, list[int]]) -> None:
+def test_long_tail_of_zeros_is_tolerated(running: tuple[SimDisk, bytes, list[int]]) -> None:
     disk, data, starts = running
     assert_repaired(damaged(disk, data + bytes(4 << 20)), SYNCED + 1, starts[-1] + 4096)
     assert_repaired(damaged(disk, data[: starts[-2]] + bytes(4 << 20)), SYNCED, starts[-1])
@@ -103,8 +103,8 @@ def test_a_zero_tail_of_four_mebibytes(running: tuple[SimDisk, bytes, list[int]]
 
 
 @pytest.mark.scenario("S09")
-def test_every_way_the_sectors_of_an_unsynced_record_may_land() -> None:
-    """Out of order and with gaps, also where space had been written in advance."""
+def test_unsynced_record_is_recovered_whole_or_not_at_all() -> None:
+    """Its sectors may reach the disk out of order and with gaps, also in preallocated space."""
     disk = SimDisk()
     images: list[SimDisk] = []
     with opened(disk) as log:
@@ -128,11 +128,14 @@ def test_every_way_the_sectors_of_an_unsynced_record_may_land() -> None:
 def test_every_bit_flip_is_repaired_as_promised_or_refused(
     running: tuple[SimDisk, bytes, list[int]], stride: int
 ) -> None:
-    """In the last record: as a torn write, the documented limit. Anywhere before: refused, naming the place."""
+    """A flip in the last record is treated as a torn write, as documented.
+
+    An earlier one is refused with its position.
+    """
     disk, data, starts = running
     whole = read_log(ROOT, damaged(disk, data)).entries
     for position in range(len(data)):
-        # Every bit of headers and small records, one bit a byte of the long one.
+        # Flip every bit of the headers and small records, and one bit per byte of the long record.
         bits = range(8) if position < starts[-2] + 64 else (position % 8,)
         for bit in bits:
             if (8 * position + bit) % stride:
@@ -153,7 +156,7 @@ def test_every_bit_flip_is_repaired_as_promised_or_refused(
 
 
 def test_every_truncation_of_a_log_is_a_prefix(running: tuple[SimDisk, bytes, list[int]]) -> None:
-    """Bytes missing at the end of the last segment cannot be told from a torn write; a header cut is refused."""
+    """A truncated last segment looks like a torn write. Only a truncated header is refused."""
     disk, data, starts = running
     whole = read_log(ROOT, damaged(disk, data)).entries
     for size in range(len(data)):
@@ -168,7 +171,7 @@ def test_every_truncation_of_a_log_is_a_prefix(running: tuple[SimDisk, bytes, li
 
 @pytest.mark.scenario("S10")
 def test_after_a_clean_close_every_bit_flip_of_an_entry_is_refused() -> None:
-    """The seal is a record behind the last entry: the limit of the last record does not reach it."""
+    """Closing appends a seal, so the last entry is no longer in the last record, where damage counts as torn."""
     disk = SimDisk()
     with opened(disk) as log:
         log.write(entries(1, 1))
@@ -183,7 +186,7 @@ def test_after_a_clean_close_every_bit_flip_of_an_entry_is_refused() -> None:
 
 @pytest.mark.scenario("S10")
 def test_a_quiet_log_is_sealed_while_it_is_open() -> None:
-    """An idle node that is killed: what it wrote last is told from a torn write all the same."""
+    """If an idle node is killed, damage to its last write is still distinguished from a torn write."""
     disk = SimDisk()
     sealed = threading.Event()
     log = open_log(disk, seal_after_s=0.001)
@@ -216,7 +219,7 @@ def _is_sealed(disk: SimDisk) -> bool:
 
 @pytest.mark.scenario("S10")
 def test_a_torn_tail_below_a_recorded_commit_index_is_damage() -> None:
-    """The limit of the last record is narrowed by what later records know."""
+    """A later record's commit index proves that the missing entries were once durable."""
     disk = SimDisk()
     with opened(disk) as log:
         log.wait(log.write(entries(1, 3)))
@@ -227,7 +230,7 @@ def test_a_torn_tail_below_a_recorded_commit_index_is_damage() -> None:
     assert first is not None
     second = records.record_at(data, seed, first.end)
     assert second is not None
-    # The record that holds the entries vanishes, and the one that counts on them takes its place.
+    # Remove the record with the entries, and move the record that commits them into its place.
     moved = b"".join(records.encode_record(seed, HEADER_BYTES, second.type, second.body))
     image = damaged(disk, data[:HEADER_BYTES] + moved)
     with pytest.raises(StorageCorrupt, match="index 3 was known to be committed and the log ends at 0"):
@@ -235,7 +238,7 @@ def test_a_torn_tail_below_a_recorded_commit_index_is_damage() -> None:
 
 
 @pytest.mark.scenario("S10")
-def test_a_damaged_length_does_not_hide_the_records_behind_it(
+def test_damaged_length_does_not_hide_later_records(
     running: tuple[SimDisk, bytes, list[int]],
 ) -> None:
     disk, data, starts = running
@@ -248,7 +251,10 @@ def test_a_damaged_length_does_not_hide_the_records_behind_it(
 
 @pytest.mark.scenario("S10")
 def test_a_header_alone_proves_damage_before_it(running: tuple[SimDisk, bytes, list[int]]) -> None:
-    """Two damaged records at the end: the second was begun only after the first had been synced."""
+    """The last two records are damaged.
+
+    The second was started only after the first was synced, so the first is not torn.
+    """
     disk, data, starts = running
     broken = bytearray(data)
     broken[starts[-3] + 30] ^= 1
@@ -259,7 +265,7 @@ def test_a_header_alone_proves_damage_before_it(running: tuple[SimDisk, bytes, l
 
 @pytest.mark.scenario("S10")
 def test_a_payload_cannot_pass_for_a_record(running: tuple[SimDisk, bytes, list[int]]) -> None:
-    """An entry that carries the bytes of a whole log, this one's own included, is torn like any other."""
+    """A torn entry is repaired even if its payload contains a copy of this log."""
     disk, data, _starts = running
     again = damaged(disk, data)
     with opened(again) as log:
@@ -274,7 +280,7 @@ def test_a_payload_cannot_pass_for_a_record(running: tuple[SimDisk, bytes, list[
 
 @pytest.mark.scenario("S10")
 def test_damage_at_the_end_of_an_earlier_segment_is_refused() -> None:
-    """Not a torn tail: the segment behind it was begun after everything here had been synced."""
+    """It cannot be a torn write, because the next segment is created only after this one is synced."""
     disk = SimDisk()
     with opened(disk, segment_bytes=1100) as log:
         for index in range(1, 9):
@@ -285,7 +291,7 @@ def test_damage_at_the_end_of_an_earlier_segment_is_refused() -> None:
         image = disk.after_kill()
         image.poke(name, change)
         if change == data + b"\0":
-            # Zeros are no content, whoever put them there.
+            # Trailing zeros are padding, not damage.
             assert read_log(ROOT, image).entries == entries(1, 8, size=200)
             continue
         with pytest.raises(StorageCorrupt, match=r"0000000000000001\.log is damaged at offset \d+, log index"):
@@ -294,7 +300,7 @@ def test_damage_at_the_end_of_an_earlier_segment_is_refused() -> None:
 
 @pytest.mark.scenario("S10")
 def test_a_segment_that_lost_whole_records_is_refused() -> None:
-    """Cut exactly between two records, there is no damaged byte to see."""
+    """The segment is cut exactly between two records, so no checksum fails."""
     disk = SimDisk()
     with opened(disk, segment_bytes=1100) as log:
         for index in range(1, 9):

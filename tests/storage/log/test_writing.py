@@ -1,4 +1,4 @@
-"""One write and one sync a batch: in pieces, short ones gone on with, and nothing joined on the way."""
+"""Writing a batch: one write and one sync, short writes continued, and no buffers copied."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ..world import ROOT, entries, opened, recover
 
 @pytest.mark.scenario("S13")
 @pytest.mark.parametrize("most", [1, 2, 3, 7, 99, 1000])
-def test_a_short_write_is_gone_on_with_wherever_it_ended(most: int) -> None:
+def test_short_write_is_continued_at_any_offset(most: int) -> None:
     disk = SimDisk()
     disk.make_directory(ROOT.parent)
     file = disk.open(ROOT, create=True)
@@ -28,7 +28,7 @@ def test_a_short_write_is_gone_on_with_wherever_it_ended(most: int) -> None:
 
 
 @pytest.mark.scenario("S13")
-def test_what_is_left_of_a_short_write_is_not_copied() -> None:
+def test_rest_of_a_short_write_is_not_copied() -> None:
     large = b"x" * 100_000
     seen: list[list[Buffer]] = []
 
@@ -60,7 +60,7 @@ def test_a_batch_is_one_write_and_one_sync_however_many_writes_it_holds(count: i
     assert recover(disk.after_power_loss()).entries == entries(1, count)
 
 
-def test_a_large_payload_reaches_the_disk_in_the_piece_that_it_was_packed_into(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_payloads_are_written_without_being_joined(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = SimDisk()
     sizes: list[list[int]] = []
     genuine = SimFile.write_at

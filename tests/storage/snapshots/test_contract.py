@@ -1,4 +1,4 @@
-"""The conformance suite of snapshot stores on every one there is, and proof that it can fail."""
+"""Runs the snapshot store's contract on every implementation, and checks that it catches faults."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from ..world import FakeWorld, RealWorld, open_directory
 
 
 class OnFiles:
-    """In a data directory of a real folder or of a faulty disk."""
+    """A file store in a real folder or on a simulated disk."""
 
     def __init__(self, world: RealWorld | FakeWorld) -> None:
         self._world = world
@@ -55,32 +55,32 @@ each_check = pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__
 
 
 @each_check
-def test_on_a_real_folder(check: Check, tmp_path: Path) -> None:
+def test_snapshot_contract_holds_on_a_real_folder(check: Check, tmp_path: Path) -> None:
     check(OnFiles(RealWorld(tmp_path)))
 
 
 @each_check
-def test_on_the_faulty_disk(check: Check) -> None:
+def test_snapshot_contract_holds_on_the_simulated_disk(check: Check) -> None:
     check(OnFiles(FakeWorld()))
 
 
 @each_check
-def test_in_memory(check: Check) -> None:
+def test_snapshot_contract_holds_in_memory(check: Check) -> None:
     check(InMemory())
 
 
-def test_on_a_disk_of_short_writes() -> None:
-    """S13: a write may take fewer bytes than it was given."""
+def test_snapshot_is_received_despite_short_writes() -> None:
+    """A write call may accept fewer bytes than it was given."""
     disk = SimDisk()
     disk.write_bytes_max = 1000
-    contract.what_is_received_is_there_once_it_is_finished(OnFiles(FakeWorld(disk)))
+    contract.received_snapshot_is_visible_once_finished(OnFiles(FakeWorld(disk)))
 
 
 # -- planted faults: each must be caught ------------------------------------------------------------
 
 
 def not_synced(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Named before its contents are on the disk (S14)."""
+    """Renames the file into place before its contents are durable."""
     monkeypatch.setattr(SimFile, "sync", lambda self: None)
 
 
@@ -118,8 +118,8 @@ def parts_stored_wherever_they_come_from(monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setattr(FileSnapshotStore, "store_chunk", careless)
 
 
-def finished_unseen(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Publishes what was received without a look at size and checksum."""
+def finished_unverified(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Publishes a received snapshot without checking its size and checksum."""
 
     def credulous(self: FileSnapshotStore, snapshot: Snapshot) -> bool:
         assert self._receiving is not None
@@ -134,8 +134,8 @@ def no_checksum(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(google_crc32c, "extend", lambda check, data: 0)
 
 
-def sent_unseen(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Gives damaged parts to another node, which could only find out at the end."""
+def sent_unverified(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Sends chunks without verifying the snapshot first."""
     monkeypatch.setattr(snapshots, "_verify_own", lambda disk, file: None)
 
 
@@ -154,16 +154,18 @@ FAULTS: dict[Callable[[pytest.MonkeyPatch], None], Check] = {
     name_not_synced: contract.what_was_written_is_the_newest_and_survives_a_crash,
     never_pruned: contract.the_two_newest_are_kept,
     older_ones_pruned_too_early: contract.the_two_newest_can_be_read_until_a_newer_one_is_whole,
-    parts_stored_wherever_they_come_from: contract.a_part_in_the_wrong_place_changes_nothing,
-    finished_unseen: contract.what_is_damaged_on_its_way_is_not_kept,
+    parts_stored_wherever_they_come_from: contract.chunk_at_the_wrong_offset_is_ignored,
+    finished_unverified: contract.snapshot_damaged_in_transit_is_discarded,
     no_checksum: contract.damage_is_found_before_the_last_part,
-    sent_unseen: contract.damage_is_found_before_the_last_part,
-    a_failed_write_leaves_a_named_file: contract.contents_that_cannot_be_drawn_leave_nothing,
+    sent_unverified: contract.damage_is_found_before_the_last_part,
+    a_failed_write_leaves_a_named_file: contract.failing_content_source_leaves_nothing,
 }
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.__name__)
-def test_the_suite_catches(fault: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_contract_catches_a_planted_fault(
+    fault: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
     fault(monkeypatch)
     with pytest.raises((AssertionError, FencepostError, pytest.fail.Exception)):
         FAULTS[fault](OnFiles(FakeWorld()))

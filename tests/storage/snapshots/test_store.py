@@ -1,4 +1,4 @@
-"""Snapshots on disk: failures, damage, formats, and the log that has to reach back to them (S10 to S14, S55)."""
+"""Snapshots on disk: I/O failures, crashes, damage, format versions, and consistency with the log."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def test_a_failure_is_final_and_names_the_file(operation: str, how: str) -> None
             act()
         assert again.value is failure.value
     assert dict(disk.calls) == calls
-    # What was there is there, and can be read as long as the process lasts.
+    # The existing snapshot can still be read.
     assert store.newest() == label_of(CONTENTS, 10)
     assert b"".join(store.contents(label_of(CONTENTS, 10))) == CONTENTS
     for left in (disk, disk.after_power_loss()):
@@ -102,7 +102,7 @@ def test_a_failed_deletion_is_final_too() -> None:
 @pytest.mark.scenario("S11")
 @pytest.mark.parametrize("how", WRITES)
 @pytest.mark.parametrize("room", [0, 1, 511, 512, 900, len(CONTENTS) - 1])
-def test_a_full_disk_leaves_nothing_and_space_alone_mends_it(room: int, how: str) -> None:
+def test_write_on_a_full_disk_leaves_nothing_and_succeeds_once_space_is_freed(room: int, how: str) -> None:
     disk = with_snapshots(10)
     store = open_store(disk)
     used = disk.used_bytes
@@ -118,7 +118,7 @@ def test_a_full_disk_leaves_nothing_and_space_alone_mends_it(room: int, how: str
 
 
 @pytest.mark.scenario("S11")
-def test_what_was_received_before_the_disk_was_full_is_forgotten() -> None:
+def test_partial_transfer_is_discarded_when_the_disk_fills() -> None:
     disk = with_snapshots(10)
     store = open_store(disk)
     snapshot = label_of(CONTENTS, 20)
@@ -131,8 +131,8 @@ def test_what_was_received_before_the_disk_was_full_is_forgotten() -> None:
     assert not store.finish(snapshot)
 
 
-def test_an_error_of_whoever_makes_the_contents_is_not_the_disks() -> None:
-    """Even one of the disk's own kind: it came from elsewhere, and the next snapshot may be written."""
+def test_error_from_the_content_source_does_not_fail_the_store() -> None:
+    """This holds even for a StorageError, so the next snapshot can still be written."""
     disk = SimDisk()
     store = open_store(disk)
 
@@ -146,7 +146,7 @@ def test_an_error_of_whoever_makes_the_contents_is_not_the_disks() -> None:
     store.write(label(10), [CONTENTS])
 
 
-def test_a_read_that_fails_is_an_error_of_the_disk_and_not_final() -> None:
+def test_failed_read_is_reported_and_not_final() -> None:
     disk = with_snapshots(10)
     store = open_store(disk)
     disk.fail("read", 1)
@@ -155,7 +155,7 @@ def test_a_read_that_fails_is_an_error_of_the_disk_and_not_final() -> None:
     assert store.read(label_of(CONTENTS, 10), 0, 10) == CONTENTS[:10]
 
 
-def test_a_snapshot_that_was_deleted_by_hand_is_not_kept() -> None:
+def test_manually_deleted_snapshot_is_not_found() -> None:
     disk = with_snapshots(10)
     store = open_store(disk)
     disk.unlink(FOLDER / snapshot_name(label(10)))
@@ -170,7 +170,7 @@ def test_a_snapshot_that_was_deleted_by_hand_is_not_kept() -> None:
 
 @pytest.mark.scenario("S14")
 @pytest.mark.parametrize("how", WRITES)
-def test_the_newest_is_the_old_one_or_the_new_one(how: str) -> None:
+def test_crash_leaves_the_old_or_the_new_snapshot(how: str) -> None:
     disk = with_snapshots(5, 10)
     store = open_store(disk)
 
@@ -192,7 +192,7 @@ def test_the_newest_is_the_old_one_or_the_new_one(how: str) -> None:
     assert names(disk) == [snapshot_name(label(10)), snapshot_name(label(20))]
 
 
-def test_what_a_crash_left_half_made_is_deleted_at_the_next_open() -> None:
+def test_open_deletes_partial_snapshots() -> None:
     disk = SimDisk()
     store = open_store(disk)
     store.store_chunk(label_of(CONTENTS, 20), 0, CONTENTS)
@@ -205,8 +205,8 @@ def test_what_a_crash_left_half_made_is_deleted_at_the_next_open() -> None:
 
 
 @pytest.mark.scenario("S10")
-def test_every_bit_of_the_newest_counts() -> None:
-    """Refused, naming the file; never an older one instead, behind which the log may be gone."""
+def test_flip_in_any_byte_of_the_newest_snapshot_is_refused() -> None:
+    """The store must not fall back to an older snapshot, because the log after that one may be compacted."""
     disk = with_snapshots(5, 10)
     name = snapshot_name(label(10))
     whole = disk.read(FOLDER / name)
@@ -220,7 +220,7 @@ def test_every_bit_of_the_newest_counts() -> None:
 
 
 @pytest.mark.scenario("S10")
-def test_a_newest_that_is_too_short_or_too_long_is_refused() -> None:
+def test_newest_snapshot_of_the_wrong_length_is_refused() -> None:
     disk = with_snapshots(5, 10)
     name = snapshot_name(label(10))
     whole = disk.read(FOLDER / name)
@@ -230,7 +230,7 @@ def test_a_newest_that_is_too_short_or_too_long_is_refused() -> None:
             open_store(disk)
 
 
-def test_more_are_kept_where_more_are_asked_for_and_never_less_than_two() -> None:
+def test_number_kept_is_configurable_and_at_least_two() -> None:
     disk = SimDisk()
     directory = open_directory(disk)
     store = FileSnapshotStore.open(directory, kept=3)
@@ -244,8 +244,8 @@ def test_more_are_kept_where_more_are_asked_for_and_never_less_than_two() -> Non
     directory.close()
 
 
-def test_damage_of_an_older_one_is_no_hindrance() -> None:
-    """Nothing depends on it any more."""
+def test_damage_to_an_older_snapshot_is_tolerated() -> None:
+    """Recovery does not depend on the older snapshot."""
     disk = with_snapshots(5, 10)
     disk.poke(FOLDER / snapshot_name(label(5)), b"damage")
     store = open_store(disk)
@@ -296,8 +296,8 @@ def test_a_newer_format_is_refused_and_left_alone() -> None:
 
 
 @pytest.mark.scenario("S55")
-def test_a_configuration_that_this_version_does_not_know_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An intact file, so it is no damage; and going on without a part of it would lose that part."""
+def test_unknown_configuration_field_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The file is intact, so this is a format error. Ignoring the field would lose it."""
     disk = SimDisk()
     store = open_store(disk)
     genuine = configurations.encode_configuration
@@ -319,7 +319,7 @@ def test_another_group_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
         open_store(disk)
 
 
-def test_a_directory_of_a_version_without_snapshots_gets_a_place_for_them() -> None:
+def test_format_1_directory_gets_a_snapshot_folder() -> None:
     disk = format_1()
     for left, _, what in crash_at_every_step(disk, lambda acknowledge: _open(disk)):
         assert newest_of(left) is None, what
@@ -335,7 +335,7 @@ def _open(disk: SimDisk) -> None:
 
 @pytest.mark.scenario("S21")
 def test_snapshots_without_an_identity_are_refused() -> None:
-    """Whose state is it? Starting over would give it up under an old name."""
+    """Formatting the directory again would discard state that may belong to this node."""
     disk = with_snapshots(10)
     disk.unlink(ROOT / "identity")
     for name in ("boot", "instances", "log"):
@@ -359,12 +359,12 @@ def test_snapshots_without_an_identity_are_refused() -> None:
         "notes.txt",
     ],
 )
-def test_what_is_no_snapshot(name: str) -> None:
+def test_other_file_names_are_not_snapshots(name: str) -> None:
     assert parse_snapshot_name(name) is None
 
 
 @pytest.mark.parametrize("place", [(1, 1), (0, 0), (10**16, 10**17), (2**64 - 1, 2**64 - 1)])
-def test_a_name_says_what_it_is_of(place: tuple[int, int]) -> None:
+def test_snapshot_name_round_trips(place: tuple[int, int]) -> None:
     assert parse_snapshot_name(snapshot_name(label(*place))) == place
 
 
@@ -373,7 +373,7 @@ def test_names_are_compared_as_numbers() -> None:
     assert newest_of(disk) == label_of(CONTENTS, 10**16)
 
 
-# -- the log behind it --------------------------------------------------------------------------------
+# -- consistency with the log ----------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S14")
@@ -402,7 +402,7 @@ def test_a_log_that_does_not_reach_back_to_the_newest_snapshot_is_refused(
     assert "snapshots" in refusal.value.message
 
 
-def test_a_reader_is_told_the_newest_and_changes_nothing() -> None:
+def test_reader_returns_the_newest_snapshot_and_changes_nothing() -> None:
     disk = with_snapshots(5, 10)
     directory: DataDirectory = open_directory(disk)
     calls = {name: disk.calls[name] for name in ("write", "unlink", "rename")}
@@ -415,7 +415,7 @@ def test_a_reader_is_told_the_newest_and_changes_nothing() -> None:
         read_snapshot(ROOT, disk)
 
 
-def test_a_reader_beside_a_store_that_goes_on_is_not_misled() -> None:
+def test_reader_tolerates_concurrent_snapshots() -> None:
     disk = with_snapshots(5)
     before = disk.after_kill()
     store = open_store(disk)

@@ -158,7 +158,7 @@ def test_a_transfer_that_fills_the_disk_frees_it_again():
 
 
 def test_a_crash_at_any_step_leaves_a_whole_snapshot():
-    """From a snapshot without volumes, as after an upgrade, to one that is taken, one received, and a deletion."""
+    """Starting without volumes, as after an upgrade, the store takes a snapshot, receives one, and deletes a volume."""
     (disk, store), (_, leader) = holding(index=10), holding(2, 3)
     states = [(), (1, 2), (2, 3), (3,)]
 

@@ -73,7 +73,7 @@ def label(index: int, term: int, configuration: Configuration | None = None, **m
     )
 
 
-class Lone:
+class SingleNode:
     """One Raft core, n1 by default.
 
     A message that depends on a write is held until ``durable()`` completes that write.
