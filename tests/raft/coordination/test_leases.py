@@ -1,4 +1,4 @@
-"""The shipped node and holder on simulated time."""
+"""Leases and scopes, with the production node and holder code running on simulated time."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def test_keep_alives_are_merged_and_write_nothing(world):
 
 
 @pytest.mark.requirement(43, 119)
-def test_lost_replies_lead_to_jeopardy_and_then_to_a_final_loss(world):
+def test_lost_replies_lead_to_jeopardy_and_then_loss(world):
     worker = Worker(world)
     worker.process.reply_loss = 1
     for after_s, state in ((5.8, "held"), (0.2, "jeopardy"), (1.8, "jeopardy"), (0.2, "lost")):
@@ -137,7 +137,7 @@ def test_the_deadline_is_counted_from_before_the_request(world):
 
 
 @pytest.mark.requirement(38, 39, 40, 116)
-def test_a_suspend_is_noticed_although_timers_do_not_count_it_and_wall_clock_steps_are_ignored(world):
+def test_holder_notices_suspend_and_ignores_wall_clock_steps(world):
     worker = Worker(world, ttl_s=600)
     for clock in (worker.process.clock, *world.hosts.values()):
         clock.jump(3600 * SECOND)
@@ -172,7 +172,7 @@ def test_a_waiter_that_expired_queues_again(world):
     world.run_until(lambda: waiter.leader)
 
 
-def test_a_request_whose_reply_was_lost_gets_the_same_grant_with_its_full_time(world):
+def test_retried_request_gets_the_same_grant_with_a_full_ttl(world):
     process = HolderProcess(world, "h")
     process.reply_loss = 1
     worker = Worker(world, process=process)
@@ -194,7 +194,7 @@ def test_a_contender_that_gives_up_leaves_the_queue(world):
     assert ask(world, "scope.get", scope="s")["queue"] == []
 
 
-def test_a_request_that_is_overtaken_by_its_withdrawal_leaves_no_lease(world):
+def test_request_overtaken_by_its_withdrawal_leaves_no_lease(world):
     process = HolderProcess(world, "h")
     delays = iter([SECOND])
     process.latency_ns = lambda: next(delays, MILLISECOND)
@@ -234,13 +234,13 @@ def test_only_a_task_that_waits_for_its_own_scope_is_warned(world, warnings):
     assert process.session._held == {}
 
 
-def test_names_may_have_the_spaces_and_joiners_of_any_script(world):
+def test_names_may_contain_unicode_spaces_and_joiners(world):
     for name in ("山田\u3000太郎", "پیش\u200cنویس", "n°\xa07", "\U0001fae9"):
         assert Worker(world, name, name).leader.scope == ask(world, "scope.get", scope=name)["holder"] == name
 
 
 @pytest.mark.requirement(39, 132)
-def test_a_new_leader_gives_every_lease_its_full_time(world):
+def test_new_leader_gives_every_lease_a_full_ttl(world):
     Worker(world).process.kill()
     world.run_for(8 * SECOND)
     world.kill(world.leader().name)
@@ -267,7 +267,7 @@ def test_a_lease_whose_expiry_is_proposed_is_not_renewed(world):
 
 @pytest.mark.requirement(104)
 @pytest.mark.parametrize("cooperates", [True, False])
-def test_after_a_resignation_the_successor_waits_for_the_body_or_the_lease(world, cooperates):
+def test_successor_of_resigned_holder_waits_for_its_exit_or_expiry(world, cooperates):
     old, new = Worker(world, "old"), Worker(world, "new")
     token = str(old.leader.token)
     watch = call(world, "scope.watch", scope="s", token=token)
@@ -295,7 +295,7 @@ def test_a_restore_ends_old_grants_and_raises_the_tokens_of_old_waiters(world):
     assert (old.cancelled, old.leader.expires_in_s, new.leader.token.incarnation) == (True, 0, 2)
 
 
-def test_a_holder_that_the_recovered_cluster_does_not_know_gives_up_at_once(world):
+def test_holder_unknown_to_recovered_cluster_gives_up_at_once(world):
     world.run_for(SECOND)
     world.kill("n1")
     old = Worker(world, "old", ttl_s=600)
@@ -309,7 +309,7 @@ def test_a_holder_that_the_recovered_cluster_does_not_know_gives_up_at_once(worl
     assert old.cancelled
 
 
-def test_what_the_log_shows_of_a_lease_does_not_let_another_client_use_it(world):
+def test_lease_key_from_the_log_is_useless_to_another_client(world):
     token = str(Worker(world).leader.token)
     [key] = world.leader().applier.coordination.state.leases
     assert ask(world, "lease.keep_alive", session=key[:16], leases=[(1, token)])["leases"] == [[1, "gone", "", b""]]
@@ -331,7 +331,7 @@ def test_contenders_beyond_a_limit_are_refused_at_once_and_write_nothing(world, 
 
 
 @pytest.mark.requirement(82, 122, 132)
-def test_renewals_go_ahead_of_a_herd(world, monkeypatch):
+def test_renewals_have_priority_over_many_new_requests(world, monkeypatch):
     monkeypatch.setattr(holder_calls, "GRANTS_IN_FLIGHT_MAX", 1)
     holder = Worker(world, ttl_s=2)
     for host in world.hosts.values():
@@ -346,7 +346,7 @@ def test_renewals_go_ahead_of_a_herd(world, monkeypatch):
 
 
 @pytest.mark.requirement(122)
-def test_a_mass_expiry_goes_in_parts(world, monkeypatch):
+def test_mass_expiry_is_proposed_in_small_batches(world, monkeypatch):
     monkeypatch.setattr(keeper, "EXPIRING_MAX", 2)
     ask(world, "lease.grant", session=bytes(16), leases=[(number, "s", 1000, "h", True) for number in range(7)])
     node = world.leader()

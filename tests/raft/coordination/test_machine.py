@@ -1,4 +1,4 @@
-"""The pure parts: machine, snapshot, token and timetable."""
+"""The pure parts of coordination: the state machine, its snapshot, tokens and the timetable."""
 
 from __future__ import annotations
 

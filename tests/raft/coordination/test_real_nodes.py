@@ -41,7 +41,7 @@ async def queued(client, count=1):
 
 
 @pytest.mark.requirement(104)
-async def test_a_scope_and_its_checkpoint_pass_from_a_node_to_a_client_to_a_thread(tmp_path):
+async def test_scope_and_checkpoint_pass_between_node_client_and_sync_client(tmp_path):
     def blocking(endpoints):
         with (  # noqa: PT012 - leaving the lead() block raises
             SyncClient(endpoints) as client,

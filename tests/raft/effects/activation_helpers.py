@@ -1,4 +1,4 @@
-"""Helpers that test_activation.py shares with other tests."""
+"""Reads the activation state of a resource on a simulated node."""
 
 from __future__ import annotations
 

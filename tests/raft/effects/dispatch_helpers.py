@@ -1,4 +1,4 @@
-"""Helpers that test_dispatch.py shares with other tests."""
+"""Lists the commands that a simulated resource has applied."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Helpers that test_operator_requests.py shares with other tests."""
+"""An effect that fails a set number of times, and the list of commands that took effect."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ S = 1_000_000_000
 
 
 def failing(times: dict[str, int]) -> dict[str, Any]:
-    """An effect that is refused so many times, by operation id."""
+    """Effects that raise ``Retryable`` for each operation id as often as ``times`` says, and then succeed."""
 
     def credit(attempt: Attempt) -> bytes:
         left = times.get(attempt.operation_id, 0)

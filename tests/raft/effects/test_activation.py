@@ -1,4 +1,4 @@
-"""From winning an election to acting, and out of office again (docs/lifecycle.md)."""
+"""How a new leader activates its resources, and how it stops using them (docs/lifecycle.md)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from ..node.world import ELECTION_S, ResourceSpec, World
 from .activation_helpers import activation
 
 
-def test_authority_is_never_valid_again() -> None:
+def test_authority_follows_the_lease_until_revoked() -> None:
     lease = True
     authority = Authority(FencingToken(1, 2), "n1/1", lambda: lease)
     assert authority.valid()
@@ -31,7 +31,7 @@ def test_authority_is_never_valid_again() -> None:
     assert not authority.valid()
 
 
-def test_stages_stop_at_the_first_that_is_missing_and_never_go_backwards() -> None:
+def test_stage_times_end_at_first_missing_stage_and_are_never_negative() -> None:
     stages = StageClock()
     stages.start(1_000)
     stages.reached("detect", 2_000_001_000)
@@ -45,8 +45,8 @@ def test_stages_stop_at_the_first_that_is_missing_and_never_go_backwards() -> No
 
 @pytest.mark.scenario("S54")
 @pytest.mark.requirement(26, 53, 65)
-def test_no_call_before_the_no_op_is_applied_and_the_claim_stands() -> None:
-    """S54: done #1..#10 are committed, not yet applied on the new leader; it calls nothing for them."""
+def test_no_effect_runs_before_barrier_and_claim() -> None:
+    """Ten commands succeeded under the old leader. The new leader must not execute them again."""
     with World(seed=1) as world:
         old = world.active_leader()
         names = [f"c{number}" for number in range(10)]
@@ -76,7 +76,7 @@ def test_no_call_before_the_no_op_is_applied_and_the_claim_stands() -> None:
 @pytest.mark.scenario("S54")
 @pytest.mark.requirement(26, 63)
 def test_nothing_is_claimed_before_the_barrier() -> None:
-    """Elected, and its no-op cannot be committed: no claim, no call."""
+    """A new leader that cannot commit its no-op neither claims a fence nor executes anything."""
     with World(seed=2) as world:
         old = world.active_leader()
         world.submit(old, "a", wait=Wait.COMMITTED)
@@ -97,9 +97,8 @@ def test_nothing_is_claimed_before_the_barrier() -> None:
 
 @pytest.mark.scenario("S54")
 @pytest.mark.requirement(11, 19, 33, 63, 75)
-def test_entries_before_the_no_op_alone_are_no_barrier() -> None:
-    """The no-op is committed by the two others before the new leader's own disk has it: what comes
-    before it is applied first, and nothing may be claimed on that."""
+def test_applying_older_entries_does_not_pass_the_barrier() -> None:
+    """The new leader applies older entries while its slow disk still writes the no-op. It must not claim yet."""
     with World(seed=3) as world:
         old = world.active_leader()
         slow, other = [node for node in world.up() if node is not old]
@@ -141,7 +140,7 @@ def test_one_unreachable_resource_leaves_the_others_active() -> None:
         assert waiting not in world.connection.answers
         world.done(leader, "c", resource="up")
         assert leader.raft.current_term == 1
-        # Claims are tried with a growing pause: about 0.1, 0.2, 0.4 ... at most every 2 s.
+        # The pause between claims grows: about 0.1 s, 0.2 s, 0.4 s and so on, up to 2 s.
         assert 3 <= len(world.logged("resource not active")) <= 8
         world.specs[1].store.down = False
         assert world.answer(waiting).status == AnswerStatus.DONE
@@ -165,7 +164,7 @@ def test_an_activation_that_raises_leaves_the_others_active() -> None:
 
 
 @pytest.mark.requirement(64)
-def test_a_claim_without_an_answer_is_given_up_and_tried_again() -> None:
+def test_unanswered_claim_times_out_and_is_retried() -> None:
     with World(seed=5) as world:
         for node in world.up():
             node.resource.hang_claims = True
@@ -178,8 +177,9 @@ def test_a_claim_without_an_answer_is_given_up_and_tried_again() -> None:
 
 
 def test_commands_committed_with_a_second_activation_are_not_lost() -> None:
-    """The resource goes away and comes back; commands that commit in the very batch of the new
-    activation entry belong to a queue that is already filled: they must still be offered."""
+    """After an outage the queue is already filled. Commands that commit in the same batch as the second activation
+    entry must still be added to it.
+    """
     with World(seed=6) as world:
         leader = world.active_leader()
         spec = world.specs[0]
@@ -202,7 +202,7 @@ def test_commands_committed_with_a_second_activation_are_not_lost() -> None:
         world.check_store()
 
 
-def test_batches_that_fail_side_by_side_cause_one_claim() -> None:
+def test_concurrent_batch_failures_cause_one_claim() -> None:
     with World(ResourceSpec(batch_limit=1, concurrency=4), seed=7) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
@@ -229,7 +229,7 @@ def test_batches_that_fail_side_by_side_cause_one_claim() -> None:
         world.check_store()
 
 
-def test_trouble_between_claim_and_activation_waits_for_the_next_claim() -> None:
+def test_outage_between_claim_and_activation_needs_another_claim() -> None:
     with World(ResourceSpec(batch_limit=1, concurrency=2), seed=22) as world:
         leader = world.active_leader()
         gated = leader.resource
@@ -257,8 +257,8 @@ def test_trouble_between_claim_and_activation_waits_for_the_next_claim() -> None
 
 
 @pytest.mark.requirement(64)
-def test_stale_claim_steps_down_and_raises_the_alarm_generation_regression() -> None:
-    """The resource has seen a later generation than this cluster's: a restore, or a foreign cluster."""
+def test_stale_claim_logs_generation_regression_and_steps_down() -> None:
+    """The resource's fence is higher than this cluster's token, as after a restore or if another cluster used it."""
     with World(seed=8) as world:
         store = world.specs[0].store
         store.fences["ledger"] = StoredFence("ledger", "cluster", FencingToken(1, 4), "somebody/1")
@@ -272,7 +272,7 @@ def test_stale_claim_steps_down_and_raises_the_alarm_generation_regression() -> 
             line["reason"] for line in world.logged("role changed") if "resource" in line["reason"]
         )
         assert store.operations == []
-        # Terms grow past it in the end; only then does anything happen.
+        # Repeated elections raise the term above the fence. Only then are commands executed.
         new = world.active_leader(within_s=20.0)
         assert new.effects.token is not None
         assert new.effects.token > FencingToken(1, 4)
@@ -282,7 +282,7 @@ def test_stale_claim_steps_down_and_raises_the_alarm_generation_regression() -> 
         assert all(command.token > FencingToken(1, 4) for command in store.operations)
 
 
-def test_duplicate_generation_is_an_alarm_and_costs_the_leadership() -> None:
+def test_duplicate_generation_is_logged_and_leader_steps_down() -> None:
     with World(seed=9) as world:
         store = world.specs[0].store
         store.fences["ledger"] = StoredFence("ledger", "cluster", FencingToken(1, 1), "impostor/1")
@@ -297,9 +297,12 @@ def test_duplicate_generation_is_an_alarm_and_costs_the_leadership() -> None:
 
 @pytest.mark.scenario("S47")
 @pytest.mark.requirement(121)
-def test_paused_ex_leaders_late_write_is_refused_and_it_steps_down() -> None:
-    """S47: n1 takes #9, is stopped just before sending; n2 runs #9; n1 wakes. Its call bears the old
-    token and is refused, on record; accepted effects for #9 = 1; what it proposes is a no-op."""
+def test_deposed_leaders_late_write_is_refused_and_it_steps_down() -> None:
+    """The leader is paused just before it sends a command, and its successor executes that command.
+
+    When the deposed leader resumes, the resource refuses its old token. The effect happens once, and the replicated
+    state does not change.
+    """
     with World(seed=10) as world:
         old = world.active_leader()
         old.resource.hold_before = True
@@ -329,9 +332,10 @@ def test_paused_ex_leaders_late_write_is_refused_and_it_steps_down() -> None:
 
 @pytest.mark.scenario("S47")
 @pytest.mark.requirement(12)
-def test_late_outcome_of_a_paused_ex_leader_changes_nothing() -> None:
-    """Its effect was done, the answer on its way when it was stopped. The successor finds the effect
-    done; what the old leader puts into its own log on waking is never applied."""
+def test_late_outcome_of_a_deposed_leader_changes_nothing() -> None:
+    """The leader is paused after the effect, before the response arrives. Its successor finds the command applied. The
+    outcome that the deposed leader appends after resuming is never committed.
+    """
     with World(seed=21) as world:
         old = world.active_leader()
         old.resource.hold_after = True
@@ -355,8 +359,8 @@ def test_late_outcome_of_a_paused_ex_leader_changes_nothing() -> None:
 
 @pytest.mark.scenario("S47")
 @pytest.mark.requirement(27)
-def test_stale_refusal_makes_a_leader_that_knows_nothing_step_down() -> None:
-    """It still believes to lead, by its own lease: the refusal tells it better."""
+def test_stale_token_refusal_makes_the_leader_step_down() -> None:
+    """The leader's lease is still valid, so only the resource's refusal tells it that it was replaced."""
     with World(seed=11) as world:
         leader = world.active_leader()
         store = world.specs[0].store
@@ -366,10 +370,10 @@ def test_stale_refusal_makes_a_leader_that_knows_nothing_step_down() -> None:
         assert store.refusals[-1].reason == "STALE_LEADER"
         assert leader.effects.stale_refusals["ledger"] == 1
         command = leader.record("a")
-        # A refusal is a fact about the caller, never about the command.
+        # A stale token is the leader's problem, so it does not count as a failure of the command.
         assert command.state in (CommandState.COMMITTED, CommandState.DISPATCHED)
         assert (command.failures, command.error) == (0, "")
-        # The successor gets there in the end and executes it once.
+        # A later leader executes the command exactly once.
         world.active_leader(within_s=20.0)
         world.settle()
         assert len(store.operations) == 1
@@ -379,7 +383,7 @@ def test_stale_refusal_makes_a_leader_that_knows_nothing_step_down() -> None:
 @pytest.mark.scenario("S49")
 @pytest.mark.requirement(68, 69)
 def test_drain_finishes_effects_before_leadership_ends() -> None:
-    """S49: three effects in flight; dispatch stops, they finish and are recorded, then the end."""
+    """With three effects in flight, a drain starts no new ones and ends when the three outcomes are recorded."""
     with World(ResourceSpec(batch_limit=1, concurrency=3), seed=12) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
@@ -454,8 +458,9 @@ def test_drain_ends_when_leadership_is_lost() -> None:
 
 @pytest.mark.requirement(43)
 def test_keyed_batch_is_not_lost_when_the_lease_lapses_for_a_moment() -> None:
-    """Its dispatch commits while no quorum was heard for too long, and then one is heard again: the
-    batch was not attempted, that is put on record, and it is attempted."""
+    """The leader's lease lapses briefly just as the dispatch commits. The batch is recorded as not attempted, and is
+    then dispatched again.
+    """
     with World(ResourceSpec(guarantee=Guarantee.KEYED), seed=16) as world:
         leader = world.active_leader()
         holds = leader.raft.holds_lease
@@ -478,7 +483,7 @@ def test_keyed_batch_is_not_lost_when_the_lease_lapses_for_a_moment() -> None:
         world.check_store()
 
 
-def test_wrong_cluster_keeps_the_commands_and_the_other_resources() -> None:
+def test_wrong_cluster_error_loses_no_command_and_spares_other_resources() -> None:
     with World(ResourceSpec("mine"), ResourceSpec("foreign"), seed=17) as world:
         leader = world.active_leader()
         leader.resources["foreign"].executes_fail = WrongCluster("this store belongs to another cluster")
@@ -492,7 +497,7 @@ def test_wrong_cluster_keeps_the_commands_and_the_other_resources() -> None:
 
 
 @pytest.mark.parametrize("guarantee", [Guarantee.FENCED, Guarantee.KEYED, Guarantee.NAKED])
-def test_an_outage_that_is_certain_costs_no_attempt_and_no_doubt(guarantee: Guarantee) -> None:
+def test_outage_before_sending_causes_no_failure_and_no_doubt(guarantee: Guarantee) -> None:
     with World(ResourceSpec(guarantee=guarantee), seed=18) as world:
         leader = world.active_leader()
         leader.resource.executes_fail = ResourceUnavailable("refused to connect", outcome=Outcome.RETRY)
@@ -503,11 +508,11 @@ def test_an_outage_that_is_certain_costs_no_attempt_and_no_doubt(guarantee: Guar
         assert world.answer(request).status == AnswerStatus.DONE
         command = leader.record("a")
         assert command.failures == 0
-        # The claim succeeds each time, the effect does not: the pauses must still grow.
+        # Each claim succeeds and each effect fails. The pauses between attempts must grow nevertheless.
         assert command.attempt < 10
 
 
-def test_nothing_of_an_old_tenure_outlives_it() -> None:
+def test_step_down_cancels_all_claims_and_timers() -> None:
     with World(seed=19) as world:
         world.specs[0].store.down = True
         leader = world.leader()

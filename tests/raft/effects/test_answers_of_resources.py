@@ -1,4 +1,4 @@
-"""What a resource answers goes into the log of every node. It may be anybody's code, and must not end them."""
+"""A resource's responses go into the log of every node. Plugins may return anything, and must not crash a node."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from fencepost.raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatu
 from ..node.world import ResourceSpec, World
 
 
-def test_an_error_that_no_entry_can_hold_is_written_in_other_words() -> None:
-    """A name of a file, or of an account, that is no text: half of a pair of surrogates."""
+def test_error_with_invalid_unicode_is_escaped() -> None:
+    """A lone surrogate, as in an undecodable file name, cannot be encoded in a log entry."""
 
     def credit(attempt: Attempt) -> bytes:
         raise Permanent("no account '\udc80'")
@@ -43,7 +43,7 @@ ODD: dict[str, Any] = {
 
 
 @pytest.mark.parametrize("odd", ODD)
-def test_an_answer_that_is_none_leaves_in_doubt_what_was_asked_and_the_node_alive(odd: str) -> None:
+def test_malformed_outcome_leaves_command_in_doubt_and_node_running(odd: str) -> None:
     with World(ResourceSpec(guarantee=Guarantee.NAKED)) as world:
         leader = world.active_leader()
         execute = leader.resource.execute
@@ -61,8 +61,8 @@ def test_an_answer_that_is_none_leaves_in_doubt_what_was_asked_and_the_node_aliv
         assert not any(node.loop.failed.done() for node in world.up())
 
 
-def test_a_result_that_is_too_large_is_left_out_and_the_effect_is_done() -> None:
-    """It would fit into no entry, and whoever leads would make it again and again."""
+def test_oversized_result_is_dropped_and_command_succeeds() -> None:
+    """The result would not fit into an entry, so every leader would otherwise repeat the effect."""
     with World(ResourceSpec(effects={"credit": lambda attempt: b"x" * (RESULT_BYTES_MAX + 1)})) as world:
         leader = world.active_leader()
         (answer,) = world.done(leader, "a", lane="k")
@@ -70,7 +70,7 @@ def test_a_result_that_is_too_large_is_left_out_and_the_effect_is_done() -> None
 
 
 @pytest.mark.parametrize("odd", [None, False, Answered("applied"), Answered(Found.APPLIED, "{}")])  # type: ignore[arg-type]
-def test_an_answer_to_a_question_that_is_none_leaves_the_doubt_and_the_node_alive(odd: Any) -> None:
+def test_malformed_query_result_leaves_command_in_doubt_and_node_running(odd: Any) -> None:
     with World(ResourceSpec(guarantee=Guarantee.NAKED, queryable=True)) as world:
         leader = world.active_leader()
         asked: list[Attempt] = []

@@ -1,4 +1,4 @@
-"""The command that isolates the previous leader before a resource is used."""
+"""The ``before_activation`` program, which isolates the previous leader before a resource is used."""
 
 import asyncio
 import os
@@ -21,7 +21,7 @@ RESOURCE = '[resources.r]\nkind = "sqlite"\npath = "r.db"\neffects.e.sql = "SELE
 
 
 @pytest.mark.requirement(56)
-def test_it_succeeds_once_per_term_and_is_told_whom_to_isolate():
+def test_hook_runs_once_per_term_and_is_told_the_previous_leader():
     calls, hanging = [], set()
 
     async def before(variables, leading):
@@ -48,7 +48,7 @@ def test_it_succeeds_once_per_term_and_is_told_whom_to_isolate():
 
 
 @pytest.mark.requirement(58)
-async def test_it_runs_only_while_the_node_leads(tmp_path):
+async def test_hook_runs_only_while_the_node_leads(tmp_path):
     pid = tmp_path / "pid"
     command = ActivationCommand(("sh", "-c", "echo $$ > new; mv new pid; exec tail -f pid"), tmp_path)
     with pytest.raises(ResourceUnavailable, match="not started"):
@@ -59,7 +59,7 @@ async def test_it_runs_only_while_the_node_leads(tmp_path):
         os.kill(int(pid.read_text()), 0)
 
 
-def test_check_config(tmp_path):
+def test_hook_setting_is_validated(tmp_path):
     for value in ('"off now"', "[]", '[""]', '["off", 1]'):
         with pytest.raises(ConfigurationError) as raised:
             read(tmp_path, f"{GOOD}{RESOURCE}before_activation = {value}")
@@ -73,7 +73,7 @@ def test_check_config(tmp_path):
 
 @pytest.mark.requirement(56)
 @pytest.mark.endure
-async def test_a_node_executes_nothing_until_the_command_succeeds(tmp_path):
+async def test_node_executes_nothing_until_the_hook_succeeds(tmp_path):
     definitions = RESOURCE + 'before_activation = ["sh", "-c", "cat $FENCEPOST_RESOURCE.isolated"]'
     async with LocalCluster(tmp_path, nodes=["n1"], definitions=definitions) as cluster, cluster.client() as client:
         cluster.start("n1")

@@ -5,7 +5,7 @@ from fencepost.raft.effects.queue import DispatchQueue
 from fencepost.raft.outbox.record import CommandRecord
 
 
-def test_a_head_that_goes_in_doubt_while_it_waits_is_no_longer_called_retrying():
+def test_reason_changes_from_retrying_to_in_doubt():
     queue = DispatchQueue(frozenset({"credit"}))
     head = CommandRecord(
         "a", "ledger", "credit", "k", b"", b"", 1, 1, 0, CommandState.RETRY_WAIT, error="503", next_try_ns=9

@@ -27,7 +27,7 @@ def longest_backoffs(world: World) -> None:
 
 
 def script(faults: dict[str, list[Exception]]) -> dict[str, Callable[[Attempt], bytes]]:
-    """An effect that raises what is written for an operation id, in order, and then succeeds."""
+    """Effects that raise the errors listed for an operation id, in order, and then succeed."""
 
     def credit(attempt: Attempt) -> bytes:
         left = faults.get(attempt.operation_id)
@@ -39,21 +39,21 @@ def script(faults: dict[str, list[Exception]]) -> dict[str, Callable[[Attempt], 
 
 
 def hold(world: World, where: str) -> SimNode:
-    """The active leader, with its next effect held before it is sent, or its answer on the way back."""
+    """Return the active leader, with its next call held ``"before"`` or ``"after"`` the effect."""
     leader = world.active_leader()
     setattr(leader.resource, f"hold_{where}", True)
     return leader
 
 
-# -- S50: crash around the effect -----------------------------------------------------------------
+# -- crashes around the effect --------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S50")
 @pytest.mark.requirement(54, 62)
 @pytest.mark.parametrize("guarantee", [Guarantee.FENCED, Guarantee.KEYED])
 @pytest.mark.parametrize("where", ["before", "after"])
-def test_crash_around_the_call_and_the_successor_finishes(where: str, guarantee: Guarantee) -> None:
-    """S50 (i) and (ii): the receiver gets it at least once, counts it once, always under its own id."""
+def test_successor_finishes_after_crash_around_the_call(where: str, guarantee: Guarantee) -> None:
+    """The resource receives each command at least once under the same operation id, and applies it once."""
     with World(ResourceSpec(guarantee=guarantee), seed=1) as world:
         old = hold(world, where)
         world.submit(old, "a", "b", lane="l")
@@ -90,7 +90,7 @@ def test_crash_after_the_outcome_repeats_nothing() -> None:
 @pytest.mark.scenario("S50")
 @pytest.mark.requirement(13)
 @pytest.mark.parametrize("where", ["before", "after"])
-def test_naked_is_never_repeated_by_itself(where: str) -> None:
+def test_naked_command_is_never_repeated_automatically(where: str) -> None:
     with World(ResourceSpec(guarantee=Guarantee.NAKED), seed=3) as world:
         old = hold(world, where)
         world.submit(old, "a", "b", lane="l")
@@ -109,7 +109,7 @@ def test_naked_is_never_repeated_by_itself(where: str) -> None:
 @pytest.mark.requirement(13)
 @pytest.mark.parametrize("guarantee", [Guarantee.KEYED, Guarantee.NAKED])
 def test_unfenced_effects_wait_for_the_commit_of_their_dispatch(guarantee: Guarantee) -> None:
-    """An attempt is spent before the effect, or a command that kills its executor loops for ever."""
+    """The attempt is counted before the effect. Otherwise a command that crashes its leader would repeat forever."""
     with World(ResourceSpec(guarantee=guarantee), seed=4) as world:
         leader = world.active_leader()
         seen: list[tuple[str, CommandState, int]] = []
@@ -128,8 +128,8 @@ def test_unfenced_effects_wait_for_the_commit_of_their_dispatch(guarantee: Guara
 
 @pytest.mark.scenario("S40")
 @pytest.mark.requirement(43)
-def test_an_effect_that_waited_for_its_loop_is_not_sent_after_the_authority_is_gone() -> None:
-    """Another handler blocks the loop of the effects; meanwhile leadership is lost."""
+def test_queued_effect_is_not_sent_after_step_down() -> None:
+    """Another handler blocks the effects loop, and the node loses leadership in the meantime."""
     with World(ResourceSpec(guarantee=Guarantee.NAKED), seed=23) as world:
         leader = world.active_leader()
         run = leader.runtime.run
@@ -150,8 +150,8 @@ def test_an_effect_that_waited_for_its_loop_is_not_sent_after_the_authority_is_g
 
 @pytest.mark.scenario("S51")
 @pytest.mark.parametrize("queryable", [False, True])
-def test_a_command_whose_executors_vanish_again_and_again_is_given_up(queryable: bool) -> None:
-    """It may have been applied, so it is in doubt; and a letter where the resource says that it was not."""
+def test_command_that_keeps_losing_its_leader_is_given_up(queryable: bool) -> None:
+    """The command ends in doubt, or as a dead letter if the resource confirms that it was not applied."""
     policy = RetryPolicy(max_attempts=4, lost_max=3)
     with World(ResourceSpec(policy=policy, queryable=queryable), seed=5) as world:
         for node in world.up():
@@ -176,12 +176,12 @@ def test_a_command_whose_executors_vanish_again_and_again_is_given_up(queryable:
         assert executed(world) == ["innocent"]
 
 
-# -- S51: poison ----------------------------------------------------------------------------------
+# -- commands that always fail --------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S51")
-def test_poison_is_retried_with_growing_pauses_and_then_dead_while_others_go_on() -> None:
-    """S51: #1 always fails for good, #2 never answers as it should, the rest is fine."""
+def test_failing_command_ends_dead_without_delaying_others() -> None:
+    """One command fails permanently, one fails with a retryable error every time, and the rest succeed."""
     faults: dict[str, list[Exception]] = {"p1": [Permanent("400")] * 99, "p2": [Retryable("503")] * 99}
     with World(ResourceSpec(effects=script(faults)), seed=6) as world:
         leader = world.active_leader()
@@ -206,8 +206,8 @@ def test_poison_is_retried_with_growing_pauses_and_then_dead_while_others_go_on(
 
 
 @pytest.mark.scenario("S51")
-def test_no_answer_is_no_failure_however_often() -> None:
-    """A keyed effect that took place and whose answer is lost every time: nobody may say that it failed."""
+def test_unanswered_attempts_end_in_doubt_not_failed() -> None:
+    """A keyed effect is applied, but every response is lost. The command must not be reported as failed."""
 
     def lost(attempt: Attempt) -> bytes:
         took_place.add(attempt.operation_id)
@@ -221,7 +221,7 @@ def test_no_answer_is_no_failure_however_often() -> None:
         assert took_place == {"a"}
         assert "the limit is 4 failed attempts" in leader.record("a").error
         (joined,) = world.submit(leader, "a")
-        for each in (request, joined):  # Nobody hears more by waiting on.
+        for each in (request, joined):  # Both clients are answered, since further waiting would not help.
             answer = world.answer(each)
             assert (answer.status, answer.code, answer.state) == (AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", "in-doubt")
             assert "in doubt" in answer.detail
@@ -231,7 +231,7 @@ def test_no_answer_is_no_failure_however_often() -> None:
 
 @pytest.mark.scenario("S51", "S53")
 def test_attempts_and_backoff_survive_a_failover() -> None:
-    """The count and the time of the next try stand in the log: a new leader neither forgets nor hurries."""
+    """The failure count and the next retry time are in the log, so a new leader continues with both."""
     faults: dict[str, list[Exception]] = {"p": [Retryable("503")] * 99}
     policy = RetryPolicy(max_attempts=3, backoff_ns=4 * SECOND, backoff_max_ns=60 * SECOND)
     with World(ResourceSpec(effects=script(faults), policy=policy), seed=7) as world:
@@ -254,8 +254,8 @@ def test_attempts_and_backoff_survive_a_failover() -> None:
 
 @pytest.mark.scenario("S46")
 @pytest.mark.parametrize("skew_h", [-1, 1])
-def test_retries_do_not_wait_for_a_wall_clock_that_was_set(skew_h: int) -> None:
-    """A clock step on the leader, or a successor whose clock is behind: the pause is as long as drawn."""
+def test_backoff_ignores_wall_clock_steps(skew_h: int) -> None:
+    """The pause keeps its length if the leader's clock steps, or if the successor's clock is behind."""
     faults: dict[str, list[Exception]] = {"p": [Retryable("503")] * 2}
     policy = RetryPolicy(max_attempts=9, backoff_ns=SECOND, backoff_max_ns=SECOND)
     with World(ResourceSpec(effects=script(faults), policy=policy), seed=8) as world:
@@ -276,9 +276,8 @@ def test_retries_do_not_wait_for_a_wall_clock_that_was_set(skew_h: int) -> None:
 
 
 @pytest.mark.scenario("S46")
-def test_a_deadline_is_never_further_away_than_it_was_drawn() -> None:
-    """A leader elected while its clock was an hour ahead, then set right: its successor, with the
-    right time, must not wait for that hour."""
+def test_backoff_ignores_a_clock_that_was_ahead_at_election() -> None:
+    """The clocks are an hour ahead at the election and are then corrected. The retry must not wait for that hour."""
     faults: dict[str, list[Exception]] = {"p": [Retryable("503")]}
     policy = RetryPolicy(max_attempts=9, backoff_ns=SECOND, backoff_max_ns=SECOND)
     hour = 3600 * SECOND
@@ -294,12 +293,12 @@ def test_a_deadline_is_never_further_away_than_it_was_drawn() -> None:
         world.until(lambda: executed(world) == ["p"], within_s=3.0)
 
 
-# -- S52: order -----------------------------------------------------------------------------------
+# -- lane order -----------------------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S52")
 def test_lane_keeps_its_order_through_failures() -> None:
-    """S52: A then B on one lane, A fails twice; B comes after it. Other lanes and no lane pass by."""
+    """The first command of a lane fails twice. The rest of its lane waits, but other commands do not."""
     faults: dict[str, list[Exception]] = {"a": [Retryable("503"), Retryable("503")]}
     with World(ResourceSpec(effects=script(faults)), seed=9) as world:
         leader = world.active_leader()
@@ -315,7 +314,7 @@ def test_lane_keeps_its_order_through_failures() -> None:
 
 
 @pytest.mark.scenario("S52")
-def test_a_dead_head_lets_the_lane_go_on() -> None:
+def test_dead_head_does_not_block_its_lane_by_default() -> None:
     faults: dict[str, list[Exception]] = {"a": [Retryable("503")] * 99, "b": [Permanent("400")]}
     with World(ResourceSpec(effects=script(faults)), seed=10) as world:
         leader = world.active_leader()
@@ -326,7 +325,7 @@ def test_a_dead_head_lets_the_lane_go_on() -> None:
 
 
 @pytest.mark.scenario("S52")
-def test_same_order_with_a_failover_between() -> None:
+def test_lane_keeps_its_order_through_a_failover() -> None:
     faults: dict[str, list[Exception]] = {"b": [Retryable("503")]}
     with World(ResourceSpec(effects=script(faults), batch_limit=1), seed=11) as world:
         old = world.active_leader()
@@ -358,7 +357,7 @@ def test_head_in_doubt_blocks_its_lane_and_no_other() -> None:
         assert leader.record("b").state is CommandState.COMMITTED
         assert leader.record("c").state is CommandState.COMMITTED
         assert executed(world) == ["x"]
-        # So it stays on the next leader.
+        # The lane stays blocked under the next leader.
         leader.loop.step_down("test")
         world.advance(0.05)
         new = world.active_leader()
@@ -368,7 +367,7 @@ def test_head_in_doubt_blocks_its_lane_and_no_other() -> None:
 
 
 @pytest.mark.scenario("S52")
-def test_head_with_an_effect_unknown_here_blocks_its_lane_and_no_other() -> None:
+def test_head_with_unknown_effect_blocks_only_its_lane() -> None:
     with World(seed=13) as world:
         leader = world.active_leader()
         world.submit(leader, "odd", lane="k", effect="debit", wait=Wait.COMMITTED)
@@ -378,7 +377,7 @@ def test_head_with_an_effect_unknown_here_blocks_its_lane_and_no_other() -> None
         assert executed(world) == ["x"]
 
 
-def test_lane_mates_follow_before_the_outcome_is_committed_and_after_it() -> None:
+def test_lane_runs_in_order_across_batches_and_leaves_queue_empty() -> None:
     with World(ResourceSpec(batch_limit=2), seed=14) as world:
         leader = world.active_leader()
         names = [f"c{number}" for number in range(20)]
@@ -394,11 +393,11 @@ def test_lane_mates_follow_before_the_outcome_is_committed_and_after_it() -> Non
         assert not queue._busy
 
 
-# -- S53: budgets ---------------------------------------------------------------------------------
+# -- retry and concurrency limits -----------------------------------------------------------------
 
 
 @pytest.mark.scenario("S53")
-def test_lost_leadership_is_charged_to_nobody() -> None:
+def test_lost_leadership_does_not_count_as_a_failure() -> None:
     with World(seed=15) as world:
         for node in world.up():
             node.resource.hold_before = True
@@ -424,9 +423,10 @@ def test_lost_leadership_is_charged_to_nobody() -> None:
 
 
 @pytest.mark.scenario("S53")
-def test_dead_endpoint_through_failovers_is_called_within_its_budget() -> None:
-    """S53: many pending, half to a dead endpoint, three failovers: calls stay under the cap, the live
-    half is done, nothing is dead-lettered for "we lost leadership"."""
+def test_calls_to_unreachable_resource_stay_bounded_across_failovers() -> None:
+    """Half of the commands go to an unreachable resource, across three failovers. Calls to it stay bounded, the other
+    half succeeds, and no command is charged a failure.
+    """
     live, dead = ResourceSpec("live", batch_limit=50), ResourceSpec("dead", batch_limit=50, concurrency=2)
     with World(live, dead, seed=16) as world:
         for node in world.up():
@@ -456,7 +456,7 @@ def test_dead_endpoint_through_failovers_is_called_within_its_budget() -> None:
 @pytest.mark.scenario("S53")
 @pytest.mark.parametrize("guarantee", [Guarantee.FENCED, Guarantee.KEYED])
 @pytest.mark.parametrize("error", [ZeroDivisionError("bug"), ConnectionError()])
-def test_a_handler_that_always_raises_makes_no_storm(guarantee: Guarantee, error: Exception) -> None:
+def test_handler_that_always_raises_causes_no_retry_storm(guarantee: Guarantee, error: Exception) -> None:
     with World(ResourceSpec(guarantee=guarantee), seed=17) as world:
         leader = world.active_leader()
         leader.resource.executes_fail = error
@@ -478,7 +478,7 @@ def test_concurrency_is_bounded_and_used() -> None:
 
 @pytest.mark.scenario("S53")
 @pytest.mark.parametrize("guarantee", list(Guarantee))
-def test_an_effect_that_hangs_from_an_earlier_tenure_counts_against_the_bound(guarantee: Guarantee) -> None:
+def test_hanging_effect_from_earlier_term_counts_against_concurrency(guarantee: Guarantee) -> None:
     """The same node is elected again while an effect of its last term still hangs."""
     with World(ResourceSpec(guarantee=guarantee), voters=("n1",), seed=24) as world:
         leader = hold(world, "before")
@@ -502,8 +502,8 @@ def test_an_effect_that_hangs_from_an_earlier_tenure_counts_against_the_bound(gu
             world.check_store()
 
 
-def test_results_of_a_batch_that_no_frame_holds_are_recorded_in_parts() -> None:
-    """An entry that cannot be sent would end every leader that executes the batch, one after another."""
+def test_large_results_are_split_over_several_entries() -> None:
+    """An entry too large to replicate would crash each leader that executes the batch, one after another."""
     size = 60_000
     effects = {"credit": lambda attempt: b'"%s"' % attempt.operation_id.encode().rjust(size, b"x")}
     with World(ResourceSpec(effects=effects), seed=27) as world:
@@ -522,7 +522,7 @@ def test_results_of_a_batch_that_no_frame_holds_are_recorded_in_parts() -> None:
         assert leader.effects.status()["ledger"]["in_flight"] == 0
 
 
-def test_batches_are_bounded_and_carry_what_is_ready() -> None:
+def test_batches_are_filled_up_to_their_limit() -> None:
     with World(ResourceSpec(batch_limit=8), seed=19) as world:
         leader = world.active_leader()
         world.done(leader, *[f"c{number}" for number in range(50)])
@@ -567,8 +567,8 @@ def test_failures_inside_a_concurrent_resource_release_every_lane() -> None:
 
 
 @pytest.mark.parametrize("guarantee", list(Guarantee))
-def test_outage_with_several_batches_under_way_loses_none(guarantee: Guarantee) -> None:
-    """Suspended while others run, resumed: every command of every batch comes back."""
+def test_outage_with_several_running_batches_loses_no_command(guarantee: Guarantee) -> None:
+    """The dispatcher is suspended while batches run. After it resumes, every command is executed."""
     policy = RetryPolicy(max_attempts=100, backoff_ns=POLICY.backoff_ns, backoff_max_ns=POLICY.backoff_ns)
     with World(ResourceSpec(guarantee=guarantee, batch_limit=2, concurrency=3, policy=policy), seed=21) as world:
         leader = world.active_leader()
@@ -593,8 +593,8 @@ def test_outage_with_several_batches_under_way_loses_none(guarantee: Guarantee) 
 
 
 @pytest.mark.parametrize("first", [Guarantee.FENCED, Guarantee.KEYED])
-def test_a_resource_that_learns_what_it_can_promise_neither_repeats_nor_forgets_a_batch(first: Guarantee) -> None:
-    """Between a dispatch and its entry: whether the batch waits for the entry was decided at its start."""
+def test_guarantee_change_during_dispatch_neither_repeats_nor_loses_batch(first: Guarantee) -> None:
+    """Whether a batch waits for its dispatch entry is decided when the batch starts, and stays decided."""
     second = Guarantee.KEYED if first is Guarantee.FENCED else Guarantee.FENCED
     with World(ResourceSpec(guarantee=first), seed=31) as world:
         leader = world.active_leader()

@@ -1,4 +1,4 @@
-"""Commands that a dead leader left in doubt, at a resource that can be asked about them."""
+"""Querying a resource about commands that a crashed leader left in doubt."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def asked(world: World) -> list[tuple[str, str, int]]:
 
 
 def left_in_doubt(world: World, where: str) -> SimNode:
-    """A leader ended right before or after the effect of ``a``. Returns its successor, active."""
+    """Crash the leader just before or after the effect of ``a``, and return its active successor."""
     old = world.active_leader()
     setattr(old.resource, f"hold_{where}", True)
     world.submit(old, "a")
@@ -40,7 +40,7 @@ def left_in_doubt(world: World, where: str) -> SimNode:
 
 @pytest.mark.parametrize("final", [True, False])
 @pytest.mark.parametrize("where", ["before", "after"])
-def test_absence_counts_where_a_claim_makes_it_final_and_presence_everywhere(where: str, final: bool) -> None:
+def test_found_always_resolves_and_absent_only_if_final(where: str, final: bool) -> None:
     with World(naked(), seed=3) as world:
         for node in world.nodes.values():
             node.resource.absence_is_final = final  # type: ignore[attr-defined]
@@ -60,7 +60,7 @@ def test_absence_counts_where_a_claim_makes_it_final_and_presence_everywhere(whe
         world.check_equal()
 
 
-def test_a_lane_behind_it_goes_on_when_it_is_found() -> None:
+def test_lane_continues_when_query_finds_its_head_applied() -> None:
     with World(ResourceSpec(guarantee=Guarantee.NAKED, queryable=True, batch_limit=1), seed=4) as world:
         old = world.active_leader()
         old.resource.hold_after = True
@@ -74,7 +74,7 @@ def test_a_lane_behind_it_goes_on_when_it_is_found() -> None:
         assert [each.operation_id for each in world.specs[0].store.operations] == ["a", "b"]
 
 
-def test_one_that_does_not_answer_leaves_everything_as_it_is() -> None:
+def test_failed_query_leaves_command_in_doubt() -> None:
     with World(naked(), seed=5) as world:
         for node in world.nodes.values():
             node.resource.query_fails = OSError("away")
@@ -83,15 +83,15 @@ def test_one_that_does_not_answer_leaves_everything_as_it_is() -> None:
         assert new.record("a").state is CommandState.IN_DOUBT
 
 
-def test_where_nothing_is_in_doubt_nobody_is_asked() -> None:
+def test_resource_is_not_queried_without_doubt() -> None:
     with World(ResourceSpec(guarantee=Guarantee.KEYED, queryable=True), seed=6) as world:
         new = left_in_doubt(world, "after")
         assert new.record("a").state is CommandState.SUCCEEDED
         assert asked(world) == []
 
 
-def test_absence_does_not_count_for_an_attempt_of_the_very_leader_that_asks() -> None:
-    """It has not answered, is not there yet, and arrives: nothing bars it, and another attempt would do it twice."""
+def test_absence_does_not_resolve_the_leaders_own_attempt() -> None:
+    """The leader's own unanswered request may still arrive, and no fence stops it. A retry would apply it twice."""
     with World(naked(), seed=7) as world:
         leader = world.active_leader()
         execute = leader.resource.execute
@@ -112,7 +112,7 @@ def test_absence_does_not_count_for_an_attempt_of_the_very_leader_that_asks() ->
 
 
 @pytest.mark.scenario("S50")
-def test_a_leader_that_hears_of_another_holder_when_it_asks_steps_down() -> None:
+def test_leader_steps_down_if_query_is_refused_as_stale() -> None:
     with World(ResourceSpec(queryable=True), seed=7) as world:
         leader = world.active_leader()
         leader.resource.query_fails = StaleLeader("it has accepted another")
@@ -125,8 +125,8 @@ def test_a_leader_that_hears_of_another_holder_when_it_asks_steps_down() -> None
         world.until(lambda: world.heard(request))
 
 
-def test_what_is_asked_about_is_its_last_attempt_where_that_stood() -> None:
-    """A command that was redriven stands at another place than the one that its entry has."""
+def test_query_uses_last_attempt_and_current_lane_position() -> None:
+    """A redriven command's lane position is the index of the redrive, not that of its submission."""
     policy = RetryPolicy(max_attempts=1, backoff_ns=1, backoff_max_ns=1)
     fails = {"a": 1}
 

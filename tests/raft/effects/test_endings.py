@@ -1,4 +1,4 @@
-"""Every command ends, whatever its resource does, and an outage ends none."""
+"""Every command ends, however its resource behaves, but an outage alone never ends a command."""
 
 import pytest
 
@@ -49,7 +49,7 @@ def test_a_command_that_makes_execute_raise_dies_alone(error, lane):
 
 
 @pytest.mark.parametrize("guarantee", [Guarantee.FENCED, Guarantee.KEYED])
-def test_it_ends_in_doubt_where_the_resource_cannot_be_queried(guarantee):
+def test_raising_command_ends_in_doubt_if_resource_cannot_be_queried(guarantee):
     with World(ResourceSpec(guarantee=guarantee, policy=RetryPolicy(max_attempts=1))) as world:
         leader = world.active_leader()
         poison(leader, KeyError("x"))
@@ -90,7 +90,7 @@ def test_an_outage_spends_no_attempts(error, down):
     ("method", "finding", "state"),
     [("cancel", "", "in-doubt"), ("resolve", "failed", "dead"), ("resolve", "done", "succeeded")],
 )
-def test_an_operator_stops_a_command_that_is_retried_without_end(method, finding, state, error, running):
+def test_operator_can_stop_an_endlessly_retried_command(method, finding, state, error, running):
     with World() as world:
         leader = world.active_leader()
         leader.resource.executes_fail = error

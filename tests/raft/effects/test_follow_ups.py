@@ -1,4 +1,4 @@
-"""What leaders do so that no ending loses its follow-up."""
+"""Leaders deliver a follow-up for every ending, across failovers, restores and reloads."""
 
 import json
 from dataclasses import replace
@@ -49,7 +49,7 @@ def test_the_next_leader_delivers_a_follow_up_that_has_no_index_yet():
         world.check_equal()
 
 
-def test_a_command_that_is_cancelled_before_any_activation_has_its_follow_up():
+def test_command_cancelled_before_activation_gets_a_follow_up():
     with shop() as world:
         for node in world.nodes.values():
             node.resources["ledger"].hang_claims = True
@@ -60,7 +60,7 @@ def test_a_command_that_is_cancelled_before_any_activation_has_its_follow_up():
         assert "ledger" not in leader.machine.tokens
 
 
-def test_new_definitions_hold_for_the_next_ending():
+def test_new_definitions_apply_from_the_next_ending():
     with shop(on_end={}) as world:
         leader = world.lead("n1")
         for name, on_end in (("before", {}), ("during", ON_END), ("after", {})):
@@ -92,7 +92,7 @@ def test_below_level_3_commands_wait_and_say_why():
         world.until(lambda: delivered(world, leader) == [("a", "succeeded")])
 
 
-def test_a_follow_up_that_waited_in_a_backup_is_not_repeated_at_a_naked_resource():
+def test_follow_up_from_backup_is_not_repeated_at_naked_resource():
     with shop(Guarantee.NAKED) as world:
         old = world.lead("n1")
         end_without_enqueuing(world, old)
@@ -108,7 +108,7 @@ def test_a_follow_up_that_waited_in_a_backup_is_not_repeated_at_a_naked_resource
         assert (link["state"], delivered(world, new)) == ("in-doubt", [("a", "succeeded")])
 
 
-def test_a_call_that_outlasts_the_removal_of_its_resource_has_its_follow_up():
+def test_call_that_outlasts_its_removed_resource_gets_a_follow_up():
     with shop() as world:
         leader = world.lead("n1")
         ledger = leader.resources["ledger"]

@@ -1,4 +1,4 @@
-"""Resources give up what the cluster has forgotten, and never what may be attempted again."""
+"""Resources prune their records of forgotten commands, but never of a command that may be attempted again."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def forgotten(world: World, leader: SimNode, *operation_ids: str) -> None:
     world.until(lambda: not set(operation_ids) & set(leader.machine.commands), within_s=10)
 
 
-def test_what_the_cluster_has_forgotten_its_resource_forgets_too() -> None:
+def test_resource_prunes_what_the_cluster_has_forgotten() -> None:
     with World(ResourceSpec(prunable=True), retention=WINDOW) as world:
         leader = world.active_leader()
         world.done(leader, "a", "b")
@@ -46,7 +46,7 @@ def test_what_the_cluster_has_forgotten_its_resource_forgets_too() -> None:
         assert leader.resource.forgets[-1] == (leader.machine.tokens["ledger"].token, leader.record("c").index)
 
 
-def test_where_everything_is_remembered_nothing_is_forgotten() -> None:
+def test_nothing_is_pruned_with_unlimited_retention() -> None:
     with World(ResourceSpec(prunable=True)) as world:
         leader = world.active_leader()
         world.done(leader, "a")
@@ -55,7 +55,7 @@ def test_where_everything_is_remembered_nothing_is_forgotten() -> None:
         assert leader.machine.remembers_from() == 0
 
 
-def test_a_dead_letter_holds_up_everything_behind_it_until_it_is_discarded() -> None:
+def test_dead_letter_holds_back_pruning_of_later_commands() -> None:
     policy = RetryPolicy(max_attempts=1, backoff_ns=1, backoff_max_ns=1)
     spec = ResourceSpec(effects=failing({"dead": 1}), policy=policy, prunable=True)
     with World(spec, retention=WINDOW) as world:
@@ -77,8 +77,9 @@ def test_a_dead_letter_holds_up_everything_behind_it_until_it_is_discarded() -> 
 
 
 def repeated_after_a_round() -> None:
-    """``h`` and ``x`` have taken effect, their leader dies before that is on record, and the next one forgets what is
-    old before it repeats them."""
+    """``h`` and ``x`` take effect, and the leader crashes before it records that. The next leader prunes old records
+    and then repeats both commands, which the resource must still recognise.
+    """
     with World(ResourceSpec(prunable=True), retention=WINDOW, seed=5) as world:
         old = world.active_leader()
         world.done(old, "old")
@@ -101,7 +102,7 @@ def repeated_after_a_round() -> None:
 
 
 @pytest.mark.scenario("S33")
-def test_what_may_be_attempted_again_is_recognised_after_every_round() -> None:
+def test_pruning_keeps_records_of_commands_that_may_be_retried() -> None:
     repeated_after_a_round()
     for wrong in ("self.last_applied + 1", "lowest + 1"):
         with (
@@ -111,7 +112,7 @@ def test_what_may_be_attempted_again_is_recognised_after_every_round() -> None:
             repeated_after_a_round()
 
 
-def test_a_round_that_failed_is_done_by_the_next_one() -> None:
+def test_next_round_catches_up_after_failed_pruning() -> None:
     with World(ResourceSpec(prunable=True), retention=WINDOW) as world:
         leader = world.active_leader()
         world.done(leader, "a")
@@ -127,7 +128,7 @@ def test_a_round_that_failed_is_done_by_the_next_one() -> None:
         assert leader.leads
 
 
-def test_a_leader_that_is_refused_when_it_forgets_steps_down() -> None:
+def test_leader_steps_down_if_pruning_is_refused_as_stale() -> None:
     with World(ResourceSpec(prunable=True), retention=WINDOW) as world:
         leader = world.active_leader()
         world.done(leader, "a")

@@ -1,4 +1,4 @@
-"""Poison, dead and slow endpoints slow down nobody else: a healthy load with and without them, in virtual time."""
+"""Failing, unreachable and slow targets do not delay healthy commands. Each test compares virtual run times."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ OPTIONAL = ActivationPolicy(required=False)
 PATIENT = RetryPolicy(max_attempts=100, backoff_ns=SECOND // 20, backoff_max_ns=SECOND)
 SLOW_S = 5.0
 NOTICED = 1.05
-"""Healthy work may take this much longer beside sick work."""
+"""The factor by which healthy work may slow down while failing work runs too."""
 
 
 def poisonous(attempt: Attempt) -> bytes:
@@ -36,7 +36,7 @@ def poisonous(attempt: Attempt) -> bytes:
 
 
 def slow_down(node: SimNode, resource: str, slow: Callable[[Attempt], bool]) -> None:
-    """Have this node's calls of such commands take long."""
+    """Delay this node's calls to the resource if they contain an attempt for which ``slow`` is true."""
     gated = node.resources[resource]
     execute = gated.execute
 
@@ -49,7 +49,7 @@ def slow_down(node: SimNode, resource: str, slow: Callable[[Attempt], bool]) -> 
 
 
 def healthy_s(world: World, leader: SimNode, resource: str) -> float:
-    """Submit the healthy load, a few commands a millisecond over all lanes: seconds until all of it is done."""
+    """Submit the healthy load evenly over all lanes, and return the seconds until all of it has succeeded."""
     began_ns = world.now_ns
     requests = []
     for number in range(EACH):
@@ -90,7 +90,7 @@ def beside_sick_resources(sick: int) -> float:
 
 
 @pytest.mark.scenario("S51", "S53")
-def test_a_dead_a_slow_and_a_poisoned_endpoint_slow_down_no_other() -> None:
+def test_broken_resources_do_not_slow_down_a_healthy_one() -> None:
     alone_s, beside_s = beside_sick_resources(0), beside_sick_resources(300)
     assert beside_s / alone_s < NOTICED
 
@@ -99,7 +99,7 @@ def test_a_dead_a_slow_and_a_poisoned_endpoint_slow_down_no_other() -> None:
 
 
 def beside_poison(poison: int) -> float:
-    """Seconds for the healthy load beside so many lanes whose head never succeeds, at the same resource."""
+    """Seconds for the healthy load, while ``poison`` lanes of the same resource have a head that always fails."""
     with World(ResourceSpec("ledger", {"credit": poisonous}, policy=PATIENT), seed=42) as world:
         leader = world.active_leader()
         for number in range(poison):
@@ -114,12 +114,12 @@ def beside_poison(poison: int) -> float:
 
 
 @pytest.mark.scenario("S51")
-def test_poison_slows_down_no_other_lane() -> None:
+def test_failing_lanes_do_not_slow_down_other_lanes() -> None:
     assert beside_poison(20) / beside_poison(0) < NOTICED
 
 
 def beside_slow_lanes(slow: int) -> float:
-    """Seconds for the healthy load beside so many lanes of slow commands, at a resource of 16 calls at once."""
+    """Seconds for the healthy load, while ``slow`` lanes run slow commands at a resource with 16 concurrent calls."""
     spec = ResourceSpec("api", guarantee=Guarantee.KEYED, batch_limit=1, concurrency=16)
     with World(spec, seed=43) as world:
         leader = world.active_leader()
@@ -133,23 +133,23 @@ def beside_slow_lanes(slow: int) -> float:
 
 @pytest.mark.scenario("S53")
 @pytest.mark.parametrize("slow", [1, 4])
-def test_slow_lanes_take_no_more_than_their_calls(slow: int) -> None:
-    """A lane has one call under way. The other calls at once are for the others, whose rate is as large."""
+def test_slow_lane_occupies_only_one_call(slow: int) -> None:
+    """Each slow lane occupies one of the 16 concurrent calls, and leaves the rest to the healthy load."""
     assert beside_slow_lanes(slow) / beside_slow_lanes(0) < 16 / (16 - slow) + NOTICED - 1
 
 
 # -- the checks can fail -----------------------------------------------------------------------------
 
 
-def test_a_dispatcher_that_waits_for_its_slow_calls_would_be_seen(monkeypatch: pytest.MonkeyPatch) -> None:
-    """One call at a time: whatever is behind a slow one waits."""
+def test_measurement_detects_a_dispatcher_without_concurrency(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With one call at a time, every command waits for the slow ones."""
     monkeypatch.setattr(dispatcher.Dispatcher, "_concurrency", lambda self: 1)
     with pytest.raises(AssertionError, match="the healthy load did not come to hold"):
         beside_slow_lanes(2)
 
 
-def test_a_queue_that_stands_behind_poison_would_be_seen(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without pauses poison is tried in every batch, and fills it."""
+def test_measurement_detects_retries_without_backoff(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without backoff, the failing commands fill every batch."""
     monkeypatch.setattr(queue, "due_of", lambda command: 0)
     alone_s = beside_poison(0)
     monkeypatch.setattr(queue.DispatchQueue, "take", lambda self, *_, take=queue.DispatchQueue.take: take(self, 4))

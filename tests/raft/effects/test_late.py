@@ -1,4 +1,4 @@
-"""Successes that came too late for the tenure they belong to: facts all the same."""
+"""Successes that arrive after their leader has stepped down are still recorded."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from fencepost.raft.ports import AnswerStatus, Guarantee
 from ..node.world import ResourceSpec, World
 
 
-def test_a_naked_success_after_step_down_is_on_record_once_the_node_leads_again() -> None:
+def test_late_success_is_recorded_when_the_node_leads_again() -> None:
     with World(ResourceSpec(guarantee=Guarantee.NAKED), seed=1) as world:
         first = world.active_leader()
         first.resource.hold_after = True
@@ -25,12 +25,12 @@ def test_a_naked_success_after_step_down_is_on_record_once_the_node_leads_again(
         world.until(lambda: not first.leads)
         second = world.active_leader(other_than=first.name, within_s=10.0)
         assert second.record("a").state is CommandState.IN_DOUBT
-        # A lane-mate waits behind the command in doubt, at whoever leads.
+        # The next command of the lane waits for the one in doubt, under any leader.
         (behind,) = world.submit(second, "b", lane="l")
         first.resource.hold_after = False
         first.resource.release()
         world.advance(1.0)
-        for _ in range(50):  # Until chance gives it the office again.
+        for _ in range(50):  # Hold elections until the first node wins again.
             leader = world.active_leader()
             if leader is first:
                 break
@@ -44,9 +44,8 @@ def test_a_naked_success_after_step_down_is_on_record_once_the_node_leads_again(
         assert behind is not None
 
 
-def test_a_success_that_arrives_in_a_later_tenure_frees_the_lane_behind_it() -> None:
-    """The node leads again by the time the old effect answers: its lane stands still behind the
-    command in doubt, and goes on when the success is on record."""
+def test_late_success_unblocks_its_lane() -> None:
+    """The node leads again when the old call returns. Recording that success unblocks the lane."""
     with World(ResourceSpec(guarantee=Guarantee.NAKED, concurrency=2), seed=2) as world:
         leader = world.active_leader()
         leader.resource.hold_after = True
@@ -63,8 +62,8 @@ def test_a_success_that_arrives_in_a_later_tenure_frees_the_lane_behind_it() -> 
         assert leader.record("a").state is CommandState.SUCCEEDED
 
 
-def test_a_success_of_a_dead_letter_frees_the_lane_that_nothing_waits_in_yet() -> None:
-    """An operator took it for not done, and was mistaken: the letter is none any more, for what comes later either."""
+def test_late_success_of_dead_letter_unblocks_its_empty_lane() -> None:
+    """An operator wrongly resolved the command as failed. After the late success it must not block new commands."""
     spec = ResourceSpec(guarantee=Guarantee.NAKED, concurrency=2, dispatch=DispatchPolicy(on_dead=OnDead.BLOCK))
     with World(spec, seed=2) as world:
         leader = world.active_leader()
@@ -82,7 +81,7 @@ def test_a_success_of_a_dead_letter_frees_the_lane_that_nothing_waits_in_yet() -
         world.done(leader, "b", lane="l")
 
 
-def test_only_so_many_are_kept() -> None:
+def test_number_of_late_successes_is_bounded() -> None:
     late = LateSuccesses()
     row = OutcomeRow(1, 1, AttemptVerdict.SUCCEEDED, b"", "", 0)
     late.keep("ledger", FencingToken(1, 1), [row] * LATE_ROWS_MAX)

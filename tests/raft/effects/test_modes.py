@@ -1,4 +1,4 @@
-"""``resource.mode``: which resources have a mode, who may change it, and what the others are told."""
+"""``resource.mode``: which resources have a fence mode, who may change it, and the errors otherwise."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from ..core.planting import planted
 
 
 class Plain:
-    """A resource of a kind that cannot."""
+    """A resource whose kind has no fence modes."""
 
     def __init__(self, kind: str) -> None:
         self.kind = kind
@@ -44,7 +44,7 @@ class Modal(Plain):
 
 
 class Now:
-    """Runs what it is given at once."""
+    """An effects runtime that runs the work synchronously."""
 
     def run(self, work: Callable[[], Awaitable[Any]], done: Callable[[Any, BaseException | None], None]) -> None:
         made = work()
@@ -72,7 +72,7 @@ def ask(made: ModeCalls, **parameters: Any) -> dict[str, Any]:
 
 @pytest.mark.parametrize("adapter", [FileResource, HttpResource, PythonResource, RedisResource, S3Resource])
 @pytest.mark.parametrize("wanted", ["", "observe"])
-def test_a_kind_that_cannot_see_others_says_why_and_what_to_use_instead(adapter, wanted: str) -> None:
+def test_kind_without_modes_explains_why_and_suggests_an_alternative(adapter, wanted: str) -> None:
     kind = adapter.kind
     resource = Plain(kind)
     why, instead = resource.no_modes = adapter.no_modes
@@ -82,7 +82,7 @@ def test_a_kind_that_cannot_see_others_says_why_and_what_to_use_instead(adapter,
     assert seen_json(Plain(kind)) is None  # type: ignore[arg-type]
 
 
-def test_one_of_a_kind_that_can_may_lack_what_it_takes() -> None:
+def test_resource_without_a_mode_report_has_no_modes() -> None:
     resource = Modal("http")
     resource.mode_seen = None
     with pytest.raises(ModeUnsupported, match="is of kind http"):
@@ -90,7 +90,7 @@ def test_one_of_a_kind_that_can_may_lack_what_it_takes() -> None:
     assert seen_json(resource) is None  # type: ignore[arg-type]
 
 
-def test_who_leads_changes_it_and_everybody_may_read() -> None:
+def test_only_leader_sets_mode_and_any_node_reads_it() -> None:
     resource = Modal("sqlite")
     assert ask(calls(resource))["mode"] == "off"
     for authority in (None, leading()):
@@ -106,7 +106,7 @@ def test_who_leads_changes_it_and_everybody_may_read() -> None:
     ("parameters", "error"),
     [({"resource": "x"}, NotFound), ({"mode": "off"}, CommandInvalid), ({"mode": "loud"}, CommandInvalid)],
 )
-def test_what_makes_no_sense_is_refused(parameters: dict[str, Any], error: type[FencepostError]) -> None:
+def test_invalid_mode_requests_are_refused(parameters: dict[str, Any], error: type[FencepostError]) -> None:
     with pytest.raises(error):
         ask(calls(Modal("sqlite"), leading()), **parameters)
 
@@ -119,17 +119,17 @@ def test_an_invalid_report_does_not_break_the_status() -> None:
 
 
 def any_kind_that_cannot() -> None:
-    test_a_kind_that_cannot_see_others_says_why_and_what_to_use_instead(S3Resource, "")
+    test_kind_without_modes_explains_why_and_suggests_an_alternative(S3Resource, "")
 
 
 @pytest.mark.parametrize(
     ("function", "line", "fault", "test"),
     [
-        (modal, " or resource.mode_seen is None", "", test_one_of_a_kind_that_can_may_lack_what_it_takes),
+        (modal, " or resource.mode_seen is None", "", test_resource_without_a_mode_report_has_no_modes),
         (modal, "not isinstance(resource, ModalResource)", "resource.kind != 's3'", any_kind_that_cannot),
         (ModeCalls.mode, "next_step=fix", "next_step=''", any_kind_that_cannot),
-        (ModeCalls.mode, " or authority.revoked", "", test_who_leads_changes_it_and_everybody_may_read),
-        (ModeCalls.mode, "authority is None or ", "authority and ", test_who_leads_changes_it_and_everybody_may_read),
+        (ModeCalls.mode, " or authority.revoked", "", test_only_leader_sets_mode_and_any_node_reads_it),
+        (ModeCalls.mode, "authority is None or ", "authority and ", test_only_leader_sets_mode_and_any_node_reads_it),
         (seen_json, "except Exception", "except OSError", test_an_invalid_report_does_not_break_the_status),
     ],
 )

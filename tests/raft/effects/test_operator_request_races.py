@@ -1,4 +1,4 @@
-"""What is wanted of a command while something else is happening to it: an activation, a doubt, a lost dispatch."""
+"""Operator requests and deadlines that race with an activation, a query or a lost dispatch entry."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ DONE: dict[str, Any] = {"as": "done"}
 
 
 @pytest.mark.parametrize("lane", ["", "k"])
-def test_a_dead_letter_that_is_redriven_beside_an_activation_is_tried_once(lane: str) -> None:
-    """Both entries are applied in one go: the queue is filled from a state that holds what was redriven."""
+def test_redrive_applied_together_with_activation_runs_once(lane: str) -> None:
+    """Both entries are applied in one batch, so the queue is filled from a state that already has the redrive."""
     once = RetryPolicy(max_attempts=1)
     with World(ResourceSpec(effects=failing({"a": 1}), policy=once, guarantee=Guarantee.NAKED)) as world:
         leader = world.active_leader()
@@ -49,7 +49,7 @@ def test_a_dead_letter_that_is_redriven_beside_an_activation_is_tried_once(lane:
         assert executed(world) == ["a"]
 
 
-def test_a_wish_does_not_put_what_waits_for_its_next_attempt_into_the_queue_again() -> None:
+def test_cancel_request_does_not_queue_a_waiting_retry_twice() -> None:
     policy = RetryPolicy(backoff_ns=3 * S, backoff_max_ns=3 * S)
     with World(ResourceSpec(effects=failing({"a": 1}), policy=policy)) as world:
         leader = world.active_leader()
@@ -64,8 +64,8 @@ def test_a_wish_does_not_put_what_waits_for_its_next_attempt_into_the_queue_agai
 
 
 @pytest.mark.parametrize("lane", ["", "k"])
-def test_a_deadline_that_passed_in_doubt_counts_when_the_doubt_ends(lane: str) -> None:
-    """Its resource says that it was not applied. It may not be tried any more, and its lane is not to wait for it."""
+def test_deadline_that_passed_in_doubt_expires_after_resolution(lane: str) -> None:
+    """The resource reports the command as not applied. It is too late to retry it, and its lane must continue."""
     with World(ResourceSpec(guarantee=Guarantee.NAKED, queryable=True)) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
@@ -88,8 +88,8 @@ def test_a_deadline_that_passed_in_doubt_counts_when_the_doubt_ends(lane: str) -
         assert executed(world) == ["b"]
 
 
-def lost_beside_its_dispatch(world: World) -> SimNode:
-    """The effect of ``a`` has happened, its dispatch was lost with its leader; the new one reaches nothing."""
+def applied_without_dispatch_entry(world: World) -> SimNode:
+    """Apply ``a`` and lose its dispatch entry with the leader. Return the new leader, whose calls all fail."""
     leader = world.active_leader()
     leader.resource.hold_after = True
     leader.resource.watch = lambda token, attempts: world.isolate(leader.name)
@@ -106,9 +106,9 @@ def lost_beside_its_dispatch(world: World) -> SimNode:
 
 
 @pytest.mark.parametrize("under_way", [False, True])
-def test_an_attempt_that_reached_nothing_says_nothing_about_one_that_is_not_on_record(under_way: bool) -> None:
+def test_unsent_attempt_does_not_rule_out_an_unrecorded_one(under_way: bool) -> None:
     with World() as world:
-        new = lost_beside_its_dispatch(world)
+        new = applied_without_dispatch_entry(world)
         state = CommandState.DISPATCHED if under_way else CommandState.COMMITTED
         world.until(lambda: new.record("a").state is state)
         assert world.reply(new, "command.cancel", id="a")["definite"] is False
@@ -118,12 +118,12 @@ def test_an_attempt_that_reached_nothing_says_nothing_about_one_that_is_not_on_r
 
 
 @pytest.mark.parametrize("tells", [False, True])
-def test_a_refusal_at_the_door_says_nothing_about_one_that_is_not_on_record(tells: bool) -> None:
-    """A handler that meets a 503 has not looked whether its key is known. A ledger has, and would have said so."""
+def test_only_a_definite_refusal_rules_out_an_unrecorded_attempt(tells: bool) -> None:
+    """A 503 does not show whether the target knows the key. A fenced database checks the key before it refuses."""
     with World(ResourceSpec(policy=RetryPolicy(max_attempts=3, backoff_ns=S, backoff_max_ns=S))) as world:
         for node in world.up():
             node.resource.refusal_tells = tells
-        new = lost_beside_its_dispatch(world)
+        new = applied_without_dispatch_entry(world)
         new.resource.executes_fail = None
 
         async def refuse(token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
@@ -134,8 +134,8 @@ def test_a_refusal_at_the_door_says_nothing_about_one_that_is_not_on_record(tell
         world.until(lambda: new.record("a").state is ended, within_s=10)
 
 
-def test_what_the_resource_has_refused_itself_is_cancelled_for_certain() -> None:
-    """By a leader that has not got it in first: nothing is missing any more."""
+def test_cancel_is_definite_after_the_resource_refused_a_retry() -> None:
+    """The new leader's attempt was refused after its claim, which proves that the lost attempt was not applied."""
     with World(ResourceSpec(effects=failing({"a": 9}), policy=RetryPolicy(backoff_ns=S, backoff_max_ns=S))) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
@@ -151,7 +151,7 @@ def test_what_the_resource_has_refused_itself_is_cancelled_for_certain() -> None
         assert executed(world) == []
 
 
-def test_nothing_is_dispatched_where_all_that_was_ready_was_cancelled() -> None:
+def test_cancelled_commands_are_not_dispatched() -> None:
     with World(ResourceSpec(batch_limit=1)) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
@@ -169,7 +169,7 @@ def test_nothing_is_dispatched_where_all_that_was_ready_was_cancelled() -> None:
         assert leader.resource.batches == [["a"], ["c"]]
 
 
-def test_the_age_of_an_attempt_says_whether_its_key_may_be_forgotten() -> None:
+def test_attempt_age_counts_from_the_first_unanswered_attempt() -> None:
     policy = RetryPolicy(max_attempts=2, backoff_ns=S, backoff_max_ns=S)
     with World(ResourceSpec(effects=failing({"a": 2}), policy=policy, guarantee=Guarantee.KEYED)) as world:
         leader = world.active_leader()
@@ -190,7 +190,7 @@ def test_the_age_of_an_attempt_says_whether_its_key_may_be_forgotten() -> None:
 def cancelled_while_its_resource_is_asked(
     world: World, leader: SimNode, meanwhile: Callable[[], None]
 ) -> FencepostError:
-    """What a client hears that wants ``a`` cancelled, where something happens before its resource has answered."""
+    """Cancel ``a``, call ``meanwhile`` while the resource is being queried, and return the client's error."""
     resource = leader.resource
     assert isinstance(resource, QueryableResource)
     gate: asyncio.Future[None] = leader.effects_thread.create_future()
@@ -211,7 +211,7 @@ def cancelled_while_its_resource_is_asked(
     return world.connection.errors[request]
 
 
-def test_a_cancel_that_its_leader_lost_the_term_over_is_not_said_to_be_asked_for() -> None:
+def test_cancel_fails_if_term_changes_during_the_query() -> None:
     policy = RetryPolicy(backoff_ns=9 * S, backoff_max_ns=9 * S)
     with World(ResourceSpec(effects=failing({"a": 9}), policy=policy, queryable=True), seed=2) as world:
         leader = world.active_leader()
@@ -226,7 +226,7 @@ def test_a_cancel_that_its_leader_lost_the_term_over_is_not_said_to_be_asked_for
         assert not leader.record("a").cancel_ns
 
 
-def test_a_cancel_of_what_came_in_doubt_meanwhile_is_not_said_to_be_asked_for() -> None:
+def test_cancel_fails_if_command_goes_in_doubt_during_the_query() -> None:
     with World(
         ResourceSpec(effects=failing({"a": 1}), policy=SLOWLY, guarantee=Guarantee.NAKED, queryable=True)
     ) as world:

@@ -1,4 +1,4 @@
-"""Cancel, times, dead letters and doubt, from the question of a client to the entry that answers it."""
+"""Cancel, scheduling, redrive, discard and resolve, from the client's request to the committed entry."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def timed(world: World, leader: SimNode, name: str, *, not_before_ns: int = 0, d
 # -- cancel -----------------------------------------------------------------------------------------------
 
 
-def test_what_waits_behind_another_is_cancelled_for_certain() -> None:
+def test_cancel_of_a_queued_command_is_definite() -> None:
     with World(ResourceSpec(batch_limit=1)) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
@@ -46,7 +46,7 @@ def test_what_waits_behind_another_is_cancelled_for_certain() -> None:
         assert world.reply(leader, "command.cancel", id="b")["did"] == "cancelled"
 
 
-def test_what_is_under_way_is_only_asked_to_be_cancelled_and_the_answer_says_so() -> None:
+def test_cancel_of_a_running_command_is_only_a_request() -> None:
     with World(ResourceSpec(effects=failing({"a": 1}), policy=POLICY)) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
@@ -62,7 +62,7 @@ def test_what_is_under_way_is_only_asked_to_be_cancelled_and_the_answer_says_so(
 
 
 def cancelled_while_nothing_commits() -> None:
-    """Its next attempt is due while the cancel waits for its commit: it waits as well, and does not run."""
+    """A retry becomes due while the cancel waits to be committed. The retry must wait too, and never run."""
     policy = RetryPolicy(backoff_ns=100_000_000, backoff_max_ns=100_000_000)
     with World(ResourceSpec(effects=failing({"a": 1}), policy=policy), seed=3) as world:
         leader = world.active_leader()
@@ -80,14 +80,14 @@ def cancelled_while_nothing_commits() -> None:
         assert executed(world) == []
 
 
-def test_an_attempt_that_is_due_does_not_overtake_a_cancel_that_is_not_committed_yet() -> None:
+def test_due_retry_does_not_overtake_an_uncommitted_cancel() -> None:
     cancelled_while_nothing_commits()
     with planted(Dispatcher.hold, "self._held.add(command.index)", "pass"), pytest.raises(AssertionError):
         cancelled_while_nothing_commits()
 
 
-def test_an_effect_that_would_run_beside_its_dispatch_does_not_overtake_a_cancel() -> None:
-    """Both are asked for in one turn: whichever stands first in the log, the effect agrees with it."""
+def test_fenced_effect_does_not_overtake_a_cancel() -> None:
+    """The dispatch and the cancel race. The effect must agree with whichever entry is first in the log."""
     with World() as world:
         leader = world.active_leader()
         for node in world.up():
@@ -105,8 +105,8 @@ def test_an_effect_that_would_run_beside_its_dispatch_does_not_overtake_a_cancel
 
 
 @pytest.mark.parametrize("queryable", [True, False])
-def test_after_a_failover_the_resource_is_asked_before_a_cancel_is_promised(queryable: bool) -> None:
-    """The effect has happened, and the dispatch that would say so was lost with its leader."""
+def test_cancel_after_failover_does_not_hide_an_applied_effect(queryable: bool) -> None:
+    """The effect has happened, but its dispatch entry was lost with the leader."""
     with World(ResourceSpec(queryable=queryable)) as world:
         leader = world.active_leader()
         leader.resource.hold_after = True
@@ -120,7 +120,7 @@ def test_after_a_failover_the_resource_is_asked_before_a_cancel_is_promised(quer
         assert executed(world) == ["a"]
 
 
-def test_a_resource_that_does_not_answer_makes_a_cancel_a_request_and_no_riddle() -> None:
+def test_cancel_becomes_a_request_if_the_query_hangs() -> None:
     with World(ResourceSpec(queryable=True)) as world:
         leader = world.active_leader()
         leader.resource.hang_queries = True
@@ -142,7 +142,7 @@ def test_a_resource_that_does_not_answer_makes_a_cancel_a_request_and_no_riddle(
         ("command.cancel", {}),
     ],
 )
-def test_what_has_succeeded_is_past_all_of_it(method: str, more: dict[str, Any]) -> None:
+def test_requests_for_succeeded_or_unknown_commands_are_refused(method: str, more: dict[str, Any]) -> None:
     with World() as world:
         leader = world.active_leader()
         world.done(leader, "a")
@@ -158,7 +158,7 @@ def test_what_has_succeeded_is_past_all_of_it(method: str, more: dict[str, Any])
 # -- times ------------------------------------------------------------------------------------------------
 
 
-def test_a_scheduled_command_waits_for_its_time_and_others_do_not_wait_for_it() -> None:
+def test_scheduled_command_waits_without_delaying_others() -> None:
     with World() as world:
         leader = world.active_leader()
         due_ns = leader.loop.cluster_time_ns() + 2 * S
@@ -183,7 +183,7 @@ def test_a_scheduled_command_outlives_its_leader() -> None:
 
 
 @pytest.mark.parametrize("away", [False, True])
-def test_what_was_not_dispatched_by_its_deadline_is_a_letter_even_while_nothing_else_happens(away: bool) -> None:
+def test_deadline_expires_on_idle_cluster(away: bool) -> None:
     with World() as world:
         leader = world.active_leader()
         if away:
@@ -209,7 +209,7 @@ def test_a_quiet_cluster_appends_nothing_unless_something_is_due() -> None:
 
 
 @pytest.mark.scenario("S33")
-def test_a_quiet_cluster_forgets_what_its_settings_let_it() -> None:
+def test_idle_cluster_forgets_commands_after_retention() -> None:
     with World(retention=Retention(20 * S, 0)) as world:
         leader = world.active_leader()
         world.done(leader, "a", "b")
@@ -229,7 +229,7 @@ def test_a_quiet_cluster_forgets_what_its_settings_let_it() -> None:
 
 @pytest.mark.scenario("S52")
 @pytest.mark.parametrize("on_dead", OnDead)
-def test_a_lane_stands_or_goes_on_behind_a_dead_letter_as_its_resource_says(on_dead: OnDead) -> None:
+def test_on_dead_decides_whether_a_dead_letter_blocks_its_lane(on_dead: OnDead) -> None:
     spec = ResourceSpec(effects=failing({"a": 2}), policy=POLICY, dispatch=DispatchPolicy(on_dead=on_dead))
     with World(spec) as world:
         leader = world.active_leader()
@@ -239,7 +239,7 @@ def test_a_lane_stands_or_goes_on_behind_a_dead_letter_as_its_resource_says(on_d
         world.advance(1)
         blocked = on_dead is OnDead.BLOCK
         assert executed(world) == (["c"] if blocked else ["c", "b"])
-        # A new leader knows of it from the state alone.
+        # A new leader derives the blocked lane from the replicated state.
         world.settle_log()
         world.crash(leader.name)
         leader = world.active_leader(other_than=leader.name)
@@ -248,7 +248,7 @@ def test_a_lane_stands_or_goes_on_behind_a_dead_letter_as_its_resource_says(on_d
         answer = world.reply(leader, "command.redrive", id="a", note="mended")
         assert (answer["did"], answer["state"]) == ("redriven", "committed")
         world.until(lambda: leader.record("a").state is CommandState.SUCCEEDED)
-        # Behind everything that was in its lane by then: it has a new place.
+        # The redrive moved the command to the end of its lane.
         assert executed(world) == ["c", "b", "a"]
         assert leader.record("a").attempt == 3
 
@@ -257,8 +257,8 @@ def blocking() -> ResourceSpec:
     return ResourceSpec(effects=failing({"a": 2}), policy=POLICY, dispatch=DispatchPolicy(on_dead=OnDead.BLOCK))
 
 
-def behind_a_letter(world: World) -> SimNode:
-    """``a`` is a dead letter, and ``b`` stands behind it. Returns the leader."""
+def blocked_by_dead_letter(world: World) -> SimNode:
+    """Make ``a`` a dead letter that blocks ``b``, and return the leader."""
     leader = world.active_leader()
     world.submit(leader, "a", "b", lane="k", wait=Wait.COMMITTED)
     world.until(lambda: leader.record("a").state is CommandState.DEAD)
@@ -268,18 +268,19 @@ def behind_a_letter(world: World) -> SimNode:
 
 
 @pytest.mark.scenario("S52")
-def test_a_discarded_letter_lets_its_lane_go_on() -> None:
+def test_discarding_a_dead_letter_unblocks_its_lane() -> None:
     with World(blocking()) as world:
-        leader = behind_a_letter(world)
+        leader = blocked_by_dead_letter(world)
         world.reply(leader, "command.discard", id="a", note="of no use")
         world.until(lambda: leader.record("b").state is CommandState.SUCCEEDED)
         assert leader.record("a").state is CommandState.FAILED
         assert executed(world) == ["b"]
 
 
-def unsure_letter(world: World) -> SimNode:
-    """``a``, whose first attempt went away with its leader and whose second one was refused: a dead letter, whose lane
-    has gone on. Returns the leader."""
+def dead_letter_with_lost_attempt(world: World) -> SimNode:
+    """Make ``a`` a dead letter whose first attempt was lost with its leader and whose second was refused. Then run
+    ``b`` in the same lane, and return the leader.
+    """
     old = world.active_leader()
     old.resource.hold_before = True
     world.submit(old, "a", lane="k", wait=Wait.COMMITTED)
@@ -292,16 +293,16 @@ def unsure_letter(world: World) -> SimNode:
     return new
 
 
-def by_place(*, queryable: bool) -> ResourceSpec:
+def by_position(*, queryable: bool) -> ResourceSpec:
     effects = failing({"a": 1})
     policy = RetryPolicy(max_attempts=1, backoff_ns=10_000_000, backoff_max_ns=10_000_000)
     return ResourceSpec(effects=effects, policy=policy, queryable=queryable, dedupes_by_place=True)
 
 
 @pytest.mark.scenario("S52")
-def test_what_may_have_been_applied_at_its_old_place_is_redriven_on_an_operators_word_alone() -> None:
-    with World(by_place(queryable=False)) as world:
-        leader = unsure_letter(world)
+def test_unsafe_redrive_needs_the_operators_confirmation() -> None:
+    with World(by_position(queryable=False)) as world:
+        leader = dead_letter_with_lost_attempt(world)
         command = leader.record("a")
         refused = world.error(leader, "command.redrive", id="a")
         assert isinstance(refused, WrongState)
@@ -313,17 +314,17 @@ def test_what_may_have_been_applied_at_its_old_place_is_redriven_on_an_operators
         answer = world.reply(leader, "command.redrive", id="a", not_applied=True)
         world.until(lambda: command.state is CommandState.SUCCEEDED)
         assert executed(world) == ["b", "a"]
-        # At its old place its lane would have refused it.
+        # At its old position, the resource would have taken the command for a duplicate.
         assert [each.index for each in sent] == [answer["entry_index"]] == [command.lane_position]
         assert command.lane_position > leader.record("b").index > command.index
 
 
-def test_what_its_resource_says_was_not_applied_is_redriven_without_a_word() -> None:
-    with World(by_place(queryable=True)) as world:
+def test_redrive_needs_no_confirmation_if_query_says_not_applied() -> None:
+    with World(by_position(queryable=True)) as world:
         old = world.active_leader()
-        leader = unsure_letter(world)
+        leader = dead_letter_with_lost_attempt(world)
         with pytest.raises(WrongState, match="may have been applied"):
-            world.reply(leader, "command.redrive", id="a")  # Its own attempt may still be on its way.
+            world.reply(leader, "command.redrive", id="a")  # This leader's own attempt may still arrive.
         assert leader.resource.asked == [("a", 2)]
         world.start(old.name)
         world.settle_log()
@@ -335,11 +336,11 @@ def test_what_its_resource_says_was_not_applied_is_redriven_without_a_word() -> 
         assert executed(world) == ["b", "a"]
 
 
-def test_what_its_resource_says_was_applied_is_not_redriven_and_has_succeeded() -> None:
-    with World(by_place(queryable=True)) as world:
-        leader = unsure_letter(world)
+def test_redrive_resolves_as_succeeded_if_query_says_applied() -> None:
+    with World(by_position(queryable=True)) as world:
+        leader = dead_letter_with_lost_attempt(world)
         command = leader.record("a")
-        first = world.specs[0].store.first  # Somebody has done it by hand.
+        first = world.specs[0].store.first  # Pretend that an operator applied it manually.
         first["ledger", "a"] = first["ledger", "b"]._replace(operation_id="a", digest=command.digest)
         answer = world.reply(leader, "command.redrive", id="a")
         assert (answer["did"], answer["state"]) == ("resolved", "succeeded")
@@ -349,9 +350,9 @@ def test_what_its_resource_says_was_applied_is_not_redriven_and_has_succeeded() 
 
 
 @pytest.mark.scenario("S52")
-def test_a_dead_letter_that_was_applied_after_all_lets_its_lane_go_on() -> None:
+def test_resolving_a_dead_letter_as_done_unblocks_its_lane() -> None:
     with World(blocking()) as world:
-        leader = behind_a_letter(world)
+        leader = blocked_by_dead_letter(world)
         denied: dict[str, Any] = {"as": "failed", "note": "looked"}
         with pytest.raises(WrongState, match="already"):
             world.reply(leader, "command.resolve", id="a", **denied)
@@ -380,7 +381,7 @@ def in_doubt(world: World) -> SimNode:
 
 @pytest.mark.scenario("S50")
 @pytest.mark.parametrize(("word", "state"), [("done", "succeeded"), ("failed", "dead")])
-def test_an_operator_resolves_what_nobody_can_ask_about(word: str, state: str) -> None:
+def test_operator_resolves_doubt_if_resource_cannot_be_queried(word: str, state: str) -> None:
     with World(ResourceSpec(guarantee=Guarantee.NAKED)) as world:
         leader = in_doubt(world)
         wrongs: list[dict[str, Any]] = [{"as": word}, {"as": "perhaps", "note": "seen"}]
@@ -397,7 +398,7 @@ def test_an_operator_resolves_what_nobody_can_ask_about(word: str, state: str) -
 
 
 @pytest.mark.scenario("S50")
-def test_a_resource_that_can_be_asked_leaves_nothing_in_doubt() -> None:
+def test_query_resolves_doubt_automatically() -> None:
     with World(ResourceSpec(guarantee=Guarantee.NAKED, queryable=True)) as world:
         leader = in_doubt(world)
         world.until(lambda: leader.record("a").state is CommandState.SUCCEEDED)
@@ -406,8 +407,8 @@ def test_a_resource_that_can_be_asked_leaves_nothing_in_doubt() -> None:
         assert any(note.startswith("its resource says not applied") for note in notes)
 
 
-def test_past_the_horizon_nothing_that_may_have_been_applied_is_repeated() -> None:
-    """The other side may have forgotten the key by then."""
+def test_possibly_applied_command_is_not_repeated_past_the_horizon() -> None:
+    """The target may have forgotten the idempotency key by then."""
     spec = ResourceSpec(guarantee=Guarantee.KEYED, dispatch=DispatchPolicy(horizon_ns=2 * S))
     with World(spec) as world:
         leader = world.active_leader()
@@ -428,8 +429,8 @@ def test_past_the_horizon_nothing_that_may_have_been_applied_is_repeated() -> No
         assert "key may have expired" in new.record("a").error
 
 
-def test_a_redriven_command_is_as_young_as_a_new_one() -> None:
-    """What is past the horizon of its resource when it dies would else be in doubt as soon as it is redriven."""
+def test_redrive_restarts_the_horizon() -> None:
+    """Otherwise a dead letter older than the horizon would go in doubt as soon as it is redriven."""
     spec = ResourceSpec(effects=failing({"a": 3}), policy=POLICY, guarantee=Guarantee.KEYED)
     with World(spec) as world:
         leader = world.active_leader()
@@ -441,7 +442,7 @@ def test_a_redriven_command_is_as_young_as_a_new_one() -> None:
         world.reply(leader, "command.redrive", id="a")
         world.until(lambda: leader.record("a").state is CommandState.SUCCEEDED)
         assert [each.number for each in sent] == [1, 2, 3, 4]
-        # A refusal says that nothing was applied: what came before it makes no attempt older.
+        # Every earlier attempt was refused, so none of them counts towards the age.
         assert [each.age_ns for each in sent] == [0, 0, 0, 0]
 
 

@@ -1,4 +1,4 @@
-"""The order in which commands may start, against a model that is too simple to be wrong."""
+"""The order in which the queue starts commands, and the verdict on each attempt."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from fencepost.raft.outbox.transitions import AttemptVerdict
 from fencepost.raft.ports import AttemptOutcome, AttemptStatus, Guarantee
 
 
-def operation(index: int, lane: str = "", effect: str = "credit") -> CommandRecord:
+def new_record(index: int, lane: str = "", effect: str = "credit") -> CommandRecord:
     return CommandRecord(f"op{index}", "ledger", effect, lane, b"", b"", index, 1, 0, lane_position=index)
 
 
@@ -23,10 +23,10 @@ def taken(queue: DispatchQueue, limit: int = 100) -> list[int]:
     return [each.index for each in queue.take(limit)]
 
 
-def test_without_lanes_it_is_log_order() -> None:
+def test_commands_without_lanes_start_in_log_order() -> None:
     queue = DispatchQueue(frozenset({"credit"}))
     for index in range(1, 6):
-        queue.offer(operation(index))
+        queue.offer(new_record(index))
     assert taken(queue, 2) == [1, 2]
     assert taken(queue) == [3, 4, 5]
     assert not queue.has_ready
@@ -34,7 +34,7 @@ def test_without_lanes_it_is_log_order() -> None:
 
 def test_many_due_commands_are_woken_in_steps() -> None:
     queue = DispatchQueue(frozenset({"credit"}))
-    for each in map(operation, range(EXAMINED_MAX + 1)):
+    for each in map(new_record, range(EXAMINED_MAX + 1)):
         each.not_before_ns = 5
         queue.offer(each)
     queue.wake(9)
@@ -45,7 +45,7 @@ def test_many_due_commands_are_woken_in_steps() -> None:
 
 def test_many_expired_commands_are_skipped_in_steps() -> None:
     queue, last = DispatchQueue(frozenset({"credit"})), EXAMINED_MAX + 200
-    for each in map(operation, range(last + 1)):
+    for each in map(new_record, range(last + 1)):
         each.deadline_ns = 5 if each.index < last else 0
         queue.offer(each)
     queue.wake(9)
@@ -56,22 +56,22 @@ def test_many_expired_commands_are_skipped_in_steps() -> None:
 def test_a_lane_is_busy_from_take_to_release() -> None:
     queue = DispatchQueue(frozenset({"credit"}))
     for index in range(1, 5):
-        queue.offer(operation(index, "k"))
+        queue.offer(new_record(index, "k"))
     assert taken(queue, 2) == [1, 2]
-    queue.offer(operation(5, "k"))
+    queue.offer(new_record(5, "k"))
     assert not queue.has_ready
     queue.release_lane("k", [])
     assert taken(queue) == [3, 4, 5]
     queue.release_lane("k", [])
     assert not queue.has_ready
-    queue.offer(operation(6, "k"))
+    queue.offer(new_record(6, "k"))
     assert taken(queue) == [6]
 
 
 @pytest.mark.scenario("S52")
-def test_what_comes_back_goes_to_the_front_and_waits_its_time() -> None:
+def test_returned_command_heads_its_lane_and_waits_for_backoff() -> None:
     queue = DispatchQueue(frozenset({"credit"}))
-    commands = [operation(index, "k") for index in (1, 2, 3)]
+    commands = [new_record(index, "k") for index in (1, 2, 3)]
     for each in commands:
         queue.offer(each)
     assert taken(queue, 2) == [1, 2]
@@ -88,18 +88,18 @@ def test_what_comes_back_goes_to_the_front_and_waits_its_time() -> None:
 
 
 @pytest.mark.scenario("S52")
-def test_a_run_stops_at_what_has_to_wait_or_cannot_start() -> None:
+def test_batch_ends_at_a_command_that_cannot_start() -> None:
     queue = DispatchQueue(frozenset({"credit"}))
-    waiting, doubtful = operation(2, "k"), operation(4, "m")
+    waiting, doubtful = new_record(2, "k"), new_record(4, "m")
     waiting.state, waiting.next_try_ns = CommandState.RETRY_WAIT, 9
     doubtful.state = CommandState.IN_DOUBT
     for each in (
-        operation(1, "k"),
+        new_record(1, "k"),
         waiting,
-        operation(3, "m"),
+        new_record(3, "m"),
         doubtful,
-        operation(5, "m"),
-        operation(6, "n", "other"),
+        new_record(5, "m"),
+        new_record(6, "n", "other"),
     ):
         queue.offer(each)
     assert taken(queue) == [1, 3]
@@ -113,10 +113,10 @@ def test_a_run_stops_at_what_has_to_wait_or_cannot_start() -> None:
 
 @pytest.mark.scenario("S52")
 @pytest.mark.parametrize("dead_blocks", [True, False])
-def test_what_died_behind_a_head_that_stands_is_redriven_behind_everything(dead_blocks: bool) -> None:
-    """It was in doubt together with the head, and is still where it stood when it gets its new place."""
+def test_redrive_in_a_blocked_lane_moves_command_to_the_end(dead_blocks: bool) -> None:
+    """The command was in doubt together with the head, so it is still queued at its old position when redriven."""
     queue = DispatchQueue(frozenset({"credit"}), dead_blocks=dead_blocks)
-    head, letter, last = (operation(index, "k") for index in (1, 2, 3))
+    head, letter, last = (new_record(index, "k") for index in (1, 2, 3))
     head.state = letter.state = CommandState.IN_DOUBT
     for each in (head, letter, last):
         queue.offer(each)
@@ -136,7 +136,7 @@ def test_what_died_behind_a_head_that_stands_is_redriven_behind_everything(dead_
 @pytest.mark.parametrize("in_batch", [False, True])
 def test_a_redriven_command_is_taken_once(lane: str, in_batch: bool) -> None:
     queue = DispatchQueue(frozenset({"credit"}))
-    letter, other = operation(1, lane), operation(2, lane)
+    letter, other = new_record(1, lane), new_record(2, lane)
     queue.offer(letter)
     queue.offer(other)
     batch = queue.take(1) if in_batch else []
@@ -152,7 +152,7 @@ def test_a_redriven_command_is_taken_once(lane: str, in_batch: bool) -> None:
 
 def test_a_command_resolved_for_a_retry_is_taken_once() -> None:
     queue = DispatchQueue(frozenset({"credit"}))
-    queue.offer(resolved := operation(1))
+    queue.offer(resolved := new_record(1))
     resolved.state, resolved.next_try_ns = CommandState.RETRY_WAIT, 5
     queue.changed(resolved)
     queue.changed(resolved)
@@ -166,7 +166,7 @@ def test_a_command_resolved_for_a_retry_is_taken_once() -> None:
 
 @pytest.mark.parametrize("seed", range(80))
 def test_random_use_against_a_model(seed: int) -> None:
-    """Nothing is lost, nothing twice under way, lanes in order and one at a time."""
+    """No command is lost or runs twice at once, and each lane runs in order, one batch at a time."""
     chance = random.Random(seed)
     queue = DispatchQueue(frozenset({"credit"}))
     commands: list[CommandRecord] = []
@@ -175,7 +175,7 @@ def test_random_use_against_a_model(seed: int) -> None:
     for _ in range(200):
         move = chance.random()
         if move < 0.4 and len(commands) < 60:
-            commands.append(operation(len(commands) + 1, chance.choice(["", "k", "m"])))
+            commands.append(new_record(len(commands) + 1, chance.choice(["", "k", "m"])))
             queue.offer(commands[-1])
         elif move < 0.7:
             queue.wake(now)
@@ -210,7 +210,7 @@ def test_random_use_against_a_model(seed: int) -> None:
                     each.state = CommandState.SUCCEEDED
             queue.release(batch)
         now += chance.randint(0, 5)
-    # All come to their end.
+    # Finish all commands, and check that the queue ends up empty.
     for batch in under_way:
         for each in batch:
             each.state = CommandState.SUCCEEDED
@@ -228,11 +228,11 @@ def test_random_use_against_a_model(seed: int) -> None:
     assert not queue._busy
 
 
-# -- the judgement of an attempt ------------------------------------------------------------------
+# -- the verdict on an attempt --------------------------------------------------------------------
 
 
 class Highest:
-    """``ports.Randomness`` without chance: always the largest."""
+    """A ``ports.Randomness`` that always returns the upper bound."""
 
     def between(self, low: int, high: int) -> int:
         assert low == 0
@@ -265,7 +265,7 @@ POLICY = RetryPolicy(max_attempts=3, backoff_ns=100, backoff_max_ns=1000)
 def test_verdicts(
     status: AttemptStatus, guarantee: Guarantee, failures: int, verdict: AttemptVerdict, pause: int | None
 ) -> None:
-    judged = operation(7)
+    judged = new_record(7)
     judged.failures = failures
     row = judge(
         judged,
@@ -285,11 +285,11 @@ def test_verdicts(
 @pytest.mark.parametrize("tells", [True, False])
 @pytest.mark.parametrize("replayed", [True, False])
 @pytest.mark.parametrize("maybe_applied", [True, False])
-def test_a_refusal_for_good_is_in_doubt_where_an_earlier_attempt_had_no_answer(
+def test_permanent_failure_after_unanswered_attempt_is_in_doubt(
     guarantee: Guarantee, tells: bool, replayed: bool, maybe_applied: bool
 ) -> None:
-    """A 403 at the door of an API says nothing about a request that it may have carried out before."""
-    judged = operation(7)
+    """A 403 from an API does not show whether it carried out an earlier request."""
+    judged = new_record(7)
     judged.maybe_applied = maybe_applied
     row = judge(
         judged,
@@ -306,9 +306,9 @@ def test_a_refusal_for_good_is_in_doubt_where_an_earlier_attempt_had_no_answer(
 
 
 @pytest.mark.parametrize(("asked", "pause"), [(0, 100), (50, 100), (700, 700)])
-def test_a_pause_that_the_other_side_asks_for_is_kept(asked: int, pause: int) -> None:
+def test_retry_after_lengthens_the_backoff(asked: int, pause: int) -> None:
     row = judge(
-        operation(7),
+        new_record(7),
         1,
         AttemptOutcome(AttemptStatus.RETRY, b"", "too many", False, asked),
         guarantee=Guarantee.KEYED,
@@ -319,8 +319,8 @@ def test_a_pause_that_the_other_side_asks_for_is_kept(asked: int, pause: int) ->
     assert (row.verdict, row.next_try_ns) == (AttemptVerdict.RETRY, 5000 + pause)
 
 
-def test_the_age_of_an_operation_counts_from_its_first_attempt_or_from_earlier() -> None:
-    old = operation(7)
+def test_age_counts_from_first_attempt_or_else_submission() -> None:
+    old = new_record(7)
     old.lane_position = 7
     old.submitted_ns = 100
     assert age_ns(old, 1000) == 0
@@ -328,13 +328,13 @@ def test_the_age_of_an_operation_counts_from_its_first_attempt_or_from_earlier()
     rows = [HistoryRow(place, 200 * place, CommandState.DISPATCHED, place, None, "") for place in (1, 2, 3)]
     old.rows += rows
     assert age_ns(old, 1000) == 800
-    # What fell out of the middle of a long history may have been the first attempt.
+    # If the history was trimmed, the first attempt may be missing, so the submission time is used.
     del old.rows[-3]
     assert age_ns(old, 1000) == 900
 
 
-def test_the_age_of_a_redriven_one_counts_from_its_first_attempt_since() -> None:
-    old = operation(7)
+def test_age_counts_from_first_attempt_after_a_redrive() -> None:
+    old = new_record(7)
     old.submitted_ns, old.attempt, old.lane_position = 100, 1, 20
     old.rows += [
         HistoryRow(8, 200, CommandState.DISPATCHED, 1, None, ""),
@@ -349,9 +349,9 @@ def test_the_age_of_a_redriven_one_counts_from_its_first_attempt_since() -> None
     assert age_ns(old, 9000) == 8900, "what is lost of its history may have been older"
 
 
-def test_only_what_may_have_been_applied_has_an_age_and_a_redrive_begins_it_anew() -> None:
-    """A key that was certainly not used is not forgotten: a letter that was redriven after a week is tried again."""
-    old = operation(7)
+def test_only_a_possibly_applied_command_has_an_age() -> None:
+    """An unused idempotency key cannot expire, so a dead letter may be redriven even a week later."""
+    old = new_record(7)
     old.rows.append(HistoryRow(8, 200, CommandState.DISPATCHED, 1, None, ""))
     old.attempt = 1
     assert age_ns(old, 1000) == 0
@@ -366,10 +366,10 @@ def test_only_what_may_have_been_applied_has_an_age_and_a_redrive_begins_it_anew
     assert age_ns(old, 1000) == 300
 
 
-def test_what_only_stood_behind_another_needs_no_pause_nor_what_stands_still_anyway() -> None:
+def test_skipped_or_suspended_attempt_gets_no_backoff() -> None:
     for error, suspended in (("", False), ("down", True)):
         row = judge(
-            operation(7),
+            new_record(7),
             5,
             AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", error, False),
             guarantee=Guarantee.FENCED,
@@ -381,12 +381,12 @@ def test_what_only_stood_behind_another_needs_no_pause_nor_what_stands_still_any
         assert (row.verdict, row.next_try_ns) == (AttemptVerdict.NOT_ATTEMPTED, 0)
 
 
-def test_pauses_grow_to_their_limit_and_errors_are_cut() -> None:
+def test_backoff_is_capped_and_errors_are_truncated() -> None:
     assert [POLICY.pause_ns(failures, Highest()) for failures in (0, 1, 2, 3, 4, 1000)] == [
         100, 200, 400, 800, 1000, 1000
     ]  # fmt: skip
     row = judge(
-        operation(1),
+        new_record(1),
         1,
         AttemptOutcome(AttemptStatus.FAILED, b"", "x" * 5000, False),
         guarantee=Guarantee.FENCED,

@@ -27,7 +27,7 @@ def world(request):
         yield world
 
 
-def test_it_runs_once_at_the_end_of_its_lane(world):
+def test_failed_command_is_redriven_once_at_the_end_of_its_lane(world):
     leader = world.leader()
     assert world.reply(leader, "command.get", id="order")["redrivable"]
     decision = world.reply(leader, "command.redrive", id="order")
@@ -40,7 +40,7 @@ def test_it_runs_once_at_the_end_of_its_lane(world):
     world.check_equal()
 
 
-def test_a_lagging_node_does_not_say_that_it_failed(world):
+def test_lagging_node_does_not_report_a_redriven_command_as_failed(world):
     leader = world.leader()
     follower = next(node for node in world.up() if node is not leader)
     last_index = leader.raft.log.last_index

@@ -1,4 +1,4 @@
-"""Where effects run: on a loop of their own, and what is told of their end."""
+"""The runtimes that run effects, and how they report completions to the node's loop."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ async def test_results_and_errors_come_back_on_the_nodes_loop(runtime: EffectsRu
     assert isinstance(endings.heard[1][1], ValueError)
 
 
-async def test_close_ends_what_runs_and_says_so(runtime: EffectsRuntime) -> None:
+async def test_close_cancels_running_work_and_reports_it(runtime: EffectsRuntime) -> None:
     endings = Endings()
     started = threading.Event()
 
@@ -78,7 +78,7 @@ async def test_close_ends_what_runs_and_says_so(runtime: EffectsRuntime) -> None
     assert isinstance(endings.heard[0][1], asyncio.CancelledError)
 
 
-async def test_close_twice_and_with_nothing_to_do(runtime: EffectsRuntime) -> None:
+async def test_close_is_idempotent(runtime: EffectsRuntime) -> None:
     await runtime.close()
     await runtime.close()
 
@@ -96,7 +96,7 @@ async def test_a_handler_that_blocks_blocks_only_its_own_loop() -> None:
 
     runtime.run(blocks, endings.done)
     await asyncio.to_thread(started.wait, 20)
-    # This loop goes on: a turn of it ends although the handler has not.
+    # The node's loop completes an iteration while the handler is still blocked.
     await asyncio.sleep(0)
     assert not endings.heard
     release.set()
@@ -120,7 +120,7 @@ async def test_completions_for_a_loop_that_is_gone_are_dropped() -> None:
     assert not runtime._tasks
 
 
-async def test_work_for_an_ended_runtime_is_answered_and_fails_nobody() -> None:
+async def test_work_for_a_closed_runtime_fails_as_unavailable() -> None:
     runtime = ThreadRuntime(asyncio.get_running_loop())
     await runtime.close()
     heard: asyncio.Future[BaseException | None] = asyncio.get_running_loop().create_future()
@@ -133,8 +133,8 @@ async def test_work_for_an_ended_runtime_is_answered_and_fails_nobody() -> None:
         assert isinstance(await heard, ResourceUnavailable)
 
 
-async def test_what_comes_last_runs_on_the_loop_of_the_effects_when_all_have_ended() -> None:
-    """A connection can only be closed where it was made."""
+async def test_final_callback_runs_on_effects_loop_after_all_work() -> None:
+    """A connection can only be closed on the loop that opened it."""
     seen: list[tuple[str, asyncio.AbstractEventLoop]] = []
     begun = threading.Event()
 

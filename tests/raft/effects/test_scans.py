@@ -14,7 +14,7 @@ INHERITED = [f"op-{number}" for number in range(40)]
 
 @pytest.fixture
 def world(monkeypatch):
-    """Its scans take one step for each few milliseconds, so that entries are committed in between."""
+    """A world whose scans take one small step every 5 ms, so that entries commit between the steps."""
     monkeypatch.setattr(scans, "SLICE", 2)
     monkeypatch.setattr(scans, "VISITED_PER_TURN", 2)
     advance = scans.Scans.advance
@@ -59,7 +59,7 @@ def test_other_resources_are_served_while_a_queue_is_filled(world):
 
 
 @pytest.mark.parametrize("position", [0, 39], ids=["already queued", "not yet queued"])
-def test_a_command_that_is_redriven_meanwhile_takes_the_last_place(world, position):
+def test_command_redriven_during_the_scan_goes_last(world, position):
     leader, ids = world.leader(), [*INHERITED, "last"]
     frame = [Command(each, "ledger", "credit", "one", b"{}") for each in ids]
     frame[position] = frame[position]._replace(deadline_ns=leader.loop.cluster_time_ns() + 8 * 10**9)

@@ -32,7 +32,7 @@ def test_calls_of_one_turn_share_entries(calls, entries):
         assert sorted(leader.resource.batches) == sorted([name] for name in names)
 
 
-def test_a_success_that_is_collected_when_the_leader_steps_down_is_not_lost():
+def test_buffered_success_survives_a_step_down():
     with World(ResourceSpec(guarantee=Guarantee.NAKED, batch_limit=1), voters=("n1",)) as world:
         leader = world.active_leader()
         dispatcher_of(leader)._on_success = lambda: leader.loop.step_down("test")

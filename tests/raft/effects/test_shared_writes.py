@@ -30,7 +30,7 @@ def busy_leader(world):
         ({"guarantee": Guarantee.NAKED}, 0, True),
     ],
 )
-def test_only_a_busy_fenced_resource_defers_its_dispatch_and_not_for_long(spec, pause_s, recorded):
+def test_only_a_busy_fenced_resource_defers_its_dispatch_briefly(spec, pause_s, recorded):
     with World(ResourceSpec(**spec)) as world:
         leader = busy_leader(world)
         world.advance(pause_s)
@@ -44,7 +44,7 @@ def test_only_a_busy_fenced_resource_defers_its_dispatch_and_not_for_long(spec, 
 
 
 @pytest.mark.parametrize("wait", [Wait.DONE, Wait.COMMITTED])
-def test_dispatch_and_outcome_share_one_write_which_waits_only_if_no_client_does(wait):
+def test_dispatch_and_outcome_share_a_write_deferred_unless_awaited(wait):
     with World() as world:
         leader = busy_leader(world)
         writes = leader.raft.write_sequence
@@ -61,7 +61,7 @@ def test_dispatch_and_outcome_share_one_write_which_waits_only_if_no_client_does
     [({}, Wait.COMMITTED, True), ({}, Wait.DONE, False), ({"guarantee": Guarantee.KEYED}, Wait.COMMITTED, False)],
 )
 @pytest.mark.parametrize("pace_ns", [PACE_NS, 37_000_000], ids=["default", "apart from other timers"])
-def test_a_busy_fenced_resource_collects_commands_that_nobody_waits_for(spec, wait, paced, pace_ns, monkeypatch):
+def test_busy_fenced_resource_batches_commands_that_no_client_awaits(spec, wait, paced, pace_ns, monkeypatch):
     monkeypatch.setattr(dispatcher, "PACE_NS", pace_ns)
     with World(ResourceSpec(**spec)) as world:
         leader, started = busy_leader(world), {}

@@ -1,4 +1,4 @@
-"""A required resource that stays away, a planned stop, and what a change of leader leaves on record."""
+"""Stepping down for an unreachable required resource, planned stops, and the record of each election."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SOON = ActivationPolicy(timeout_ns=int(BOUND_S * 1e9))
 
 @pytest.mark.scenario("S54")
 def test_leadership_goes_to_a_node_that_reaches_the_resource() -> None:
-    """S54: one node cannot reach a required resource; it does not linger, and the next one acts."""
+    """The leader cannot reach a required resource. It steps down, and its successor executes the command."""
     with World(ResourceSpec(activation=SOON), seed=1) as world:
         lonely = world.active_leader()
         lonely.resource.executes_fail = lonely.resource.claims_fail = ResourceUnavailable("no route from here")
@@ -33,7 +33,7 @@ def test_leadership_goes_to_a_node_that_reaches_the_resource() -> None:
 
 
 @pytest.mark.scenario("S54")
-def test_a_resource_away_for_everybody_ends_in_a_leader_not_in_elections_without_end() -> None:
+def test_resource_down_for_all_nodes_does_not_cause_endless_elections() -> None:
     with World(ResourceSpec("up"), ResourceSpec("down", activation=SOON), seed=2) as world:
         world.specs[1].store.down = True
         world.leader()
@@ -50,7 +50,7 @@ def test_a_resource_away_for_everybody_ends_in_a_leader_not_in_elections_without
         assert {name: each.step_downs for name, each in leader.effects._managed.items()} == {"up": 0, "down": 0}
 
 
-def test_an_optional_resource_costs_nobody_the_leadership() -> None:
+def test_optional_resource_never_causes_a_step_down() -> None:
     optional = ActivationPolicy(required=False, timeout_ns=SOON.timeout_ns)
     with World(ResourceSpec("up"), ResourceSpec("down", activation=optional), seed=3) as world:
         world.specs[1].store.down = True
@@ -63,7 +63,7 @@ def test_an_optional_resource_costs_nobody_the_leadership() -> None:
         assert leader.effects.status()["up"]["required"] is True
 
 
-def test_a_node_that_is_going_away_takes_nothing_in_and_answers_what_it_knows() -> None:
+def test_stopping_node_refuses_new_commands_and_answers_replays() -> None:
     with World(seed=4) as world:
         leader = world.active_leader()
         world.done(leader, "known")
@@ -77,7 +77,7 @@ def test_a_node_that_is_going_away_takes_nothing_in_and_answers_what_it_knows() 
         assert "new" not in leader.machine.commands
 
 
-def test_one_record_a_change_of_leader_with_every_stage() -> None:
+def test_each_election_is_recorded_with_every_stage() -> None:
     with World(seed=5) as world:
         first = world.active_leader()
         world.done(first, "a")
@@ -92,7 +92,7 @@ def test_one_record_a_change_of_leader_with_every_stage() -> None:
 
 
 @pytest.mark.scenario("S31")
-def test_nobody_joins_a_running_command_at_a_node_that_may_never_hear_its_end() -> None:
+def test_follower_answers_unknown_for_a_running_command() -> None:
     with World(seed=6) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True

@@ -92,7 +92,7 @@ def test_rejections_slow_nothing_down_but_are_shown():
         assert world.health()["state"] == "failing"
 
 
-def test_retry_after_holds_back_the_others():
+def test_retry_after_delays_other_commands_too():
     with Provider() as world:
         world.fault = lambda name: Retryable("HTTP 429", after_s=8)
         world.order(100)

@@ -1,4 +1,4 @@
-"""Commands that were executed without a record in the log: before a restore, or by a leader that died."""
+"""Commands that were executed without a record in the log: before a restore, or by a leader that crashed."""
 
 import pytest
 
@@ -107,7 +107,7 @@ def test_an_executed_command_past_its_deadline_is_not_dead(level, queryable, sta
         assert (new.record("a").state, executed(world)) == (state, ["a"])
 
 
-def test_a_dead_letter_that_was_redriven_is_not_redriven_unasked(level):
+def test_restored_dead_letter_needs_confirmation_for_a_redrive(level):
     with World(ResourceSpec(guarantee=Guarantee.NAKED)) as world:
         new = lose_a_redrive(world)
         assert world.reply(new, "command.get", id="a")["may_have_been_applied"]

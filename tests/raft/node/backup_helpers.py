@@ -1,4 +1,4 @@
-"""Helpers that test_backup.py shares with other tests."""
+"""Downloads a backup from a simulated node, and loads it into a state machine."""
 
 from __future__ import annotations
 

@@ -12,10 +12,10 @@ from fencepost.raft.ports import Answered, Attempt, AttemptOutcome, Fence, Guara
 
 
 class GatedResource:
-    """A resource as one process reaches it: with a way there and a way back that a test can block.
+    """One process's connection to a fake resource. A test can hold its requests and its responses.
 
-    ``hold_before`` stops batches just before they are sent, ``hold_after`` the answers on their way
-    back: the effect has then happened.
+    ``hold_before`` holds a batch just before it is sent. ``hold_after`` holds the response, after the effect has
+    happened. ``release`` lets all held calls continue.
     """
 
     def __init__(self, inner: FakeResource, process: Process, *, delay_s: float = 0.001) -> None:
@@ -30,7 +30,7 @@ class GatedResource:
         """Raised in place of sending anything."""
         self.hang_claims = False
         self.watch: Callable[[FencingToken, Sequence[Attempt]], None] = lambda token, attempts: None
-        """Sees every batch as it is handed over; what it raises ends the node."""
+        """Called with every batch. If it raises, ``execute`` raises."""
         self.running = 0
         self.running_max = 0
         self.batches: list[list[str]] = []
@@ -38,15 +38,15 @@ class GatedResource:
         self.sent_at: list[tuple[int, str]] = []
         """(virtual nanoseconds, operation id) of every attempt that was sent."""
         self.asked: list[tuple[str, int]] = []
-        """(operation id, last attempt) of every question about an operation."""
+        """(operation id, last attempt) of every query."""
         self.look: Callable[[Attempt], None] = lambda attempt: None
-        """Sees what every question is about."""
+        """Called with the attempt of every query."""
         self.query_fails: BaseException | None = None
         self.hang_queries = False
         self.dedupes_by_place = False
         self.refusal_tells = True
         self.forgets: list[tuple[FencingToken, int]] = []
-        """(token, index below which) of every time it was to give up what it keeps."""
+        """(token, index) of every request to prune the records below that index."""
         self.forget_fails: BaseException | None = None
 
     name = property(lambda self: self.inner.name)
@@ -105,10 +105,10 @@ class GatedResource:
 
 
 class QueryableResource(GatedResource):
-    """One that can be asked what has become of an operation."""
+    """A gated resource that can be queried about a command."""
 
     absence_is_final = True
-    """What a process of this world has sent has arrived before it can end."""
+    """In this simulation, no request of a process arrives after that process has ended."""
 
     async def query(self, attempt: Attempt) -> Answered:
         await self._travel(False)
@@ -122,7 +122,7 @@ class QueryableResource(GatedResource):
 
 
 class PrunableResource(GatedResource):
-    """One that gives up what the cluster has forgotten."""
+    """A gated resource that prunes its records of forgotten commands."""
 
     async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
         await self._travel(False)

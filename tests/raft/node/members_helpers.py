@@ -1,4 +1,4 @@
-"""Helpers that test_members.py shares with other tests."""
+"""Adds a member to a simulated cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Helpers that test_requests.py shares with other tests."""
+"""A sink that records the result of a read, a leadership transfer or a membership change."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from fencepost.raft.core.events import Refused
 
 
 class Sink:
-    """``ReadSink``, ``TransferSink`` and ``ChangeSink`` that collects; hearing twice is an error."""
+    """Implements ``ReadSink``, ``TransferSink`` and ``ChangeSink``. A second result fails the test."""
 
     def __init__(self) -> None:
         self.heard = ""

@@ -1,4 +1,4 @@
-"""Helpers that test_snapshots.py shares with other tests."""
+"""Options for frequent snapshots, and a network that records and drops messages."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SMALL = dataclasses.replace(OPTIONS, snapshot_entries=20, retained_entries=5, ch
 
 
 class Network:
-    """Stands in for the network and notes what passes."""
+    """Wraps the world's network. It records every message, and drops those for which ``drops`` is true."""
 
     def __init__(self, world: World) -> None:
         self._world = world

@@ -96,7 +96,7 @@ def test_a_new_token_works_at_once_on_every_running_node(world):
         world.crash(follower(world).name)
 
 
-def test_only_operators_see_credentials_in_the_log_and_nobody_their_hashes(world):
+def test_only_operators_see_credentials_in_the_log_and_hashes_are_hidden(world):
     leader, token = world.leader(), create(world, "dashboard", "read")
     operator = Caller(world, leader, "operate")
     operator.call("token.create", name="payroll", sha256="0" * 64, roles=["submit:wages"])
@@ -139,7 +139,7 @@ def test_scopes_are_granted_by_pattern(world):
     assert "s" * 16 not in str(world.logs)
 
 
-def test_only_a_peer_acts_for_another_caller_and_only_with_that_callers_roles(world):
+def test_only_peers_may_forward_and_only_with_the_callers_roles(world):
     gate, token = world.leader().gate, create(world, "a_b", "read")
     node, ann = Certificate("n2", "1", ("peer",)), Certificate("ann", "2", ("operate",))
     assert gate.authenticate(node, "", ann).roles == ("operate",)
@@ -174,7 +174,7 @@ def test_a_revocation_reaches_open_connections_on_every_node(world, method):
         assert caller.call("status").code == caller.submit(a="ledger")[0].code == "UNAUTHENTICATED"
 
 
-def test_a_cut_off_node_stops_serving_credentials_and_learns_of_revocations_from_a_snapshot(world):
+def test_isolated_node_stops_accepting_credentials_until_it_catches_up(world):
     leader, node, token = world.leader(), follower(world), create(world, "shop", "read", "submit")
     world.done(leader, "a")
     world.advance(2)
@@ -197,7 +197,7 @@ def test_a_cut_off_node_stops_serving_credentials_and_learns_of_revocations_from
     assert caller.call("status").code == "UNAUTHENTICATED"
 
 
-def test_a_follower_that_hears_the_leader_but_cannot_apply_stops_serving_credentials(world):
+def test_follower_that_cannot_apply_stops_accepting_credentials(world):
     node = follower(world)
     caller = Caller(world, node, "read")
     node.stall_log()

@@ -104,7 +104,7 @@ def test_a_backlog_is_reported_before_it_is_full(world):
     world.until(lambda: world.logged("backlog_shrunk"))
 
 
-def test_a_full_target_of_follow_ups_holds_back_the_commands_that_report_to_it(world):
+def test_full_follow_up_resource_blocks_commands_that_report_to_it(world):
     leader = world.leader()
     leader.effects.define_on_end({("other", "credit"): OnEnd("ledger", "credit", ("succeeded",))})
     assert codes(world, commands("abc"), commands("x", "other")) == ["", "", "", ""]

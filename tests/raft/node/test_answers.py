@@ -1,4 +1,4 @@
-"""What clients hear: four answers and no others, each exactly once (docs/lifecycle.md)."""
+"""Every request gets exactly one answer, with one of the four statuses (docs/lifecycle.md)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from fencepost.raft.ports import AnswerStatus, SubmitRequest, Wait
 from .world import ELECTION_S, FakeConnection, ResourceSpec, SimNode, World
 
 
-def test_waits_accepted_committed_done() -> None:
+def test_each_wait_level_is_answered_at_its_stage() -> None:
     with World(seed=1) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
@@ -41,8 +41,8 @@ def test_waits_accepted_committed_done() -> None:
             world.connection.only(request)
 
 
-def test_accepted_is_answered_once_also_when_it_turns_out_a_replay_or_a_reuse() -> None:
-    """S34 (ii): both are in flight before either is applied."""
+def test_accepted_is_answered_once_even_for_a_replay_or_reused_id() -> None:
+    """All three submissions are in the log before any of them is applied."""
     with World(seed=2) as world:
         leader = world.active_leader()
         first = world.submit(leader, "a", wait=Wait.ACCEPTED)
@@ -65,8 +65,8 @@ def test_answers_of_one_turn_leave_in_one_frame() -> None:
 
 
 @pytest.mark.parametrize("wait", [Wait.COMMITTED, Wait.DONE])
-def test_replays_before_and_after_it_is_done(wait: Wait) -> None:
-    """S33: the same command again joins the one that runs, then hears its stored answer; on any node."""
+def test_replay_joins_a_running_command_or_gets_its_stored_result(wait: Wait) -> None:
+    """Once the command has finished, a follower can answer the replay too."""
     with World(seed=4) as world:
         leader = world.active_leader()
         follower = next(node for node in world.up() if node is not leader)
@@ -110,8 +110,8 @@ def test_same_id_with_another_payload_is_refused_while_it_runs_and_after() -> No
 
 
 @pytest.mark.scenario("S34")
-def test_same_id_at_two_nodes_at_once_is_one_effect() -> None:
-    """The ex-leader's copy and the new leader's copy both commit; apply decides."""
+def test_concurrent_submissions_of_one_id_cause_one_effect() -> None:
+    """Both copies are committed, and the state machine treats the second as a replay."""
     with World(seed=6) as world:
         leader = world.active_leader()
         # Both copies enter one log: the second before the first is applied.
@@ -126,8 +126,8 @@ def test_same_id_at_two_nodes_at_once_is_one_effect() -> None:
 
 @pytest.mark.scenario("S32")
 @pytest.mark.parametrize("when", ["before it is appended", "before it is committed", "before it is done"])
-def test_connection_lost_before_the_answer_and_the_same_id_again(when: str) -> None:
-    """S32, the server's side: the effect happens once, and the same id hears its result."""
+def test_resubmission_after_lost_connection_gets_the_result(when: str) -> None:
+    """The effect happens once, wherever the connection was lost."""
     with World(seed=24) as world:
         leader = world.active_leader()
         if when == "before it is done":
@@ -162,9 +162,10 @@ def test_a_follower_refuses_with_the_leaders_address() -> None:
 
 
 @pytest.mark.scenario("S31")
-def test_committed_by_another_after_the_leader_was_cut_off() -> None:
-    """S31: X reached n2, n1 is cut off and steps down; n2 commits X. n1's client hears unknown, the
-    same id on n2 returns the first result, effect count 1."""
+def test_isolated_leader_answers_unknown_and_successor_commits() -> None:
+    """The entries reach a follower just before the leader is cut off. The clients get "unknown", and a resubmission to
+    the new leader is a replay.
+    """
     with World(seed=8) as world:
         old = world.active_leader()
         peer = next(node for node in world.up() if node is not old)
@@ -185,7 +186,7 @@ def test_committed_by_another_after_the_leader_was_cut_off() -> None:
 
 
 @pytest.mark.scenario("S44")
-def test_lost_when_another_entry_is_committed_in_its_place() -> None:
+def test_overwritten_entry_is_answered_with_leadership_lost() -> None:
     with World(seed=9) as world:
         old = world.active_leader()
         world.isolate(old.name)
@@ -194,7 +195,7 @@ def test_lost_when_another_entry_is_committed_in_its_place() -> None:
         world.advance(0.01)
         new = world.active_leader(other_than=old.name)
         world.heal()
-        # More entries than were lost, so that every index is decided.
+        # Commit more entries than were lost, so that every lost index is overwritten.
         world.done(new, *[f"n{number}" for number in range(6)])
         for request in lost:
             answer = world.answer(request)
@@ -205,7 +206,7 @@ def test_lost_when_another_entry_is_committed_in_its_place() -> None:
 
 
 @pytest.mark.scenario("S44")
-def test_unknown_within_the_bound_when_nothing_decides() -> None:
+def test_undecided_entry_is_answered_unknown_in_bounded_time() -> None:
     with World(seed=10) as world:
         old = world.active_leader()
         world.isolate(old.name)
@@ -216,14 +217,14 @@ def test_unknown_within_the_bound_when_nothing_decides() -> None:
 
 
 @pytest.mark.scenario("S44")
-def test_done_waiters_end_at_step_down_or_hear_the_successors_outcome() -> None:
+def test_waiting_clients_get_successors_outcome_or_unknown() -> None:
     with World(seed=11) as world:
         old = world.active_leader()
         old.resource.hold_before = True
         (request,) = world.submit(old, "x")
         world.until(lambda: old.resource.held)
         old.loop.step_down("test")
-        # The ex-leader follows the new one and hears the outcome from the log.
+        # The deposed leader follows the new one, and learns the outcome from the log.
         answer = world.answer(request)
         assert (answer.status, answer.state) == (AnswerStatus.DONE, "succeeded")
         old = world.active_leader()
@@ -261,7 +262,7 @@ def test_many_step_downs_leave_no_waiter() -> None:
 
 
 def test_done_waiters_of_closed_connections_are_forgotten() -> None:
-    """A command may stay open for as long as its resource is away; who asked for it may not."""
+    """A command can stay unfinished for a whole outage, so the waiters of closed connections must not pile up."""
     with World(seed=13) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
@@ -299,7 +300,7 @@ def test_busy_is_a_definite_refusal_and_the_leaders_own_entries_pass() -> None:
         for other in world.voters:
             if other != leader.name:
                 world.nodes[other].stall_log()
-        # Nothing is acknowledged by the others for a while: what is appended stays uncommitted.
+        # The followers' disks stall, so new entries stay uncommitted.
         first = world.submit(leader, "big", payload=b'"' + b"x" * 3000 + b'"')
         world.advance(0.01)
         second = world.submit(leader, "more")
@@ -329,7 +330,7 @@ def test_busy_is_a_definite_refusal_and_the_leaders_own_entries_pass() -> None:
         b"\x01\x01\x95\xa1\xff\xa0\xa0\xa0\xc4\x00",
     ],
 )
-def test_submissions_that_are_none_are_refused_and_the_rest_of_the_frame_is_taken(data: bytes) -> None:
+def test_malformed_submission_does_not_affect_the_rest_of_its_frame(data: bytes) -> None:
     with World(seed=16) as world:
         leader = world.active_leader()
         good = encode(Command("good", "ledger", "credit", "", b"{}"))
@@ -343,8 +344,8 @@ def test_submissions_that_are_none_are_refused_and_the_rest_of_the_frame_is_take
         assert leader.leads
 
 
-def test_empty_and_oversize_proposals_end_no_node() -> None:
-    """A frame of no acceptable proposal makes no batch: an empty one would decide nothing and be looked at."""
+def test_empty_and_oversized_proposals_do_not_crash_the_node() -> None:
+    """A frame without an acceptable proposal must not create an empty batch of waiters."""
     with World(seed=17) as world:
         leader = world.active_leader()
         (large,) = world.propose(leader, b"x" * (PAYLOAD_BYTES_MAX + 1))
@@ -359,17 +360,17 @@ def test_empty_and_oversize_proposals_end_no_node() -> None:
         assert all(not node.loop.failed.done() and node.registers.entries == 1 for node in world.up())
 
 
-def test_a_lone_node_serves() -> None:
+def test_single_node_cluster_executes_commands() -> None:
     with World(voters=("n1",), seed=18) as world:
         leader = world.active_leader()
         world.done(leader, "a", "b")
         world.check_store()
 
 
-# -- questions ------------------------------------------------------------------------------------
+# -- admin queries --------------------------------------------------------------------------------
 
 
-def test_a_command_whose_effect_is_unknown_here_waits_and_says_why() -> None:
+def test_command_with_unknown_effect_waits_and_says_why() -> None:
     with World(seed=19) as world:
         leader = world.active_leader()
         world.answer(world.submit(leader, "odd", effect="debit", wait=Wait.COMMITTED)[0])
@@ -380,12 +381,12 @@ def test_a_command_whose_effect_is_unknown_here_waits_and_says_why() -> None:
             assert body["state"] == "committed"
             assert words in body["waiting_reason"]
         assert _reply(world, world.call(leader, "command.get", id="fine"))["waiting_reason"] == ""
-        # A misspelt resource has no row of its own to be counted in.
+        # Commands for a misspelt resource are counted under "undefined".
         assert _reply(world, world.call(leader, "status"))["undefined"] == {"elsewhere": 1}
 
 
 @pytest.mark.requirement(22, 60, 70, 84, 85)
-def test_status_and_events_tell_of_elections_and_activations() -> None:
+def test_status_and_events_report_elections_and_activations() -> None:
     with World(seed=20) as world:
         leader = world.active_leader()
         world.done(leader, "a")
@@ -403,7 +404,7 @@ def test_status_and_events_tell_of_elections_and_activations() -> None:
         assert _reply(world, world.call(leader, "events", after_index=after))["activations"] == []
 
 
-def test_slow_questions_are_answered_later_and_within_a_bound() -> None:
+def test_slow_queries_are_answered_in_bounded_time() -> None:
     with World(ResourceSpec("one"), ResourceSpec("two"), seed=21) as world:
         leader = world.active_leader()
         request = world.call(leader, "resource.fences")
@@ -479,8 +480,8 @@ def test_commands_are_listed_page_by_page_in_log_order(monkeypatch: pytest.Monke
 
 
 @pytest.mark.scenario("S29", "S30")
-def test_only_who_knows_says_that_there_is_no_such_command() -> None:
-    """Told "not found", a submitter does it again under another id. Whoever cannot know must not say it."""
+def test_only_an_up_to_date_node_answers_not_found() -> None:
+    """After "not found", a client resubmits under a new id. A node that may be stale must therefore not say it."""
     with World(seed=24) as world:
 
         def code(node: SimNode, operation_id: str, **parameters: Any) -> str:
@@ -497,7 +498,7 @@ def test_only_who_knows_says_that_there_is_no_such_command() -> None:
         new = world.active_leader(other_than=old.name)
         world.done(new, "a")
         assert code(old, "a") == code(old, "a", consistency="stale") == "NOT_LEADER"
-        # Committed by the leader that died, and its successor has only just been elected.
+        # A newly elected leader has not yet applied everything that its predecessor committed.
         world.heal()
         world.settle()
         world.crash(new.name)
@@ -513,7 +514,7 @@ def test_only_who_knows_says_that_there_is_no_such_command() -> None:
         assert world.connection.errors[10_001].code == code(elected, "never") == "NOT_FOUND"
 
 
-def test_a_question_with_a_bug_is_answered_and_ends_nothing() -> None:
+def test_query_that_raises_does_not_crash_the_node() -> None:
     with World(seed=23) as world:
         leader = world.active_leader()
 
@@ -535,7 +536,7 @@ def _reply(world: World, request: int) -> Any:
     return world.connection.replies[request]
 
 
-def test_a_node_without_a_leader_says_who_led_last_and_when_it_was_heard() -> None:
+def test_leaderless_node_reports_the_last_leader_and_contact() -> None:
     with World(seed=31) as world:
         leader = world.active_leader()
         one, other = [node for node in world.up() if node is not leader]

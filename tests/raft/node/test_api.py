@@ -19,7 +19,7 @@ def world():
 
 
 def ask(world, request, node=None):
-    """The typed reply. It must hold everything that the node sent, or clients would not see the rest."""
+    """Return the typed reply, and check that its type has every field that the node sent."""
     body = world.reply(node or world.leader(), request.method.name, **to_wire(request))
     reply = request.parse_reply(body)
     assert listed(to_wire(reply)) == listed(body)

@@ -43,7 +43,7 @@ def test_a_follower_is_not_sent_the_volumes_that_it_wrote_itself():
         assert [each.operation_id for each in saved.commands.values()] == [f"op{number}" for number in range(120)]
 
 
-def test_a_backup_that_meets_a_damaged_volume_logs_it():
+def test_backup_logs_a_damaged_volume():
     with World(seed=2, options=SMALL) as world:
         leader = archived(world)
         leader.host.disk.rot(volumes(leader)[0], 7, 1)

@@ -1,4 +1,4 @@
-"""The state of one index for whoever saves it, and the log for whoever looks at it; the node goes on (S19, S29)."""
+"""Taking a backup and reading the log through the admin API, while the node keeps serving."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ from .world import OPTIONS, SimNode, World
 
 
 def replayed(node: SimNode, last_index: int) -> OutboxMachine:
-    """The state that the log itself leads to."""
+    """The state that results from replaying the node's log up to ``last_index``."""
     machine = OutboxMachine()
     Applier({EntryKind.OUTBOX: machine}).apply(node.raft.log.slice(1, last_index))
     return machine
 
 
 @pytest.mark.scenario("S19")
-def test_what_is_saved_is_the_state_of_one_index_while_the_node_goes_on() -> None:
+def test_backup_holds_one_index_while_the_node_keeps_serving() -> None:
     with World(seed=1) as world:
         leader = world.active_leader()
         world.done(leader, *(f"before-{number}" for number in range(20)))
         begun = world.reply(leader, "snapshot.begin")
         at = begun["last_index"]
-        # Old operations change no more, but the counts do; new ones come.
+        # These later commands must not appear in the backup.
         world.done(leader, *(f"after-{number}" for number in range(20)))
         machine = state_of(draw(world, leader, begun["session"]), at)
         assert machine.state_hash() == replayed(leader, at).state_hash()
@@ -44,7 +44,7 @@ def test_what_is_saved_is_the_state_of_one_index_while_the_node_goes_on() -> Non
 
 
 @pytest.mark.scenario("S29")
-def test_a_follower_that_is_asked_saves_what_was_acknowledged_a_moment_ago() -> None:
+def test_backup_from_a_follower_includes_the_latest_acknowledged_command() -> None:
     with World(seed=2) as world:
         leader = world.active_leader()
         world.settle()
@@ -57,14 +57,14 @@ def test_a_follower_that_is_asked_saves_what_was_acknowledged_a_moment_ago() -> 
 
 
 @pytest.mark.scenario("S29")
-def test_a_leader_that_is_cut_off_saves_nothing() -> None:
+def test_isolated_leader_refuses_a_backup() -> None:
     with World(seed=3) as world:
         leader = world.active_leader()
         world.isolate(leader.name)
         assert world.error(leader, "snapshot.begin").code == "NOT_LEADER"
 
 
-def test_a_machine_that_gives_its_state_in_one_chunk_is_saved_in_parts_that_a_frame_holds(
+def test_large_chunk_is_split_into_parts_that_fit_a_frame(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with World(seed=12) as world:
@@ -79,7 +79,7 @@ def test_a_machine_that_gives_its_state_in_one_chunk_is_saved_in_parts_that_a_fr
         assert max(len(part["data"]) for part in parts) <= 2 * PART_BYTES
 
 
-def test_an_answer_that_was_lost_is_given_again_and_none_is_skipped() -> None:
+def test_part_can_be_requested_again_but_not_skipped() -> None:
     with World(seed=4) as world:
         leader = world.active_leader()
         world.done(leader, "a")
@@ -101,7 +101,7 @@ def test_a_repeated_request_waits_for_a_slow_part() -> None:
         assert world.heard(first)
 
 
-def test_sessions_are_few_end_by_themselves_and_are_of_one_process() -> None:
+def test_backup_sessions_are_limited_and_expire() -> None:
     with World(seed=5) as world:
         leader = world.active_leader()
         sessions = [world.reply(leader, "snapshot.begin")["session"] for _ in range(SESSIONS_MAX)]
@@ -118,7 +118,7 @@ def test_sessions_are_few_end_by_themselves_and_are_of_one_process() -> None:
         assert world.error(leader, "snapshot.next", session=sessions[0], sequence=0).code == "NOT_FOUND"
 
 
-def test_a_session_that_was_given_up_costs_the_machine_nothing_more() -> None:
+def test_abandoned_backup_releases_its_capture() -> None:
     with World(seed=6) as world:
         leader = world.active_leader()
         world.reply(leader, "snapshot.begin")
@@ -134,7 +134,7 @@ def rows(body: dict[str, Any]) -> list[Entry]:
     return [Entry(*row) for row in body["entries"]]
 
 
-def test_committed_entries_are_given_page_by_page() -> None:
+def test_committed_entries_are_listed_in_pages() -> None:
     with World(seed=7) as world:
         leader = world.active_leader()
         world.done(leader, *(f"op-{number}" for number in range(10)))
@@ -151,7 +151,7 @@ def test_committed_entries_are_given_page_by_page() -> None:
         assert world.error(leader, "log.entries", after_index="x").code == "COMMAND_INVALID"
 
 
-def test_what_is_not_committed_is_not_shown() -> None:
+def test_uncommitted_entries_are_not_listed() -> None:
     with World(seed=8) as world:
         leader = world.active_leader()
         world.settle()
@@ -166,7 +166,7 @@ def test_what_is_not_committed_is_not_shown() -> None:
 
 
 @pytest.mark.parametrize("seed", [9, 10])
-def test_entries_that_have_left_the_memory_are_read_from_disk(seed: int) -> None:
+def test_entries_no_longer_in_memory_are_read_from_disk(seed: int) -> None:
     with World(seed=seed, options=dataclasses.replace(OPTIONS, window_entries=8)) as world:
         leader = world.active_leader()
         world.done(leader, *(f"op-{number}" for number in range(40)))
@@ -178,8 +178,8 @@ def test_entries_that_have_left_the_memory_are_read_from_disk(seed: int) -> None
 
 
 @pytest.mark.scenario("S17")
-def test_what_is_committed_and_not_yet_on_this_disk_is_not_read_from_it() -> None:
-    """A follower's disk still holds what a deposed leader appended; what took its place waits to be written."""
+def test_stale_entries_on_disk_are_not_listed() -> None:
+    """The disk still holds a deposed leader's entries, because their committed replacements are not yet written."""
     with World(seed=11, options=dataclasses.replace(OPTIONS, window_entries=8)) as world:
         old = world.active_leader()
         world.done(old, *(f"op-{number}" for number in range(40)))

@@ -1,4 +1,4 @@
-"""Expensive work is spread over iterations of the loop. Here it takes time because the tests move the node's clock."""
+"""Expensive work is spread over iterations of the loop. The tests make work expensive by advancing the node's clock."""
 
 import dataclasses
 from collections import Counter
@@ -56,7 +56,7 @@ def archived(world):
     return leader, Slow(leader, leader.machine.archive, "record")
 
 
-def test_repeats_are_spread_and_new_commands_overtake_them(world):
+def test_replays_are_spread_out_and_new_commands_overtake_them(world):
     leader, reads = archived(world)
     *repeats, new = world.submit(leader, *IDS[::-1], "new", wait=Wait.ACCEPTED)
     world.until(lambda: world.answered([*repeats, new]))

@@ -30,7 +30,7 @@ def hand_to(world, name):
 
 
 @wrong_clocks
-def test_a_leader_elected_with_a_wrong_clock_keeps_true_time_and_every_id(skew):
+def test_leader_with_wrong_clock_keeps_true_time_and_forgets_no_id(skew):
     with World(retention=Retention(DAY)) as world:
         world.done(hand_to(world, "n2"), "a")
         world.nodes["n1"].clock.skew_ns = skew
@@ -42,7 +42,7 @@ def test_a_leader_elected_with_a_wrong_clock_keeps_true_time_and_every_id(skew):
 
 
 @wrong_clocks
-def test_a_jump_during_a_term_raises_the_alarm_and_moves_nothing(skew):
+def test_clock_jump_during_a_term_is_logged_and_ignored(skew):
     with World() as world:
         leader = world.active_leader()
         leader.clock.skew_ns = skew

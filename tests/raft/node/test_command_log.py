@@ -1,4 +1,4 @@
-"""The line of a command that has ended: what it holds, who writes it, and what many of them may cost."""
+"""The log line for a finished command: its fields, which node writes it, and its rate limit."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ END = Entry(15, 3, EntryKind.OUTBOX, 25 * S, encode(Outcome("ledger", TOKEN, [])
 
 
 class Loop:
-    """Runs nothing by itself."""
+    """A fake loop whose callbacks run only when the test calls ``turn``."""
 
     def __init__(self, *, leads: bool = True) -> None:
         self.at = 5 * S
@@ -87,7 +87,7 @@ def test_the_line_says_where_the_time_went() -> None:
     assert line["token"] == "1.3"
 
 
-def test_it_is_written_after_the_answers_and_only_where_the_leader_is() -> None:
+def test_only_the_leader_writes_the_line_and_in_a_later_turn() -> None:
     with capture_logs() as logs:
         for leads in (False, True):
             loop = Loop(leads=leads)
@@ -100,7 +100,7 @@ def test_it_is_written_after_the_answers_and_only_where_the_leader_is() -> None:
 
 
 def test_dispatch_and_outcome_that_are_applied_together_make_one_line() -> None:
-    """Each entry names the operation, and at the end of both it has ended."""
+    """Both entries name the same command, which has already finished when the observer sees them."""
     loop, command = Loop(), ended()
     log = CommandLog(loop, Lines.ALL)
     with capture_logs() as logs:
@@ -109,7 +109,7 @@ def test_dispatch_and_outcome_that_are_applied_together_make_one_line() -> None:
     assert len(events(logs)) == 1
 
 
-def test_many_take_several_turns_of_the_loop_and_none_is_lost_at_the_end() -> None:
+def test_many_lines_are_spread_over_turns_and_flushed_on_stop() -> None:
     loop = Loop()
     log = CommandLog(loop, Lines.ALL)
     with capture_logs() as logs:
@@ -121,7 +121,7 @@ def test_many_take_several_turns_of_the_loop_and_none_is_lost_at_the_end() -> No
 
 
 @pytest.mark.parametrize("state", [CommandState.SUCCEEDED, CommandState.DEAD])
-def test_what_went_well_is_bounded_and_what_did_not_is_not(state: CommandState) -> None:
+def test_only_success_lines_are_rate_limited(state: CommandState) -> None:
     loop = Loop()
     log = CommandLog(loop, Lines.SOME)
     with capture_logs() as logs:
@@ -145,8 +145,8 @@ def refuse(attempt: Attempt) -> bytes:
     return b"{}"
 
 
-def test_what_people_decide_ends_in_a_line_as_well() -> None:
-    """Of a real cluster: cancelled, given up, and settled after a doubt, each end once and as what it is."""
+def test_operator_decisions_are_logged_too() -> None:
+    """In a cluster, each ending is logged once with its state: dead, discarded, cancelled and resolved."""
     policy = RetryPolicy(max_attempts=1)
     spec = ResourceSpec(guarantee=Guarantee.NAKED, effects={"credit": refuse}, policy=policy, batch_limit=1)
     with World(spec, seed=1) as world:

@@ -1,4 +1,4 @@
-"""Who is in the minority with its state, and when nobody can tell."""
+"""Comparing state digests between nodes: when a node is outvoted, and when a difference decides nothing."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_equal_digests_are_agreed_on_once_a_majority_has_them() -> None:
     assert ledger.newest == (1000, {2: A})
 
 
-def test_a_majority_on_the_other_side_outvotes_this_node_in_whichever_order_it_hears() -> None:
+def test_differing_majority_outvotes_this_node_in_any_arrival_order() -> None:
     for own_first in (False, True):
         ledger = DigestLedger("n1")
         found = [] if not own_first else ledger.reached(1000, {2: A}, THREE)
@@ -43,7 +43,7 @@ def test_a_majority_on_the_other_side_outvotes_this_node_in_whichever_order_it_h
         assert found[-1] == Finding(DigestVerdict.OUTVOTED, 1000, 2, A, B, ("n2", "n3"))
 
 
-def test_the_one_that_is_alone_outvotes_nobody() -> None:
+def test_single_differing_peer_does_not_outvote_this_node() -> None:
     ledger = DigestLedger("n1")
     ledger.reached(1000, {2: A}, THREE)
     assert ledger.heard("n2", 1000, {2: A}) == []
@@ -51,7 +51,7 @@ def test_the_one_that_is_alone_outvotes_nobody() -> None:
     assert ledger.agreed_index == 1000
 
 
-def test_one_against_one_and_three_of_which_each_has_another_state_stop_nobody() -> None:
+def test_no_node_is_outvoted_without_a_majority() -> None:
     two = DigestLedger("n1")
     two.reached(1000, {2: A}, TWO)
     assert standings(two.heard("n2", 1000, {2: B})) == [(DigestVerdict.DIFFERS, ("n2",))]
@@ -62,7 +62,7 @@ def test_one_against_one_and_three_of_which_each_has_another_state_stop_nobody()
     assert three.differences == 2
 
 
-def test_a_learner_stops_by_the_voters_word_and_has_none() -> None:
+def test_learner_can_be_outvoted_but_has_no_vote() -> None:
     configuration = Configuration(("n1", "n2", "n3"), learners=("n4",))
     learner = DigestLedger("n4")
     learner.reached(1000, {2: A}, configuration)
@@ -93,7 +93,7 @@ def test_a_difference_is_found_once() -> None:
     assert ledger.heard("n2", 2000, {2: B})
 
 
-def test_what_was_made_in_another_way_or_of_machines_that_only_one_has_is_not_compared() -> None:
+def test_other_digest_versions_and_unshared_machines_are_not_compared() -> None:
     ledger = DigestLedger("n1")
     ledger.reached(1000, {2: A, 3: A}, TWO)
     assert ledger.heard("n2", 1000, {2: b"\x02" + A[1:], 4: B}) == []
@@ -106,7 +106,7 @@ def test_machines_are_compared_one_by_one() -> None:
     assert [finding.kind for finding in ledger.heard("n2", 1000, {2: A, 3: B})] == [3]
 
 
-def test_a_node_that_is_far_behind_hears_of_its_points_later_and_remembers_the_newest() -> None:
+def test_lagging_node_compares_only_the_newest_digests() -> None:
     ledger = DigestLedger("n1", kept=3)
     for index in range(1000, 6000, 1000):
         ledger.heard("n2", index, {2: B})
@@ -119,7 +119,7 @@ def test_a_node_that_is_far_behind_hears_of_its_points_later_and_remembers_the_n
     assert ledger.own(4000) is None
 
 
-def test_what_was_before_a_restored_snapshot_is_forgotten() -> None:
+def test_digests_from_before_a_restored_snapshot_are_dropped() -> None:
     ledger = DigestLedger("n1")
     ledger.reached(1000, {2: A}, THREE)
     ledger.heard("n2", 1000, {2: B})
@@ -130,7 +130,7 @@ def test_what_was_before_a_restored_snapshot_is_forgotten() -> None:
 
 
 class Counter:
-    """A machine whose digest is how much it was given."""
+    """A state machine whose digest is the number of bytes that it has applied."""
 
     def __init__(self) -> None:
         self.bytes = 0
@@ -148,7 +148,7 @@ class Counter:
         return b"\x01%d" % self.bytes
 
 
-def test_digests_are_taken_at_the_points_however_the_entries_come() -> None:
+def test_digests_are_taken_at_fixed_indexes_for_any_batch_size() -> None:
     entries = [Entry(index, 1, 3, 0, b"x" * (index % 7)) for index in range(1, 101)]
     points = [(index, {3: b"\x01%d" % sum(each % 7 for each in range(1, index + 1))}) for index in range(10, 101, 10)]
     for batch in (1, 3, 7, 10, 35, 100):
@@ -162,7 +162,7 @@ def test_digests_are_taken_at_the_points_however_the_entries_come() -> None:
 
 
 class NoDigest:
-    """The machine of an embedder who gave it none."""
+    """An embedded state machine without a digest."""
 
     def apply(self, entry: Entry) -> None: ...
 

@@ -1,7 +1,7 @@
-"""Nothing leaves a node before the write it depends on is durable (S05, S13).
+"""No message leaves a node before the write that it depends on is durable.
 
-The core says which write a message waits for; that the node's loop does wait is shown here, on every
-message of every node, against what that node's disk would give back after a crash.
+The core says which write a message must wait for. These tests show that the node's loop does wait: they compare every
+message with what the sender's disk would hold after a crash.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from .world import World
 
 
 class Witness:
-    """Stands in for the network: looks at the sender's disk before it carries a message."""
+    """Wraps the network, and checks the sender's disk before each message is delivered."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -62,8 +62,8 @@ def test_every_message_is_covered_by_its_senders_disk() -> None:
 
 
 @pytest.mark.scenario("S13")
-def test_a_follower_whose_disk_hangs_acknowledges_nothing_until_it_goes_on() -> None:
-    """With the third node away, what the leader may call committed hangs on this one disk."""
+def test_follower_with_stalled_disk_acknowledges_nothing() -> None:
+    """The third node is cut off, so the commit depends on this one disk."""
     with World(seed=32) as world:
         Witness(world)
         leader = world.active_leader()

@@ -15,7 +15,7 @@ from .world import World
 
 @pytest.mark.requirement(44, 81, 106)
 @pytest.mark.parametrize(("timeout_ms", "leaders"), [(200, 4), (1000, 1)])
-def test_a_timeout_below_the_stalls_of_a_cold_leader_causes_churn_but_no_duplicates(timeout_ms, leaders):
+def test_too_short_election_timeout_causes_churn_but_no_duplicates(timeout_ms, leaders):
     with World(
         options=Options(election_timeout=timeout_ms * MILLISECOND, heartbeat_interval=60 * MILLISECOND)
     ) as world:
@@ -54,7 +54,7 @@ def test_a_successor_that_cannot_commit_its_barrier_does_nothing_and_is_replaced
 
 
 @pytest.mark.requirement(46, 57, 78, 80)
-def test_a_holder_that_resumes_from_an_old_checkpoint_repeats_nothing_and_fences_its_predecessor():
+def test_holder_resuming_from_old_checkpoint_repeats_nothing():
     def wait(process, work):
         task = process.spawn(work)
         world.until(task.done)

@@ -1,4 +1,4 @@
-"""Leadership handed over on purpose: the target ready, effects on record, nobody left without an answer (S08, S49)."""
+"""Planned leadership transfers: the target is ready, running effects are recorded, and every client is answered."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def others(world: World, node: SimNode) -> list[SimNode]:
 @pytest.mark.scenario("S08")
 @pytest.mark.requirement(73)
 @pytest.mark.parametrize("seed", range(10))
-def test_under_load_the_target_leads_at_once_and_every_write_is_answered(seed: int) -> None:
+def test_transfer_under_load_is_fast_and_answers_every_write(seed: int) -> None:
     with World(seed=seed) as world:
         old = world.active_leader()
         world.settle()
@@ -63,8 +63,8 @@ def test_under_load_the_target_leads_at_once_and_every_write_is_answered(seed: i
         world.check_store()
 
 
-def test_a_leader_that_took_over_has_its_record_too_and_nobody_was_missed() -> None:
-    """It campaigned without asking first: there was no stage of that name, and so there was no record at all."""
+def test_election_after_a_transfer_is_recorded_with_every_stage() -> None:
+    """A transfer skips the pre-vote. The election record must be complete nevertheless."""
     with World(seed=2) as world:
         old = world.active_leader()
         world.done(old, "a")
@@ -93,7 +93,7 @@ def test_without_a_target_the_best_follower_is_chosen() -> None:
 
 @pytest.mark.scenario("S49")
 @pytest.mark.requirement(73)
-def test_effects_under_way_are_on_record_before_the_successor_begins() -> None:
+def test_running_effects_are_recorded_before_the_transfer() -> None:
     with World(ResourceSpec(batch_limit=1, concurrency=3), seed=2) as world:
         old = world.active_leader()
         old.resource.hold_before = True
@@ -119,7 +119,7 @@ def test_effects_under_way_are_on_record_before_the_successor_begins() -> None:
         world.check_store()
 
 
-def test_an_effect_that_hangs_holds_a_transfer_up_for_a_bounded_time() -> None:
+def test_hanging_effect_delays_a_transfer_for_a_bounded_time() -> None:
     with World(seed=3) as world:
         old = world.active_leader()
         old.resource.hold_before = True
@@ -142,10 +142,10 @@ def test_an_effect_that_hangs_holds_a_transfer_up_for_a_bounded_time() -> None:
 @pytest.mark.scenario("S08")
 @pytest.mark.requirement(76, 123)
 @pytest.mark.parametrize("guarantee", [Guarantee.FENCED, Guarantee.KEYED])
-def test_a_leader_whose_target_does_not_come_serves_on(guarantee: Guarantee) -> None:
-    """It was told to campaign, and the message was lost: within a transfer's time all goes on, nothing is missing.
+def test_leader_keeps_serving_if_the_target_never_campaigns(guarantee: Guarantee) -> None:
+    """The TimeoutNow message is lost, so the transfer times out and the leader resumes.
 
-    Effects that end meanwhile are put on record afterwards, by the leader that has them.
+    Effects that finished during the transfer are recorded afterwards.
     """
     with World(ResourceSpec(guarantee=guarantee, batch_limit=1, concurrency=2), seed=4) as world:
         old = world.active_leader()
@@ -155,7 +155,7 @@ def test_a_leader_whose_target_does_not_come_serves_on(guarantee: Guarantee) -> 
         old.resource.hold_before = True
         running = world.submit(old, "a", "b", lane="l")
         world.until(lambda: old.resource.held)
-        # Straight to the core: no drain has waited for the effects.
+        # Call the loop directly, which skips the drain that would wait for the effects.
         sink = _Heard()
         old.loop.transfer_leadership("", sink)
         world.until(lambda: old.raft.transfer is not None and old.raft.transfer.told_at)
@@ -183,7 +183,7 @@ def test_a_leader_whose_target_does_not_come_serves_on(guarantee: Guarantee) -> 
 
 
 class _Heard:
-    """``TransferSink`` that collects."""
+    """A ``TransferSink`` that records its results."""
 
     def __init__(self) -> None:
         self.heard: list[str] = []
@@ -201,7 +201,7 @@ class _Heard:
         self.heard.append("unknown")
 
 
-def test_a_transfer_that_fails_is_told_with_the_reason_and_dispatch_goes_on() -> None:
+def test_failed_transfer_reports_its_reason_and_dispatch_resumes() -> None:
     with World(seed=5) as world:
         old = world.active_leader()
         world.settle()
@@ -222,7 +222,7 @@ def test_a_transfer_that_fails_is_told_with_the_reason_and_dispatch_goes_on() ->
         world.done(old, "c")
 
 
-def test_commands_that_became_due_while_a_transfer_was_under_way_are_executed_when_it_failed() -> None:
+def test_commands_committed_during_a_failed_transfer_are_executed() -> None:
     with World(seed=6) as world:
         old = world.active_leader()
         world.settle()
@@ -241,7 +241,7 @@ def test_commands_that_became_due_while_a_transfer_was_under_way_are_executed_wh
         world.settle()
 
 
-def test_an_activation_that_falls_into_a_transfer_is_not_lost() -> None:
+def test_activation_during_a_transfer_is_not_lost() -> None:
     with World(seed=7) as world:
         old = world.active_leader()
         world.specs[0].store.down = True
@@ -258,7 +258,7 @@ def test_an_activation_that_falls_into_a_transfer_is_not_lost() -> None:
         assert old.effects.status()["ledger"]["activation"] == "active"
 
 
-def test_a_leader_that_steps_down_says_who_leads_then() -> None:
+def test_step_down_reports_the_next_leader() -> None:
     with World(seed=8) as world:
         old = world.active_leader()
         reply = world.reply(old, "cluster.step_down")
@@ -268,7 +268,7 @@ def test_a_leader_that_steps_down_says_who_leads_then() -> None:
 
 
 @pytest.mark.scenario("S44")
-def test_questions_for_a_leader_end_when_nobody_is_elected() -> None:
+def test_transfer_and_step_down_time_out_if_no_leader_is_elected() -> None:
     with World(seed=9) as world:
         old = world.active_leader()
         world.settle()
@@ -286,7 +286,7 @@ def test_questions_for_a_leader_end_when_nobody_is_elected() -> None:
 
 
 @pytest.mark.scenario("S45")
-def test_a_node_that_is_about_to_stop_hands_over_and_knows_to_whom() -> None:
+def test_hand_over_returns_the_new_leader() -> None:
     with World(seed=10) as world:
         old = world.active_leader()
         follower = others(world, old)[0]
@@ -302,7 +302,7 @@ def test_a_node_that_is_about_to_stop_hands_over_and_knows_to_whom() -> None:
 
 
 @pytest.mark.scenario("S45")
-def test_a_handover_that_does_not_come_about_is_bounded() -> None:
+def test_failed_hand_over_ends_in_bounded_time() -> None:
     with World(seed=11) as world:
         old = world.active_leader()
         world.settle()

@@ -1,4 +1,4 @@
-"""The feature level: how a new cluster gets it, when it may rise, and what a later one does to a node."""
+"""The feature level: how a new cluster gets it, when it may rise, and how a node reacts to an unsupported one."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_a_new_cluster_has_its_level_at_index_1(initial_level, configured, make)
 
 
 @pytest.mark.parametrize("cause", ["the last node appears", "a feature needs it"])
-def test_without_the_setting_a_new_cluster_rises_even_after_restarts(initial_level, cause):
+def test_new_cluster_without_the_setting_rises_even_after_restarts(initial_level, cause):
     initial_level(0)
     with without_n3() as world:
         world.active_leader()

@@ -1,4 +1,4 @@
-"""What a node counts of its own part, and what it remembers of its own life."""
+"""What a node measures about itself, and the recent events that it keeps."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .world import ELECTION_S, ResourceSpec, SimNode, World
 
 
 def happened(node: SimNode) -> list[tuple[str, Any]]:
-    """By the name of what happened, and what it was about."""
+    """The node's recent events, each as its name and its subject."""
     return [
         (row["event"], row.get("leader") or row.get("target") or row["resource"] or row.get("reason"))
         for row in node.events.since(0)
@@ -27,14 +27,14 @@ def happened(node: SimNode) -> list[tuple[str, Any]]:
 
 
 @pytest.mark.requirement(42, 95, 96)
-def test_how_long_it_led_and_what_was_left_of_the_lease() -> None:
+def test_leadership_duration_and_lease_margin_are_measured() -> None:
     with World(seed=1) as world:
         leader = world.active_leader()
         assert leader.measures.leading_s < ELECTION_S
         world.advance(30)
         measures = leader.measures
         assert measures.leading_s == pytest.approx(30, abs=ELECTION_S)
-        # A quorum is asked again with every heartbeat, and answers in two milliseconds.
+        # Every heartbeat renews the lease, and the round trip takes two milliseconds.
         options = leader.raft.options
         assert measures.least_lease_left_ns is not None
         lost_ns = options.election_timeout - measures.least_lease_left_ns
@@ -49,7 +49,7 @@ def test_how_long_it_led_and_what_was_left_of_the_lease() -> None:
 
 
 @pytest.mark.requirement(97, 98)
-def test_why_votes_were_refused_and_how_often_it_asked() -> None:
+def test_campaigns_and_refused_votes_are_counted() -> None:
     with World(seed=2) as world:
         leader = world.active_leader()
         away = next(node for node in world.up() if node is not leader)
@@ -57,7 +57,7 @@ def test_why_votes_were_refused_and_how_often_it_asked() -> None:
         world.advance(4 * ELECTION_S)
         assert away.measures.campaigns >= 1
         assert away.raft.votes_refused == {}, "nobody has heard it"
-        # It is heard again, and hears the answers, but the leader's heartbeats do not reach it.
+        # The node can exchange votes with the other follower again, but gets no heartbeats from the leader.
         world.heal()
         world.network.cut(leader.name, away.name)
         world.advance(3 * ELECTION_S)
@@ -68,7 +68,7 @@ def test_why_votes_were_refused_and_how_often_it_asked() -> None:
 
 
 @pytest.mark.requirement(98)
-def test_a_log_that_is_behind_is_a_reason_and_the_answer_of_each_voter_counts_once() -> None:
+def test_vote_refused_for_a_stale_log_counts_once_per_voter() -> None:
     with World(seed=2) as world:
         leader = world.active_leader()
         behind, other = (node for node in world.up() if node is not leader)
@@ -82,12 +82,12 @@ def test_a_log_that_is_behind_is_a_reason_and_the_answer_of_each_voter_counts_on
 
 
 @pytest.mark.requirement(99, 101)
-def test_what_a_leader_had_not_applied_when_it_was_elected() -> None:
+def test_unapplied_entries_at_election_are_measured() -> None:
     with World(seed=4) as world:
         leader = world.active_leader()
         assert leader.measures.unapplied_at_election == 0
         heir, other = (node for node in world.up() if node is not leader)
-        # They hear what to append, and die with their leader before they hear that it is committed.
+        # The followers receive the entries, and the leader crashes before they learn of the commit.
         leader.resource.hold_before = True
         world.submit(leader, *[f"a{number}" for number in range(20)], wait=Wait.COMMITTED)
         world.until(lambda: heir.raft.log.last_index == leader.raft.log.last_index > heir.applier.last_applied + 10)
@@ -109,7 +109,7 @@ def refuse(attempt: Attempt) -> bytes:
     return b"{}"
 
 
-def test_every_end_and_every_decision_counts_once_on_every_node() -> None:
+def test_endings_and_operator_decisions_count_once_on_every_node() -> None:
     policy = RetryPolicy(max_attempts=2, backoff_ns=10_000_000, backoff_max_ns=10_000_000)
     with World(ResourceSpec(effects={"credit": refuse}, policy=policy), seed=5) as world:
         leader = world.active_leader()
@@ -124,12 +124,12 @@ def test_every_end_and_every_decision_counts_once_on_every_node() -> None:
             assert {state.value: count for state, count in node.measures.ended["ledger"].items()} == {
                 "succeeded": 1,
                 "failed": 2,  # One of them was discarded.
-                "dead": 3,  # One of them twice.
+                "dead": 3,  # One of them became a dead letter twice.
             }
             assert node.measures.decisions == {("ledger", "discard"): 1, ("ledger", "redrive"): 1}
 
 
-def test_doubt_and_what_settles_it_count() -> None:
+def test_doubt_and_its_resolution_are_counted() -> None:
     with World(ResourceSpec(guarantee=Guarantee.NAKED), seed=6) as world:
         leader = world.active_leader()
         leader.resource.hold_after = True
@@ -144,7 +144,7 @@ def test_doubt_and_what_settles_it_count() -> None:
         assert leader.measures.decisions == {("ledger", "resolve"): 1}
 
 
-def test_dispatch_and_outcome_of_one_batch_are_one_end() -> None:
+def test_dispatch_and_outcome_applied_together_count_as_one_ending() -> None:
     """The outcome is proposed while the dispatch waits for its commit: both are applied at once."""
     with World(seed=7) as world:
         leader = world.active_leader()
@@ -161,13 +161,13 @@ def test_dispatch_and_outcome_of_one_batch_are_one_end() -> None:
 # -- events -------------------------------------------------------------------------------------
 
 
-def test_a_node_remembers_whom_it_followed_what_it_was_refused_and_who_was_a_member() -> None:
+def test_events_record_leaders_stale_refusals_and_members() -> None:
     with World(seed=8) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
         world.submit(leader, "a", wait=Wait.COMMITTED)
         world.until(lambda: leader.resource.held)
-        # The leader is cut off and its effect goes on: it lands when another has claimed the fence.
+        # The leader is cut off. Its call arrives after the successor has claimed the fence.
         world.isolate(leader.name)
         successor = world.active_leader(other_than=leader.name)
         leader.resource.hold_before = False
@@ -186,7 +186,7 @@ def test_a_node_remembers_whom_it_followed_what_it_was_refused_and_who_was_a_mem
         assert body["elections"][-1]["node"] == successor.name
 
 
-def test_handing_over_is_remembered_and_so_is_a_handover_that_failed() -> None:
+def test_events_record_a_transfer_and_its_failure() -> None:
     with World(seed=9) as world:
         leader = world.active_leader()
         target = next(node for node in world.up() if node is not leader)
@@ -197,7 +197,7 @@ def test_handing_over_is_remembered_and_so_is_a_handover_that_failed() -> None:
         world.resume(target.name)
 
 
-def test_the_oldest_are_forgotten() -> None:
+def test_oldest_events_are_dropped() -> None:
     with World(seed=10) as world:
         node = world.active_leader()
         for number in range(RECENT_EVENTS_KEPT + 5):

@@ -1,4 +1,4 @@
-"""Members come, catch up, become voters and go, asked for through the calls of a node (chapter 4, S02, S26-S28)."""
+"""Adding, promoting and removing members through the admin API (chapter 4 of the Raft thesis)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def voters(world: World) -> set[tuple[str, ...]]:
     return {node.raft.configuration.voters for node in world.up()}
 
 
-def test_a_new_node_catches_up_as_a_learner_and_becomes_a_voter_by_itself() -> None:
+def test_new_node_catches_up_as_learner_and_is_promoted_automatically() -> None:
     with World(seed=1) as world:
         leader = world.active_leader()
         world.done(leader, "a", "b")
@@ -35,14 +35,14 @@ def test_a_new_node_catches_up_as_a_learner_and_becomes_a_voter_by_itself() -> N
         world.settle()
         assert voters(world) == {("n1", "n2", "n3", "n4")}
         world.check_equal()
-        # Four voters, one gone: it counts.
+        # With one of four voters down, the quorum needs the new node.
         world.crash(next(node.name for node in world.up() if node is not leader and node.name != "n4"))
         world.done(leader, "c")
         world.lead("n4")
         world.done(world.nodes["n4"], "d")
 
 
-def test_a_learner_stays_one_if_that_is_asked_for_and_is_promoted_later() -> None:
+def test_node_added_as_learner_stays_one_until_promoted() -> None:
     with World(seed=2) as world:
         leader = world.active_leader()
         world.join("n4")
@@ -63,7 +63,7 @@ def test_a_learner_stays_one_if_that_is_asked_for_and_is_promoted_later() -> Non
 
 
 @pytest.mark.scenario("S28")
-def test_a_voter_that_never_starts_becomes_a_learner_and_costs_nobody_the_quorum() -> None:
+def test_node_that_never_starts_stays_a_learner_and_spares_the_quorum() -> None:
     with World(seed=3) as world:
         leader = world.active_leader()
         world.crash(next(node.name for node in world.up() if node is not leader))
@@ -101,7 +101,7 @@ def test_a_member_far_behind_is_promoted_once_it_has_caught_up_by_a_snapshot() -
         world.settle()
         assert new.raft.configuration.voters == ("n1", "n2", "n3", "n4")
         world.check_equal()
-        # After a restart it knows the cluster by what it has on its disk (S25, S57).
+        # After a restart, the node reads the membership from its own disk.
         world.crash("n4")
         again = world.start("n4")
         assert again.raft.configuration.voters == ("n1", "n2", "n3", "n4")
@@ -109,7 +109,7 @@ def test_a_member_far_behind_is_promoted_once_it_has_caught_up_by_a_snapshot() -
 
 
 @pytest.mark.scenario("S02")
-def test_a_removed_node_disturbs_nobody_and_its_id_is_not_used_again() -> None:
+def test_removed_node_is_harmless_and_its_id_cannot_be_reused() -> None:
     with World(seed=5) as world:
         leader = world.active_leader()
         gone = next(node for node in world.up() if node is not leader)
@@ -130,7 +130,7 @@ def test_a_removed_node_disturbs_nobody_and_its_id_is_not_used_again() -> None:
         assert "removed already" in world.error(leader, "member.remove", node=gone.name).message
 
 
-def test_a_leader_that_removes_itself_is_answered_and_leads_no_more() -> None:
+def test_leader_that_removes_itself_answers_and_steps_down() -> None:
     with World(seed=6) as world:
         leader = world.active_leader()
         world.done(leader, "a")
@@ -160,9 +160,7 @@ def test_a_leader_that_removes_itself_is_answered_and_leads_no_more() -> None:
         ("member.remove", {"node": "n9"}, "is not a member"),
     ],
 )
-def test_what_can_never_be_is_refused_at_once_with_the_reason(
-    method: str, parameters: dict[str, Any], words: str
-) -> None:
+def test_invalid_change_is_refused_at_once_with_the_reason(method: str, parameters: dict[str, Any], words: str) -> None:
     with World(seed=7) as world:
         leader = world.active_leader()
         before = leader.raft.log.last_index
@@ -179,7 +177,7 @@ def test_the_last_voter_cannot_be_removed() -> None:
         assert leader.leads
 
 
-def test_a_learner_that_is_one_already_is_to_be_promoted() -> None:
+def test_adding_a_learner_again_suggests_promoting_it() -> None:
     with World(seed=9) as world:
         leader = world.active_leader()
         add(world, leader, "n4", learner=True)
@@ -187,7 +185,7 @@ def test_a_learner_that_is_one_already_is_to_be_promoted() -> None:
         assert (error.outcome, error.next_step) == (Outcome.REFUSED, "fencepost member promote n4")
 
 
-def test_only_the_leader_changes_members_and_says_where_it_is() -> None:
+def test_follower_refuses_changes_and_names_the_leader() -> None:
     with World(seed=10) as world:
         leader = world.active_leader()
         world.settle()
@@ -204,7 +202,7 @@ def test_only_the_leader_changes_members_and_says_where_it_is() -> None:
             assert f"{leader.name} leads, at client-of-{leader.name}" in error.message
 
 
-def test_a_dry_run_says_what_would_be_and_changes_nothing() -> None:
+def test_dry_run_shows_the_result_and_changes_nothing() -> None:
     with World(seed=11) as world:
         leader = world.active_leader()
         before = leader.raft.log.last_index
@@ -215,8 +213,8 @@ def test_a_dry_run_says_what_would_be_and_changes_nothing() -> None:
         assert leader.raft.log.last_index == before
 
 
-def test_what_is_not_yet_is_tried_until_it_may_be() -> None:
-    """A change before the leader has committed in its term (S23), or while another is not committed."""
+def test_premature_change_is_retried_until_it_is_allowed() -> None:
+    """A change must wait until the leader has committed in its term, and until the previous change is committed."""
     with World(seed=12) as world:
         old = world.active_leader()
         world.settle()
@@ -235,7 +233,7 @@ def test_what_is_not_yet_is_tried_until_it_may_be() -> None:
 
 
 @pytest.mark.scenario("S44")
-def test_a_change_whose_leader_is_cut_off_ends_as_unknown_and_another_leader_decides_it() -> None:
+def test_change_at_an_isolated_leader_ends_as_unknown() -> None:
     with World(seed=13) as world:
         old = world.active_leader()
         world.settle()
@@ -250,7 +248,7 @@ def test_a_change_whose_leader_is_cut_off_ends_as_unknown_and_another_leader_dec
         assert voters(world) == {("n1", "n2", "n3")}, "what was not committed was in force for a while only"
 
 
-def test_a_call_ends_by_its_own_deadline_and_what_it_began_goes_on() -> None:
+def test_change_continues_after_its_call_times_out() -> None:
     with World(seed=14) as world:
         leader = world.active_leader()
         world.settle()
@@ -263,8 +261,8 @@ def test_a_call_ends_by_its_own_deadline_and_what_it_began_goes_on() -> None:
 
 
 @pytest.mark.scenario("S26")
-def test_a_voter_that_has_not_heard_of_its_promotion_votes_all_the_same() -> None:
-    """Five nodes; d and e were promoted and d missed it; two voters die; the rest is a quorum on paper."""
+def test_voter_unaware_of_its_promotion_still_votes() -> None:
+    """n4 and n5 are promoted, but n4 misses the entry. After two voters crash, a quorum needs the vote of n4."""
     with World(seed=15) as world:
         leader = world.lead("n1")
         for name in ("n4", "n5"):
@@ -289,13 +287,13 @@ def test_a_voter_that_has_not_heard_of_its_promotion_votes_all_the_same() -> Non
 
 
 @pytest.mark.scenario("S27")
-def test_a_restored_configuration_replaces_the_nodes_own_and_a_learner_never_campaigns() -> None:
-    """It holds an uncommitted configuration of its own; the snapshot that it gets makes it a learner."""
+def test_snapshot_replaces_an_uncommitted_configuration() -> None:
+    """The deposed leader has an uncommitted configuration. A snapshot makes it a learner, so it must not campaign."""
     with World(seed=16, options=SMALL) as world:
         old = world.lead("n2")
         world.settle()
         world.isolate("n2")
-        # In its own log, and nowhere else.
+        # This change reaches only the isolated leader's log.
         world.call(old, "member.remove", node="n3")
         world.advance(0.01)
         assert old.raft.configuration.voters == ("n1", "n2")
@@ -321,7 +319,7 @@ def test_a_restored_configuration_replaces_the_nodes_own_and_a_learner_never_cam
 
 
 class _Heard:
-    """``ChangeSink`` that collects."""
+    """A ``ChangeSink`` that records its results."""
 
     def __init__(self) -> None:
         self.what: list[str] = []
@@ -364,7 +362,7 @@ def test_several_voters_change_through_a_joint_configuration() -> None:
         assert world.answer(request).status == AnswerStatus.DONE
 
 
-def test_a_promotion_whose_leader_is_lost_says_that_the_node_is_a_learner_now() -> None:
+def test_add_interrupted_by_step_down_reports_the_node_as_learner() -> None:
     with World(seed=18) as world:
         leader = world.active_leader()
         request = world.call(leader, "member.add", node="n4", address="n4:1", timeout_s=10.0)
@@ -379,8 +377,8 @@ def test_a_promotion_whose_leader_is_lost_says_that_the_node_is_a_learner_now() 
 
 
 @pytest.mark.endure
-def test_whoever_never_came_is_told_of_as_that_whenever_the_time_is_over() -> None:
-    """Not as unknown, because it was just being tried once more."""
+def test_promotion_of_an_absent_node_always_times_out_as_not_caught_up() -> None:
+    """The error must not be "unknown", even if the timeout falls in the middle of a retry."""
     with World(seed=20) as world:
         leader = world.active_leader()
         added = world.call(leader, "member.add", node="n4", address="n4:1", learner=True, timeout_s=10.0)

@@ -3,7 +3,7 @@
 from .world import World
 
 
-def test_a_follower_applies_after_its_write_and_knows_its_age_meanwhile():
+def test_follower_applies_after_its_write_and_reports_staleness_meanwhile():
     with World() as world:
         leader = world.active_leader()
         world.advance(0.5)

@@ -1,4 +1,4 @@
-"""Forgotten commands leave every file of every node."""
+"""Forgotten commands are erased from every file of every node."""
 
 import dataclasses
 

@@ -1,4 +1,4 @@
-"""Random faults with an operator on the admin API, which the proof bypasses. All of the proof's invariants apply."""
+"""Random faults while an operator uses the admin API, which the simulator's own runs bypass. All invariants apply."""
 
 from random import Random
 
@@ -54,7 +54,7 @@ def replace_n1(world):
 
 @pytest.mark.requirement(79, 125)
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.endure) for seed in range(1, 12))])
-def test_a_random_life_of_three_nodes(seed):
+def test_invariants_hold_under_random_faults_and_admin_calls(seed):
     chance, retries = Random(seed), NoEarlyRetry()
     spec = ResourceSpec(effects={"credit": credit}, batch_limit=2, concurrency=3, policy=POLICY)
     with World(seed, options=SMALL, resources=[spec], observers=[retries]) as world:

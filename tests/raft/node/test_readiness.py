@@ -1,4 +1,4 @@
-"""When a node is ready."""
+"""The readiness checks of a node."""
 
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.options import SECOND

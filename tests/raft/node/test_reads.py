@@ -1,4 +1,4 @@
-"""Reads that see everything committed before them, on any node, or that say how old they are (S29, S30)."""
+"""Linearizable reads see every earlier commit, on any node. Stale reads report their age."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from .world import ELECTION_S, OPTIONS, FakeConnection, SimNode, World
 
 
 class Asked:
-    """One read, and what it heard."""
+    """One read of whether a command exists, and its result."""
 
     def __init__(
         self, world: World, node: SimNode, operation_id: str, consistency: Consistency = Consistency.LINEARIZABLE
@@ -49,8 +49,8 @@ def follower_of(world: World, leader: SimNode) -> SimNode:
 
 
 @pytest.mark.scenario("S29")
-def test_a_follower_reads_what_was_acknowledged_a_moment_ago() -> None:
-    """It has not even been told that this is committed when the read comes."""
+def test_follower_read_sees_the_latest_acknowledged_write() -> None:
+    """The follower does not yet know of the commit when the read arrives."""
     with World(seed=1) as world:
         leader = world.active_leader()
         world.settle()
@@ -66,12 +66,12 @@ def test_a_follower_reads_what_was_acknowledged_a_moment_ago() -> None:
 
 @pytest.mark.scenario("S29")
 def test_a_new_leader_answers_only_after_its_barrier() -> None:
-    """Committed and acknowledged by a leader that is gone; its successor does not know that it is committed."""
+    """The old leader acknowledged the command. Its successor does not yet know that the entry is committed."""
     with World(seed=2) as world:
         old = world.active_leader()
         world.settle()
         network = Network(world)
-        # The followers take the entries, and never hear that they are committed.
+        # The followers receive the entries, but never learn that they are committed.
         known = old.raft.commit_index
         network.drops = lambda source, to, message: (
             source == old.name and isinstance(message, AppendEntries) and message.leader_commit > known
@@ -91,14 +91,14 @@ def test_a_new_leader_answers_only_after_its_barrier() -> None:
 
 
 @pytest.mark.scenario("S29")
-def test_after_a_restart_of_everything_nothing_old_is_read() -> None:
+def test_no_stale_read_after_all_nodes_restart() -> None:
     with World(seed=3) as world:
         world.done(world.active_leader(), "a")
         for name in world.voters:
             world.crash(name)
         nodes = [world.start(name) for name in world.voters]
         asked = [Asked(world, node, "a") for node in nodes]
-        # Nobody leads yet: refused at once, and told so, or the truth.
+        # There is no leader yet, so each read is either refused or correct.
         assert {each.answer() for each in asked} <= {"NOT_LEADER", True}
         world.active_leader()
         assert {Asked(world, node, "a").answer() for node in nodes} == {True}
@@ -107,7 +107,7 @@ def test_after_a_restart_of_everything_nothing_old_is_read() -> None:
 @pytest.mark.scenario("S30")
 @pytest.mark.requirement(9)
 def test_a_leader_that_was_cut_off_with_a_minority_does_not_answer() -> None:
-    """{n1 leads, n2} | {n3, n4, n5}: the others commit; here nobody hears the old value as if it were new."""
+    """The leader and one follower are cut off while the majority commits. Neither may serve the old value."""
     with World(voters=("n1", "n2", "n3", "n4", "n5"), seed=4) as world:
         old = world.lead("n1")
         companion = world.nodes["n2"]
@@ -146,7 +146,7 @@ def test_many_reads_of_one_turn_cost_one_round() -> None:
 
 
 @pytest.mark.scenario("S29")
-def test_a_question_that_is_lost_ends_by_its_deadline() -> None:
+def test_lost_read_index_request_times_out() -> None:
     with World(seed=6) as world:
         leader = world.active_leader()
         world.settle()
@@ -156,7 +156,7 @@ def test_a_question_that_is_lost_ends_by_its_deadline() -> None:
         asked = Asked(world, follower, "a")
         assert asked.answer(within_s=5 * ELECTION_S) == "NOT_LEADER"
         assert len(follower.loop.reads) == 0
-        # And where even the core would forget it.
+        # The read also times out if the core loses track of it.
         follower.loop.raft.forwarded_reads.clear()
         asked = Asked(world, follower, "a")
         world.advance(0.0005)
@@ -164,8 +164,8 @@ def test_a_question_that_is_lost_ends_by_its_deadline() -> None:
         assert asked.answer(within_s=6 * ELECTION_S) == "NOT_LEADER"
 
 
-def test_a_confirmed_read_waits_until_its_index_is_applied_or_ends() -> None:
-    """A follower knows where to read, but its log does not get there."""
+def test_confirmed_read_waits_for_its_index_or_times_out() -> None:
+    """The follower knows the read index, but does not receive the entries up to it."""
     with World(seed=7) as world:
         leader = world.active_leader()
         world.settle()
@@ -203,7 +203,7 @@ def test_reads_of_a_node_that_stops_are_answered() -> None:
         assert len(leader.loop.reads) == 0
 
 
-def test_what_a_question_raises_is_told_and_ends_no_node() -> None:
+def test_read_that_raises_reports_the_error_and_spares_the_node() -> None:
     with World(seed=9) as world:
         leader = world.active_leader()
         heard: list[Any] = []
@@ -217,7 +217,7 @@ def test_what_a_question_raises_is_told_and_ends_no_node() -> None:
         world.done(leader, "a")
 
 
-def test_an_embedder_awaits_his_reads() -> None:
+def test_reads_can_be_awaited_and_cancelled() -> None:
     with World(seed=10) as world:
         leader = world.active_leader()
         world.done(leader, "a")
@@ -260,7 +260,7 @@ def test_stale_answers_say_how_old_they_are() -> None:
 
 
 @pytest.mark.parametrize("lease_reads", [False, True])
-def test_a_read_from_the_lease_asks_nobody_where_that_is_allowed(lease_reads: bool) -> None:
+def test_lease_read_needs_no_round_trip_if_enabled(lease_reads: bool) -> None:
     options = dataclasses.replace(OPTIONS, lease_reads=lease_reads)
     with World(seed=12, options=options) as world:
         leader = world.active_leader()
@@ -273,7 +273,7 @@ def test_a_read_from_the_lease_asks_nobody_where_that_is_allowed(lease_reads: bo
         assert reply(world, leader, "command.get", id="a", consistency="lease")["read"]["consistency"] == "lease"
 
 
-def test_a_read_through_a_follower_whose_leader_dies_is_refused_and_may_be_asked_again() -> None:
+def test_follower_read_is_refused_if_the_leader_crashes() -> None:
     with World(seed=13) as world:
         leader = world.active_leader()
         world.done(leader, "a")
@@ -292,7 +292,7 @@ def reply(world: World, node: SimNode, method: str, **parameters: Any) -> Any:
     return world.connection.replies[request]
 
 
-def test_calls_of_a_connection_that_has_gone_end_no_node() -> None:
+def test_call_from_a_closed_connection_does_not_crash_the_node() -> None:
     with World(seed=14) as world:
         leader = world.active_leader()
         connection = FakeConnection()

@@ -1,4 +1,4 @@
-"""Whoever waits for anything of a leader hears one thing, and in time, whatever becomes of the leader (S44)."""
+"""Every request to a leader gets exactly one result in bounded time, whatever happens to that leader."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from .world import ELECTION_S, FakeConnection, World
 
 @pytest.mark.scenario("S44")
 @pytest.mark.parametrize("how", ["term", "cut off", "step down", "disk", "stop"])
-def test_five_proposals_two_reads_a_transfer_and_a_change_all_end(how: str) -> None:
+def test_all_pending_requests_end_when_leadership_ends(how: str) -> None:
     with World(seed=1) as world:
         old = world.active_leader()
         world.settle()
         network = Network(world)
-        # Nothing of this leader arrives any more: nothing is confirmed, nothing is committed.
+        # Drop all of the leader's messages, so that nothing is confirmed or committed.
         network.drops = lambda source, to, message: source == old.name
         connection = FakeConnection()
         proposals = world.submit(old, *"abcde", wait=Wait.COMMITTED, connection=connection)
@@ -65,7 +65,7 @@ def test_five_proposals_two_reads_a_transfer_and_a_change_all_end(how: str) -> N
 
 
 @pytest.mark.scenario("S44")
-def test_step_downs_leave_nothing_behind_at_a_node() -> None:
+def test_step_downs_leave_no_pending_requests() -> None:
     with World(voters=("n1",), seed=2) as world:
         leader = world.active_leader()
         sinks: list[Sink] = []
@@ -90,7 +90,7 @@ def test_step_downs_leave_nothing_behind_at_a_node() -> None:
         assert not leader.raft.forwarded_reads
 
 
-def test_questions_to_a_node_that_has_stopped_are_refused_at_once() -> None:
+def test_requests_to_a_stopped_node_are_refused_at_once() -> None:
     with World(seed=3) as world:
         leader = world.active_leader()
         leader.loop.stop()
@@ -101,7 +101,7 @@ def test_questions_to_a_node_that_has_stopped_are_refused_at_once() -> None:
         assert [sink.heard for sink in sinks] == ["refused", "refused NOT_LEADER", "refused NOT_LEADER"]
 
 
-def test_questions_that_a_node_has_not_put_yet_when_it_stops_are_refused() -> None:
+def test_queued_requests_are_refused_when_the_node_stops() -> None:
     with World(seed=4) as world:
         leader = world.active_leader()
         sinks = [Sink(), Sink(), Sink()]
@@ -164,7 +164,7 @@ def test_a_read_is_ready_once_its_index_is_applied_and_not_before() -> None:
     assert never.heard == ""
     reads.expire(100)
     assert never.heard == "expired"
-    reads.answered([ReadReady(three, 1)], 7)  # Too late: nobody waits.
+    reads.answered([ReadReady(three, 1)], 7)  # The read has already expired.
     assert never.heard == "expired"
 
 
@@ -180,7 +180,7 @@ def test_a_read_that_expires_while_it_waits_for_its_index_is_not_ready_later() -
     assert not reads._confirmed
 
 
-def test_a_read_asked_within_another_ones_answer_is_one_of_its_own() -> None:
+def test_read_started_from_a_read_callback_is_a_separate_read() -> None:
     reads, inner = Reads(), Sink()
 
     class Asking(Sink):
@@ -205,14 +205,14 @@ def test_a_read_asked_within_another_ones_answer_is_one_of_its_own() -> None:
         (RoleChange(Role.PRE_CANDIDATE, 4, "", ""), ""),
     ],
 )
-def test_a_transfer_ends_with_whoever_leads(change: RoleChange, heard: str) -> None:
+def test_transfer_ends_when_a_leader_is_known(change: RoleChange, heard: str) -> None:
     transfers, sink = Transfers(), Sink()
     transfers.begun(sink, 100)
     transfers.role_changed(change, "n1")
     assert sink.heard == heard
 
 
-def test_all_who_wait_for_a_transfer_hear_of_its_end_each_by_its_own_deadline() -> None:
+def test_each_transfer_waiter_has_its_own_deadline() -> None:
     transfers, one, other = Transfers(), Sink(), Sink()
     transfers.begun(one, 50)
     transfers.begun(other, 100)

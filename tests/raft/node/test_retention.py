@@ -1,4 +1,4 @@
-"""What has ended is forgotten by whole clusters: over changes of leader, snapshots and settings (S33)."""
+"""Clusters forget finished commands consistently across failovers, snapshots and changes of the setting."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ SMALL = dataclasses.replace(OPTIONS, snapshot_entries=20, retained_entries=5, ch
 
 
 def work(world: World, node: SimNode, prefix: str, count: int) -> None:
-    """So many commands, with ends of their own."""
+    """Run ``count`` commands one after another, so that each has its own finishing time."""
     for number in range(count):
         world.done(node, f"{prefix}{number}")
 
 
 @pytest.mark.scenario("S33")
-def test_a_leader_that_dies_while_it_forgets_is_followed_by_one_that_goes_on() -> None:
+def test_next_leader_continues_forgetting() -> None:
     total = FORGOTTEN_AT_ONCE + 20
     with World(seed=1, retention=Retention(20 * S, 0)) as world:
         leader = world.active_leader()
@@ -38,7 +38,7 @@ def test_a_leader_that_dies_while_it_forgets_is_followed_by_one_that_goes_on() -
         successor = world.active_leader(other_than=leader.name)
         assert before < total
         world.until(lambda: successor.machine.forgotten == total, within_s=60, what="all are forgotten")
-        # Who was away replays the same entries, and forgets the same.
+        # The restarted node replays the same entries, and so forgets the same commands.
         again = world.start(leader.name)
         world.until(lambda: again.machine.forgotten == total, within_s=20)
         world.settle_log()
@@ -48,7 +48,7 @@ def test_a_leader_that_dies_while_it_forgets_is_followed_by_one_that_goes_on() -
 
 
 @pytest.mark.scenario("S33")
-def test_a_snapshot_from_the_middle_of_forgetting_is_gone_on_from_by_whoever_starts_or_was_away() -> None:
+def test_forgetting_continues_from_a_snapshot() -> None:
     total = 100
     with World(seed=2, options=SMALL, retention=Retention(5 * S, 0)) as world:
         leader = world.active_leader()
@@ -79,7 +79,7 @@ def test_a_snapshot_from_the_middle_of_forgetting_is_gone_on_from_by_whoever_sta
 
 
 @pytest.mark.scenario("S33")
-def test_an_id_that_bears_its_time_is_refused_by_every_node_once_it_may_have_been_forgotten() -> None:
+def test_forgotten_uuid7_is_refused_after_a_restart() -> None:
     with World(seed=3, options=SMALL, retention=Retention(5 * S, 0)) as world:
         leader = world.active_leader()
         name = str(UUID(int=(leader.loop.cluster_time_ns() // 1_000_000) << 80 | 7 << 76 | 2 << 62 | 1))
@@ -87,7 +87,7 @@ def test_an_id_that_bears_its_time_is_refused_by_every_node_once_it_may_have_bee
         (again,) = world.done(leader, name)
         assert again.replayed
         world.until(lambda: leader.machine.forgotten == 1, within_s=60)
-        work(world, leader, "op", 20)  # So that there is a snapshot, and the leader starts from that.
+        work(world, leader, "op", 20)  # Trigger a snapshot, from which the leader will restart.
         world.crash(leader.name)
         world.start(leader.name)
         leader = world.lead(leader.name)
@@ -103,7 +103,7 @@ def setting_changed() -> None:
         work(world, leader, "op", 3)
         world.advance(60)
         assert leader.machine.forgotten == 0
-        # The files are changed, and the nodes started again one by one, the leader last.
+        # Change the setting and restart the nodes one by one, the leader last.
         world.retention = Retention(20 * S, 0)
         for node in [*(each for each in world.up() if each is not leader), leader]:
             world.crash(node.name)
@@ -114,7 +114,7 @@ def setting_changed() -> None:
         world.until(lambda: leader.machine.forgotten == 3, within_s=20)
         world.settle_log()
         assert {node.machine.retention for node in world.up()} == {Retention(20 * S, 0)}
-        # Longer again: what comes is remembered for longer, and what is gone stays gone.
+        # A longer retention applies to later commands. Forgotten ones stay forgotten.
         world.retention = Retention(3600 * S, 0)
         world.crash(leader.name)
         world.start(leader.name)
@@ -127,7 +127,7 @@ def setting_changed() -> None:
 
 
 @pytest.mark.scenario("S33")
-def test_the_setting_changes_with_the_leader_that_has_another_and_on_all_nodes_alike() -> None:
+def test_leaders_retention_setting_applies_to_all_nodes() -> None:
     setting_changed()
     with (
         planted(Deadlines.settle, "if current != wanted:", "if not any(current):"),
@@ -136,7 +136,7 @@ def test_the_setting_changes_with_the_leader_that_has_another_and_on_all_nodes_a
         setting_changed()
 
 
-def test_a_leader_whose_setting_is_in_force_appends_nothing_for_it() -> None:
+def test_unchanged_retention_appends_no_entry() -> None:
     with World(seed=5, retention=Retention(20 * S, 0)) as world:
         leader = world.active_leader()
         world.settle_log()

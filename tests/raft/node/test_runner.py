@@ -1,4 +1,4 @@
-"""Blocking work on a thread of its own, and what the keeper of snapshots does there and on the loop."""
+"""The runner thread for blocking work, and how the snapshot keeper divides work between that thread and the loop."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ LABEL = Snapshot(1, 1, 1, Configuration(("n1",)), 0)
 
 
 class Done:
-    """Collects completions, and says when there are enough of them."""
+    """Collects completions, and lets a test wait for a number of them."""
 
     def __init__(self) -> None:
         self.heard: list[tuple[Any, BaseException | None, int]] = []
@@ -42,7 +42,7 @@ class Done:
                 await self._news.wait()
 
 
-async def test_work_is_done_in_order_on_one_thread_and_its_end_is_heard_on_the_loop() -> None:
+async def test_work_runs_in_order_on_one_thread_and_completes_on_the_loop() -> None:
     runner, done = ThreadRunner(asyncio.get_running_loop(), "work"), Done()
     threads: list[int] = []
 
@@ -64,7 +64,7 @@ async def test_work_is_done_in_order_on_one_thread_and_its_end_is_heard_on_the_l
 
 
 @pytest.mark.scenario("S42")
-async def test_close_waits_for_what_is_under_way_and_begins_nothing_more() -> None:
+async def test_close_waits_for_running_work_and_starts_no_more() -> None:
     runner, done = ThreadRunner(asyncio.get_running_loop(), "work"), Done()
     begun, release = threading.Event(), threading.Event()
     later: list[int] = []
@@ -106,7 +106,7 @@ class Prepared:
 
 
 class Watched:
-    """A machine that notes on which thread it is asked for what."""
+    """A state machine that records the thread of each call."""
 
     def __init__(self) -> None:
         self.asked: list[tuple[str, int]] = []
@@ -144,7 +144,7 @@ class Watched:
 
 
 class Loop:
-    """``KeeperLoop`` that collects."""
+    """A ``KeeperLoop`` that records events and errors."""
 
     def __init__(self) -> None:
         self.events: list[Event] = []
@@ -236,9 +236,8 @@ async def test_only_capturing_and_swapping_in_happen_on_the_loop() -> None:
     await taker.keeper.close()
 
 
-async def test_a_part_that_is_asked_for_again_while_it_is_being_read_is_read_once() -> None:
-    """Reading the first part verifies all of a snapshot. Asked for again every second, it would be done again and
-    again, in front of everything else that the runner is given."""
+async def test_part_requested_again_during_its_read_is_read_once() -> None:
+    """Reading the first part verifies the whole snapshot. Repeating that for every retry would starve the runner."""
     node = Node()
     node.keeper.take(LABEL)
     await node.loop.event()
@@ -268,7 +267,7 @@ async def test_a_part_that_is_asked_for_again_while_it_is_being_read_is_read_onc
     node.runner.run(lambda: None, done)
     await done.count(1)
     assert reads == [0, 0]
-    # It is the newest question that is answered.
+    # Only the newest request of each follower is answered.
     assert [(to, message.sent_at) for to, message in node.sent] == [("n2", 4), ("n3", 3)]
     assert {message.data for _, message in node.sent} == {contents[:8]}
     ask("n2", 5)
@@ -280,7 +279,7 @@ async def test_a_part_that_is_asked_for_again_while_it_is_being_read_is_read_onc
     await node.keeper.close()
 
 
-async def test_a_snapshot_that_is_being_written_does_not_hold_up_the_end_of_the_node() -> None:
+async def test_snapshot_being_written_does_not_delay_shutdown() -> None:
     node = Node()
     node.machine.gate = threading.Event()
     node.keeper.take(LABEL)

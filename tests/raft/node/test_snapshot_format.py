@@ -1,4 +1,4 @@
-"""The contents of a node's snapshot: whole or refused, with the old state as it was (scenarios S33, S55)."""
+"""A node's snapshot is either loaded whole or refused, and a refusal leaves the old state unchanged."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from ..core.planting import planted
 
 
 class Embedded:
-    """A machine as an embedder writes it: ``restore`` and nothing else."""
+    """A minimal embedded state machine, which has ``restore`` but no ``prepare``."""
 
     def __init__(self) -> None:
         self.state: list[bytes] = []
@@ -84,7 +84,7 @@ def cut(contents: bytes, chance: random.Random) -> Iterator[bytes]:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_contents_cut_at_any_place_give_the_same_state(node: Node, seed: int) -> None:
+def test_any_chunking_restores_the_same_state(node: Node, seed: int) -> None:
     contents = b"".join(node.applier.capture())
     other = Node()
     other.apply("x")
@@ -94,7 +94,7 @@ def test_contents_cut_at_any_place_give_the_same_state(node: Node, seed: int) ->
 
 
 @pytest.mark.scenario("S19")
-def test_it_is_of_the_index_at_which_it_was_taken(node: Node) -> None:
+def test_snapshot_holds_the_state_at_its_capture(node: Node) -> None:
     before, contents = node.state(), node.applier.capture()
     node.apply("d")
     other = Node()
@@ -104,7 +104,7 @@ def test_it_is_of_the_index_at_which_it_was_taken(node: Node) -> None:
     assert other.state() == node.state()
 
 
-def test_nothing_is_drawn_from_a_machine_before_it_is_asked_for() -> None:
+def test_chunks_are_read_lazily() -> None:
     def chunks() -> Iterator[bytes]:
         raise AssertionError("drawn")
         yield b""
@@ -127,7 +127,7 @@ def test_any_flipped_bit_is_found_and_the_old_state_stays(node: Node) -> None:
     assert node.applier.last_applied == 12
 
 
-def test_any_shortening_and_any_addition_is_found(node: Node) -> None:
+def test_truncated_or_extended_snapshot_is_refused(node: Node) -> None:
     contents = b"".join(node.applier.capture())
     for length in range(len(contents)):
         with pytest.raises(StorageCorrupt):
@@ -137,8 +137,8 @@ def test_any_shortening_and_any_addition_is_found(node: Node) -> None:
 
 
 @pytest.mark.parametrize("order", [[2, 1, 0], [0, 0, 1], [0, 2, 1]])
-def test_chunks_in_another_order_or_twice_are_found(order: list[int]) -> None:
-    """A machine without a digest of its own is covered all the same."""
+def test_reordered_or_repeated_chunks_are_refused(order: list[int]) -> None:
+    """The snapshot's own checksum also covers a state machine that has no digest."""
     head, *pieces, tail = encode_snapshot([(3, [b"one", b"two", b"three"])])
     mangled = [head, *[pieces[number] for number in order], tail]
     with pytest.raises(StorageCorrupt, match="digest"):
@@ -162,7 +162,7 @@ def test_a_machine_without_state_has_no_chunk() -> None:
 
 
 @pytest.mark.scenario("S55")
-def test_a_newer_version_or_other_machines_are_refused_before_anything_changes(node: Node) -> None:
+def test_newer_format_or_other_machines_are_refused_before_any_change(node: Node) -> None:
     contents = b"".join(node.applier.capture())
     before = node.state()
     with pytest.raises(StorageFormatUnknown, match="format 3"):
@@ -175,7 +175,7 @@ def test_a_newer_version_or_other_machines_are_refused_before_anything_changes(n
     assert node.state() == before
 
 
-def test_one_machine_that_cannot_read_its_part_keeps_the_others_from_changing(node: Node) -> None:
+def test_no_machine_changes_if_one_cannot_load_its_part(node: Node) -> None:
     contents = b"".join(node.applier.capture())
     node.apply("d")
     before = node.state()
@@ -187,7 +187,7 @@ def test_one_machine_that_cannot_read_its_part_keeps_the_others_from_changing(no
     assert node.applier.last_applied == 16
 
 
-def test_the_plain_log_counts_on() -> None:
+def test_plain_log_keeps_its_count_through_a_snapshot() -> None:
     node = Node(PlainLog())
     node.apply("a", "b")
     other = Node(PlainLog())
@@ -234,16 +234,16 @@ def test_a_planted_fault_is_seen(function: Any, line: str, fault: str) -> None:
     def tests() -> None:
         for test in (
             test_any_flipped_bit_is_found_and_the_old_state_stays,
-            test_any_shortening_and_any_addition_is_found,
-            test_a_newer_version_or_other_machines_are_refused_before_anything_changes,
-            test_one_machine_that_cannot_read_its_part_keeps_the_others_from_changing,
-            test_it_is_of_the_index_at_which_it_was_taken,
+            test_truncated_or_extended_snapshot_is_refused,
+            test_newer_format_or_other_machines_are_refused_before_any_change,
+            test_no_machine_changes_if_one_cannot_load_its_part,
+            test_snapshot_holds_the_state_at_its_capture,
         ):
             fresh = Node()
             fresh.apply("a", "b", "c")
             test(fresh)
         test_chunks_of_another_machine_are_found()
-        test_chunks_in_another_order_or_twice_are_found([2, 1, 0])
+        test_reordered_or_repeated_chunks_are_refused([2, 1, 0])
 
     with (
         planted(function, line, fault),

@@ -1,4 +1,4 @@
-"""What snapshots do on the node's loop: next to nothing. All that takes time is left to the runner (S19, S36, S40)."""
+"""Snapshots do almost no work on the node's loop. Everything slow happens on the runner."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from ..outbox.script import Script
 
 
 class Runner:
-    """Notes what it is given, and does it when told to. ``on_it`` says whether it is at it."""
+    """A runner that queues jobs until ``work`` is called. ``on_it`` is true while a job runs."""
 
     def __init__(self) -> None:
         self.jobs: list[tuple[Callable[[], Any], Completion]] = []
@@ -113,7 +113,7 @@ class Node:
 
 @pytest.fixture
 def busy(monkeypatch: pytest.MonkeyPatch) -> list[Runner]:
-    """Whatever looks at operations for a snapshot must be on one of these runners."""
+    """Fail if a snapshot touches a command record while none of the returned runners is running a job."""
     runners: list[Runner] = []
 
     def watched(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -124,7 +124,7 @@ def busy(monkeypatch: pytest.MonkeyPatch) -> list[Runner]:
         return call
 
     monkeypatch.setattr(capture, "record_of", watched(capture.record_of))
-    monkeypatch.setattr(snapshot, "_load_operations", watched(snapshot._load_records))
+    monkeypatch.setattr(snapshot, "_load_records", watched(snapshot._load_records))
     monkeypatch.setattr(snapshot, "command_hash_sum", watched(command_hash_sum))
     return runners
 
@@ -138,7 +138,7 @@ def filled() -> OutboxMachine:
 
 
 @pytest.mark.endure
-def test_neither_taking_nor_sending_nor_restoring_looks_at_an_operation_on_the_loop(busy: list[Runner]) -> None:
+def test_snapshots_touch_no_command_on_the_loop(busy: list[Runner]) -> None:
     one, other = Node(filled()), Node(OutboxMachine())
     busy += [one.runner, other.runner]
     label = Snapshot(one.machine.last_applied, 1, 1, Configuration(("n1",)), 0)
@@ -176,4 +176,4 @@ def test_neither_taking_nor_sending_nor_restoring_looks_at_an_operation_on_the_l
 )
 def test_a_planted_fault_is_seen(function: Any, line: str, fault: str, busy: list[Runner]) -> None:
     with planted(function, line, fault), pytest.raises(AssertionError):
-        test_neither_taking_nor_sending_nor_restoring_looks_at_an_operation_on_the_loop(busy)
+        test_snapshots_touch_no_command_on_the_loop(busy)

@@ -1,4 +1,4 @@
-"""Snapshots of whole nodes: taken while the node serves, sent beside heartbeats, restored whole or not at all."""
+"""Nodes take snapshots while serving, send them without delaying heartbeats, and restore them atomically."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ HEARTBEAT_S = SMALL.heartbeat_interval / 1e9
 
 
 def left_behind(world: World, *, count: int = 40) -> tuple[SimNode, SimNode]:
-    """(leader, follower): the follower is cut off, and what it lacks is gone from the leader's log."""
+    """Cut a follower off until the leader has compacted the entries that it lacks. Return (leader, follower)."""
     leader = world.active_leader()
     follower = next(node for node in world.up() if node is not leader)
     work(world, leader, 0, 3)
@@ -40,7 +40,7 @@ def kept(node: SimNode) -> list[tuple[Snapshot, bytes]]:
 
 
 def fail_snapshots(node: SimNode, error: StorageError | None) -> None:
-    """Have the snapshot store raise ``error`` while the log keeps working; None ends that."""
+    """Make the snapshot store raise ``error`` while the log keeps working. Pass None to repair the store."""
 
     def fail(*_: object) -> None:
         raise error
@@ -67,14 +67,14 @@ def recovered(world: World, name: str) -> SimNode:
     return world.start(name)
 
 
-def test_a_node_starts_from_its_snapshot_and_what_follows_it() -> None:
+def test_node_restarts_from_its_snapshot_and_the_later_entries() -> None:
     with World(seed=1, options=SMALL) as world:
         leader = world.active_leader()
         for start in range(0, 60, 5):
             work(world, leader, start, 5)
         world.settle()
         for name in world.voters:
-            world.advance(0.01)  # A snapshot that was just taken reaches the log.
+            world.advance(0.01)  # Let the log be compacted up to the latest snapshot.
             snapshot = world.nodes[name].snapshot_store.newest()
             assert snapshot.last_index - SMALL.retained_entries == world.nodes[name].raft.log.previous_index
             assert world.nodes[name].durable().previous_index > 20  # The disk frees whole segments only.
@@ -91,13 +91,13 @@ def test_a_node_starts_from_its_snapshot_and_what_follows_it() -> None:
         world.check_equal()
         world.check_store()
         (again,) = world.done(leader, "op0")
-        assert again.replayed, "dedupe survives (S33)"
+        assert again.replayed, "dedupe survives"
 
 
 @pytest.mark.scenario("S15", "S36")
 @pytest.mark.requirement(90)
-def test_a_follower_far_behind_gets_one_snapshot_and_nobody_misses_a_heartbeat() -> None:
-    """The disk is slow and the snapshot comes in many parts, and meanwhile the leader serves."""
+def test_lagging_follower_gets_one_snapshot_without_missed_heartbeats() -> None:
+    """The disks are slow and the snapshot has many parts, but the leader keeps serving."""
     with World(seed=2, options=SMALL) as world:
         leader, follower = left_behind(world, count=80)
         other = next(node for node in world.up() if node not in (leader, follower))
@@ -124,7 +124,7 @@ def test_a_follower_far_behind_gets_one_snapshot_and_nobody_misses_a_heartbeat()
 
 
 @pytest.mark.scenario("S36")
-def test_a_snapshot_goes_on_where_a_cut_stopped_it() -> None:
+def test_interrupted_snapshot_transfer_resumes() -> None:
     with World(seed=3, options=SMALL) as world:
         leader, follower = left_behind(world)
         network = Network(world)
@@ -140,7 +140,7 @@ def test_a_snapshot_goes_on_where_a_cut_stopped_it() -> None:
 
 
 @pytest.mark.scenario("S19")
-def test_what_is_applied_while_a_snapshot_is_written_is_not_in_it() -> None:
+def test_snapshot_excludes_entries_applied_while_it_is_written() -> None:
     with World(seed=4, options=SMALL) as world:
         leader = world.active_leader()
         for node in world.up():
@@ -156,7 +156,7 @@ def test_what_is_applied_while_a_snapshot_is_written_is_not_in_it() -> None:
         assert all(command.index <= snapshot.last_index for command in state.commands.values())
         rows = [row for command in state.commands.values() for row in command.history]
         assert max(row.index for row in rows) <= snapshot.last_index
-        # Restored, and continued with what follows the label, it is the state of the others (S19).
+        # The snapshot plus the entries after its index must give the leader's state.
         machine = OutboxMachine()
         machine.adopt(state)
         for entry in leader.raft.log.slice(snapshot.last_index + 1, leader.applier.last_applied):
@@ -169,8 +169,8 @@ def test_what_is_applied_while_a_snapshot_is_written_is_not_in_it() -> None:
 @pytest.mark.requirement(80)
 @pytest.mark.parametrize("moment", range(0, 60, 3))
 @pytest.mark.endure
-def test_a_crash_at_any_moment_of_a_snapshot_keeps_state_and_index_together(moment: int) -> None:
-    """Taking, publishing, compacting; receiving, publishing, resetting: after it the node goes on as the others."""
+def test_crash_during_a_snapshot_keeps_state_and_index_consistent(moment: int) -> None:
+    """Crash the sender and the receiver at each stage of a snapshot. Both must recover to the cluster's state."""
     with World(seed=5, options=SMALL) as world:
         leader, follower = left_behind(world)
         for node in world.up():
@@ -192,7 +192,7 @@ def test_a_crash_at_any_moment_of_a_snapshot_keeps_state_and_index_together(mome
         world.check_store()
 
 
-def test_the_log_that_was_not_told_of_a_published_snapshot_is_repaired_at_the_next_start() -> None:
+def test_log_older_than_its_snapshot_is_reset_at_start() -> None:
     with World(seed=6, options=SMALL) as world:
         _, follower = left_behind(world)
         follower.stall_log()
@@ -210,7 +210,7 @@ def test_the_log_that_was_not_told_of_a_published_snapshot_is_repaired_at_the_ne
 
 
 @pytest.mark.scenario("S12")
-def test_a_disk_that_fails_under_a_snapshot_ends_the_node() -> None:
+def test_disk_error_during_a_snapshot_stops_the_node() -> None:
     with World(seed=7, options=SMALL) as world:
         leader = world.active_leader()
         error = StorageError("fsync failed")
@@ -235,7 +235,7 @@ def _raise(*_: object, **__: object) -> object:
 
 @pytest.mark.scenario("S41")
 @pytest.mark.parametrize("where", ["capture", "write", "taken", "read", "store", "prepare", "adopt", "observer"])
-def test_whatever_raises_in_the_work_with_snapshots_ends_the_node_loudly(where: str) -> None:
+def test_any_exception_in_snapshot_work_stops_the_node(where: str) -> None:
     with World(seed=14, options=SMALL) as world:
         leader, follower = left_behind(world)
         giving: dict[str, tuple[object, str]] = {
@@ -262,7 +262,7 @@ def test_whatever_raises_in_the_work_with_snapshots_ends_the_node_loudly(where: 
 
 
 @pytest.mark.scenario("S11")
-def test_without_room_for_a_snapshot_the_node_serves_on_and_tries_again() -> None:
+def test_node_keeps_serving_and_retries_if_snapshot_does_not_fit() -> None:
     with World(seed=8, options=SMALL) as world:
         leader = world.active_leader()
         for node in world.up():
@@ -282,7 +282,7 @@ def test_without_room_for_a_snapshot_the_node_serves_on_and_tries_again() -> Non
 
 @pytest.mark.scenario("S11", "S33")
 @pytest.mark.parametrize("trouble", ["damaged", "full"])
-def test_a_snapshot_that_arrives_damaged_or_finds_no_room_is_sent_anew(trouble: str) -> None:
+def test_snapshot_is_sent_again_after_damage_or_a_full_disk(trouble: str) -> None:
     with World(seed=9, options=SMALL) as world:
         leader, follower = left_behind(world)
         before = follower.machine.state_hash()
@@ -305,7 +305,7 @@ def test_a_snapshot_that_arrives_damaged_or_finds_no_room_is_sent_anew(trouble: 
         world.check_equal()
 
 
-def test_a_snapshot_that_is_not_kept_any_more_is_replaced_by_the_newest() -> None:
+def test_deleted_snapshot_is_replaced_by_the_newest_during_transfer() -> None:
     with World(seed=10, options=SMALL) as world:
         leader, follower = left_behind(world)
         network = Network(world)
@@ -321,9 +321,10 @@ def test_a_snapshot_that_is_not_kept_any_more_is_replaced_by_the_newest() -> Non
         world.check_equal()
 
 
-def test_two_snapshots_that_are_complete_within_one_turn_are_both_taken_in() -> None:
-    """The one that a follower was about to finish is kept no more, and the next one comes in a single part:
-    where its loop is held up, it hears of both at once."""
+def test_two_snapshots_completed_in_one_turn_are_both_installed() -> None:
+    """A follower finishes one snapshot, and a newer one arrives in a single part. If its loop was delayed, it handles
+    both completions in the same turn.
+    """
     with World(seed=15, options=SMALL) as world:
         leader, follower = left_behind(world, count=80)
         (older, its_contents), (newer, contents) = kept(leader)
@@ -344,8 +345,8 @@ def test_two_snapshots_that_are_complete_within_one_turn_are_both_taken_in() -> 
 
 
 @pytest.mark.scenario("S36")
-def test_whoever_leads_no_more_sends_no_part_that_was_still_being_read() -> None:
-    """It would keep followers from electing another one."""
+def test_deposed_leader_sends_no_more_snapshot_parts() -> None:
+    """Such a part would reset the followers' election timers."""
     with World(seed=16, options=SMALL) as world:
         leader, follower = left_behind(world)
         network = Network(world)
@@ -367,7 +368,7 @@ def test_whoever_leads_no_more_sends_no_part_that_was_still_being_read() -> None
 
 
 @pytest.mark.scenario("S55")
-def test_a_snapshot_of_a_later_version_stops_the_node_with_the_state_that_it_had() -> None:
+def test_snapshot_of_a_later_version_stops_the_node_unchanged() -> None:
     with World(seed=11, options=SMALL) as world:
         leader, follower = left_behind(world)
         before, applied = follower.machine.state_hash(), follower.applier.last_applied
@@ -385,9 +386,10 @@ def test_a_snapshot_of_a_later_version_stops_the_node_with_the_state_that_it_had
 
 
 @pytest.mark.scenario("S44")
-def test_those_who_wait_for_what_came_as_a_snapshot_hear_of_it() -> None:
-    """A leader is cut off with commands under way; when it is back the others have gone on so far that it
-    gets their snapshot: what became of its entries it never learns, of its commands it does."""
+def test_waiting_clients_are_answered_after_a_snapshot_install() -> None:
+    """A deposed leader catches up by snapshot. The snapshot shows how its committed command ended, but not whether its
+    uncommitted entry survived.
+    """
     with World(seed=12, options=SMALL) as world:
         old = world.active_leader()
         old.resource.hold_before = True
@@ -398,7 +400,7 @@ def test_those_who_wait_for_what_came_as_a_snapshot_hear_of_it() -> None:
         world.isolate(old.name)
         (lost,) = world.submit(old, "alone", wait=Wait.COMMITTED, connection=waiting)
         new = world.active_leader(other_than=old.name)
-        # No bound of time ends the waiting in this test.
+        # Disable the timeouts, so that only the snapshot can end the waiting.
         old.loop.waiters.expire = lambda now: None  # type: ignore[method-assign]
         old.service._end_done_waiters = lambda detail: None  # type: ignore[method-assign]
         for start in range(0, 60, 5):
@@ -419,7 +421,7 @@ def test_those_who_wait_for_what_came_as_a_snapshot_hear_of_it() -> None:
         world.check_store()
 
 
-def test_a_node_that_keeps_no_snapshots_must_not_be_asked_for_any() -> None:
+def test_snapshot_request_without_a_keeper_stops_the_node() -> None:
     with World(seed=13, options=SMALL) as world:
         leader = world.active_leader()
         leader.loop.snapshots = None

@@ -1,4 +1,4 @@
-"""A node that cannot make progress gives up its authority; one that is broken says so and stops."""
+"""A stalled leader gives up its authority, and a node with an internal error reports it and stops."""
 
 from __future__ import annotations
 
@@ -18,9 +18,8 @@ from .world import ELECTION_S, ResourceSpec, World
 
 
 @pytest.mark.scenario("S07")
-def test_leader_whose_disk_hangs_is_replaced_and_acts_no_more() -> None:
-    """S07: the write never completes; another node leads within five timeouts, waiting clients hear
-    'unknown', and nothing is executed under the old token any more."""
+def test_leader_with_hanging_disk_is_replaced_and_executes_nothing() -> None:
+    """Another node leads within five election timeouts, and waiting clients get the answer "unknown"."""
     with World(seed=7) as world:
         old = world.active_leader()
         world.done(old, "before")
@@ -33,8 +32,8 @@ def test_leader_whose_disk_hangs_is_replaced_and_acts_no_more() -> None:
         assert old.effects.status()["ledger"]["activation"] == "follower"
         sent = len(old.resource.batches)
         answers = [world.answer(request, within_s=5 * ELECTION_S) for request in waiting]
-        # a, b and c reached the others before the disk was missed: they may be done, lost or unknown,
-        # but none may be promised: the old leader never applies them while its disk hangs.
+        # The commands reached the followers and may be committed. The old leader cannot apply them while its disk
+        # hangs, so it must not promise anything.
         assert {answer.status for answer in answers} == {AnswerStatus.UNKNOWN}
         world.advance(5 * ELECTION_S)
         assert len(old.resource.batches) == sent
@@ -46,7 +45,7 @@ def test_leader_whose_disk_hangs_is_replaced_and_acts_no_more() -> None:
 
 
 @pytest.mark.scenario("S07")
-def test_short_stall_costs_no_leadership() -> None:
+def test_short_stall_does_not_end_leadership() -> None:
     with World(seed=1) as world:
         leader = world.active_leader()
         term = leader.raft.current_term
@@ -61,14 +60,13 @@ def test_short_stall_costs_no_leadership() -> None:
 
 
 @pytest.mark.scenario("S40")
-def test_loop_that_stalled_gives_up_before_any_effect() -> None:
-    """S40: the process stands still for three timeouts with commands ready to go; on waking it
-    executes nothing under its old token."""
+def test_stalled_leader_steps_down_before_any_effect() -> None:
+    """The process is paused for three election timeouts. When it resumes, it executes nothing under its old token."""
     with World(seed=3) as world:
         old = world.active_leader()
         token = old.effects.token
         world.pause(old.name)
-        world.submit(old, "late")  # Arrives while it stands still, is read when it wakes.
+        world.submit(old, "late")  # The request arrives during the pause, and is read afterwards.
         new = world.active_leader(other_than=old.name)
         world.advance(3 * ELECTION_S)
         sent = len(old.resource.batches)
@@ -85,7 +83,7 @@ def test_loop_that_stalled_gives_up_before_any_effect() -> None:
 @pytest.mark.requirement(27)
 @pytest.mark.parametrize("isolated", [False, True])
 def test_lease_is_not_believed_after_a_stall(isolated: bool) -> None:
-    """Also when no other node took over: the stall itself costs the authority."""
+    """The stall revokes the authority even if no other node has taken over."""
     with World(seed=4) as world:
         leader = world.active_leader()
         authority = leader.effects._tenure.authority  # type: ignore[union-attr]
@@ -104,7 +102,7 @@ def test_lease_is_not_believed_after_a_stall(isolated: bool) -> None:
 
 
 @pytest.mark.scenario("S40")
-def test_a_stall_beyond_its_bound_costs_the_leadership_although_the_lease_still_holds() -> None:
+def test_long_stall_ends_leadership_even_if_the_lease_holds() -> None:
     options = Options(
         election_timeout=300 * MILLISECOND, heartbeat_interval=50 * MILLISECOND, stall_bound=100 * MILLISECOND
     )
@@ -121,7 +119,7 @@ def test_a_stall_beyond_its_bound_costs_the_leadership_although_the_lease_still_
 
 
 @pytest.mark.scenario("S12")
-def test_failed_storage_ends_the_node_and_its_waiters_hear_unknown() -> None:
+def test_storage_failure_stops_the_node_and_waiters_get_unknown() -> None:
     with World(seed=5) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
@@ -138,7 +136,7 @@ def test_failed_storage_ends_the_node_and_its_waiters_hear_unknown() -> None:
         for request in done + waiting + plain:
             assert world.connection.only(request).status == AnswerStatus.UNKNOWN
         assert leader.effects.token is None
-        # Whatever comes now is certainly not taken, and is told so.
+        # New requests are certainly not appended, so clients are told to retry.
         late = world.submit(leader, "late") + world.propose(leader, b"late")
         joins = world.submit(leader, "committed")
         world.advance(0.01)
@@ -234,9 +232,8 @@ def _expiry(world: World, node: Any) -> None:
         _expiry,
     ],
 )
-def test_whatever_raises_ends_the_node_loudly(plant: Callable[[World, Any], None]) -> None:
-    """S41: observer, apply, sink, completion or timer: within a second the node is marked failed, has
-    no authority, and the others go on."""
+def test_any_internal_exception_stops_the_node(plant: Callable[[World, Any], None]) -> None:
+    """Within a second the node is marked as failed and has no authority, and the other nodes continue."""
     with World(seed=6) as world:
         leader = world.active_leader()
         plant(world, leader)
@@ -257,7 +254,7 @@ def test_whatever_raises_ends_the_node_loudly(plant: Callable[[World, Any], None
 
 @pytest.mark.scenario("S59")
 def test_apply_that_raises_stops_before_the_entry_on_every_node() -> None:
-    """S59 (ii): no node skips the entry, none looks healthy, none leads."""
+    """No node skips the entry, and none holds a lease afterwards."""
     with World(seed=8) as world:
         leader = world.active_leader()
         world.done(leader, "fine")
@@ -271,7 +268,7 @@ def test_apply_that_raises_stops_before_the_entry_on_every_node() -> None:
 
             node.machine.apply_batch = apply
         (request,) = world.submit(leader, "poison")
-        # The last one cannot commit the entry alone; it stays before it, too.
+        # The third node cannot commit the entry alone, so it does not apply it either.
         world.until(lambda: sum(node.loop.failed.done() for node in world.up()) == 2, within_s=3.0)
         world.advance(3.0)
         for node in world.up():
@@ -301,7 +298,7 @@ def test_memory_error_on_one_node_stops_only_that_node() -> None:
 
 
 @pytest.mark.scenario("S55", "S59")
-def test_unknown_kind_stops_the_node_before_it() -> None:
+def test_unknown_entry_kind_stops_the_node_before_that_entry() -> None:
     with World(seed=10) as world:
         leader = world.active_leader()
         leader.loop.propose_internal(77, [b"?"], leader.service._proposals, [])
@@ -311,7 +308,7 @@ def test_unknown_kind_stops_the_node_before_it() -> None:
         assert all(node.raft.log.entry(node.applier.last_applied + 1).kind == 77 for node in failed)
 
 
-def test_a_stopped_node_takes_nothing_in() -> None:
+def test_stopped_node_accepts_no_events() -> None:
     with World(seed=11) as world:
         leader = world.active_leader()
         leader.loop.stop()
@@ -321,7 +318,7 @@ def test_a_stopped_node_takes_nothing_in() -> None:
         assert leader.effects.status()["ledger"]["activation"] == ActivationState.FOLLOWER
 
 
-def test_a_sink_that_raises_at_the_end_keeps_nobody_from_hearing_of_it() -> None:
+def test_sink_that_raises_during_stop_does_not_block_other_answers() -> None:
     with World(seed=12) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
@@ -334,8 +331,8 @@ def test_a_sink_that_raises_at_the_end_keeps_nobody_from_hearing_of_it() -> None
         assert world.connection.only(request).status == AnswerStatus.UNKNOWN
 
 
-def test_what_waits_for_writes_is_bounded_in_bytes() -> None:
-    """While writes are under way proposals are gathered; they are refused as BUSY beyond the limit."""
+def test_proposals_waiting_for_the_disk_are_bounded_in_bytes() -> None:
+    """Proposals are buffered while writes are running. Beyond the limit they are refused as BUSY."""
     with World(ResourceSpec(), seed=13) as world:
         leader = world.active_leader()
         limit = leader.raft.options.uncommitted_bytes_max

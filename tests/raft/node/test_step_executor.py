@@ -1,4 +1,4 @@
-"""The order in which one step's effects are carried out, with effects made by hand."""
+"""The order in which the effects of one Raft step are carried out. The tests supply the effects directly."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ LABEL = Snapshot(7, 2, 7, MEMBERS, 0)
 
 
 class Script:
-    """Stands in for the core: gives out effects that were made by hand, one set a step."""
+    """A fake Raft core that returns prepared effects, one set per step."""
 
     def __init__(self, *effects: Effects) -> None:
         self.apply_reported = 0
@@ -71,7 +71,7 @@ class Script:
 
 
 class Witness:
-    """Everything that effects lead to, in the order in which it happens."""
+    """Plays the log store, transport, snapshot keeper and observer, and records their calls in order."""
 
     def __init__(self) -> None:
         self.seen: list[str] = []
@@ -171,7 +171,7 @@ def everything() -> Effects:
     )
 
 
-def test_everything_that_one_step_can_want_in_its_order() -> None:
+def test_effects_of_a_step_run_in_a_fixed_order() -> None:
     sink = Sink()
     with witnessing() as witness:
         loop = witness.make(Effects(), everything())
@@ -197,7 +197,7 @@ def test_everything_that_one_step_can_want_in_its_order() -> None:
 
 
 @pytest.mark.scenario("S05")
-def test_what_needs_a_write_waits_for_it_messages_and_parts_of_snapshots_alike() -> None:
+def test_messages_and_snapshot_parts_wait_for_their_write() -> None:
     chunk = ReadChunk("n3", InstallSnapshot(2, RECEIVED, 0, b"", 0), 10, 2)
     with witnessing() as witness:
         loop = witness.make(Effects(sends=[Send("n2", TimeoutNow(2), 1), Send("n4", TimeoutNow(2), 2)], chunks=[chunk]))
@@ -218,7 +218,7 @@ def test_what_needs_a_write_waits_for_it_messages_and_parts_of_snapshots_alike()
         (Effects(restore=RECEIVED._replace(last_index=4)), "restore to 4, and 5 is applied"),
     ],
 )
-def test_a_step_that_does_not_fit_what_is_applied_ends_the_node(effects: Effects, words: str) -> None:
+def test_step_inconsistent_with_the_applied_index_stops_the_node(effects: Effects, words: str) -> None:
     with witnessing() as witness:
         loop = witness.make(effects)
         loop.applier.last_applied = 5
@@ -228,7 +228,7 @@ def test_a_step_that_does_not_fit_what_is_applied_ends_the_node(effects: Effects
         assert witness.seen == ["stopped"]
 
 
-def test_entries_that_are_on_disk_only_are_not_skipped_where_nobody_reads_them() -> None:
+def test_entries_on_disk_are_not_skipped_without_a_reader() -> None:
     with witnessing() as witness:
         loop = witness.make(Effects(apply_to=7))
         loop.applier.last_applied = 3
@@ -239,8 +239,8 @@ def test_entries_that_are_on_disk_only_are_not_skipped_where_nobody_reads_them()
 
 
 def both() -> None:
-    test_everything_that_one_step_can_want_in_its_order()
-    test_what_needs_a_write_waits_for_it_messages_and_parts_of_snapshots_alike()
+    test_effects_of_a_step_run_in_a_fixed_order()
+    test_messages_and_snapshot_parts_wait_for_their_write()
 
 
 @pytest.mark.parametrize(

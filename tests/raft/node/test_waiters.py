@@ -1,4 +1,4 @@
-"""Waiters: each key hears exactly one thing, and the right one (scenarios S31, S44)."""
+"""Each waiting proposal gets exactly one result, and the correct one."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from fencepost.raft.node.waiters.proposals import Waiters
 
 
 class Sink:
-    """Collects by key what became of it; a second word about one key is an error."""
+    """Records the result for each key. A second result for a key fails the test."""
 
     def __init__(self) -> None:
         self.heard: dict[Any, str] = {}
@@ -42,7 +42,7 @@ class Sink:
 
 
 def apply(waiters: Waiters, first: int, *terms: int) -> None:
-    """Apply entries from ``first`` on, of these terms."""
+    """Apply one entry for each of ``terms``, starting at index ``first``."""
     entries = [Entry(index, term, EntryKind.OUTBOX, 0, b"") for index, term in enumerate(terms, first)]
     waiters.applied(entries, [entry.index for entry in entries])
 
@@ -57,7 +57,7 @@ def waiters() -> Waiters:
     return Waiters()
 
 
-def test_each_key_hears_of_its_own_entry(waiters: Waiters, sink: Sink) -> None:
+def test_each_key_gets_the_result_of_its_own_entry(waiters: Waiters, sink: Sink) -> None:
     waiters.add(sink, ["a", "b"], 5, 2)
     waiters.add(sink, ["c"], 7, 2)
     apply(waiters, 4, 1, 2, 2, 2)
@@ -87,12 +87,12 @@ def test_another_term_at_the_index_means_lost(waiters: Waiters, sink: Sink) -> N
 
 
 @pytest.mark.scenario("S44")
-def test_what_nothing_decides_is_unknown_at_its_time_and_not_before(waiters: Waiters, sink: Sink) -> None:
+def test_undecided_entry_becomes_unknown_at_its_deadline(waiters: Waiters, sink: Sink) -> None:
     waiters.add(sink, ["a"], 5, 2)
     waiters.expire(10**18)
     assert not sink.heard, "a leader's own proposals have no time limit here"
     waiters.leadership_lost(100)
-    waiters.leadership_lost(10_000)  # A later role change must not put it off.
+    waiters.leadership_lost(10_000)  # A later role change must not extend the deadline.
     waiters.expire(99)
     assert not sink.heard
     waiters.expire(100)
@@ -102,7 +102,7 @@ def test_what_nothing_decides_is_unknown_at_its_time_and_not_before(waiters: Wai
 
 
 @pytest.mark.scenario("S31")
-def test_overtaken_on_this_node_is_not_lost(waiters: Waiters, sink: Sink) -> None:
+def test_entry_overwritten_only_locally_may_still_commit(waiters: Waiters, sink: Sink) -> None:
     """n1 proposed 5..7 in term 2, lost them to another leader's log, and leads again in term 4 with
     its own entry at 6. Another node that still holds 5..7 of term 2 may yet commit them."""
     waiters.add(sink, ["a", "b", "c"], 5, 2)
@@ -114,7 +114,7 @@ def test_overtaken_on_this_node_is_not_lost(waiters: Waiters, sink: Sink) -> Non
     assert sink.heard == {"a": "applied 5:2", "b": "applied 6:2", "c": "applied 7:2", "x": "lost"}
 
 
-def test_overtaken_and_then_overwritten_in_the_cluster_is_lost(waiters: Waiters, sink: Sink) -> None:
+def test_entry_overwritten_in_the_committed_log_is_lost(waiters: Waiters, sink: Sink) -> None:
     waiters.add(sink, ["a", "b", "c"], 5, 2)
     waiters.leadership_lost(100)
     waiters.add(sink, ["x", "y"], 5, 4)
@@ -128,7 +128,7 @@ def test_overtaken_and_then_overwritten_in_the_cluster_is_lost(waiters: Waiters,
     assert len(waiters) == 0
 
 
-def test_overtaken_several_times(waiters: Waiters, sink: Sink) -> None:
+def test_entries_overwritten_in_several_terms_get_the_right_results(waiters: Waiters, sink: Sink) -> None:
     waiters.add(sink, ["a1", "a2", "a3"], 5, 1)
     waiters.add(sink, ["b1", "b2"], 6, 3)
     waiters.add(sink, ["c1"], 7, 5)
@@ -146,7 +146,7 @@ def test_an_empty_batch_waits_for_nothing(waiters: Waiters, sink: Sink) -> None:
     assert sink.heard == {"a": "applied 5:1"}
 
 
-def test_what_came_as_a_snapshot_is_unknown_and_the_rest_waits_on(waiters: Waiters, sink: Sink) -> None:
+def test_entries_covered_by_a_snapshot_become_unknown(waiters: Waiters, sink: Sink) -> None:
     waiters.add(sink, ["a", "b", "c"], 5, 2)
     waiters.leadership_lost(1000)
     waiters.add(sink, ["x", "y"], 6, 4)
@@ -184,8 +184,8 @@ def test_ten_thousand_step_downs_leave_nothing_behind(waiters: Waiters, sink: Si
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_a_random_life_against_a_model(seed: int) -> None:
-    """Leaderships at random places, commits of any of their entries; the model is one dictionary."""
+def test_random_use_matches_a_model(seed: int) -> None:
+    """The node leads from random indexes, and either its own or another leader's entries commit."""
     chance = random.Random(seed)
     waiters, sink = Waiters(), Sink()
     waiting: dict[Any, tuple[int, int]] = {}
@@ -193,13 +193,13 @@ def test_a_random_life_against_a_model(seed: int) -> None:
     end = 0
     term = 0
     terms: dict[int, int] = {}
-    """The log of this node above what is applied: index to term."""
+    """The term of each entry in this node's log that is not yet applied, by index."""
     number = 0
     for _ in range(60):
         move = chance.random()
         if move < 0.5:
             if chance.random() < 0.4:
-                # Another leader cuts this log; then this node leads again.
+                # Another leader truncates this log, and then this node leads again.
                 end = chance.randint(applied, end)
                 term += chance.randint(1, 3)
                 waiters.leadership_lost(10**6)
@@ -211,7 +211,7 @@ def test_a_random_life_against_a_model(seed: int) -> None:
                 terms[end] = max(term, 1)
                 waiting[key] = (end, max(term, 1))
         elif end > applied:
-            # Committed: as this node has them, or as another leader wrote them in a later term.
+            # Commit either this node's entries, or another leader's from a later term.
             last = chance.randint(applied + 1, end)
             foreign = chance.random() < 0.3
             if foreign:

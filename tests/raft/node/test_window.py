@@ -1,4 +1,4 @@
-"""Nodes that keep few entries in memory: slow followers and restarts are served from the disk (S36, S40)."""
+"""Nodes that keep few entries in memory serve slow followers and restarts from the disk."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SMALL = dataclasses.replace(OPTIONS, window_entries=WINDOW, append_bytes_max=400
 
 @pytest.fixture(autouse=True)
 def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As many pieces and chunks as a log of millions has."""
+    """Make reads tiny, so that a short log takes as many reads as a log with millions of entries."""
     monkeypatch.setattr(applying, "PIECE_ENTRIES", 3)
     monkeypatch.setattr(applying, "CHUNK_ENTRIES", 10)
 
@@ -42,7 +42,7 @@ def readings(node: SimNode) -> int:
     return node.loop.entries.readings
 
 
-def test_a_follower_that_was_away_is_brought_up_from_the_leaders_disk() -> None:
+def test_returning_follower_catches_up_from_the_leaders_disk() -> None:
     with World(seed=1, options=SMALL) as world:
         leader = world.active_leader()
         follower = follower_of(world, leader)
@@ -60,7 +60,7 @@ def test_a_follower_that_was_away_is_brought_up_from_the_leaders_disk() -> None:
         world.check_store()
 
 
-def test_a_start_holds_a_window_and_applies_the_rest_from_the_disk() -> None:
+def test_restart_keeps_a_window_in_memory_and_applies_the_rest_from_disk() -> None:
     with World(seed=2, options=SMALL) as world:
         leader = world.active_leader()
         follower = follower_of(world, leader)
@@ -79,7 +79,7 @@ def test_a_start_holds_a_window_and_applies_the_rest_from_the_disk() -> None:
 
 
 @pytest.mark.scenario("S29")
-def test_a_node_that_still_applies_what_it_has_on_disk_does_not_say_that_its_state_is_new() -> None:
+def test_node_still_replaying_its_log_reports_no_state_age() -> None:
     with World(seed=2, options=SMALL) as world:
         leader = world.active_leader()
         follower = follower_of(world, leader)
@@ -98,8 +98,8 @@ def test_a_node_that_still_applies_what_it_has_on_disk_does_not_say_that_its_sta
 
 
 @pytest.mark.scenario("S54")
-def test_a_leader_that_still_applies_what_it_has_on_disk_starts_no_effect() -> None:
-    """All three start anew, and the one that leads first has the slowest disk."""
+def test_leader_still_replaying_its_log_starts_no_effect() -> None:
+    """All three nodes restart with slow disks, so one is elected before it has applied its log."""
     with World(seed=3, options=SMALL) as world:
         leader = world.active_leader()
         for start in range(0, 60, 5):
@@ -127,7 +127,7 @@ def test_a_leader_that_still_applies_what_it_has_on_disk_starts_no_effect() -> N
         world.check_store()
 
 
-def test_a_snapshot_is_taken_of_its_index_on_the_way_through_what_is_on_disk() -> None:
+def test_snapshot_during_replay_is_taken_at_the_requested_index() -> None:
     options = dataclasses.replace(SMALL, retained_entries=2)
     with World(seed=4, options=options) as world:
         leader = world.active_leader()
@@ -151,8 +151,8 @@ def test_a_snapshot_is_taken_of_its_index_on_the_way_through_what_is_on_disk() -
         world.check_equal()
 
 
-def test_a_received_snapshot_overtakes_what_is_read_and_what_was_to_be_taken() -> None:
-    """The follower reads its own log slowly, and the leader has compacted what comes behind it."""
+def test_received_snapshot_supersedes_replay_and_pending_snapshot() -> None:
+    """The follower replays its own log slowly, and the leader has compacted the entries after it."""
     options = dataclasses.replace(SMALL, retained_entries=2)
     with World(seed=5, options=options) as world:
         leader = world.active_leader()
@@ -182,7 +182,7 @@ def test_a_received_snapshot_overtakes_what_is_read_and_what_was_to_be_taken() -
 
 
 @pytest.mark.parametrize("error", [StorageCorrupt("damaged"), NotFound("compacted")])
-def test_a_disk_that_does_not_give_back_what_is_to_be_applied_ends_the_node(error: Exception) -> None:
+def test_unreadable_committed_entry_stops_the_node(error: Exception) -> None:
     with World(seed=6, options=SMALL) as world:
         leader = world.active_leader()
         follower = follower_of(world, leader)
@@ -203,8 +203,8 @@ def test_a_disk_that_does_not_give_back_what_is_to_be_applied_ends_the_node(erro
         assert again.applier.last_applied == 0
 
 
-def test_a_leader_whose_disk_fails_while_it_reads_gives_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """S12: a failed read is as final as a failed write."""
+def test_leader_stops_if_reading_its_log_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A failed read is as fatal as a failed write."""
     with World(seed=7, options=SMALL) as world:
         leader = world.active_leader()
         follower = follower_of(world, leader)

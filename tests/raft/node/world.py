@@ -48,7 +48,7 @@ DISK = DiskSettings(sync_min_ns=MILLISECOND, sync_spread_ns=0, tail=0.0, segment
 
 
 class FakeConnection:
-    """``ports.Connection`` that collects."""
+    """A ``ports.Connection`` that records everything that the node sends."""
 
     def __init__(self) -> None:
         self.answers: dict[int, list[Answer]] = {}
@@ -70,14 +70,14 @@ class FakeConnection:
         self.errors[request_id] = error
 
     def only(self, request_id: int) -> Answer:
-        """The one answer to a request. Two are as wrong as none."""
+        """Return the answer to a request, and assert that there is exactly one."""
         answers = self.answers.get(request_id, [])
         assert len(answers) == 1, f"request {request_id} has {len(answers)} answers: {answers}"
         return answers[0]
 
 
 class ResourceSpec:
-    """One outside resource: its store outlives every node."""
+    """The definition of one fake resource. Its store survives the crash of any node."""
 
     def __init__(
         self,
@@ -167,7 +167,7 @@ class SimNode(sim_node.SimNode):
 
 
 class World(sim_world.World):
-    """Sync to use: ``advance`` runs everything that happens meanwhile."""
+    """A simulated cluster with a synchronous interface. Nothing happens until ``advance`` or ``until`` is called."""
 
     def __init__(
         self,
@@ -317,7 +317,7 @@ class World(sim_world.World):
         connection: FakeConnection | None = None,
         at_once: bool = False,
     ) -> list[int]:
-        """Send one frame of submissions; returns the request ids. ``at_once``: it arrives in this very turn."""
+        """Send one frame of submissions and return the request ids. With ``at_once``, it arrives in this turn."""
         requests = []
         for operation_id in operation_ids:
             self._request_id += 1
@@ -343,7 +343,7 @@ class World(sim_world.World):
         return self._request_id
 
     def reply(self, node: SimNode, method: str, /, *, within_s: float = 5.0, **parameters: Any) -> Any:
-        """Ask a question and wait for the body of its answer."""
+        """Call an admin method and return the body of its reply."""
         request = self.call(node, method, **parameters)
         self.until(lambda: self.heard(request), within_s=within_s, what=f"an answer to {method}")
         if request in self.connection.errors:
@@ -351,7 +351,7 @@ class World(sim_world.World):
         return self.connection.replies[request]
 
     def error(self, node: SimNode, method: str, /, *, within_s: float = 5.0, **parameters: Any) -> FencepostError:
-        """Ask a question and wait for the error that it is answered with."""
+        """Call an admin method that must fail, and return its error."""
         request = self.call(node, method, **parameters)
         self.until(lambda: self.heard(request), within_s=within_s, what=f"an answer to {method}")
         assert request not in self.connection.replies, self.connection.replies[request]
@@ -373,7 +373,7 @@ class World(sim_world.World):
         assert all(answer.status == AnswerStatus.DONE for answer in answers), answers
         return answers
 
-    # -- what must hold ---------------------------------------------------------------------------
+    # -- checks -----------------------------------------------------------------------------------
 
     def settle(self, *, within_s: float = 20.0) -> None:
         """Wait until all nodes have applied the same log and every command has ended."""
@@ -389,7 +389,7 @@ class World(sim_world.World):
         self.until(settled, within_s=within_s, what="rest")
 
     def settle_log(self, *, within_s: float = 5.0) -> None:
-        """Wait until all live nodes have applied the same log, whatever is still under way."""
+        """Wait until all live nodes have applied the same log, even if commands are unfinished."""
 
         def equal() -> bool:
             nodes = [node for node in self.up() if not node.process.paused]
@@ -402,7 +402,7 @@ class World(sim_world.World):
         assert len(set(hashes.values())) == 1, hashes
 
     def check_store(self, spec: ResourceSpec | None = None) -> None:
-        """At a fenced resource: every operation once, tokens never falling, lanes in log order."""
+        """Assert that a fenced resource applied each command once, in lane order, under tokens that never decrease."""
         spec = spec or self.specs[0]
         accepted = [command for command in spec.store.operations if command.resource == spec.name]
         ids = [command.operation_id for command in accepted]

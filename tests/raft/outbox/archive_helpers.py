@@ -1,4 +1,4 @@
-"""Helpers that test_archive.py shares with other tests."""
+"""Applies batches of entries to an outbox without checking invariants, to fill its archive quickly."""
 
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.token import FencingToken

@@ -1,4 +1,4 @@
-"""Writes outbox entries into a machine the way a log would, and checks the invariants after each."""
+"""Applies outbox entries one by one, and checks the invariants after each."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A compact, archiving machine behaves exactly like one that keeps every operation in full."""
+"""A state machine that compacts and archives commands behaves exactly like one that keeps them all in memory."""
 
 import random
 
@@ -85,7 +85,7 @@ def compare_listings(machine, full, chance):
 
 
 def compare(seed):
-    """One replica applies entry by entry; another applies batches and restarts. Odd seeds upgrade on the way."""
+    """One replica applies single entries, and another applies batches and restarts. Odd seeds upgrade halfway."""
     walk, chance = BusyWalk(seed), random.Random(seed)
     full, single, batched = OutboxMachine(), OutboxMachine(), OutboxMachine()
     for number in range(20):
@@ -148,7 +148,7 @@ def test_many_random_logs():
 
 
 def test_the_bytes_of_both_levels_are_fixed():
-    """Nodes of different releases compare these. The first pair was computed by commit b2a21c8."""
+    """Nodes of different releases compare these digests. Release 0.1.0 computed the first pair."""
     machines = finish(OutboxMachine(), 100), finish(compact_machine(), 100)
     assert [(each.state_digest().hex(), each.state_hash().hex()) for each in machines] == [
         ("025346c7f8c9263ef0", "2fba9b6a5fdfdc107bf913eec814e983"),
@@ -156,7 +156,7 @@ def test_the_bytes_of_both_levels_are_fixed():
     ]
 
 
-def test_the_bytes_of_expanded_operations_in_blocks_are_fixed():
+def test_bytes_of_expanded_commands_in_blocks_are_fixed():
     machine = finish(OutboxMachine(), 20)
     machine.level_raised(2, 0)
     assert finish(machine, 5).state_hash().hex() == "f520314c0c63bb33c3c9cc00bc6f9d25"
@@ -178,7 +178,7 @@ def test_a_page_does_not_read_blocks_that_only_span_its_cursor():
     assert len(machine.archive._heads) == 1
 
 
-def test_a_new_id_reads_nothing():
+def test_new_id_needs_no_disk_read():
     machine = finish(compact_machine(), 100)
     for volume in machine.archive.volumes:
         volume.read = None
@@ -186,7 +186,7 @@ def test_a_new_id_reads_nothing():
     assert not any(f"no{number}" in machine.commands for number in range(200))
 
 
-def test_an_id_above_all_of_its_length_needs_no_lookup():
+def test_id_greater_than_all_archived_ids_needs_no_lookup():
     kept = finish(compact_machine(), 100).archive
     assert [kept.get(name).index for name in ("op9", "op99", "op100")] == [9, 99, 100]
     kept._buckets = None
@@ -230,7 +230,7 @@ def test_large_payloads_get_blocks_of_their_own_and_bounded_volumes(monkeypatch)
     assert max(each.name.size for each in machine.archive.volumes) < 400_000
 
 
-def test_an_id_that_is_forgotten_within_a_batch_is_new_in_that_batch():
+def test_id_forgotten_earlier_in_a_batch_is_new_later_in_it():
     machine = finish(compact_machine(), 100)
     write(machine, Retention(MINUTE_NS, 0))
     commands = [Command(name, "ledger", "credit", "", b"{}") for name in ("a", "b", "op134")]
@@ -256,9 +256,9 @@ def test_forgetting_is_paced_and_leaves_nothing():
         (lifecycle.apply_new_commands, "operation_id <= old_ids", "False"),
         (lifecycle.apply_outcome, " and command.token == token", ""),
         (lifecycle.apply_outcome, "command.rows is not dispatched", "dispatched is _NO_ROWS"),
-        (bookkeeping.begin_change, "expand(state, operation)", "pass"),
+        (bookkeeping.begin_change, "expand(state, command)", "pass"),
         (sealing._take, "sorted(group, key=_index)", "list(group)"),
-        (blocks.encode_block, "groupby(operations, _shared)", "((_shared(each), [each]) for each in operations[::-1])"),
+        (blocks.encode_block, "groupby(commands, _shared)", "((_shared(each), [each]) for each in commands[::-1])"),
         (archive.Archive.register, "self._lows[-1].indexes[0] > block.indexes[0]", "False"),
         (archive.Archive.register, "*self._highest.values(), ", ""),
         (archive.Archive.may_hold, "operation_id > self", "operation_id >= self"),
@@ -275,5 +275,5 @@ def test_a_planted_fault_is_found(function, line, fault, monkeypatch):
 
 
 def all_comparisons():
-    test_an_id_that_is_forgotten_within_a_batch_is_new_in_that_batch()
+    test_id_forgotten_earlier_in_a_batch_is_new_later_in_it()
     test_many_random_logs()

@@ -1,4 +1,4 @@
-"""A snapshot holds exactly one applied index, whatever is applied while it is drawn (scenario S19)."""
+"""A snapshot holds the state of exactly one index, whatever is applied while its chunks are being read."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from .walk_helpers import STEPS, Walk
 
 @pytest.fixture
 def one_a_chunk(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every operation is drawn by itself, so that entries can be applied between any two of them."""
+    """Put each command in its own chunk, so that entries can be applied between any two commands."""
     monkeypatch.setattr(snapshot, "OPERATIONS_PER_CHUNK", 1)
 
 
@@ -35,7 +35,7 @@ def drawing(machine: OutboxMachine) -> int:
 @pytest.mark.scenario("S19")
 @pytest.mark.usefixtures("one_a_chunk")
 @pytest.mark.parametrize("seed", range(20))
-def test_applies_between_any_two_chunks_change_nothing_of_it(seed: int) -> None:
+def test_applying_between_chunks_does_not_change_the_snapshot(seed: int) -> None:
     walk = Walk(seed)
     open_captures: list[tuple[list[bytes], list[bytes], Iterator[bytes]]] = []
     ended = 0
@@ -61,7 +61,7 @@ def test_applies_between_any_two_chunks_change_nothing_of_it(seed: int) -> None:
 
 
 @pytest.mark.scenario("S19")
-def test_restore_and_replay_equal_a_machine_that_never_was_restored() -> None:
+def test_restore_and_replay_give_the_original_state() -> None:
     walk = Walk(1)
     for _ in range(STEPS // 2):
         walk.step(checked=False)
@@ -76,7 +76,7 @@ def test_restore_and_replay_equal_a_machine_that_never_was_restored() -> None:
 
 
 @pytest.mark.scenario("S19")
-def test_a_capture_outlives_the_state_that_it_is_of() -> None:
+def test_capture_survives_replacement_of_the_state() -> None:
     walk = Walk(2)
     for _ in range(STEPS):
         walk.step(checked=False)
@@ -102,8 +102,8 @@ def test_an_open_capture_does_not_see_changes_to_a_state_adopted_since() -> None
 
 
 @pytest.mark.scenario("S19")
-def test_a_reading_that_a_change_cuts_through_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Another thread may change an operation when half of its fields have been read."""
+def test_torn_read_of_a_command_is_discarded(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Another thread may change a command after half of its fields have been read."""
     script = Script()
     script.activate(1)
     command = script.submit("a")
@@ -116,7 +116,7 @@ def test_a_reading_that_a_change_cuts_through_is_not_used(monkeypatch: pytest.Mo
     def reading(of: CommandRecord) -> Any:
         nonlocal cut
         before = whole(of)
-        if cut:  # The machine itself, keeping the operation as it is before the change.
+        if cut:  # This call comes from the state machine, which copies the command before changing it.
             return before
         cut = True
         script.succeed(command, 1, b"later")
@@ -128,7 +128,7 @@ def test_a_reading_that_a_change_cuts_through_is_not_used(monkeypatch: pytest.Mo
 
 
 @pytest.mark.scenario("S19")
-def test_drawn_on_a_thread_while_the_machine_goes_on() -> None:
+def test_snapshot_read_on_a_thread_ignores_concurrent_applies() -> None:
     script = Script()
     script.activate(1)
     commands = [script.machine.apply(_submitted(script, f"op{number}")).record for number in range(3000)]
@@ -158,13 +158,13 @@ def _dispatched(script: Script, command: CommandRecord) -> Entry:
 
 
 def _entry(script: Script, data: bytes) -> Entry:
-    """The next one of the script's log; applied without the invariants, which take their time."""
+    """Make the script's next entry. The caller applies it directly, to skip the slow invariant checks."""
     script.index += 1
     return Entry(script.index, script.term, EntryKind.OUTBOX, script.time_ns, data)
 
 
-def test_taking_one_reads_no_operation(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It happens on the node's loop, which 100,000 operations would stop for a tenth of a second."""
+def test_starting_a_snapshot_reads_no_command(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A snapshot starts on the node's loop, which reading 100,000 commands would block for a tenth of a second."""
     script = Script()
     script.submit("a")
 
@@ -178,7 +178,7 @@ def test_taking_one_reads_no_operation(monkeypatch: pytest.MonkeyPatch) -> None:
         next(chunks)
 
 
-def test_nothing_is_copied_for_those_who_have_drawn_or_given_up() -> None:
+def test_finished_and_abandoned_captures_are_dropped() -> None:
     script = Script()
     a = script.submit("a")
     drawn, given_up, begun = (script.machine.snapshot() for _ in range(3))
@@ -194,7 +194,7 @@ def test_nothing_is_copied_for_those_who_have_drawn_or_given_up() -> None:
     assert drawing(script.machine) == 0
 
 
-def test_operations_younger_than_a_capture_are_not_copied_for_it() -> None:
+def test_commands_newer_than_a_capture_are_not_copied() -> None:
     script = Script()
     script.submit("a")
     chunks = script.machine.snapshot()
@@ -209,15 +209,15 @@ def test_operations_younger_than_a_capture_are_not_copied_for_it() -> None:
 
 
 @pytest.mark.usefixtures("one_a_chunk")
-def test_a_copy_is_kept_only_until_it_is_drawn_and_only_of_what_is_not_drawn_yet() -> None:
-    """However long a snapshot takes and however much changes meanwhile, what is kept is less than what is left."""
+def test_only_unread_commands_are_copied_and_only_until_read() -> None:
+    """A capture never holds more copies than it has commands left to read."""
     script = Script()
     script.activate(1)
     commands = [script.submit(f"op{number}") for number in range(20)]
     expected = list(script.machine.snapshot())
     chunks = script.machine.snapshot()
     (captured,) = script.machine.captures.active
-    drawn = [next(chunks) for _ in range(1 + 10)]  # The head, and half of them.
+    drawn = [next(chunks) for _ in range(1 + 10)]  # Read the head chunk and half of the commands.
     script.dispatch(*[(command, 1) for command in commands])
     assert list(captured.kept) == [command.index for command in commands[10:]]
     for left in range(9, -1, -1):
@@ -228,7 +228,7 @@ def test_a_copy_is_kept_only_until_it_is_drawn_and_only_of_what_is_not_drawn_yet
 
 
 def test_a_chunk_is_bounded_in_bytes() -> None:
-    """A chunk is encoded in one go; large payloads must not make that long."""
+    """Each chunk is encoded in one call, which large payloads must not make slow."""
     script = Script()
     for number in range(8):
         script.machine.apply(_submitted(script, f"op{number}", b"x" * (CHUNK_BYTES // 2)))
@@ -244,18 +244,18 @@ def any_walk() -> None:
     with pytest.MonkeyPatch.context() as monkeypatch:
         monkeypatch.setattr(snapshot, "OPERATIONS_PER_CHUNK", 1)
         for seed in range(20):
-            test_applies_between_any_two_chunks_change_nothing_of_it(seed)
+            test_applying_between_chunks_does_not_change_the_snapshot(seed)
 
 
 def copies() -> None:
     with pytest.MonkeyPatch.context() as monkeypatch:
         monkeypatch.setattr(snapshot, "OPERATIONS_PER_CHUNK", 1)
-        test_a_copy_is_kept_only_until_it_is_drawn_and_only_of_what_is_not_drawn_yet()
+        test_only_unread_commands_are_copied_and_only_until_read()
 
 
 def cut_through() -> None:
     with pytest.MonkeyPatch.context() as monkeypatch:
-        test_a_reading_that_a_change_cuts_through_is_not_used(monkeypatch)
+        test_torn_read_of_a_command_is_discarded(monkeypatch)
 
 
 @pytest.mark.parametrize(
@@ -277,7 +277,7 @@ def cut_through() -> None:
             capture.Capture.__init__,
             "dict(by_index.parts)",
             "by_index.parts",
-            test_a_capture_outlives_the_state_that_it_is_of,
+            test_capture_survives_replacement_of_the_state,
         ),
         (capture.Capture.records, "kept.pop(index, record)", "kept.get(index, record)", copies),
         (

@@ -1,4 +1,4 @@
-"""Outbox entries as bytes: what comes back, what is refused before it enters the log, and why."""
+"""The encoding of outbox entries, and the validation of commands before they enter the log."""
 
 from __future__ import annotations
 
@@ -50,14 +50,14 @@ def test_round_trip(entry: OutboxEntry) -> None:
 
 
 @pytest.mark.parametrize("entry", ENTRIES, ids=lambda entry: type(entry).__name__)
-def test_every_cut_is_noticed(entry: OutboxEntry) -> None:
+def test_truncated_entry_is_refused(entry: OutboxEntry) -> None:
     data = encode(entry)
     for length in range(len(data)):
         with pytest.raises(UnknownEntry):
             decode(data[:length])
 
 
-def test_a_submission_is_the_very_bytes_that_enter_the_log() -> None:
+def test_submission_and_log_entry_have_the_same_bytes() -> None:
     data = encode(COMMAND)
     assert decode_submission(data) == decode(data) == COMMAND
 
@@ -83,7 +83,7 @@ def test_a_client_cannot_submit_what_only_a_leader_may_write(entry: OutboxEntry)
         ("payload", b"x" * (PAYLOAD_BYTES_MAX + 1), "payload of 1048577 bytes"),
     ],
 )
-def test_limits(field: str, value: Any, why: str) -> None:
+def test_fields_beyond_their_limits_are_refused(field: str, value: Any, why: str) -> None:
     with pytest.raises(CommandInvalid, match=why):
         decode_submission(encode(COMMAND._replace(**{field: value})))
 
@@ -99,19 +99,19 @@ def test_limits(field: str, value: Any, why: str) -> None:
         ("payload", b"x" * PAYLOAD_BYTES_MAX),
     ],
 )
-def test_up_to_the_limit(field: str, value: Any) -> None:
+def test_fields_at_their_limits_are_accepted(field: str, value: Any) -> None:
     command = COMMAND._replace(**{field: value})
     assert decode_submission(encode(command)) == command
 
 
 @pytest.mark.parametrize("length", [1, 70, OPERATION_ID_BYTES_MAX])
-def test_a_name_that_is_no_text_is_the_submitters_error(length: int) -> None:
-    """Bytes of a command line that are no UTF-8 arrive as lone surrogates, at any length."""
+def test_name_with_invalid_unicode_is_refused(length: int) -> None:
+    """Command-line bytes that are not UTF-8 arrive as lone surrogates."""
     with pytest.raises(CommandInvalid, match="cannot be printed"):
         check_command(COMMAND._replace(operation_id="x" * (length - 1) + "\udcff"))
 
 
-def test_the_digest_stands_for_everything_but_the_id() -> None:
+def test_digest_covers_everything_but_the_id() -> None:
     others = [
         COMMAND._replace(resource="x"),
         COMMAND._replace(effect="x"),

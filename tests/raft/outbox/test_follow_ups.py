@@ -63,7 +63,8 @@ def test_the_endings_of_one_command_share_a_lane():
     script = script_with()
     command = end(script, verdict=AttemptVerdict.IN_DOUBT, error="no answer")
     script.write(Resolve("a", Finding.NOT_DONE, 0, None, b"", "checked"))
-    script.write(codec.Uncertain(RESOURCE, script.token, [command.index], True))  # It stays dead: no ending.
+    # It stays dead, so no follow-up is due.
+    script.write(codec.Uncertain(RESOURCE, script.token, [command.index], True))
     script.write(Resolve("a", Finding.DONE, 0, None, b"7", "checked again"))
     placed = enqueue(script)
     assert [json.loads(each.payload)["state"] for each in placed] == ["in-doubt", "dead", "succeeded"]
@@ -103,7 +104,7 @@ def test_a_client_cannot_take_the_id_of_a_follow_up():
     with pytest.raises(CommandInvalid, match="reserved"):
         codec.decode_submission(codec.encode(command))
     codec.check_command(command._replace(operation_id=f"{taken}-receipt"))
-    script.write(command)  # As a leader of an earlier version would have.
+    script.write(command)  # A leader of an earlier version would have accepted this id.
     assert json.loads(enqueue(script)[0].payload)["command_id"] == "a"
 
 

@@ -1,4 +1,4 @@
-"""Each invariant finds the fault it is there for: planted here, because the machine has none of them."""
+"""Each invariant detects its fault. The tests plant the faults by corrupting the state directly."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ STATES = {
 }  # fmt: skip
 
 
-def test_the_machine_itself_passes() -> None:
+def test_intact_state_passes() -> None:
     check(_machine())
 
 
@@ -104,7 +104,7 @@ def test_a_step_without_change_passes() -> None:
     check_step(*_after(lambda machine: None))
 
 
-def test_the_table_is_the_diagram() -> None:
+def test_transition_table_has_exactly_the_expected_transitions() -> None:
     assert {
         ("committed", "dispatched"), ("retry-wait", "dispatched"),
         ("committed", "succeeded"), ("dispatched", "succeeded"), ("retry-wait", "succeeded"), ("in-doubt", "succeeded"),
@@ -119,5 +119,5 @@ def test_the_table_is_the_diagram() -> None:
     assert set(TRANSITIONS) == set(Trigger)
 
 
-def test_every_guarantee_has_its_take_over() -> None:
+def test_every_guarantee_has_a_takeover_rule() -> None:
     assert set(TAKE_OVER_BY_GUARANTEE) == {guarantee.value for guarantee in Guarantee}

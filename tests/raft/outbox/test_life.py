@@ -1,4 +1,4 @@
-"""Cancelled, scheduled, expired, in doubt, redriven and discarded: every arrow beside dispatch and outcome."""
+"""The transitions other than dispatch and outcome: cancel, scheduling, expiry, resolve, redrive and discard."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def cancel(script: Script, command: CommandRecord, *, absent: bool = False, toke
 
 
 @pytest.mark.parametrize("guarantee", ["fenced", "keyed", "naked"])
-def test_what_was_never_dispatched_is_cancelled_for_certain(guarantee: str) -> None:
+def test_cancel_before_any_dispatch_is_definite(guarantee: str) -> None:
     script = leading(guarantee=guarantee)
     command = script.submit("a")
     assert cancel(script, command) == "cancelled"
@@ -52,7 +52,7 @@ def test_what_was_never_dispatched_is_cancelled_for_certain(guarantee: str) -> N
     assert script.succeed(command, 1) == []
 
 
-def test_what_waits_for_its_next_attempt_is_cancelled_for_certain() -> None:
+def test_cancel_during_backoff_is_definite() -> None:
     script = leading()
     command = script.submit("a")
     script.dispatch((command, 1))
@@ -61,8 +61,8 @@ def test_what_waits_for_its_next_attempt_is_cancelled_for_certain() -> None:
     assert command.next_try_ns == 0
 
 
-def test_at_a_fenced_resource_what_an_earlier_leader_may_have_sent_is_asked_about_first() -> None:
-    """An effect runs beside its dispatch there, and a dispatch that was never committed left no trace."""
+def test_cancel_of_inherited_fenced_command_is_only_a_request() -> None:
+    """A fenced effect can run before its dispatch entry commits, so the earlier leader may have left no record."""
     script = leading()
     command = script.submit("a")
     script.activate(4)
@@ -71,8 +71,8 @@ def test_at_a_fenced_resource_what_an_earlier_leader_may_have_sent_is_asked_abou
     assert script.dispatch((command, 1)) == [command]
 
 
-def test_what_an_earlier_leader_may_have_sent_while_the_resource_was_fenced_is_not_cancelled_for_certain() -> None:
-    """It promises less now, and the dispatch that its effect ran beside may be lost all the same."""
+def test_cancel_of_command_inherited_from_a_fenced_term_ends_in_doubt() -> None:
+    """The resource is only keyed now, but the earlier leader may have run the effect without a committed dispatch."""
     script = leading()
     command = script.submit("a")
     script.activate(4, guarantee="keyed")
@@ -81,7 +81,7 @@ def test_what_an_earlier_leader_may_have_sent_while_the_resource_was_fenced_is_n
     assert cancel(script, command) == "in-doubt"
 
 
-def test_what_the_resource_does_not_know_behind_the_fence_is_cancelled() -> None:
+def test_cancel_is_definite_if_query_after_the_claim_finds_nothing() -> None:
     script = leading()
     command = script.submit("a")
     script.dispatch((command, 1))
@@ -89,8 +89,8 @@ def test_what_the_resource_does_not_know_behind_the_fence_is_cancelled() -> None
     assert cancel(script, command, absent=True) == "cancelled"
 
 
-def test_what_was_lost_is_heard_of_when_the_resource_refuses_the_next_attempt() -> None:
-    """Behind the claim of a later leader: what had been applied it would have recognised."""
+def test_refused_retry_proves_that_a_lost_attempt_was_not_applied() -> None:
+    """After the new leader's claim, the resource would have recognised an applied command instead of refusing it."""
     script = leading()
     command = script.submit("a")
     script.dispatch((command, 1))
@@ -100,7 +100,7 @@ def test_what_was_lost_is_heard_of_when_the_resource_refuses_the_next_attempt() 
     assert (command.lost_attempts, cancel(script, command)) == (1, "cancelled")
 
 
-def test_what_was_lost_is_not_heard_of_when_the_next_attempt_did_not_reach_the_resource() -> None:
+def test_unanswered_retry_proves_nothing_about_a_lost_attempt() -> None:
     script = leading()
     command = script.submit("a")
     script.dispatch((command, 1))
@@ -110,8 +110,8 @@ def test_what_was_lost_is_not_heard_of_when_the_next_attempt_did_not_reach_the_r
     assert cancel(script, command) == "committed"
 
 
-def test_an_attempt_of_the_same_leader_that_was_not_heard_of_may_wake_after_the_answer() -> None:
-    """It bears the token that is let in: that the resource does not know it yet says nothing."""
+def test_absence_does_not_rule_out_the_same_leaders_unanswered_attempt() -> None:
+    """That attempt carries the current token, so the resource would still accept it after the query."""
     script = leading()
     command = script.submit("a")
     script.dispatch((command, 1))
@@ -131,7 +131,7 @@ def test_an_attempt_of_the_same_leader_that_was_not_heard_of_may_wake_after_the_
         (AttemptVerdict.SUCCEEDED, "succeeded"),
     ],
 )
-def test_a_wish_is_granted_when_the_attempt_under_way_was_not_applied(verdict: AttemptVerdict, state: str) -> None:
+def test_cancel_request_takes_effect_if_running_attempt_was_not_applied(verdict: AttemptVerdict, state: str) -> None:
     script = leading(guarantee="keyed")
     command = script.submit("a")
     script.dispatch((command, 1))
@@ -142,8 +142,8 @@ def test_a_wish_is_granted_when_the_attempt_under_way_was_not_applied(verdict: A
     assert command.state == state
 
 
-def test_a_wish_at_a_fenced_resource_outlives_an_attempt_that_was_not_heard_of() -> None:
-    """The resource recognises it: another attempt tells, and nothing is left in doubt."""
+def test_cancel_request_allows_a_retry_after_unanswered_fenced_attempt() -> None:
+    """The resource recognises a repeated command, so another attempt reveals the outcome."""
     script = leading()
     command = script.submit("a")
     script.dispatch((command, 1))
@@ -156,7 +156,7 @@ def test_a_wish_at_a_fenced_resource_outlives_an_attempt_that_was_not_heard_of()
 
 
 @pytest.mark.parametrize("verdict", [AttemptVerdict.UNANSWERED, None])
-def test_what_may_have_been_applied_is_in_doubt_and_not_cancelled(verdict: AttemptVerdict | None) -> None:
+def test_cancel_of_a_possibly_applied_command_ends_in_doubt(verdict: AttemptVerdict | None) -> None:
     script = leading(guarantee="keyed")
     command = script.submit("a")
     script.dispatch((command, 1))
@@ -170,7 +170,7 @@ def test_what_may_have_been_applied_is_in_doubt_and_not_cancelled(verdict: Attem
     assert command.state is CommandState.CANCELLED
 
 
-def test_the_next_leader_of_a_keyed_resource_does_not_repeat_what_is_not_wanted() -> None:
+def test_new_leader_does_not_repeat_a_keyed_command_with_a_cancel_request() -> None:
     script = leading(guarantee="keyed")
     command = script.submit("a")
     script.dispatch((command, 1))
@@ -180,7 +180,7 @@ def test_the_next_leader_of_a_keyed_resource_does_not_repeat_what_is_not_wanted(
 
 
 @pytest.mark.scenario("S47")
-def test_a_cancel_of_a_leader_that_is_one_no_longer_is_void() -> None:
+def test_cancel_from_a_deposed_leader_is_ignored() -> None:
     script = leading()
     command = script.submit("a")
     script.activate(4)
@@ -188,7 +188,7 @@ def test_a_cancel_of_a_leader_that_is_one_no_longer_is_void() -> None:
     assert not command.cancel_ns
 
 
-def test_cancelling_what_has_ended_or_is_not_known_changes_nothing() -> None:
+def test_cancel_of_a_finished_or_unknown_command_changes_nothing() -> None:
     script = leading()
     command = script.submit("a")
     script.succeed(command, 1)
@@ -209,7 +209,7 @@ def test_nothing_is_dispatched_before_its_time() -> None:
     assert script.dispatch((command, 1)) == [command]
 
 
-def test_what_was_not_dispatched_by_its_deadline_is_a_dead_letter() -> None:
+def test_command_not_dispatched_by_its_deadline_becomes_dead() -> None:
     script = leading()
     deadline_ns = script.time_ns + 1000
     command = script.write(Command("a", RESOURCE, "credit", "", b"{}", 0, deadline_ns)).record
@@ -224,7 +224,7 @@ def test_what_was_not_dispatched_by_its_deadline_is_a_dead_letter() -> None:
     assert script.machine.dead[RESOURCE] == {command.index: command}
 
 
-def test_a_deadline_says_nothing_about_an_attempt_that_is_under_way() -> None:
+def test_deadline_does_not_affect_a_running_attempt() -> None:
     script = leading()
     command = script.write(Command("a", RESOURCE, "credit", "", b"{}", 0, script.time_ns + 10)).record
     script.dispatch((command, 1))
@@ -233,7 +233,7 @@ def test_a_deadline_says_nothing_about_an_attempt_that_is_under_way() -> None:
     assert command.state is CommandState.DISPATCHED
 
 
-def test_a_deadline_leaves_in_doubt_what_may_have_been_applied() -> None:
+def test_deadline_leaves_a_possibly_applied_command_in_doubt() -> None:
     script = leading(guarantee="keyed")
     command = script.write(Command("a", RESOURCE, "credit", "", b"{}", 0, script.time_ns + 10)).record
     script.dispatch((command, 1))
@@ -246,10 +246,8 @@ def test_a_deadline_leaves_in_doubt_what_may_have_been_applied() -> None:
 @pytest.mark.parametrize(
     ("verdict", "state"), [(None, "in-doubt"), (AttemptVerdict.UNHEARD, "in-doubt"), (AttemptVerdict.RETRY, "dead")]
 )
-def test_a_deadline_leaves_in_doubt_what_was_lost_at_a_fenced_resource(
-    verdict: AttemptVerdict | None, state: str
-) -> None:
-    """A dead letter was certainly not applied. What its resource would recognise may have been, until that is heard."""
+def test_deadline_leaves_a_lost_fenced_attempt_in_doubt(verdict: AttemptVerdict | None, state: str) -> None:
+    """A dead letter must certainly not have been applied. A lost attempt may have been, until the resource responds."""
     script = leading()
     command = script.write(Command("a", RESOURCE, "credit", "", b"{}", 0, script.time_ns + 10)).record
     script.dispatch((command, 1))
@@ -262,7 +260,7 @@ def test_a_deadline_leaves_in_doubt_what_was_lost_at_a_fenced_resource(
     assert command.state == state
 
 
-def test_a_deadline_that_passed_in_doubt_counts_as_soon_as_the_resource_says_that_it_was_not_applied() -> None:
+def test_overdue_command_in_doubt_becomes_dead_if_not_applied() -> None:
     script = leading(guarantee="keyed")
     command = script.write(Command("a", RESOURCE, "credit", "", b"{}", 0, script.time_ns + 10)).record
     script.dispatch((command, 1))
@@ -273,15 +271,15 @@ def test_a_deadline_that_passed_in_doubt_counts_as_soon_as_the_resource_says_tha
     assert command.error == "its deadline passed while it was in doubt; its resource says not applied"
 
 
-def test_times_are_no_part_of_what_a_command_is() -> None:
-    """The same line of a script, run again, joins: the first times count."""
+def test_resubmission_with_other_times_is_a_replay() -> None:
+    """A script that is run again computes new times. The times of the first submission stay in force."""
     script = leading()
     first = script.write(Command("a", RESOURCE, "credit", "", b"{}", script.time_ns + 1000)).record
     again = script.write(Command("a", RESOURCE, "credit", "", b"{}", script.time_ns + 2000))
     assert (again.record, again.replayed, again.reused) == (first, True, False)
 
 
-def test_a_tick_moves_nothing_but_the_time() -> None:
+def test_tick_only_advances_cluster_time() -> None:
     script = leading()
     script.submit("a")
     script.time_ns += 5_000
@@ -295,7 +293,7 @@ def test_impossible_times_are_refused(times: tuple[int, int]) -> None:
         check_command(Command("a", RESOURCE, "credit", "", b"{}", *times))
 
 
-def test_a_command_without_times_is_written_as_it_always_was() -> None:
+def test_command_without_times_keeps_its_original_encoding() -> None:
     plain = Command("a", RESOURCE, "credit", "", b"{}")
     assert encode(plain) == b"\x01\x01\x95\xa1a\xa6ledger\xa6credit\xa0\xc4\x02{}"
     assert decode(encode(plain)) == plain
@@ -315,7 +313,7 @@ def dead(script: Script, name: str = "a", lane: str = "k") -> CommandRecord:
 
 
 @pytest.mark.scenario("S51")
-def test_a_redriven_command_keeps_its_id_and_history_and_takes_a_new_place_in_its_lane() -> None:
+def test_redrive_keeps_id_and_history_and_moves_to_the_end_of_the_lane() -> None:
     script = leading()
     command = dead(script)
     follower = script.submit("b", lane="k")
@@ -332,7 +330,7 @@ def test_a_redriven_command_keeps_its_id_and_history_and_takes_a_new_place_in_it
     assert restored.state_hash() == script.machine.state_hash()
 
 
-def test_the_new_places_survive_a_snapshot() -> None:
+def test_lane_positions_survive_a_snapshot() -> None:
     script = leading()
     command, follower = dead(script), script.submit("b", lane="k")
     script.write(Redrive("a", ""))
@@ -341,7 +339,7 @@ def test_the_new_places_survive_a_snapshot() -> None:
     assert list(restored.pending[RESOURCE]) == [follower.index, command.index]
 
 
-def test_a_discarded_dead_letter_has_failed_for_good() -> None:
+def test_discarded_dead_letter_is_failed_and_cannot_be_redriven() -> None:
     script = leading()
     command = dead(script)
     script.write(Discard("a", "of no use"))
@@ -350,7 +348,7 @@ def test_a_discarded_dead_letter_has_failed_for_good() -> None:
     assert script.write(Redrive("a", "")) == []
 
 
-def test_success_is_a_fact_also_of_a_dead_letter() -> None:
+def test_late_success_overrides_a_dead_letter() -> None:
     script = leading()
     command = dead(script)
     script.succeed(command, 1, b"7")
@@ -358,7 +356,7 @@ def test_success_is_a_fact_also_of_a_dead_letter() -> None:
     assert script.machine.dead[RESOURCE] == {}
 
 
-def test_a_dead_letter_that_was_applied_after_all_has_succeeded_whoever_says_so() -> None:
+def test_operator_or_query_can_resolve_a_dead_letter_as_done() -> None:
     for word in (Resolve("a", Finding.DONE, 0, None, b"7", "seen"), None):
         script = leading()
         command = dead(script)
@@ -378,7 +376,7 @@ def test_a_dead_letter_that_was_applied_after_all_has_succeeded_whoever_says_so(
 
 
 @pytest.mark.parametrize("entry", [Redrive("a", ""), Discard("a", ""), Resolve("a", 0, 0, None, b"", "")])
-def test_only_dead_letters_are_redriven_and_only_what_is_in_doubt_is_resolved(
+def test_redrive_discard_and_resolve_are_ignored_in_other_states(
     entry: Redrive | Discard | Resolve,
 ) -> None:
     script = leading()
@@ -405,7 +403,7 @@ def doubtful(script: Script) -> CommandRecord:
         (Finding.NOT_DONE, "dead", "resolved as failed: seen in the books"),
     ],
 )
-def test_an_operator_resolves_what_is_in_doubt(finding: Finding, state: str, note: str) -> None:
+def test_operator_resolves_a_command_in_doubt(finding: Finding, state: str, note: str) -> None:
     script = leading(guarantee="naked")
     command = doubtful(script)
     script.write(Resolve("a", finding, 0, None, b"", "seen in the books"))
@@ -416,7 +414,7 @@ def test_an_operator_resolves_what_is_in_doubt(finding: Finding, state: str, not
 
 
 @pytest.mark.parametrize(("finding", "state"), [(Finding.DONE, "succeeded"), (Finding.ABSENT, "retry-wait")])
-def test_a_resource_resolves_what_is_in_doubt(finding: Finding, state: str) -> None:
+def test_query_resolves_a_command_in_doubt(finding: Finding, state: str) -> None:
     script = leading(guarantee="naked")
     command = doubtful(script)
     script.activate(4, guarantee="naked")
@@ -430,13 +428,13 @@ def test_a_resource_resolves_what_is_in_doubt(finding: Finding, state: str) -> N
 
 
 @pytest.mark.scenario("S55")
-def test_a_finding_that_this_version_does_not_know_stops_the_node() -> None:
+def test_unknown_finding_stops_the_node() -> None:
     script = leading()
     with pytest.raises(UnknownEntry):
         script.write(Resolve("a", 9, 0, None, b"", ""))
 
 
-def test_what_was_given_up_on_without_an_answer_is_a_letter_that_must_be_resolved_first() -> None:
+def test_command_in_doubt_cannot_be_redriven() -> None:
     script = leading(guarantee="naked")
     command = doubtful(script)
     entry = Entry(script.index + 1, script.term, EntryKind.OUTBOX, script.time_ns, encode(Redrive("a", "")))

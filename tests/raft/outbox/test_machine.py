@@ -1,4 +1,4 @@
-"""The rules of operation ids and of the life of a command (docs/guarantees.md), one test a rule."""
+"""The rules for operation ids and for the life of a command (docs/guarantees.md), with one test per rule."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def script() -> Script:
 # -- submission ---------------------------------------------------------------------------------------
 
 
-def test_a_command_is_committed_where_it_stands_in_the_log(script: Script) -> None:
+def test_command_gets_the_index_and_term_of_its_entry(script: Script) -> None:
     script.submit("a")
     command = script.submit("b", b'{"cents":1}', lane="alice")
     assert (command.state, command.index, command.term, command.lane) == ("committed", 2, 1, "alice")
@@ -52,8 +52,8 @@ def test_a_command_is_committed_where_it_stands_in_the_log(script: Script) -> No
 
 
 @pytest.mark.scenario("S34")
-def test_same_id_and_payload_joins_the_one_that_is_pending(script: Script) -> None:
-    """S34 (ii): sent to two nodes at once, it stands in the log twice and is one operation."""
+def test_same_id_and_payload_joins_the_pending_command(script: Script) -> None:
+    """A command that was sent to two nodes at once is in the log twice, but exists only once."""
     first = script.submit_result("k", b"1")
     second = script.submit_result("k", b"1")
     assert second.record is first.record
@@ -64,7 +64,7 @@ def test_same_id_and_payload_joins_the_one_that_is_pending(script: Script) -> No
 @pytest.mark.scenario("S31")
 @pytest.mark.requirement(80)
 def test_same_id_after_the_outcome_gives_the_first_result(script: Script) -> None:
-    """S31: the client heard "unknown" and asks again under the same id."""
+    """The client got the answer "unknown", and submits the same id again."""
     command = script.submit("k", b"1")
     script.dispatch((command, 1))
     script.succeed(command, 1, b'{"rows":1}')
@@ -86,7 +86,6 @@ def test_same_id_after_the_outcome_gives_the_first_result(script: Script) -> Non
     ids=["payload", "lane", "effect", "resource"],
 )
 def test_same_id_for_another_command_is_refused(script: Script, other: Command) -> None:
-    """S34 (i)."""
     first = script.submit("k", b"1")
     result = script.write(other)
     assert (result.replayed, result.reused, result.record) == (False, True, first)
@@ -95,19 +94,18 @@ def test_same_id_for_another_command_is_refused(script: Script, other: Command) 
 
 @pytest.mark.scenario("S34")
 def test_reordered_json_keys_are_the_same_request(script: Script) -> None:
-    """S34 (iii): by the canonical form, which is made before submission."""
+    """Payloads are put into canonical form before they are submitted."""
     script.submit("k", values.encode({"b": 1, "a": 2}))
     assert script.submit_result("k", values.encode({"a": 2, "b": 1})).replayed
 
 
-def test_names_that_run_into_each_other_are_different_commands(script: Script) -> None:
+def test_names_with_the_same_concatenation_are_different_commands(script: Script) -> None:
     script.write(Command("k", "ab", "c", "", b""))
     assert script.write(Command("k", "a", "bc", "", b"")).reused
 
 
 @pytest.mark.scenario("S33")
-def test_ten_thousand_others_do_not_push_an_operation_out() -> None:
-    """S33: nothing forgets by count or by a clock."""
+def test_nothing_is_forgotten_without_a_retention_setting() -> None:
     machine = OutboxMachine()
     for index in range(1, 10_002):
         data = encode(Command(f"op-{index}", RESOURCE, "credit", "", b"1"))
@@ -141,7 +139,7 @@ def test_the_same_row_twice_dispatches_once(script: Script) -> None:
 
 @pytest.mark.scenario("S47")
 def test_dispatch_carried_into_a_later_term_is_a_no_op(script: Script) -> None:
-    """S47: the entry's own term and its token disagree, so another leader appended it."""
+    """The entry's term differs from its token's, so the entry was prepared during an earlier leadership."""
     command = script.submit("a")
     script.term = 5
     assert script.dispatch((command, 1), token=FencingToken(1, 4)) == []
@@ -155,7 +153,7 @@ def test_dispatch_of_an_older_incarnation_is_a_no_op(script: Script) -> None:
     assert script.dispatch((command, 1), token=FencingToken(1, 3)) == []
 
 
-def test_dispatch_for_another_resource_does_not_touch_the_operation(script: Script) -> None:
+def test_dispatch_for_another_resource_is_a_no_op(script: Script) -> None:
     command = script.submit("a")
     script.submit("b", resource="mail")
     assert script.write(Dispatch("mail", script.token, [DispatchRow(command.index, 1)])) == []
@@ -174,7 +172,7 @@ def test_the_first_success_wins(script: Script) -> None:
 
 
 def test_success_counts_before_its_dispatch_was_applied(script: Script) -> None:
-    """At a fenced resource the effect runs beside its dispatch entry, which may be lost."""
+    """A fenced effect can run before its dispatch entry commits, and that entry may be lost."""
     command = script.submit("a")
     assert script.succeed(command, 1) == [command]
     assert (command.state, command.attempt) == ("succeeded", 1)
@@ -191,8 +189,8 @@ def test_success_of_an_earlier_attempt_counts(script: Script) -> None:
     assert command.history[-1].note == "outcome of attempt 1"
 
 
-def test_success_told_by_a_former_leader_counts(script: Script) -> None:
-    """Success is a fact, whoever says it: the resource had accepted the effect under that token."""
+def test_success_from_a_deposed_leader_counts(script: Script) -> None:
+    """The resource accepted the effect under the old token, so the success is real."""
     command = script.submit("a")
     script.dispatch((command, 1))
     old = script.token
@@ -203,8 +201,8 @@ def test_success_told_by_a_former_leader_counts(script: Script) -> None:
 @pytest.mark.scenario("S47")
 @pytest.mark.requirement(12)
 @pytest.mark.parametrize("verdict", FAILURES)
-def test_failure_told_by_a_former_leader_is_a_no_op(script: Script, verdict: AttemptVerdict) -> None:
-    """S47: "mark #9 failed, term 4" appended in term 5."""
+def test_failure_from_a_deposed_leader_is_a_no_op(script: Script, verdict: AttemptVerdict) -> None:
+    """An outcome with the token of term 4 is appended in term 5."""
     script.activate(4)
     command = script.submit("nine")
     script.dispatch((command, 1))
@@ -219,7 +217,7 @@ def test_failure_told_by_a_former_leader_is_a_no_op(script: Script, verdict: Att
 
 
 @pytest.mark.parametrize("verdict", FAILURES)
-def test_failure_of_an_attempt_that_is_not_under_way_is_a_no_op(script: Script, verdict: AttemptVerdict) -> None:
+def test_failure_of_an_attempt_not_running_is_a_no_op(script: Script, verdict: AttemptVerdict) -> None:
     command = script.submit("a")
     assert script.outcome(command, 1, verdict) == []
     script.dispatch((command, 1))
@@ -230,8 +228,7 @@ def test_failure_of_an_attempt_that_is_not_under_way_is_a_no_op(script: Script, 
 
 
 @pytest.mark.scenario("S51", "S53")
-def test_retry_keeps_count_and_time_over_a_change_of_leader(script: Script) -> None:
-    """S51, S53: neither attempts nor back-off are reset by a failover."""
+def test_failure_count_and_backoff_survive_a_change_of_leader(script: Script) -> None:
     command = script.submit("a")
     for attempt in (1, 2, 3):
         script.dispatch((command, attempt))
@@ -249,22 +246,24 @@ def test_retry_keeps_count_and_time_over_a_change_of_leader(script: Script) -> N
 
 @pytest.mark.scenario("S51")
 @pytest.mark.parametrize(("verdict", "state"), [(AttemptVerdict.FAILED, "failed"), (AttemptVerdict.DEAD, "dead")])
-def test_definite_failure_ends_the_operation_and_stays(script: Script, verdict: AttemptVerdict, state: str) -> None:
-    """S51: the head of a lane is out of the way by a committed entry, and its letter is kept."""
+def test_definite_failure_ends_the_command_and_frees_its_lane(
+    script: Script, verdict: AttemptVerdict, state: str
+) -> None:
+    """The failed command leaves its lane, but stays on record."""
     head, follower = script.submit("a", lane="k"), script.submit("b", lane="k")
     script.dispatch((head, 1))
     script.outcome(head, 1, verdict, error="400")
     assert (head.state, head.error, head.finished_ns) == (state, "400", script.time_ns)
     assert list(script.machine.pending[RESOURCE].values()) == [follower]
     assert script.machine.commands["a"] is head
-    # A dead letter is not final: somebody may have been mistaken, and success is a fact.
+    # A late success overrides a dead letter, but not a failed command.
     assert script.succeed(head, 1) == ([head] if verdict is AttemptVerdict.DEAD else [])
 
 
 @pytest.mark.scenario("S50", "S53")
 @pytest.mark.parametrize(("next_try_ns", "state"), [(0, "committed"), (77, "retry-wait")])
 def test_not_attempted_is_not_failed(script: Script, next_try_ns: int, state: str) -> None:
-    """S50, S53: "we lost leadership" is charged to nobody."""
+    """An attempt that was never sent does not count against the retry limit."""
     command = script.submit("a")
     script.dispatch((command, 1))
     script.outcome(command, 1, AttemptVerdict.NOT_ATTEMPTED, error="no table", next_try_ns=next_try_ns)
@@ -272,7 +271,7 @@ def test_not_attempted_is_not_failed(script: Script, next_try_ns: int, state: st
     assert script.dispatch((command, 2)) == [command]
 
 
-def test_in_doubt_is_left_only_by_a_success(script: Script) -> None:
+def test_only_a_success_outcome_ends_doubt(script: Script) -> None:
     command = script.submit("a")
     script.dispatch((command, 1))
     script.outcome(command, 1, AttemptVerdict.IN_DOUBT, error="no answer")
@@ -298,7 +297,7 @@ def test_outcomes_about_unknown_indexes_are_no_ops(script: Script) -> None:
 @pytest.mark.parametrize(
     ("guarantee", "state"), [("fenced", "committed"), ("keyed", "committed"), ("naked", "in-doubt")]
 )
-def test_activation_takes_over_what_was_under_way(script: Script, guarantee: str, state: str) -> None:
+def test_activation_takes_over_running_attempts(script: Script, guarantee: str, state: str) -> None:
     script.activate(1, guarantee=guarantee)
     under_way, untouched, done = script.submit("a"), script.submit("b"), script.submit("c")
     script.dispatch((under_way, 1), (done, 1))
@@ -312,7 +311,7 @@ def test_activation_takes_over_what_was_under_way(script: Script, guarantee: str
 
 
 def test_activating_again_in_the_same_term_takes_nothing_over(script: Script) -> None:
-    """The resource was away and is claimed anew by the same leader: its own attempts still run."""
+    """The same leader claims the resource again after an outage. Its own attempts are still running."""
     script.activate(2)
     command = script.submit("a")
     script.dispatch((command, 1))
@@ -333,7 +332,7 @@ def test_stale_activation_is_a_no_op(script: Script) -> None:
 
 @pytest.mark.scenario("S52")
 def test_a_lane_keeps_its_order_over_retry_and_failover(script: Script) -> None:
-    """S52: B never moves past A, whatever happens to A, and no-op entries between them do not matter."""
+    """B never overtakes A, whatever happens to A and whatever entries lie between them."""
     a = script.submit("A", lane="k")
     script.index += 3  # Entries of other kinds take indexes too.
     b = script.submit("B", lane="k")
@@ -350,17 +349,17 @@ def test_a_lane_keeps_its_order_over_retry_and_failover(script: Script) -> None:
 
 
 @pytest.mark.scenario("S52")
-def test_lane_violations_sees_an_overtaking(script: Script) -> None:
+def test_lane_check_detects_overtaking(script: Script) -> None:
     script.submit("A", lane="k")
     b = script.submit("B", lane="k")
     script.succeed(b, 1)
     assert len(list(lane_violations(script.machine))) == 1
 
 
-# -- the rest -----------------------------------------------------------------------------------------
+# -- elections, history and unknown entries -----------------------------------------------------------
 
 
-def test_elections_are_kept_up_to_a_number(script: Script) -> None:
+def test_number_of_kept_elections_is_bounded(script: Script) -> None:
     for term in range(1, EVENTS_KEPT + 6):
         script.term = term
         script.write(Election(f"n{term}", script.token, [StageSeconds("detect", 0.5)]))
@@ -390,8 +389,8 @@ def test_history_has_a_bound_and_keeps_its_first_row(script: Script) -> None:
     ],
     ids=["empty", "format", "type", "garbage", "guarantee"],
 )
-def test_what_is_not_known_stops_the_node_and_changes_nothing(script: Script, data: bytes) -> None:
-    """S55: never skipped."""
+def test_unknown_entry_stops_the_node_and_changes_nothing(script: Script, data: bytes) -> None:
+    """Skipping the entry would make this node's state differ from that of newer nodes."""
     script.submit("a")
     before = script.machine.state_hash()
     with pytest.raises(UnknownEntry):
@@ -411,7 +410,7 @@ def test_unknown_verdict_stops_the_node_and_changes_nothing(script: Script) -> N
 @pytest.mark.scenario("S20")
 @pytest.mark.requirement(80)
 def test_an_entry_is_never_applied_twice(script: Script) -> None:
-    """S20: state and applied index are one thing."""
+    """The applied index is part of the state, so the state machine notices a repeated entry."""
     script.submit("a")
     with pytest.raises(AssertionError):
         script.machine.apply(script.entries[0])

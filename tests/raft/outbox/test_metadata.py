@@ -28,7 +28,7 @@ def test_a_command_is_still_a_tuple_of_seven():
     assert pickle.loads(pickle.dumps(command()._replace(lane="x"))).metadata == {}
 
 
-def test_the_entry():
+def test_entry_has_a_metadata_field_only_if_needed():
     fields = ["a", RESOURCE, "credit", "", b"{}"]
     assert codec.encode(command()) == b"\x01\x01" + msgspec.msgpack.encode(fields)
     assert codec.encode(command(user="7")) == b"\x01\x01" + msgspec.msgpack.encode([*fields, 0, 0, {"user": "7"}])
@@ -55,7 +55,7 @@ def test_invalid_metadata(metadata, why):
         codec.check_command(Command("a", "r", "e", metadata=metadata))
 
 
-def test_a_trace_is_added_only_if_it_fits_and_there_is_none():
+def test_trace_is_added_only_if_it_fits_and_is_missing():
     trace = {"traceparent": PARENT}
     assert add_trace({"a": "b"}, trace) == {"a": "b", **trace}
     for metadata in ({"a": "x" * (BYTES_MAX - 1)}, {"traceparent": "mine"}):
@@ -63,7 +63,7 @@ def test_a_trace_is_added_only_if_it_fits_and_there_is_none():
         assert add_trace(metadata, trace) == metadata
 
 
-def test_trace_contexts():
+def test_only_valid_trace_contexts_are_accepted():
     for text in (PARENT, f" {PARENT.upper()} ", f"01{PARENT[2:]}-more"):
         assert trace_context({"traceparent": text, "tracestate": "é"}) == {"traceparent": PARENT}
     for text in ("", f"ff{PARENT[2:]}", f"{PARENT}-more", f"00-{'0' * 32}{PARENT[35:]}", PARENT[:-1]):
@@ -97,7 +97,7 @@ def test_the_state_sum_covers_metadata():
     assert first.machine.hash_sum != second.machine.hash_sum
 
 
-def test_other_metadata_is_a_replay():
+def test_resubmission_with_other_metadata_is_a_replay():
     script = script_with("7")
     for name in ("op1", "op13"):
         result = script.write(command(name, user="8"))

@@ -1,4 +1,4 @@
-"""S33: what is forgotten, when, and what an id that was forgotten gets for an answer."""
+"""Which commands are forgotten and when, and the answer to a resubmission of a forgotten id."""
 
 from __future__ import annotations
 
@@ -37,14 +37,14 @@ def done(script: Script, name: str) -> None:
     script.succeed(script.submit(name), 1)
 
 
-def test_the_time_in_an_id() -> None:
+def test_time_is_read_only_from_a_uuid7() -> None:
     assert time_in_id_ns(id_made_at(1_234_567 * MILLISECOND_NS)) == 1_234_567 * MILLISECOND_NS
     assert time_in_id_ns("order-1001") == 0
     assert time_in_id_ns("0193a2b4-c5d6-4e1f-8a2b-3c4d5e6f7a8b") == 0
     assert time_in_id_ns("0193a2b4-c5dx-7e1f-8a2b-3c4d5e6f7a8b") == 0
 
 
-def test_what_has_ended_is_forgotten_when_its_window_has_passed_and_not_before(script: Script) -> None:
+def test_finished_command_is_forgotten_exactly_after_its_window(script: Script) -> None:
     done(script, "a")
     ended_ns = script.time_ns
     script.time_ns = ended_ns + HOUR_NS - 2
@@ -68,7 +68,7 @@ def test_a_hash_without_the_uuid_variant_is_not_taken_for_expired(script: Script
 
 
 @pytest.mark.scenario("S33")
-def test_what_has_not_ended_and_dead_letters_are_never_forgotten(script: Script) -> None:
+def test_unfinished_commands_and_dead_letters_are_never_forgotten(script: Script) -> None:
     script.submit("open")
     waits, doubtful, dead = (script.submit(name) for name in ("waits", "doubtful", "dead"))
     script.dispatch((waits, 1), (doubtful, 1), (dead, 1))
@@ -87,7 +87,7 @@ def test_what_has_not_ended_and_dead_letters_are_never_forgotten(script: Script)
     assert "dead" not in script.machine.commands
 
 
-def test_no_more_than_so_many_are_remembered_once_they_are_old_enough(script: Script) -> None:
+def test_count_limit_forgets_only_commands_of_a_minimum_age(script: Script) -> None:
     script.write(Retention(0, 3))
     for number in range(5):
         done(script, f"op{number}")
@@ -98,7 +98,7 @@ def test_no_more_than_so_many_are_remembered_once_they_are_old_enough(script: Sc
 
 
 @pytest.mark.scenario("S33")
-def test_the_watermark_stands_before_everything_that_is_remembered(script: Script) -> None:
+def test_pruning_watermark_precedes_every_remembered_command(script: Script) -> None:
     machine = script.machine
     done(script, "a")
     kept = script.submit("kept")
@@ -130,7 +130,7 @@ def test_without_settings_nothing_is_forgotten(script: Script) -> None:
 
 
 @pytest.mark.scenario("S33")
-def test_an_id_that_bears_its_time_and_was_forgotten_is_refused_and_a_younger_one_is_not(script: Script) -> None:
+def test_forgotten_uuid7_is_refused_and_a_newer_one_is_accepted(script: Script) -> None:
     old, other = id_made_at(script.time_ns), id_made_at(script.time_ns - HOUR_NS, 7)
     done(script, old)
     younger = id_made_at(script.time_ns + SECOND_NS, 3)
@@ -143,7 +143,7 @@ def test_an_id_that_bears_its_time_and_was_forgotten_is_refused_and_a_younger_on
     assert isinstance(result, SubmitResult)
 
 
-def test_a_clock_that_is_far_ahead_makes_the_ids_of_nobody_else_old(script: Script) -> None:
+def test_id_from_the_far_future_does_not_expire_other_ids(script: Script) -> None:
     done(script, id_made_at(script.time_ns + 2 * FUTURE_NS_MAX))
     script.time_ns += 2 * HOUR_NS
     script.write(Tick())
@@ -152,7 +152,7 @@ def test_a_clock_that_is_far_ahead_makes_the_ids_of_nobody_else_old(script: Scri
     assert isinstance(result, SubmitResult)
 
 
-def test_one_entry_forgets_a_bounded_number_and_all_that_ended_together(script: Script) -> None:
+def test_one_entry_forgets_a_bounded_number_of_commands(script: Script) -> None:
     for number in range(FORGOTTEN_AT_ONCE + 40):
         done(script, f"op{number}")
     together = [script.submit(f"t{number}") for number in range(5)]
@@ -165,7 +165,7 @@ def test_one_entry_forgets_a_bounded_number_and_all_that_ended_together(script: 
 
 
 @pytest.mark.scenario("S33")
-def test_a_machine_from_a_snapshot_forgets_with_the_same_entry(script: Script) -> None:
+def test_restored_machine_forgets_at_the_same_entry(script: Script) -> None:
     for number in range(10):
         done(script, id_made_at(script.time_ns, number))
         script.time_ns += 10 * SECOND_NS
@@ -184,7 +184,7 @@ def test_a_machine_from_a_snapshot_forgets_with_the_same_entry(script: Script) -
 
 
 @pytest.mark.scenario("S19")
-def test_what_is_forgotten_while_a_snapshot_is_drawn_is_in_it_and_what_was_before_is_not(script: Script) -> None:
+def test_snapshot_holds_exactly_the_commands_remembered_at_capture(script: Script) -> None:
     done(script, "gone")
     script.time_ns += HOUR_NS
     script.write(Tick())
@@ -200,7 +200,7 @@ def test_what_is_forgotten_while_a_snapshot_is_drawn_is_in_it_and_what_was_befor
     assert list(restored.commands) == ["a", "b"]
 
 
-def test_a_capture_keeps_what_is_forgotten_meanwhile(script: Script) -> None:
+def test_capture_keeps_commands_that_are_forgotten_meanwhile(script: Script) -> None:
     for number in range(20):
         done(script, f"op{number}")
     expected, chunks = list(script.machine.snapshot()), script.machine.snapshot()
@@ -210,7 +210,7 @@ def test_a_capture_keeps_what_is_forgotten_meanwhile(script: Script) -> None:
     assert list(chunks) == expected
 
 
-def test_the_watermark_stands_before_the_first_that_has_not_ended(script: Script) -> None:
+def test_done_watermark_precedes_the_first_unfinished_command(script: Script) -> None:
     assert script.machine.done_watermark == script.index
     first = script.submit("a")
     done(script, "b")
@@ -220,10 +220,8 @@ def test_the_watermark_stands_before_the_first_that_has_not_ended(script: Script
 
 
 @pytest.mark.parametrize(("window_ns", "refused"), [(2 * FUTURE_NS_MAX, False), (FUTURE_NS_MAX // 2, True)])
-def test_forgotten_soon_an_id_of_a_clock_that_is_ahead_makes_the_new_ids_of_others_old(
-    script: Script, window_ns: int, refused: bool
-) -> None:
-    """So a shorter time than twice of what a clock may be ahead cannot be set (``outbox.retention``)."""
+def test_short_retention_lets_a_fast_clock_expire_new_ids(script: Script, window_ns: int, refused: bool) -> None:
+    """This is why ``outbox.retention`` must be at least twice as long as a client's clock may be ahead."""
     script.write(Retention(window_ns))
     ahead = script.submit(id_made_at(script.time_ns + FUTURE_NS_MAX - SECOND_NS))
     script.succeed(ahead, 1)

@@ -42,7 +42,7 @@ def listed(machine, name):
 
 
 @pytest.mark.parametrize("archived", [False, True])
-def test_a_failed_command_comes_back_with_its_history_as_often_as_it_fails(archived):
+def test_failed_command_can_be_redriven_repeatedly_with_its_history(archived):
     script = at_level(3)
     machine = script.machine
     for verdict, state in (

@@ -1,4 +1,4 @@
-"""Snapshots: complete, unchanged by what comes later, and never believed when damaged."""
+"""The outbox's snapshots are complete, unaffected by later entries, and refused if damaged."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ def script() -> Script:
     return script
 
 
-def test_restore_of_nothing() -> None:
+def test_empty_state_is_restored() -> None:
     machine = OutboxMachine()
     machine.restore(OutboxMachine().snapshot())
     assert machine.state_hash() == OutboxMachine().state_hash()
 
 
-def test_dedupe_survives(script: Script) -> None:
+def test_replays_are_recognised_after_a_restore(script: Script) -> None:
     restored = OutboxMachine()
     restored.restore(script.machine.snapshot())
     again = encode(Command("a", "ledger", "credit", "k", b"{}"))
@@ -42,7 +42,7 @@ def test_dedupe_survives(script: Script) -> None:
 
 
 def test_adopting_exchanges_the_states_and_the_old_one_can_be_freed(script: Script) -> None:
-    """Freeing takes as long as the state is large, and need not hold the loop (S40)."""
+    """Freeing a large state is slow, so it must be possible off the node's loop."""
     old, new = view(script.machine), OutboxMachine()
     prepared = new.prepare(new.snapshot())
     script.machine.adopt(prepared)
@@ -55,8 +55,8 @@ def test_adopting_exchanges_the_states_and_the_old_one_can_be_freed(script: Scri
     assert script.machine.state_hash() == kept
 
 
-def test_what_was_captured_does_not_change_while_it_is_drawn(script: Script) -> None:
-    """Chunks are drawn off the loop, while the loop goes on applying."""
+def test_capture_does_not_change_while_it_is_read(script: Script) -> None:
+    """Chunks are read on another thread, while the loop keeps applying entries."""
     before, chunks = view(script.machine), script.machine.snapshot()
     command = script.machine.commands["c"]
     script.succeed(command, 1)
@@ -85,7 +85,7 @@ def test_every_field_makes_a_difference_to_the_hash(script: Script) -> None:
     assert len(seen) == 1 + len(changes)
 
 
-def test_many_operations_take_many_chunks(script: Script) -> None:
+def test_many_commands_take_many_chunks(script: Script) -> None:
     for number in range(2 * OPERATIONS_PER_CHUNK):
         entry = encode(Command(f"op{number}", "ledger", "credit", "", b"{}"))
         script.index += 1
@@ -130,7 +130,7 @@ def test_missing_or_additional_chunks_are_found(script: Script, mangle: object) 
         OutboxMachine().restore(mangle(list(script.machine.snapshot())))
 
 
-def test_a_newer_format_is_refused_by_its_name(script: Script) -> None:
+def test_newer_format_is_refused_as_unknown(script: Script) -> None:
     head, *rest = script.machine.snapshot()
     with pytest.raises(StorageFormatUnknown):
         OutboxMachine().restore([head[:1] + b"\x06" + head[2:], *rest])

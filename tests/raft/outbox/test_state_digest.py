@@ -1,4 +1,4 @@
-"""The digest of the state: equal where states are, other where anything differs, and kept up with every entry."""
+"""The state digest is equal for equal states, differs for different ones, and is updated by every entry."""
 
 from __future__ import annotations
 
@@ -50,8 +50,8 @@ def test_the_same_log_gives_the_same_digest_also_through_a_snapshot(seed: int) -
     assert restored.state_digest() == digest
 
 
-def test_an_entry_that_is_applied_differently_once_is_seen_at_every_later_index() -> None:
-    """Every entry that changes anything is left out once, but for its index and its time."""
+def test_skipped_entry_changes_the_final_digest() -> None:
+    """Leave out one entry at a time. The digests must differ exactly if the resulting states do."""
     walk = walked(3)
     hashes = []
     machine = OutboxMachine()
@@ -72,8 +72,8 @@ def test_an_entry_that_is_applied_differently_once_is_seen_at_every_later_index(
     assert seen > 15
 
 
-def test_what_two_operations_have_exchanged_does_not_cancel_out() -> None:
-    """The sum of checksums alone would not see it: they are linear."""
+def test_values_swapped_between_commands_change_the_digest() -> None:
+    """CRCs are linear, so a plain sum of them could miss the swap."""
 
     def sums(first: bytes, second: bytes) -> int:
         script = Script()
@@ -87,7 +87,7 @@ def test_what_two_operations_have_exchanged_does_not_cancel_out() -> None:
     assert sums(b'{"rows":1}', b'{"rows":2}') != sums(b'{"rows":2}', b'{"rows":1}')
 
 
-def test_rows_that_a_long_history_loses_are_taken_away() -> None:
+def test_trimmed_history_rows_leave_the_digest() -> None:
     script = Script()
     script.activate(1)
     command = script.submit("a")
@@ -102,8 +102,8 @@ def test_rows_that_a_long_history_loses_are_taken_away() -> None:
 
 
 @pytest.mark.parametrize("version", [1, 2])
-def test_a_snapshot_of_an_earlier_version_is_read_and_its_sum_is_right(version: int) -> None:
-    """Of a life in which nothing happened that those versions did not know."""
+def test_snapshot_of_an_earlier_version_loads_with_the_right_digest(version: int) -> None:
+    """The state uses only features that those versions had."""
     script = Script()
     script.activate(1)
     first, second = script.submit("a", lane="k"), script.submit("b")
@@ -124,7 +124,7 @@ def as_written_by(version: int, chunks: list[bytes]) -> list[bytes]:
 
 
 def sealed(chunks: list[bytes]) -> list[bytes]:
-    """With a tail that fits them."""
+    """Append a tail chunk with the correct checksum."""
     hasher = hashlib.blake2b(digest_size=16)
     for chunk in chunks:
         hasher.update(chunk)
@@ -132,7 +132,7 @@ def sealed(chunks: list[bytes]) -> list[bytes]:
 
 
 @pytest.mark.parametrize("hash_sum", [[], [-1], [12345]], ids=["missing", "unknown", "other"])
-def test_a_head_of_this_version_with_another_sum_is_refused(hash_sum: list[int]) -> None:
+def test_snapshot_with_a_wrong_hash_sum_is_refused(hash_sum: list[int]) -> None:
     walk = walked(1)
     head, *rest = list(walk.machine.snapshot())[:-1]
     fields = [*msgspec.msgpack.decode(head[2:])[:6], *hash_sum]
@@ -144,8 +144,8 @@ def test_a_head_of_this_version_with_another_sum_is_refused(hash_sum: list[int])
 
 
 @pytest.mark.scenario("S19")
-def test_a_capture_that_missed_a_change_is_refused_by_whoever_reads_it() -> None:
-    """Every checksum of it is right: only the machine that it was captured of knows better."""
+def test_capture_that_missed_a_change_is_refused_on_load() -> None:
+    """All checksums of the snapshot are correct. Only the hash sum from the live state reveals the fault."""
     script = Script()
     script.activate(1)
     command = script.submit("a")
@@ -164,6 +164,7 @@ def test_entries_are_not_changed_by_being_decoded() -> None:
 
 
 def any_life() -> None:
+    """Check the invariants after logs that exercise every kind of change to the hash sum."""
     script = Script()
     for term in range(1, 130):  # More activations than are remembered.
         script.activate(term)
@@ -215,6 +216,6 @@ def any_life() -> None:
         ),
     ],
 )
-def test_a_sum_that_is_not_kept_up_is_seen(function: Any, line: str, fault: str) -> None:
+def test_missed_update_of_the_hash_sum_is_detected(function: Any, line: str, fault: str) -> None:
     with planted(function, line, fault), pytest.raises(AssertionError):
         any_life()

@@ -1,4 +1,4 @@
-"""The tables of operations are what dicts are, in parts of which none is large."""
+"""The tables of command records behave like dicts, but are split into small parts."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from fencepost.raft.outbox.tables import ID_PARTS, INDEX_BITS, RecordsById, Reco
 MANY = 30_000
 
 
-def operation(index: int) -> CommandRecord:
+def new_record(index: int) -> CommandRecord:
     return CommandRecord(f"op{index}", "ledger", "credit", "", b"", b"", index, 1, 0)
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_they_are_what_a_dict_is(seed: int) -> None:
+def test_tables_behave_like_dicts(seed: int) -> None:
     chance = random.Random(seed)
     by_id, ids = RecordsById(), dict[str, CommandRecord]()
     by_index, indexes = RecordsByIndex(), dict[int, CommandRecord]()
     for index in range(1, 400):
         index *= 1 << (INDEX_BITS - 6)
-        each = operation(index)
+        each = new_record(index)
         by_id[each.operation_id] = ids[each.operation_id] = each
         by_index[index] = indexes[index] = each
         if chance.random() < 0.3:
@@ -51,23 +51,23 @@ def test_they_are_what_a_dict_is(seed: int) -> None:
     assert not by_index
 
 
-def test_no_part_of_them_is_large() -> None:
-    """To outgrow its table a dict copies all of itself, and stops the node's loop for as long as that takes."""
+def test_no_part_of_a_table_is_large() -> None:
+    """A growing dict copies itself, which blocks the node's loop if the dict is large."""
     by_id, by_index = RecordsById(), RecordsByIndex()
     for index in range(1, MANY):
-        each = operation(index)
+        each = new_record(index)
         by_id[each.operation_id] = by_index[index] = each
     assert max(map(len, by_id.parts)) < 2 * MANY / ID_PARTS
     assert max(map(len, by_index.parts.values())) <= 1 << INDEX_BITS
 
 
-def test_a_part_that_is_empty_is_gone() -> None:
-    """An emptied dict keeps its room: over years of forgetting all that there ever was would stay."""
+def test_empty_part_is_removed() -> None:
+    """An emptied dict keeps its memory, which would add up over the years."""
     by_index = RecordsByIndex()
-    kept = operation(5 << INDEX_BITS)
+    kept = new_record(5 << INDEX_BITS)
     by_index[kept.index] = kept
     for index in range(1, 10 << INDEX_BITS, 100):
-        by_index[index] = operation(index)
+        by_index[index] = new_record(index)
         if index > 1000:
             del by_index[index - 1000]
     assert len(by_index.parts) <= 2 + 1, "what is remembered, and one that nobody forgets"

@@ -30,7 +30,7 @@ def test_round_trip_is_exact_canonical_and_compatible(text):
     assert (data == earlier) == (exact(earlier) == exact(text))
 
 
-def test_only_numbers_that_a_float_would_change_are_decimals():
+def test_only_numbers_that_a_float_would_change_stay_exact():
     parsed = values.parse("[1.10, 1e3, 0.30000000000000004, 19933688932870350000, 98765432109876543.210]")
     assert list(map(type, parsed)) == [float, float, float, int, values.ExactNumber]
     assert values.encode(parsed) == b"[1.1,1000.0,0.30000000000000004,19933688932870350000,98765432109876543.21]"
@@ -77,7 +77,7 @@ class Positional(msgspec.Struct, array_like=True, tag="p"):
     tags: set
 
 
-def test_python_objects_and_sets_wherever_they_are():
+def test_python_objects_and_nested_sets_are_encoded_canonically():
     moved = OrderedDict(a={8, 1}, b=[8, 1])
     moved.move_to_end("a")
     source = [Tagged({8, 1, "a", None}), Renamed({8, 1}), Positional([8, 1], {8, 1}), {3: ({8, 1},)}, moved]
@@ -93,7 +93,7 @@ def test_python_objects_and_sets_wherever_they_are():
 
 
 @pytest.mark.parametrize("bad", [object(), float("nan"), "\ud800", {"\ud800": 1}, {1: 1, "1": 2}], ids=range(5))
-def test_an_object_that_cannot_be_encoded_is_located(bad):
+def test_encoding_error_names_the_path_of_the_value(bad):
     with pytest.raises(values.InvalidValue, match=r"at \$\.a\[0\]$"):
         values.encode({"a": [bad]})
 
@@ -106,5 +106,5 @@ def test_older_clients_get_long_numbers_as_strings():
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32"])
-def test_text_as_editors_save_it(encoding):
+def test_text_is_decoded_from_common_encodings_and_line_endings(encoding):
     assert values.decode_text("a = 'é'\r\nb\rc".encode(encoding)) == "a = 'é'\nb\nc"

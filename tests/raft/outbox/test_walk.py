@@ -36,8 +36,8 @@ def test_invariants_hold_after_every_entry(seed: int) -> None:
         walk.step()
 
 
-def test_the_walks_reach_every_state_and_every_arrow() -> None:
-    """Otherwise the walks prove less than they seem to."""
+def test_walks_reach_every_state_and_transition() -> None:
+    """Otherwise the walks would leave some rules untested."""
     states: set[str] = set()
     arrows: set[tuple[str, str]] = set()
     for seed in range(120):
@@ -45,7 +45,7 @@ def test_the_walks_reach_every_state_and_every_arrow() -> None:
         for number in range(STEPS):
             walk.step(checked=False)
             if number % 10:
-                continue  # Often enough to see them before they are forgotten.
+                continue  # Every tenth step is often enough to see commands before they are forgotten.
             for command in walk.machine.commands.values():
                 states.add(command.state)
                 rows = [row.state for row in command.history]
@@ -70,7 +70,7 @@ def test_replicas_that_apply_the_same_log_have_the_same_state(seed: int) -> None
 @pytest.mark.scenario("S20", "S33")
 @pytest.mark.parametrize("seed", SEEDS[:10])
 def test_a_snapshot_at_any_index_continues_to_the_same_state(seed: int) -> None:
-    """S33: dedupe, counts, tokens and time are part of it; nothing else is needed to go on."""
+    """The snapshot must include everything needed to continue: ids, counts, tokens and time."""
     walk = new_walk(seed)
     for _ in range(STEPS):
         walk.step(checked=False)

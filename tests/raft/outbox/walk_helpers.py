@@ -40,7 +40,7 @@ SELDOM = (CommandState.DISPATCHED, CommandState.RETRY_WAIT, CommandState.IN_DOUB
 
 
 class Walk:
-    """A log that no honest cluster would write in this density, but every part of which it might."""
+    """A random log. A real cluster could write each of its entries, but never so many stale or repeated ones."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
@@ -84,7 +84,7 @@ class Walk:
             payload = b"%d" % chance.choice([1, 1, 1, 2])
             return Command(f"op{number}", RESOURCES[number % 3], "credit", lane, payload, *times)
         if kind < 0.4:
-            return self.wish(resource, token)
+            return self.operator_request(resource, token)
         if kind < 0.55:
             return Dispatch(resource, token, [DispatchRow(*self.target(resource)) for _ in range(chance.randint(0, 6))])
         if kind < 0.9:
@@ -94,7 +94,7 @@ class Walk:
             return Activation(resource, token, f"n{token.term}", GUARANTEES[resource])
         return Election(f"n{self.term}", token, [StageSeconds("elect", 0.25)])
 
-    def wish(self, resource: str, token: FencingToken) -> OutboxEntry:
+    def operator_request(self, resource: str, token: FencingToken) -> OutboxEntry:
         chance = self.random
         names = list(self.machine.commands) or ["nobody"]
         seldom = [name for name, each in self.machine.commands.items() if each.state in SELDOM]
