@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
 
+from ...jepsen.cluster.audit import audit
 from ...jepsen.cluster.logs import committed_entries
 from ...raft.core.command_state import CommandState
 from ...raft.core.token import FencingToken
 from ...raft.outbox.machine import OutboxMachine
-from ...raft.outbox.record import CommandRecord
 from ...resources.common.audit import check_ledger
-from ...resources.common.ledger import AcceptedOperation
 from .evidence import Evidence, replay
 
 
@@ -77,28 +76,14 @@ def _tokens(evidence: Evidence) -> Finding:
 
 
 def _log_and_ledger(evidence: Evidence, machine: OutboxMachine) -> Finding:
-    accepted = {row.operation_id: row for row in evidence.ledger.operations}
-    problems = [problem for operation in machine.commands.values() for problem in _compare(operation, accepted)]
-    problems += [
-        f"the ledger accepted {row.operation_id} under {row.token}, and no such command is committed"
-        for row in evidence.ledger.operations
-        if row.operation_id not in machine.commands
+    problems = [
+        f"{name} is {command.state.value} in the log: {command.error or 'without a reason'}"
+        for name, command in machine.commands.items()
+        if command.state is not CommandState.SUCCEEDED
     ]
+    problems += audit(machine.commands, evidence.ledger, (entry.operation_id for entry in evidence.entries))
     number = len(machine.commands)
     return Finding(f"log and ledger agree: {number} commands committed, the same {number} accepted", problems)
-
-
-def _compare(operation: CommandRecord, accepted: dict[str, AcceptedOperation]) -> Iterator[str]:
-    name = operation.operation_id
-    if operation.state is not CommandState.SUCCEEDED:
-        yield f"{name} is {operation.state.value} in the log: {operation.error or 'without a reason'}"
-    row = accepted.get(name)
-    if row is None:
-        yield f"{name} is committed at index {operation.index}, and the ledger never accepted it"
-    elif (row.digest, row.log_index, row.effect) != (operation.digest, operation.index, operation.effect):
-        yield f"{name}: log and ledger hold different commands (index {operation.index} and {row.log_index})"
-    elif operation.state is CommandState.SUCCEEDED and row.result != operation.result:
-        yield f"{name}: the result in the log is {operation.result!r}, in the ledger {row.result!r}"
 
 
 def _money(evidence: Evidence) -> Finding:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Mapping
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, cast
 
@@ -18,6 +18,7 @@ from ..invariants.effects import FirstResult
 from ..invariants.fence import MarkDurable, TokenElected
 from ..invariants.properties import RESOURCE_PROPERTIES
 from ..invariants.property import Property, PropertyViolated
+from .audit import compare_commands, compare_effects, compare_results
 from .evidence import Evidence, ResourceRecord, same_result
 from .recorded import Recorded
 
@@ -69,10 +70,7 @@ def judge(evidence: Evidence) -> CheckResults:
     operations = recorded.ledger.reference.at_end().machine.commands
     _once(verdict, evidence, operations)
     for record in evidence.resources.values():
-        if record.guarantee is Guarantee.FENCED:
-            for message in check_ledger(record.ledger):
-                verdict.found(AUDIT, message)
-        _results(verdict, record, operations)
+        _audit(verdict, evidence, record, operations)
     for message in _fence_decreases(evidence):
         verdict.found(F8, message)
     return verdict
@@ -108,10 +106,7 @@ def _check(verdict: CheckResults, look: Callable[..., None], *arguments: object)
 
 
 def _once(verdict: CheckResults, evidence: Evidence, operations: Mapping[str, CommandRecord]) -> None:
-    """Every submitted command was committed unchanged, succeeded and took effect once. Nothing else took effect."""
-    effects: defaultdict[str, Counter[str]] = defaultdict(Counter)
-    for record in evidence.resources.values():
-        effects[record.name].update(_effect_ids(record))
+    """Every submitted command was committed unchanged and succeeded, and its client received the result."""
     for name, command in evidence.commands.items():
         operation = operations.get(name)
         if operation is None:
@@ -121,37 +116,47 @@ def _once(verdict: CheckResults, evidence: Evidence, operations: Mapping[str, Co
             verdict.found(ONCE, f"{name} is committed as another command")
         if operation.state is not CommandState.SUCCEEDED:
             verdict.found(ONCE, f"{name} is {operation.state.value}: {operation.error}")
-        count = effects[command.resource].pop(name, 0)
-        if count != 1:
-            verdict.found(ONCE, f"{name} took effect {count} times")
         state, result = evidence.answers.get(name, ("", b""))
         if state != CommandState.SUCCEEDED:
             verdict.found(ONCE, f"the client of {name} heard {state or 'nothing'!r}")
         elif result != operation.result:
             verdict.found(F7, f"the client of {name} heard {result!r}, and {operation.result!r} is on record")
-    for resource, left in effects.items():
-        for name in left:
-            verdict.found(ONCE, f"{name!r} took effect at {resource} and was not submitted there")
 
 
-def _effect_ids(record: ResourceRecord) -> Iterator[str]:
+def _audit(
+    verdict: CheckResults, evidence: Evidence, record: ResourceRecord, operations: Mapping[str, CommandRecord]
+) -> None:
+    """Compare a resource's records with the committed commands that were submitted to it."""
+    commands = {
+        name: operations[name]
+        for name, command in evidence.commands.items()
+        if command.resource == record.name and name in operations
+    }
+    found: list[tuple[str, Iterable[str]]]
     if record.guarantee is Guarantee.FENCED:
-        yield from (effect.operation_id for effect in record.effects)
+        found = [
+            (AUDIT, check_ledger(record.ledger)),
+            (ONCE, compare_effects(commands, (effect.operation_id for effect in record.effects))),
+            (ONCE, compare_commands(commands, record.ledger)),
+            (F7, compare_results(commands, record.ledger)),
+        ]
     else:
-        yield from (call.operation_id for call in record.calls if not call.replayed)
+        found = [
+            (ONCE, compare_effects(commands, (call.operation_id for call in record.calls if not call.replayed))),
+            (F7, _first_answers(commands, record)),
+        ]
+    for check, messages in found:
+        for message in messages:
+            verdict.found(check, message)
 
 
-def _results(verdict: CheckResults, record: ResourceRecord, operations: Mapping[str, CommandRecord]) -> None:
-    """The result in the log is the first one that the resource returned."""
-    first: dict[str, bytes] = {}
-    for noted in record.ledger.operations:
-        first.setdefault(noted.operation_id, noted.result)
-    for call in record.calls:
-        first.setdefault(call.operation_id, call.result)
+def _first_answers(commands: Mapping[str, CommandRecord], record: ResourceRecord) -> Iterator[str]:
+    """The result in the log is the first one that a keyed resource returned."""
+    first = {call.operation_id: call.result for call in reversed(record.calls)}
     for name, result in first.items():
-        operation = operations.get(name)
-        if operation and operation.state is CommandState.SUCCEEDED and not same_result(operation.result, result):
-            verdict.found(F7, f"{name} has the result {operation.result!r} in the log, and was given {result!r}")
+        command = commands.get(name)
+        if command and command.state is CommandState.SUCCEEDED and not same_result(command.result, result):
+            yield f"{name} has the result {command.result!r} in the log, and was given {result!r}"
 
 
 def _fence_decreases(evidence: Evidence) -> Iterator[str]:

@@ -7,13 +7,13 @@ import itertools
 import json
 import sqlite3
 import time
-from collections import Counter
 from collections.abc import AsyncIterable, Iterable, Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from fencepost.cli.demo.evidence import replay
+from fencepost.jepsen.cluster.audit import audit as audit_resource
 from fencepost.jepsen.cluster.local import LocalCluster, node_command
 from fencepost.jepsen.cluster.logs import committed_entries
 from fencepost.raft.core.command_state import CommandState
@@ -150,19 +150,11 @@ def audit(
         problems.append(f"{', '.join(machines)} do not come to the same state")
     machine = next(iter(machines.values()))
     rows = read_table(cluster.folder / "ledger.db", table)
-    effects = Counter(row[0] for row in rows)
-    accepted = {operation.operation_id: operation for operation in ledger.operations}
-    problems = [*problems, *check_ledger(ledger)]
-    problems += [f"{name} took effect {count} times" for name, count in effects.items() if count != 1]
-    for name in acknowledged:
-        if name not in machine.commands:
-            problems.append(f"{name} was acknowledged and is not committed")
-    for name, operation in machine.commands.items():
-        if operation.state is CommandState.SUCCEEDED:
-            row = accepted.get(name)
-            if effects[name] != 1 or row is None or row.digest != operation.digest:
-                problems.append(f"{name} succeeded by the log; the ledger has {effects[name]} effects of it, and {row}")
-    problems += [f"{name} took effect and is not committed" for name in effects if name not in machine.commands]
+    problems += check_ledger(ledger)
+    problems += audit_resource(machine.commands, ledger, (row[0] for row in rows))
+    problems += [
+        f"{name} was acknowledged and is not committed" for name in acknowledged if name not in machine.commands
+    ]
     terms = [entry.term for entry in committed]
     if terms != sorted(terms):
         problems.append(f"terms in the log go back: {terms}")

@@ -1,0 +1,58 @@
+"""Compares the commands in the log with what a resource did. The demo, cluster runs and end-to-end tests all use it.
+
+Each function yields one message for each problem. ``commands`` are the committed commands, by operation id. A command
+that has not succeeded may or may not have taken effect, so callers that expect all to succeed check that themselves.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+
+from ...raft.core.command_state import CommandState
+from ...raft.outbox.record import CommandRecord
+from ...resources.common.ledger import Ledger
+
+
+def audit(commands: Mapping[str, CommandRecord], ledger: Ledger, effects: Iterable[str]) -> Iterator[str]:
+    """Run all three comparisons for a fenced resource."""
+    yield from compare_effects(commands, effects)
+    yield from compare_commands(commands, ledger)
+    yield from compare_results(commands, ledger)
+
+
+def compare_effects(commands: Mapping[str, CommandRecord], effects: Iterable[str]) -> Iterator[str]:
+    """Only committed commands took effect: each at most once, and exactly once if it succeeded.
+
+    ``effects`` has one operation id for each effect. It comes from the application's records, not from the ledger.
+    """
+    counts = Counter(effects)
+    for name, command in commands.items():
+        count = counts.pop(name, 0)
+        if count > 1 or (count == 0 and command.state is CommandState.SUCCEEDED):
+            yield f"{name} took effect {count} times"
+    for name in counts:
+        yield f"{name} took effect, but no such command is committed"
+
+
+def compare_commands(commands: Mapping[str, CommandRecord], ledger: Ledger) -> Iterator[str]:
+    """The ledger accepted every command that succeeded, and only commands that are committed."""
+    for row in ledger.operations:
+        name = row.operation_id
+        command = commands.get(name)
+        if command is None:
+            yield f"the ledger accepted {name} under {row.token}, but no such command is committed"
+        elif (row.digest, row.log_index, row.effect) != (command.digest, command.index, command.effect):
+            yield f"{name}: log and ledger hold different commands (index {command.index} and {row.log_index})"
+    accepted = {row.operation_id for row in ledger.operations}
+    for name, command in commands.items():
+        if command.state is CommandState.SUCCEEDED and name not in accepted:
+            yield f"{name} succeeded according to the log, but the ledger never accepted it"
+
+
+def compare_results(commands: Mapping[str, CommandRecord], ledger: Ledger) -> Iterator[str]:
+    """A command that succeeded has the same result in the log and in the ledger."""
+    for row in ledger.operations:
+        command = commands.get(row.operation_id)
+        if command is not None and command.state is CommandState.SUCCEEDED and command.result != row.result:
+            yield f"{row.operation_id}: the result is {command.result!r} in the log and {row.result!r} in the ledger"
