@@ -22,11 +22,23 @@ MIXED = 2
 """How many random power losses are tried at each crash point."""
 
 
-def crash_states(disk: SimDisk, place: str) -> Iterator[tuple[str, Image]]:
-    """Each disk state that a crash could leave now, with a label. ``place`` seeds the random ones."""
+def crash_states(
+    disk: SimDisk, place: str, *, mixed: int = MIXED, systematic: bool = True
+) -> Iterator[tuple[str, Image]]:
+    """Each disk state that a crash could leave now, with a label. ``place`` seeds the ``mixed`` random ones.
+
+    Without ``systematic``, the torn, drop and names states are left out, which makes a search several times faster.
+    """
     yield "kill", disk.image()
     yield "power", disk.after_power_loss().image()
-    yield from _torn(disk)
+    if systematic:
+        yield from _torn(disk)
+        yield from _one_change_lost(disk)
+    for number in range(mixed):
+        yield f"mixed {number}", disk.after_power_loss(Random(f"{place} {number}")).image()
+
+
+def _one_change_lost(disk: SimDisk) -> Iterator[tuple[str, Image]]:
     for _, node in [("", disk.top), *disk.top.walk()]:
         count = len(node.pending)
         for missing in range(count):
@@ -35,8 +47,6 @@ def crash_states(disk: SimDisk, place: str) -> Iterator[tuple[str, Image]]:
                 yield f"drop {missing + 1} of {count}", _image(disk.top, {node: content}, {})
             elif (names := _without(node, missing)) is not None:
                 yield f"name {missing + 1} of {count} undone", _image(disk.top, {}, {node: names})
-    for number in range(MIXED):
-        yield f"mixed {number}", disk.after_power_loss(Random(f"{place} {number}")).image()
 
 
 def _image(

@@ -1,11 +1,11 @@
-"""A crash at every step of something that is done to a disk."""
+"""Collects the states of jepsen's crash model after every step of an action on a disk."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from random import Random
 from typing import NamedTuple
 
+from fencepost.jepsen.crashes.crash_states import crash_states
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.jepsen.sim.inodes import Directory, Inode
 
@@ -29,7 +29,7 @@ def contents(node: Inode | Directory) -> object:
 def crash_at_every_step(
     disk: SimDisk, act: Callable[[Callable[[], None]], None], *, torn_per_step: int = TORN_PER_STEP
 ) -> list[Aftermath]:
-    """Run ``act`` once and collect the distinct aftermaths behind each of its steps.
+    """Run ``act`` once and collect the distinct crash states after each of its steps.
 
     ``act`` gets a function to call for each acknowledgement.
     """
@@ -44,11 +44,12 @@ def crash_at_every_step(
     def after_step(operation: str) -> None:
         nonlocal steps
         steps += 1
-        images = [("kill", disk.after_kill()), ("power", disk.after_power_loss())]
-        images += [(f"torn {seed}", disk.after_power_loss(Random(f"{steps} {seed}"))) for seed in range(torn_per_step)]
-        for kind, image in images:
-            what = f"{kind} after step {steps} ({operation})"
-            found.setdefault((contents(image.top), acknowledged), Aftermath(image, acknowledged, what))
+        for kind, image in crash_states(disk, str(steps), mixed=torn_per_step, systematic=False):
+            key = (frozenset(item for item in image.items() if not item[0].endswith("/lock")), acknowledged)
+            if key not in found:
+                # An image is fully durable. After a kill, unsynced data must still be lost in a later power loss.
+                left = disk.after_kill() if kind == "kill" else SimDisk(image)
+                found[key] = Aftermath(left, acknowledged, f"{kind} after step {steps} ({operation})")
 
     disk.after_step = after_step
     act(acknowledge)
