@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from ...raft.core.command_state import CommandState
 from ...raft.outbox.record import CommandRecord
-from ...resources.common.ledger import Ledger
+from ...resources.common.ledger import AcceptedOperation, Ledger
 
 
 def audit(commands: Mapping[str, CommandRecord], ledger: Ledger, effects: Iterable[str]) -> Iterator[str]:
@@ -42,12 +42,18 @@ def compare_commands(commands: Mapping[str, CommandRecord], ledger: Ledger) -> I
         command = commands.get(name)
         if command is None:
             yield f"the ledger accepted {name} under {row.token}, but no such command is committed"
-        elif (row.digest, row.log_index, row.effect) != (command.digest, command.index, command.effect):
+        elif not _same_command(command, row):
             yield f"{name}: log and ledger hold different commands (index {command.index} and {row.log_index})"
     accepted = {row.operation_id for row in ledger.operations}
     for name, command in commands.items():
         if command.state is CommandState.SUCCEEDED and name not in accepted:
             yield f"{name} succeeded according to the log, but the ledger never accepted it"
+
+
+def _same_command(command: CommandRecord, row: AcceptedOperation) -> bool:
+    # After a restore, a command that is submitted again gets a new index, while the ledger keeps its old row.
+    restored = command.token is not None and command.token.incarnation > row.token.incarnation
+    return (row.digest, row.effect) == (command.digest, command.effect) and (restored or row.log_index == command.index)
 
 
 def compare_results(commands: Mapping[str, CommandRecord], ledger: Ledger) -> Iterator[str]:
