@@ -90,7 +90,7 @@ async def test_killed_around_the_external_call(make_cluster: Callable[..., Local
     assert [row[0] for row in found.entries] == names
     for point in effects_at:
         victim = found.machine.commands[point]
-        assert (victim.attempt, victim.lost, victim.failures) == (2, 1, 0), point
+        assert (victim.attempt, victim.lost_attempts, victim.failures) == (2, 1, 0), point
 
 
 @pytest.mark.scenario("S47")
