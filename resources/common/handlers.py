@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from ...raft.core.errors import ConfigurationError
+from ...raft.core.errors import ConfigurationError, FenceError
 from ...raft.core.options import SECOND
 from ...raft.core.token import FencingToken
 from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Found, Guarantee
@@ -88,10 +89,12 @@ class HandlerAdapter(LocalFenceAdapter):
             return waits("")
         outcome = await self._call_handler(token, holder, attempt)
         if outcome.status is AttemptStatus.UNKNOWN and self.guarantee is Guarantee.NAKED:
-            # Only APPLIED is conclusive: the request may still be in flight.
-            lookup = await self._call_query(token, holder, attempt)
-            if lookup.found is Found.APPLIED:
-                return replayed(lookup.result)
+            # Only APPLIED is conclusive: the request may still be in flight. A FenceError must not escape, because it
+            # would record the attempt as not applied, and the next leader would repeat it.
+            with suppress(FenceError):
+                lookup = await self._call_query(token, holder, attempt)
+                if lookup.found is Found.APPLIED:
+                    return replayed(lookup.result)
         return outcome
 
 

@@ -157,3 +157,17 @@ def test_only_fenced_resources_may_have_a_hook() -> None:
 async def test_a_hook_that_cannot_be_imported_is_named(make: Make) -> None:
     with pytest.raises(ConfigurationError, match="'mail': claim hook 'nowhere:claim' cannot be used"):
         await make("nowhere:claim")
+
+
+async def test_a_refused_query_leaves_a_naked_attempt_unknown(make: Make) -> None:
+    """The refusal would mean "not attempted", and the next leader would repeat the effect."""
+
+    def handler(context: EffectContext, payload: Any) -> Any:
+        raise ConnectionResetError
+
+    def query(context: EffectContext, payload: Any) -> Any:
+        raise StaleLeader("a newer one was here")
+
+    resource = await make("", handler, query, guarantee=Guarantee.NAKED, allow_duplicates=True)
+    [outcome] = await resource.execute(token(1), "n1", [one_attempt()])
+    assert outcome.status.name == "UNKNOWN"
