@@ -44,24 +44,32 @@ class HealthTracker:
         self._seconds: deque[_Second] = deque(maxlen=WINDOW_S)
         self._rejections = 0
         self._last_call_failed = False
+        self._keep_error_until_ns = 0
         self.last_error = self._remedy = ""
         self._error_ns: int | None = None
 
     def record(self, commands: Sequence[CommandRecord], outcomes: Sequence[AttemptOutcome], now_ns: int) -> str:
-        """Count the outcomes of a call. Returns the last error among them, if any."""
+        """Count the outcomes of a call. Returns the error among them that became the last error, if any.
+
+        A single rejection does not replace a recent transient failure, because only the failure explains the state.
+        """
         succeeded = [outcome.status for outcome in outcomes].count(AttemptStatus.SUCCEEDED)
         self.count(succeeded, 0, now_ns)
         second, error = self._seconds[-1], ""
         self._last_call_failed = False
         for command, outcome in zip(commands, outcomes, strict=True) if succeeded < len(outcomes) else ():
             if outcome.error:
-                transient, error = is_transient_failure(outcome), outcome.error
+                transient = is_transient_failure(outcome)
                 second.attempts += 1
                 second.errors += 1
                 second.transient += transient
                 self._rejections += not transient
                 self._last_call_failed = transient and not succeeded
-                self.note_error(error, suggested("command show", command.operation_id), now_ns)
+                if transient:
+                    self._keep_error_until_ns = now_ns + RECENT_S * SECOND
+                if transient or now_ns >= self._keep_error_until_ns or self._rejections >= REJECTIONS_IN_A_ROW:
+                    error = outcome.error
+                    self.note_error(error, suggested("command show", command.operation_id), now_ns)
         if succeeded:
             self._rejections = 0
         return error

@@ -1,0 +1,22 @@
+"""Which error a resource's health shows."""
+
+from fencepost.raft.effects.health import RECENT_S, REJECTIONS_IN_A_ROW, HealthTracker
+from fencepost.raft.outbox.codec import Command
+from fencepost.resources.common.outcomes import again, failed
+
+S = 1_000_000_000
+ORDER = Command("order-1", "payments", "charge", "", b"{}")
+
+
+def last_error_after(*outcomes, gap_s=0):
+    tracker = HealthTracker("payments", 0)
+    for number, outcome in enumerate(outcomes):
+        tracker.record([ORDER], [outcome], number * gap_s * S)
+    return tracker.last_error
+
+
+def test_a_rejection_does_not_hide_a_recent_transient_failure():
+    outage, declined = again("HTTP 503"), failed("HTTP 402")
+    assert last_error_after(outage, declined) == "HTTP 503"
+    assert last_error_after(outage, declined, gap_s=RECENT_S) == "HTTP 402"
+    assert last_error_after(outage, *[declined] * REJECTIONS_IN_A_ROW) == "HTTP 402"
