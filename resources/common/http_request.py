@@ -132,9 +132,14 @@ def server_of(url: str) -> Server:
     default_port = 443 if tls else 80
     port = parts.port or default_port
     authority = (f"[{host}]" if ":" in host else host) + ("" if port == default_port else f":{port}")
+    return Server(tls, host, port, authority, basic_credentials(url))
+
+
+def basic_credentials(url: str) -> str:
+    """The value of the Authorization header for the URL's user and password; empty if it has neither."""
+    parts = urlsplit(url)
     user, password = unquote(parts.username or ""), unquote(parts.password or "")
-    credentials = f"Basic {base64.b64encode(f'{user}:{password}'.encode()).decode()}" if user or password else ""
-    return Server(tls, host, port, authority, credentials)
+    return f"Basic {base64.b64encode(f'{user}:{password}'.encode()).decode()}" if user or password else ""
 
 
 def _without_dots(path: str) -> str:

@@ -6,6 +6,8 @@ import re
 from collections.abc import Iterable
 from urllib.parse import unquote, urlsplit
 
+from .http_request import basic_credentials
+
 
 def origin(url: str) -> str:
     """Scheme, host and port: the part of a URL that may be shown."""
@@ -23,10 +25,11 @@ class Secrets:
     def __init__(self, url: str, credentials: Iterable[str], paths: Iterable[str]) -> None:
         parts = urlsplit(url)
         base = parts.path.rstrip("/")
-        values = [parts.password or "", *re.findall(r"[^&=]{8,}(?=&|$)", parts.query)]
+        # A user without a password is an API key.
+        values = [parts.password or parts.username or "", *re.findall(r"[^&=]{8,}(?=&|$)", parts.query)]
         tokens = [word for word in re.findall(r"[\w-]{16,}", " ".join(paths)) if re.search("[0-9A-Z]", word)]
         words = {base, *re.findall(r"[\w-]{8,}", base), parts.query, *values, *map(unquote, values), *tokens}
-        words.update(word for each in credentials for word in each.split()[-1:])
+        words.update(word for each in (*credentials, basic_credentials(url)) for word in each.split()[-1:])
         self._words = sorted(filter(None, words), key=len, reverse=True)
 
     def hide(self, text: str) -> str:

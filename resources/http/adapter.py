@@ -74,6 +74,7 @@ class HttpResource(LocalFenceAdapter):
         authorization_header: str = "Authorization",
         headers: Headers = (),
         secret_headers: Headers = (),
+        send_trace: bool = True,
         tls: ClientTls | None = None,
         forward_proxy: str = "",
         key_header: str = "Idempotency-Key",
@@ -101,6 +102,7 @@ class HttpResource(LocalFenceAdapter):
         for header, value in self._headers.items():
             if not HEADER_VALUE.fullmatch(value):
                 raise misconfigured(name, f"its header {header} contains characters that HTTP does not allow")
+        self._send_trace = send_trace
         self._key_header = key_header
         self._key_quotes = key_quotes
         self.retry_horizon_ns = horizon_ns
@@ -193,7 +195,7 @@ class HttpResource(LocalFenceAdapter):
             # These are for APIs that check tokens themselves.
             **fence_headers(self._cluster_id, token, holder),
         }
-        if attempt.metadata and not any(name.lower() in TRACE_KEYS for name in headers):
+        if self._send_trace and attempt.metadata and not any(name.lower() in TRACE_KEYS for name in headers):
             headers |= trace_context(attempt.metadata)
         try:
             reply = await self._send(template.method, joined(self._url, request.path), headers, request.body)

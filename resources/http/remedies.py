@@ -8,8 +8,11 @@ _REMEDIES = {
     r"rejects the client certificate": "set cert_file and key_file to a certificate that the API accepts",
     r"certificate is not accepted": "check the host in url and the clock; for a private authority, set ca_file",
     r"forward proxy": "check forward_proxy, its password, and that it allows this host",
-    r"HTTP 40[13]": "check the credentials (authorization_env, headers_env) and their permissions at the provider",
-    r"HTTP 407": "check the user and password in forward_proxy_env",
+    r"HTTP 40[13]": (
+        "check the credentials (authorization_env or authorization_file, headers_env or headers_file) "
+        "and their permissions at the provider"
+    ),
+    r"HTTP 407": "check the user and password in forward_proxy_env or forward_proxy_file",
     r"HTTP (404|405|410|3\d\d)": "check url, and the effect's path and method",
     r"HTTP 429": "set rate below the provider's limit",
     r"HTTP 5\d\d": "ask the provider; the commands are retried with the same keys",

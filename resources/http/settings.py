@@ -45,6 +45,7 @@ class Settings(TlsSettings):
     headers_env: Headers = setting(
         "headers_env", HEADER_VARIABLES, "secret headers, each with the variable that holds its value", default=()
     )
+    send_trace: bool = setting("send_trace", BOOL, "send a command's trace context as headers", default=True)
     forward_proxy: str = setting(
         "forward_proxy", http_url(with_path=False), "http://host:port of a proxy to connect through", default=""
     )
@@ -116,6 +117,7 @@ class Settings(TlsSettings):
             headers=self.headers,
             secret_headers=tuple((name, self.secret(environment, variable)) for name, variable in self.headers_env),
             tls=self.client_tls(self.name, encrypted=uses_tls(url, forward_proxy)),
+            send_trace=self.send_trace,
             forward_proxy=forward_proxy,
             key_header=self.key_header,
             key_quotes=self.key_quotes,

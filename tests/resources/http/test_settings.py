@@ -5,10 +5,12 @@ import shutil
 import socket
 import ssl
 from contextlib import asynccontextmanager, suppress
+from urllib.parse import unquote
 
 import pytest
 
 from fencepost import ConfigurationError, Outcome, ResourceUnavailable
+from fencepost.raft.ports import AttemptWithMetadata
 from fencepost.resources.common import http_pool
 from fencepost.runtime.config_file import load
 
@@ -92,9 +94,39 @@ async def test_a_secret_address_or_header_is_in_no_error(api, scripted):
     assert "hunter" not in str(caught.value.as_dict())
 
 
+@pytest.mark.parametrize("login", ["hunter_key:", "me:hunter%2F2"])
+async def test_credentials_in_the_address_are_in_no_error(api, scripted, login):
+    scripted.answer = lambda got: (401, {}, f"{got.headers['Authorization']} {unquote(login)}".encode())
+    async with api('url_env = "URL"', URL=scripted.url.replace("//", f"//{login}@")) as resource:
+        assert (await call(resource)).error.endswith(("HTTP 401: Basic *** ***:", "HTTP 401: Basic *** me:***"))
+
+
+@pytest.mark.parametrize("setting", ['authorization_env = "Bearer hunter2"', 'url_env = "https://me:hunter2@a.test"'])
+async def test_a_secret_in_place_of_its_variable_is_not_quoted(api, setting):
+    with pytest.raises(ConfigurationError) as caught:
+        await api(setting).__aenter__()
+    assert "not the name of an environment variable" in str(caught.value.as_dict())
+    assert "hunter" not in str(caught.value.as_dict())
+
+
+async def test_the_trace_context_can_be_kept_from_the_api(api, scripted):
+    parent = f"00-{'1' * 32}-{'2' * 16}-01"
+    for setting in ("", "send_trace = false"):
+        async with api(f'url = "{scripted.url}"\n{setting}') as resource:
+            await resource.execute(token(1), "n1", [AttemptWithMetadata.of(attempt_of(None), {"traceparent": parent})])
+    assert [each.headers["traceparent"] for each in scripted.requests] == [parent, None]
+
+
 @pytest.mark.parametrize(
     ("status", "remedy"),
-    [(401, "authorization_env"), (407, "forward_proxy"), (404, "path"), (302, "url"), (429, "rate"), (503, "provider")],
+    [
+        (401, "authorization_file"),
+        (407, "forward_proxy"),
+        (404, "path"),
+        (302, "url"),
+        (429, "rate"),
+        (503, "provider"),
+    ],
 )
 async def test_the_remedy_follows_the_status_and_not_the_body(api, scripted, status, remedy):
     scripted.answer = lambda _: (status, {}, b"HTTP 401: the forward proxy cannot be reached")
