@@ -70,6 +70,20 @@ def mutants_of(area: str) -> Callable[..., Mutant]:
     return lambda name, *fields: Mutant(name, area, *fields)
 
 
+def caught_by_tests(area: str, folder: str) -> Callable[..., Mutant]:
+    """A constructor for mutants that name their tests, relative to ``folder``."""
+
+    def mutant(
+        name: str, target: Target, line: str, fault: str, *tests: str, copy: Target | None = None, violates: str = ""
+    ) -> Mutant:
+        """``copy`` is a second target that contains the same line."""
+        also = ((copy, line, fault),) if copy else ()
+        paths = tuple(f"{folder}/{test}" for test in tests)
+        return Mutant(name, area, target, line, fault, also=also, tests=paths, violates=violates)
+
+    return mutant
+
+
 class Trial(NamedTuple):
     """The result of one search for one mutant."""
 

@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+
 import pytest
 
 from fencepost.jepsen.proof.mutants import MUTANTS, Mutant
+from fencepost.jepsen.proof.mutants.by_tests import GROUPS
+from fencepost.jepsen.proof.mutants.mutant import Constant, Target
 from fencepost.jepsen.proof.mutants.rare import RARE
 from fencepost.jepsen.proof.planting import NotPlanted, planted
 from fencepost.jepsen.proof.runner import Task, hunt
 from fencepost.jepsen.proof.schedule import SHORT, plan_of
 from fencepost.raft.core import quorum
 from fencepost.raft.core.configuration import Configuration
+
+from ...project.tree import ROOT
+from .hunting import SKIPPED
 
 AREAS = {
     "protocol",
@@ -31,12 +39,38 @@ def test_every_area_has_mutants() -> None:
     assert {mutant.area for mutant in MUTANTS.values()} == AREAS
 
 
-@pytest.mark.parametrize("mutant", MUTANTS.values(), ids=lambda mutant: mutant.name)
-def test_mutated_line_is_present_and_compiles(mutant: Mutant) -> None:
-    before = mutant.target.__code__
-    with mutant.plant():
-        assert mutant.target.__code__ is not before
-    assert mutant.target.__code__ is before
+def current(target: Target) -> object:
+    return getattr(*target) if isinstance(target, Constant) else target.__code__
+
+
+@pytest.mark.parametrize("group", ["simulated", *GROUPS])
+def test_each_line_is_found_replaced_and_restored(group: str) -> None:
+    for mutant in GROUPS.get(group, MUTANTS.values()):
+        before = current(mutant.target)
+        with mutant.plant():
+            assert current(mutant.target) is not before, mutant.name
+        assert current(mutant.target) is before, mutant.name
+
+
+def test_each_named_test_exists() -> None:
+    """Only the files are read here. The long test below also collects the tests."""
+    for test in {test for group in GROUPS.values() for mutant in group for test in mutant.tests}:
+        path, *names = test.split("::")
+        defines = "class" if len(names) > 1 else "def"
+        assert f"{defines} {names[0]}(" in (ROOT / path).read_text(encoding="utf-8"), test
+
+
+@pytest.mark.endure
+@pytest.mark.parametrize(
+    "group", [pytest.param(group, marks=pytest.mark.servers if group == "guards" else ()) for group in GROUPS]
+)
+def test_named_tests_catch_their_mutants(group: str) -> None:
+    command = [sys.executable, "-m", "tests.jepsen.proof.hunting", group]
+    ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    if ran.returncode == SKIPPED:
+        pytest.skip(ran.stdout.rpartition("Skipped: ")[2].splitlines()[0])
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+    assert ran.stdout.count("caught by") == len(GROUPS[group])
 
 
 CHECKED = [mutant for mutant in MUTANTS.values() if mutant.area == "checkers"]
