@@ -48,11 +48,12 @@ class RetryingCall:
         except TimeoutError as error:
             raise self._timed_out([endpoint.line()]) from error
         except _NoReply as error:
-            raise endpoint.busy or NoEndpoint(
+            cause = endpoint.busy or NoEndpoint(
                 f"{address} could not be reached: {endpoint.last_status}",
                 tried=[endpoint.line()],
                 next_step="start the node, or check the address",
-            ) from error
+            )
+            raise self._failure(cause) from error
 
     async def to_any(self) -> Any:
         endpoints = self.engine.endpoints
@@ -61,12 +62,14 @@ class RetryingCall:
                 for endpoint in endpoints.rotation():
                     try:
                         return await self._ask(endpoint)
+                    except NotLeader as error:
+                        raise self._failure(error)  # noqa: B904 - it is the error itself, or has it as its cause
                     except (_NoReply, FencepostError) as error:
                         if not isinstance(error, _NoReply) and error is not endpoint.refusal:
                             raise
         except TimeoutError as error:
             raise self._timed_out(endpoints.tried()) from error
-        raise self._unreachable()
+        raise self._failure(self._unreachable())
 
     async def to_leader(self) -> Any:
         endpoints = self.engine.endpoints

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from fencepost.raft.api.commands import CancelCommand
 from fencepost.raft.core.errors import (
     CommandInvalid,
     ConfigurationError,
@@ -100,6 +101,16 @@ async def test_lost_write_call_has_unknown_outcome() -> None:
         with pytest.raises(OutcomeUnknown, match="may have been executed"):
             await client.call("transfer", {}, idempotent=False)
         assert two.calls == []
+
+
+@pytest.mark.parametrize("addressed", [True, False])
+async def test_lost_reply_to_repeatable_write_has_unknown_outcome(addressed: bool) -> None:
+    async with FakeNode() as node, Proxy(node.address) as proxy, client_of(proxy.address) as client:
+        await client.call("m", {})
+        proxy.reset_on_reply = True
+        with pytest.raises(OutcomeUnknown, match="may have been executed"):
+            await client.ask(CancelCommand("a"), endpoint=proxy.address if addressed else None, leader=False)
+        assert node.calls[-1][0] == "command.cancel"
 
 
 @pytest.mark.parametrize(("idempotent", "error"), [(True, NoEndpoint), (False, OutcomeUnknown)])
