@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 
-from .nodes import Cluster
+from fencepost import Command, Wait
+
+from .nodes import LEDGER, Cluster
 from .running import run, run_json
 
 
@@ -39,3 +42,17 @@ def test_a_pause_names_what_is_in_flight_and_fails_the_check(cluster: Cluster) -
     assert run("resource", "resume", "bank", *to).exit_code == 0
     assert not cluster.client.resume("bank").changed
     assert run("check", "health", *to).exit_code == 0
+
+
+def test_status_warns_of_a_backlog_near_its_limit(tmp_path: Path) -> None:
+    with Cluster(tmp_path, definitions=LEDGER + "max_pending = 10\n") as cluster:
+
+        def warnings_after(numbers: range) -> str:
+            for number in numbers:
+                cluster.client.submit(Command(f"a{number}", "ledger", "credit"), wait=Wait.COMMITTED)
+            return "".join(run_json("status", "--endpoints", cluster.endpoints)[1]["warnings"])
+
+        cluster.client.pause("ledger")
+        assert "backlog" not in warnings_after(range(1))
+        assert re.search(r"ledger is at 90% of its limit \(9 commands.* will be refused", warnings_after(range(1, 9)))
+        assert re.search(r"ledger is at 100% of its limit .* are refused", warnings_after(range(9, 10)))

@@ -36,6 +36,17 @@ def test_a_refused_redrive_stops_its_lane_and_no_other(fresh, monkeypatch):
     assert (result.exit_code, error_of(result)["committed"]) == (6, "yes")
 
 
+def test_redrive_selects_failed_commands_only_by_state(fresh):
+    for each in ("a1", "b1"):
+        assert fresh.client.submit(Command(each, "ledger", "debit", each[0])).state == "failed"
+    assert command(fresh, "redrive", "--all", "--yes").exit_code == 0
+    assert not sent(fresh)
+    result = command(fresh, "redrive", "--state", "failed", "--lane", "a", "--yes", "-o", "json")
+    assert (result.exit_code, json.loads(result.stdout)["counts"]) == (0, {"redriven": 1})
+    fresh.wait_for("a1", "failed")
+    assert [fresh.get(each)["attempt"] for each in ("a1", "b1")] == [2, 1]
+
+
 def test_cancel_goes_backwards_and_filters_what_an_older_node_does_not(fresh):
     fresh.add("succeeded", "a0")
     fresh.add("dead", "a1")

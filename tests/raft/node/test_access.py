@@ -228,6 +228,22 @@ def test_changes_and_denials_are_audited_and_reads_are_not(world):
     ]
 
 
+@pytest.mark.parametrize(
+    ("method", "parameters"), [("resource.resume", {"name": "ledger"}), ("command.retry", {"id": "a"})]
+)
+def test_resume_and_retry_need_operate_and_are_audited(world, method, parameters):
+    leader = world.leader()
+    world.reply(leader, "resource.pause", name="ledger")
+    shop = Caller(world, leader, "read", "submit")
+    shop.submit(a="ledger")
+    assert shop.call(method, **parameters).code == "PERMISSION_DENIED"
+    Caller(world, leader, "operate").call(method, **parameters)
+    world.advance(0.2)
+    lines = [each for each in world.logged("audit") if each["method"] == method]
+    assert len(lines) == 2
+    assert {each["outcome"]: each.get("parameters") for each in lines} == {"PERMISSION_DENIED": None, "ok": parameters}
+
+
 def test_token_requests_are_validated_and_idempotent(world, monkeypatch):
     monkeypatch.setattr(cluster, "TOKENS_MAX", 1)
     admin, token = Caller(world, world.leader(), "operate"), create(world, "t", "read")

@@ -10,7 +10,7 @@ from urllib.parse import quote
 import pytest
 import pytest_asyncio
 
-from fencepost import Command, NoLeader, Wait
+from fencepost import Client, Command, NoLeader, OperationIdExpired, OperationIdReused, PermissionDenied, Wait
 from fencepost.raft.ports import Answer, AnswerStatus
 from fencepost.runtime.http import backend, commands
 from fencepost.transport.http import connection as http_connection
@@ -97,6 +97,27 @@ async def test_a_failure_to_forward_leaves_an_earlier_attempt_unknown(http, monk
     assert problem(await submit(http, "a")) == (503, "NO_LEADER")
     status = AnswerStatus.UNKNOWN
     assert problem(await submit(http, "a")) == (504, "OUTCOME_UNKNOWN")
+
+
+@pytest.mark.parametrize(
+    ("refusal", "expected"),
+    [
+        (PermissionDenied, (504, "OUTCOME_UNKNOWN")),
+        (OperationIdExpired, (504, "OUTCOME_UNKNOWN")),
+        (OperationIdReused, (422, "OPERATION_ID_REUSED")),
+    ],
+)
+async def test_a_later_refusal_counts_only_if_it_covers_the_unknown_try(http, monkeypatch, refusal, expected):
+    def deposed(connection, requests):
+        unknown = AnswerStatus.UNKNOWN
+        connection.answer([Answer(each.request_id, unknown, 0, 0, False, "", b"", "", "") for each in requests])
+
+    async def refuse(client, command, **options):
+        raise refusal("refused by the new leader")
+
+    monkeypatch.setattr(http.node.service, "submit", deposed)
+    monkeypatch.setattr(Client, "submit", refuse)
+    assert problem(await submit(http, "a")) == expected
 
 
 async def test_a_client_that_disconnects_frees_its_request(http, monkeypatch):
