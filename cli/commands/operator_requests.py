@@ -91,7 +91,6 @@ def retry(session: Session, note: str, **selection: Any) -> None:
 @subcommand(
     examples=(
         "fencepost command redrive order-1001",
-        "fencepost command redrive --resource ledger --note 'bank is back' --yes",
         "fencepost command redrive --state failed --error 'HTTP 404' --since 1h --dry-run",
     ),
     short_help="Retry dead letters and failed commands.",
