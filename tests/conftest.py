@@ -21,7 +21,7 @@ from fencepost.raft.logs import redirect
 ROOT = Path(__file__).resolve().parent.parent
 
 KEPT_VARIABLES = frozenset({"FENCEPOST_CONFORMANCE", "FENCEPOST_HISTORIES", "FENCEPOST_DATA", "FENCEPOST_CRASHSTATES"})
-"""Where material lies that a test may read. Every other FENCEPOST_* variable configures the program."""
+"""Variables that locate test data. All other FENCEPOST_* variables configure the program and are removed."""
 
 # Seeded, and no verdict depends on the machine's speed.
 hypothesis.settings.register_profile(
@@ -96,8 +96,7 @@ def pytest_terminal_summary(terminalreporter):
 
 @pytest.fixture(autouse=True)
 def asyncio_complaints() -> Iterator[list[str]]:
-    """Fail a test after which asyncio complained. A test that means to provoke a
-    complaint takes this list and clears it."""
+    """Fail a test during which asyncio logged an error. A test that expects one clears this list."""
     yield _COMPLAINTS.lines
     found = _COMPLAINTS.lines[:]
     _COMPLAINTS.lines.clear()

@@ -1,10 +1,10 @@
-"""Damage that is one for certain: a byte that is overwritten may have been that byte before."""
+"""Corrupts data by flipping a bit. Overwriting a byte instead might write the value that it already had."""
 
 from __future__ import annotations
 
 
 def flipped(data: bytes, at: int) -> bytes:
-    """``data`` with the lowest bit of one byte turned over; ``at`` counts from the end where it is negative."""
+    """Return ``data`` with the lowest bit of byte ``at`` flipped. A negative ``at`` counts from the end."""
     damaged = bytearray(data)
     damaged[at] ^= 1
     return bytes(damaged)

@@ -1,4 +1,4 @@
-"""Waiting for another process, which gives no event to wait for."""
+"""Polling helpers, for waiting on another process that offers no event."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ INTERVAL_S = 0.02
 
 
 def eventually(look: Callable[[], T | None], *, within_s: float, what: str) -> T:
-    """Look again and again until `look` returns something true, and return it.
+    """Poll `look` until it returns a true value, and return that value.
 
-    `within_s` only bounds a failing test; nothing may be concluded from how long it took.
-    Raises AssertionError naming `what` and the last thing seen.
+    `within_s` only limits how long a failing test takes. On timeout, raises AssertionError with `what` and the last
+    value seen.
     """
     deadline = time.monotonic() + within_s
     while True:
@@ -29,7 +29,7 @@ def eventually(look: Callable[[], T | None], *, within_s: float, what: str) -> T
 
 
 async def eventually_async(look: Callable[[], Awaitable[T | None]], *, within_s: float, what: str) -> T:
-    """The same for a `look` that is awaited."""
+    """Like `eventually`, for an async `look`."""
     deadline = time.monotonic() + within_s
     while True:
         seen = await look()

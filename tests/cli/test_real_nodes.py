@@ -9,7 +9,7 @@ from fencepost.jepsen.cluster.local import LocalCluster, node_command
 from fencepost.raft.core.errors import Busy
 from fencepost.raft.ports import Wait
 
-from ..end_to_end.operating_helpers import HANDLER, shell
+from ..end_to_end.operator_shell import HANDLER, shell
 from ..end_to_end.support import FAST, LEDGER, credit, fencepost
 
 pytestmark = [pytest.mark.servers, pytest.mark.endure]

@@ -6,7 +6,7 @@ import pytest
 from ..project.tree import ROOT
 from .files import DEPLOY, alerts, dashboard_queries, tool
 
-# For each alert: a series, its values per minute with at most a harmless blip, and its values in trouble.
+# For each alert: a series, its per-minute values when healthy (with at most a harmless blip), and when in trouble.
 SERIES = {
     "NoLeader": ("holds_lease", "1x19 0", "0x20"),
     "NodeDown": ("up", "1x18 0 0", "0x20"),

@@ -46,7 +46,7 @@ effects.credit.sql = "INSERT INTO entries VALUES (:cents)"
 
 
 def sandbox():
-    """The prefix of a command that runs as the unit says."""
+    """Return a command prefix that applies the unit's restrictions."""
     unit = configparser.ConfigParser(strict=False, interpolation=None)
     unit.read(UNIT)
     mounts, flags = (

@@ -1,4 +1,4 @@
-"""Clusters of real processes, and their end."""
+"""The fixture that creates clusters of real processes and stops them after each test."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .support import FAST, LEDGER
 
 @pytest.fixture
 async def make_cluster(tmp_path: Path) -> AsyncIterator[Callable[..., LocalCluster]]:
-    """Makes clusters that are gone after the test. Nothing is started yet."""
+    """A factory of clusters. The test starts them, and they are stopped when it ends."""
     async with AsyncExitStack() as stack:
         made: list[LocalCluster] = []
 

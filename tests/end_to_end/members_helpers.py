@@ -1,4 +1,4 @@
-"""Helpers that test_members.py shares with other tests."""
+"""Node settings for tests in which a new member must catch up from a snapshot."""
 
 from __future__ import annotations
 
@@ -10,4 +10,4 @@ chunk = "4KiB"
 [storage]
 segment = "64KiB"
 """
-"""Snapshots soon and often, and a log that is soon too short for a new node."""
+"""Frequent snapshots and a short log."""

@@ -1,7 +1,7 @@
-"""A small recording of what a run leaves: a log made by hand, a real SQLite file that was written to, calls of an API.
+"""Builds the evidence of a small correct run: a hand-made log, a real SQLite file, and a list of API calls.
 
-Two leaders. n1 leads term 1 and is replaced in the middle: b took effect at the file under 1.1 and only its successor
-recorded it, k1 was sent twice to the API, and n1's late write was refused.
+n1 leads term 1 and is replaced by n2. Command b takes effect under n1's token, but only n2 records its outcome. Command
+k1 is sent to the API twice, and n1's late write is refused.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ COMMANDS = [
     Command("k2", "api", "credit", "lane", b'{"cents":6}'),
 ]
 INDEXES = {command.operation_id: index for index, command in enumerate(COMMANDS, 4)}
-"""Behind the no-op and two activations."""
+"""The commands follow the no-op and two activations."""
 ROWS = b'{"rows":1}'
 SCHEMA = "CREATE TABLE IF NOT EXISTS entries(operation TEXT, lane TEXT, place INTEGER, payload TEXT)"
 INSERT = "INSERT INTO entries VALUES (:operation_id, :lane, :log_index, :payload)"
@@ -52,7 +52,7 @@ def _answer(place: int) -> bytes:
 
 
 def _made() -> Iterator[tuple[int, int, Any]]:
-    """Term, kind, and what is in it, of every entry."""
+    """Yield the term, kind and content of every log entry."""
     yield 1, EntryKind.NO_OP, None
     for name, guarantee in (("file", "fenced"), ("api", "keyed")):
         yield 1, EntryKind.OUTBOX, Activation(name, FIRST, HOLDERS[FIRST], guarantee)
@@ -96,7 +96,7 @@ def attempt_of(name: str, number: int = 1) -> Attempt:
 
 
 async def write_file(path: Path) -> None:
-    """What both leaders did to the file, by the resource itself."""
+    """Replay both leaders' writes through the real SQLite resource."""
     nodes = [
         SqliteResource("file", path, {"credit": SqliteEffect(INSERT)}, cluster_id="cluster", schema=SCHEMA)
         for _ in HOLDERS
@@ -133,7 +133,7 @@ def keyed_call(name: str, token: FencingToken, place: int, *, replayed: bool = F
 
 
 async def record(folder: Path) -> Evidence:
-    """What a run with this log leaves, without a fault."""
+    """Return the evidence of the run, which violates no property."""
     path = folder / "file.db"
     await write_file(path)
     entries = made_entries()

@@ -1,4 +1,4 @@
-"""What the tests with real processes share: resources, a client under load, and an audit of the files."""
+"""Shared by tests with real processes: resource definitions, a load generator, and an audit of the files."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import asyncio
 import itertools
 import json
 import sqlite3
-import time
 from collections.abc import AsyncIterable, Iterable, Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
@@ -60,7 +59,7 @@ FAST = """
 election_timeout = "500ms"
 heartbeat = "50ms"
 """
-"""For tests that measure no time: elections take half as long."""
+"""Halves the election timeout, to make failover tests quicker."""
 
 
 def credit(name: str, effect: str = "credit", lane: str = "", cents: int = 1) -> Command:
@@ -68,7 +67,7 @@ def credit(name: str, effect: str = "credit", lane: str = "", cents: int = 1) ->
 
 
 def endless(prefix: str = "op") -> Iterator[Command]:
-    """Commands without end, none of them instant, so that there are thousands in a minute and not millions."""
+    """An endless stream of commands, each slowed down so that a minute yields thousands rather than millions."""
     return (credit(f"{prefix}-{number}", "paced") for number in itertools.count())
 
 
@@ -76,15 +75,14 @@ Commands = Iterable[Command] | AsyncIterable[Command]
 
 
 class Load:
-    """Commands submitted through one client, a few at a time; what each was answered, and when.
+    """Submits commands through one client, a few at a time, and records each answer or error.
 
-    An async context manager: leaving it ends the submitting.
+    This is an async context manager. Leaving it stops the submissions.
     """
 
     def __init__(self, client: Client, commands: Commands, *, wait: Wait = Wait.DONE, window: int = 8) -> None:
         self.answers: dict[str, Answer] = {}
         self.errors: dict[str, FencepostError] = {}
-        self.longest_gap_s = 0.0
         self._changed = asyncio.Event()
         self._task = asyncio.create_task(self._run(client, commands, wait, window))
 
@@ -96,11 +94,7 @@ class Load:
         await asyncio.gather(self._task, return_exceptions=True)
 
     async def _run(self, client: Client, commands: Commands, wait: Wait, window: int) -> None:
-        before = time.monotonic()
         async for command, result in client.submit_many(commands, wait=wait, window=window):
-            now = time.monotonic()
-            self.longest_gap_s = max(self.longest_gap_s, now - before)
-            before = now
             if isinstance(result, Answer):
                 self.answers[command.operation_id] = result
             else:
@@ -119,7 +113,7 @@ class Load:
             await self._task
 
 
-# -- after the fact -----------------------------------------------------------------------------------
+# -- auditing a stopped cluster --------------------------------------------------------------------
 
 
 class Found(NamedTuple):
@@ -194,7 +188,7 @@ def unfinished(machine: OutboxMachine) -> list[str]:
     return [f"{name} is {each.state}" for name, each in machine.commands.items() if each.state is not succeeded]
 
 
-# -- the command --------------------------------------------------------------------------------------
+# -- running the command line ----------------------------------------------------------------------
 
 
 class Ran(NamedTuple):

@@ -15,7 +15,7 @@ IDS = [f"op-{number}" for number in range(300)]
 
 
 async def submit_all(cluster):
-    """Start the cluster, and return whether each command was known."""
+    """Start the cluster, submit all commands, and return the set of their ``replayed`` flags."""
     cluster.start()
     await cluster.ready(within_s=120)
     async with cluster.client() as client:

@@ -1,5 +1,4 @@
-"""A node, a directory and an address that do not belong together are told apart before anything
-is touched (S38, S57)."""
+"""A node refuses a wrong data directory or peer before it changes anything."""
 
 from __future__ import annotations
 
@@ -18,7 +17,7 @@ pytestmark = pytest.mark.servers
 
 
 def _files(folder: Path) -> dict[str, bytes]:
-    """What a data directory holds; the note in the lock file may change."""
+    """The contents of a data directory, except for the lock file, whose text may change."""
     return {
         str(path.relative_to(folder)): path.read_bytes()
         for path in sorted(folder.rglob("*"))
@@ -27,7 +26,7 @@ def _files(folder: Path) -> dict[str, bytes]:
 
 
 async def _refused(cluster: LocalCluster, node: str) -> str:
-    """Start a node that must refuse: what it said, after its exit code 2."""
+    """Start a node that must exit with code 2, and return its output."""
     cluster.log_path(node).unlink(missing_ok=True)
     cluster.start(node)
     assert await cluster.exit_code(node, within_s=15) == 2
@@ -72,17 +71,17 @@ async def test_a_node_refuses_a_directory_or_address_that_is_not_its_own(make_cl
 
 @pytest.mark.scenario("S38")
 @pytest.mark.endure
-async def test_another_clusters_node_at_a_peers_address(
+async def test_node_of_another_cluster_at_a_peer_address_is_refused(
     make_cluster: Callable[..., LocalCluster], tmp_path: Path
 ) -> None:
-    """The address of n3 was given to a node of another cluster. Nothing gets across, in either direction."""
+    """n3's address now belongs to a node of another cluster. Neither cluster affects the other."""
     ours = make_cluster()
     theirs = LocalCluster(tmp_path / "theirs", definitions=FAST + LEDGER)
     async with theirs:
         theirs.start()
         leader = await theirs.ready()
         await theirs.caught_up(int(leader["commit_index"]))
-        # Our n1 and n2 are told that n3 is where their n3 listens.
+        # Point our n1 and n2 at the other cluster's n3.
         for node in ("n1", "n2"):
             path = ours.folder / f"{node}.toml"
             text = path.read_text()
@@ -118,12 +117,12 @@ async def test_another_clusters_node_at_a_peers_address(
 @pytest.mark.scenario("S39", "S57")
 @pytest.mark.endure
 async def test_a_changed_address_is_accepted(make_cluster: Callable[..., LocalCluster]) -> None:
-    """Addresses are configuration; identity is the directory's."""
+    """A node's identity comes from its data directory, not from its address."""
     cluster = make_cluster()
     cluster.start()
     await cluster.ready()
     await cluster.stop()
-    other = make_cluster()  # Only for addresses that are free.
+    other = make_cluster()  # Used only to obtain free addresses.
     for node in cluster.nodes:
         path = cluster.folder / f"{node}.toml"
         text = path.read_text()

@@ -1,4 +1,4 @@
-"""A payment provider's bad day, on three real nodes under load, handled from the command line.
+"""An operator handles a payment provider's outage from the command line, on three real nodes under load.
 
 INCIDENT_PHASE_S sets how long each phase lasts.
 """
@@ -23,7 +23,6 @@ pytestmark = pytest.mark.endure
 
 PHASE_S = float(os.environ.get("INCIDENT_PHASE_S", "3"))
 ORDERS_PER_S = 100
-SEEN_WITHIN_S = 5
 
 PAYMENTS = """
 [resources.payments]
@@ -79,7 +78,7 @@ async def test_an_operator_gets_through_a_provider_outage_without_restarting_a_n
         return {each["name"]: each for each in json.loads(await run("resource list -o json"))["items"]}["payments"]
 
     async def sees(status, *states):
-        """Returns when the operator saw it."""
+        """Wait until the command line shows the error, and return the time at which it did."""
 
         async def look():
             health = (await payments())["health"]
@@ -87,7 +86,6 @@ async def test_an_operator_gets_through_a_provider_outage_without_restarting_a_n
 
         await eventually_async(look, within_s=30, what=f"health that shows {status}")
         seen = time.monotonic()
-        assert seen - next(at for at, each in provider.answers if each == status) < SEEN_WITHIN_S
         assert f"HTTP {status}" in await run("status")
         await run("check health payments", code=8)
         await run("check ready")

@@ -1,4 +1,4 @@
-"""Each check over a long run can fail: a recording that holds, and one fault put into it for each of F1 to F9."""
+"""Shows that each check of a real-cluster run can fail, by planting faults into a correct recording."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def evidence(tmp_path_factory: pytest.TempPathFactory) -> Evidence:
     return asyncio.run(record(tmp_path_factory.mktemp("recording")))
 
 
-def test_the_recording_holds_and_is_counted(evidence: Evidence) -> None:
+def test_correct_recording_passes_with_the_right_counts(evidence: Evidence) -> None:
     verdict = judge(evidence)
     assert verdict.violations == {}
     assert verdict.figures == {
@@ -45,7 +45,7 @@ def with_effects(evidence: Evidence, change: Callable[[list[EffectRow]], list[Ef
 
 
 def lower_token_let_in(evidence: Evidence) -> Evidence:
-    """F1: the fence was not looked at when n1 came back."""
+    """F1: the resource accepted a write under n1's old token."""
     file = evidence.resources["file"]
     *rows, last = file.ledger.operations
     late = last._replace(token=FIRST, holder=HOLDERS[FIRST])
@@ -53,7 +53,7 @@ def lower_token_let_in(evidence: Evidence) -> Evidence:
 
 
 def stale_repeat_let_in(evidence: Evidence) -> Evidence:
-    """F1: n1 came back with what n2 had done meanwhile, and was told that it is done, and not that it is stale."""
+    """F1: n1 repeated a command that n2 had executed, and was told "succeeded" instead of "stale"."""
     entries = list(evidence.entries)
     for place, entry in enumerate(entries):
         made = decode(entry.data) if entry.kind == EntryKind.OUTBOX else None
@@ -71,18 +71,18 @@ def two_holders(evidence: Evidence) -> Evidence:
 
 
 def effect_twice(evidence: Evidence) -> Evidence:
-    """F2: a retry was not recognised, and stands in the application's table again."""
+    """F2: a retry was not recognized, so the application's table has the row twice."""
     return with_effects(evidence, lambda rows: [*rows, rows[-1]])
 
 
 def keyed_twice(evidence: Evidence) -> Evidence:
-    """F2 at the API: a key was forgotten."""
+    """F2: the API forgot an idempotency key."""
     api = evidence.resources["api"]
     return with_resource(evidence, replace(api, calls=[*api.calls, keyed_call("k2", SECOND, 4)]))
 
 
 def other_payload(evidence: Evidence) -> Evidence:
-    """F3: what took effect is not what is committed."""
+    """F3: the effect's payload differs from the committed one."""
     return with_effects(evidence, lambda rows: [*rows[:-1], rows[-1]._replace(payload=b'{"cents":5}')])
 
 
@@ -94,7 +94,7 @@ def never_committed(evidence: Evidence) -> Evidence:
 
 
 def effect_missing(evidence: Evidence) -> Evidence:
-    """F4: recorded as done, and nobody did it."""
+    """F4: a command is recorded as succeeded but has no effect."""
     return with_effects(evidence, lambda rows: rows[:-1])
 
 
@@ -122,13 +122,13 @@ def two_led(evidence: Evidence) -> Evidence:
 
 
 def beside_the_fence(evidence: Evidence) -> Evidence:
-    """F5: an effect of which the fence knows nothing."""
+    """F5: an effect bypassed the fence."""
     file = evidence.resources["file"]
     return with_resource(evidence, replace(file, ledger=file.ledger._replace(operations=file.ledger.operations[:-1])))
 
 
 def lane_overtaken(evidence: Evidence) -> Evidence:
-    """F6: b and c of one lane, c first."""
+    """F6: c took effect before b, which precedes it in their lane."""
     return with_effects(evidence, lambda rows: [rows[0], rows[2], rows[1], *rows[3:]])
 
 
@@ -138,14 +138,14 @@ def keyed_lane_overtaken(evidence: Evidence) -> Evidence:
 
 
 def other_answer_to_a_repeat(evidence: Evidence) -> Evidence:
-    """F7: the API gave the second call of k1 an answer of its own."""
+    """F7: the API answered the repeated call of k1 differently from the first."""
     api = evidence.resources["api"]
     first, again, last = api.calls
     return with_resource(evidence, replace(api, calls=[first, again._replace(result=last.result), last]))
 
 
 def other_result_on_record(evidence: Evidence) -> Evidence:
-    """F7: n2 was told something else about b, which n1 had done, than what n1 was told."""
+    """F7: the result that n2 recorded for b differs from the one that n1 received."""
     entries = list(evidence.entries)
     for place, entry in enumerate(entries):
         made = decode(entry.data) if entry.kind == EntryKind.OUTBOX else None
@@ -160,23 +160,23 @@ def client_told_otherwise(evidence: Evidence) -> Evidence:
 
 
 def fence_row_deleted(evidence: Evidence) -> Evidence:
-    """F8: the fence did not outlive its server."""
+    """F8: the stored fence was lost."""
     file = evidence.resources["file"]
     return with_resource(evidence, replace(file, ledger=file.ledger._replace(fences=[])))
 
 
 def fence_went_back(evidence: Evidence) -> Evidence:
-    """F8: after a restart it was read lower than before, though it rose again later."""
+    """F8: the fence was temporarily lower after a restart."""
     return replace(evidence, samples=[*evidence.samples, FenceSample("file", FIRST, FIRST)])
 
 
 def fence_not_stored(evidence: Evidence) -> Evidence:
-    """F8: a leader was told that it holds the fence, and the file had not got it."""
+    """F8: a claim was acknowledged but not stored."""
     return replace(evidence, samples=[FenceSample("file", FIRST, SECOND)])
 
 
 def refused_for_nothing(evidence: Evidence) -> Evidence:
-    """F9: the leader itself was called stale."""
+    """F9: the current leader was refused as stale."""
     file = evidence.resources["file"]
     refusal = file.ledger.refusals[0]._replace(token=SECOND, holder=HOLDERS[SECOND])
     return with_resource(evidence, replace(file, ledger=file.ledger._replace(refusals=[refusal])))

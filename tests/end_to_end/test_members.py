@@ -1,4 +1,4 @@
-"""Members come and go while clients write: real processes, the command line, files on disk (S28, S57)."""
+"""Adding and removing members from the command line while clients write."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ async def test_members_come_and_go_under_load(make_cluster: Callable[..., LocalC
         done = await submitted(client, [credit(f"early-{number}") for number in range(400)])
         await _all_compacted(cluster)
 
-        # S28: a node that never starts costs nobody anything, and is made no voter.
+        # A node that never starts stays a learner and does not affect writes.
         ran = await command(cluster, "member", "add", "ghost", "127.0.0.1:9", "--timeout", "4s")
         assert (ran.code, ran.error()["code"]) == (4, "NOT_CAUGHT_UP")
         assert "last seen never" in ran.error()["message"]
@@ -56,7 +56,7 @@ async def test_members_come_and_go_under_load(make_cluster: Callable[..., LocalC
         assert ran.code == 0, ran.stderr
 
         async with Load(client, endless("beside")) as load:
-            # A real one becomes a voter, and needs a snapshot for it: what it lacks is in no log.
+            # A running node becomes a voter. It needs a snapshot, because the log has been compacted.
             address = cluster.prepare("n4")
             cluster.start("n4")
             ran = await command(cluster, "member", "add", "n4", address)
@@ -65,7 +65,7 @@ async def test_members_come_and_go_under_load(make_cluster: Callable[..., LocalC
             assert logged(cluster, "n4", "state restored")
             await load.answered(len(load.answers) + 20)
 
-            # S57: a node that is started with the file of before knows what the cluster has become.
+            # A node restarted with its old configuration file uses the cluster's current membership.
             leader = (await cluster.ready())["node_id"]
             follower = next(node for node in first["voters"] if node != leader)
             await cluster.stop(follower)
@@ -77,7 +77,7 @@ async def test_members_come_and_go_under_load(make_cluster: Callable[..., LocalC
             (warning,) = logged(cluster, follower, OTHER_PEERS)
             assert warning["cluster"] == sorted({"n1", "n2", "n3", "n4"} - {follower})
 
-            # The leader goes, for good; it hands over first.
+            # Removing the leader transfers leadership first.
             leader = (await cluster.ready())["node_id"]
             ran = await command(cluster, "member", "remove", leader, "--yes")
             assert ran.code == 0, ran.stderr
@@ -88,7 +88,7 @@ async def test_members_come_and_go_under_load(make_cluster: Callable[..., LocalC
             await load.answered(len(load.answers) + 50)
         assert load.errors == {}
         done += load.answers
-        # It stays out, whatever it believes.
+        # The removed node cannot rejoin, and does not disrupt the cluster when restarted.
         cluster.start(leader)
         ran = await command(cluster, "member", "add", leader, cluster.peers[leader])
         assert (ran.code, ran.error()["code"]) == (6, "CHANGE_REFUSED")
@@ -135,14 +135,14 @@ async def test_a_wiped_node_is_refused_under_its_old_name_and_replaced_under_a_n
 
         await until(refused, within_s=20, what="the reason in the log of the wiped node")
         assert (await cluster.ready())["term"] == first["term"]
-        # It makes no majority with anybody: what it has forgotten may be what it is asked to vouch for.
+        # The wiped node must not count toward a majority, because it may have lost entries that it acknowledged.
         cluster.kill(other)
         with pytest.raises(FencepostError) as error:
             await client.submit(credit("undecided"), timeout_s=3)
         assert error.value.outcome is not Outcome.REFUSED
         cluster.start(other)
         await cluster.ready()
-        # Another node takes its place, and then it may go.
+        # Add a replacement, then remove the wiped node.
         address = cluster.prepare("n4")
         cluster.start("n4")
         for words in (("add", "n4", address), ("remove", wiped, "--yes")):

@@ -1,4 +1,4 @@
-"""Members are changed, and in the middle of each change the leader is killed (S24, S25)."""
+"""The leader is killed in the middle of membership changes."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ ROUNDS = 4
 
 
 async def members(client: Client) -> dict[str, str]:
-    """What each member is, by a leader that a majority has confirmed."""
+    """Return each member's role (voter or learner), read linearizably."""
     listed = await client.call("member.list", {}, leader=True, timeout_s=30)
     assert not listed["configuration"]["joint"]
     return {row["node"]: row["part"] for row in listed["members"]}
 
 
 async def killed_meanwhile(cluster: LocalCluster, client: Client, load: Load, answers: int, *change: Any) -> None:
-    """Ask for a change, kill the leader ``answers`` answers to other commands later, and start it again."""
+    """Request a change, kill the leader after ``answers`` more commands are answered, and restart it."""
     leader = (await cluster.ready())["node_id"]
     method, parameters = change
     asked = asyncio.ensure_future(
@@ -37,7 +37,7 @@ async def killed_meanwhile(cluster: LocalCluster, client: Client, load: Load, an
     )
     await load.answered(len(load.answers) + answers)
     cluster.kill(leader)
-    # Done, refused or unknown: it has an end, and what became of it is asked of the cluster.
+    # The request may succeed, be refused or have an unknown outcome, but it must end.
     await asyncio.gather(asked, return_exceptions=True)
     assert asked.exception() is None or isinstance(asked.exception(), FencepostError), asked.exception()
     cluster.start(leader)
@@ -45,7 +45,7 @@ async def killed_meanwhile(cluster: LocalCluster, client: Client, load: Load, an
 
 
 async def finish(client: Client, part: str | None, method: str, node: str) -> None:
-    """Ask for what is left of a change until ``node`` is ``part`` of the cluster."""
+    """Repeat ``method`` until ``node`` has the role ``part``, where None means that it is not a member."""
 
     async def look() -> bool:
         if (await members(client)).get(node) == part:
@@ -62,13 +62,13 @@ async def finish(client: Client, part: str | None, method: str, node: str) -> No
 @pytest.mark.scenario("S24", "S25")
 @pytest.mark.endure
 @pytest.mark.parametrize("seed", [1, 2])
-async def test_a_change_comes_to_an_end_whoever_is_killed_meanwhile(
+async def test_membership_change_completes_although_the_leader_is_killed(
     make_cluster: Callable[..., LocalCluster], seed: int
 ) -> None:
     chance = random.Random(seed)
     cluster = make_cluster(definitions=FAST + SMALL + LEDGER)
     first = cluster.nodes
-    # All at once, so that the client is told of them all: in the end none of the first is left.
+    # Prepare all new nodes now, so that the client knows them even if every original node is removed.
     addresses = {f"m{number}": cluster.prepare(f"m{number}") for number in range(ROUNDS)}
     cluster.start(*first)
     await cluster.ready()

@@ -1,4 +1,4 @@
-"""Metadata and traces through every entrance of a node that runs as users start it."""
+"""Metadata and trace context pass through every way of submitting to a real node."""
 
 import asyncio
 import json
@@ -35,7 +35,7 @@ path = "/charges/{{operation_id}}"
 
 @pytest.fixture
 async def outside():
-    """An API and a collector. They keep the request headers by operation id, and the spans."""
+    """A fake API and trace collector. It records request headers by operation id, and spans."""
 
     async def charge(request):
         server.headers[request.match_info["id"]] = request.headers
@@ -76,7 +76,7 @@ async def called(outside, count):
     await eventually_async(look, within_s=30, what=f"{count} requests")
 
 
-async def test_every_entrance_reaches_the_api_and_the_collector(tmp_path, outside):
+async def test_metadata_and_traces_arrive_from_every_submission_path(tmp_path, outside):
     http = free_peer_addresses(["http"])["http"]
     environment = {"OTEL_EXPORTER_OTLP_ENDPOINT": outside.url, "FENCEPOST_NODE_HTTP": http}
     definitions = DEFINITIONS.format(url=outside.url)
@@ -108,7 +108,7 @@ async def test_every_entrance_reaches_the_api_and_the_collector(tmp_path, outsid
     assert sent == sorted(f"00-{TRACE}-{span.span_id.hex()}-01" for span in outside.spans)
 
 
-async def test_a_cluster_at_level_2(tmp_path, outside):
+async def test_metadata_is_refused_until_level_3(tmp_path, outside):
     definitions = DEFINITIONS.format(url=outside.url)
     async with LocalCluster(tmp_path, nodes=["n1"], definitions=definitions, initial_level=2) as cluster:
         await started(cluster, ("traced", {"traceparent": PARENT}), ("refused", {"user": "7"}), ("behind", None))

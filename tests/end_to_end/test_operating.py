@@ -12,7 +12,7 @@ from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Wait
 from fencepost.runtime.cluster_files import client_address
 
-from .operating_helpers import HANDLER, shell
+from .operator_shell import HANDLER, shell
 from .support import FAST, LEDGER, credit, fencepost
 
 MAIL = """

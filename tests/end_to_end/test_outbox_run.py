@@ -1,5 +1,4 @@
-"""The long run over real processes and real resources, made short: it holds, and with a fault planted into the nodes it
-does not. `make outbox` is the long one."""
+"""A short version of `make outbox`: it passes on real processes and resources, and fails with a planted fault."""
 
 from __future__ import annotations
 
@@ -29,14 +28,15 @@ from fencepost.resources.sqlite import adapter as sqlite
 sqlite.SqliteResource._known = lambda self, connection, attempts: {}
 """
 
-# The fence still only rises, and lets a lower token pass. What it lets pass is a repeat nearly always, which would be
-# recognised, and leave no trace. And a leader that is frozen is nearly always on its way to the file.
+# The fence is stored correctly but accepts lower tokens. Deduplication is disabled too, because a stale write is nearly
+# always a repeat and would otherwise leave no trace. The pause makes it likely that a leader is frozen just before it
+# writes.
 NO_FENCE = f"""{NO_MEMORY}
 sqlite.check_fence = lambda name, stored, cluster, token, holder: stored is None or token > stored.token
 sqlite.SqliteResource._think = lambda self, attempts: self._pause(0.3)
 """
 
-# A leader that is killed has nearly always done something that no log knows of.
+# The pause makes it likely that a leader is killed after an effect and before its outcome is committed.
 NO_DEDUPE = f"""{NO_MEMORY}
 execute = sqlite.SqliteResource._execute
 def slowly(self, token, holder, attempts):
@@ -60,7 +60,7 @@ queue.DispatchQueue.release_lane = lambda self, name, returned: [offer(self, eac
 
 @pytest.fixture
 def folder() -> Iterator[Path]:
-    """One that the user of the database server may enter."""
+    """A folder that the database server's user can access."""
     require("initdb", package="postgresql")
     with shared_folder() as path:
         yield path
@@ -72,7 +72,7 @@ async def play(folder, *, commands, seed, prelude="", schedule=SCHEDULE):
 
 @pytest.mark.scenario("S47", "S50", "S52")
 @pytest.mark.requirement(2, 54)
-async def test_every_command_once_and_in_order_whoever_is_killed_or_frozen(folder: Path) -> None:
+async def test_commands_take_effect_once_and_in_order_despite_kills_and_freezes(folder: Path) -> None:
     report = (await play(folder, commands=4000, seed=1)).report
     assert report["violated"] == {}
     assert report["kills"] >= 2
@@ -93,7 +93,7 @@ async def test_a_fault_in_the_nodes_is_found(folder: Path, prelude: str, violate
     assert conclude(outcome, lambda line: None) == 1
 
 
-def test_the_command_writes_a_report_and_keeps_what_it_was_asked_to(folder: Path) -> None:
+def test_run_writes_a_report_and_keeps_its_folder_on_request(folder: Path) -> None:
     report, kept = folder / "report.json", folder / "kept"
     made = subprocess.run(
         [

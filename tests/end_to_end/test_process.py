@@ -36,7 +36,7 @@ def with_http(make_cluster, prelude, **options):
     return cluster, http
 
 
-async def test_connections_on_every_port_leave_descriptors_for_the_log(make_cluster):
+async def test_connection_flood_leaves_file_descriptors_for_the_log(make_cluster):
     cluster, http = with_http(
         make_cluster,
         "import resource; resource.setrlimit(resource.RLIMIT_NOFILE, (64, 128))",
@@ -85,7 +85,7 @@ async def test_a_node_serves_and_stops_while_its_log_is_not_read(make_cluster, r
 
 
 @pytest.mark.endure
-async def test_a_copy_of_a_running_follower_ends_and_the_original_keeps_counting(make_cluster):
+async def test_copy_of_a_running_follower_exits_and_the_original_stays_a_member(make_cluster):
     cluster = make_cluster(nodes=["n1", "n2"])  # Nothing commits without the follower.
     cluster.start()
     follower = "n2" if (await cluster.ready())["node_id"] == "n1" else "n1"
@@ -114,7 +114,7 @@ async def test_a_copy_of_a_running_follower_ends_and_the_original_keeps_counting
 
 
 @pytest.mark.endure
-async def test_a_node_on_wildcard_addresses_hands_none_out_and_can_be_joined(make_cluster, request):
+async def test_wildcard_addresses_are_never_advertised(make_cluster, request):
     if not in_own_network(request):
         return
     cluster = make_cluster(nodes=["n1"])

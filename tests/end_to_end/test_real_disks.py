@@ -1,7 +1,6 @@
-"""Disks that really fail, under real nodes: full, broken once, lying afterwards, and processes that end in a write.
+"""Real disk faults under real nodes: full file systems, failed syncs, and processes killed during a write.
 
-They need what not every machine gives: root for file systems of their own, strace for calls that fail. Each
-test says what it lacks.
+These tests need root to mount file systems and strace to inject faults. Each is skipped if that is missing.
 """
 
 from __future__ import annotations
@@ -35,23 +34,23 @@ from .support import Load, audit, credit, endless, unfinished
 pytestmark = [pytest.mark.servers, pytest.mark.endure]
 
 WRITES = "pwritev,pwritev2"
-"""One or the other, as the C library has it."""
+"""The C library may use either system call."""
 
 BYTES = 60_000
-"""Of a payload that fills a small disk."""
+"""A payload size that quickly fills a small disk."""
 
 
-# -- what the machine must give -----------------------------------------------------------------------
+# -- mounts and strace -----------------------------------------------------------------------------
 
 
 class Mounts:
-    """File systems of their own, gone after the test."""
+    """File systems mounted for one test."""
 
     def __init__(self) -> None:
         self._made: list[Path] = []
 
     def mount(self, place: Path, *arguments: str) -> None:
-        """Skips the test where nothing can be mounted."""
+        """Skips the test if mounting is not permitted."""
         place.mkdir(parents=True, exist_ok=True)
         made = subprocess.run(["mount", *arguments, os.fspath(place)], capture_output=True, text=True, check=False)
         if made.returncode:
@@ -77,7 +76,7 @@ def mounts() -> Iterator[Mounts]:
 
 
 def strace() -> str:
-    """Skips the test where there is none, or where it may not look at other processes."""
+    """Return the path of strace, or skip the test if it is not installed."""
     found = shutil.which("strace")
     if found is None:
         pytest.skip("there is no strace here: apt-get install strace")
@@ -86,7 +85,7 @@ def strace() -> str:
 
 @asynccontextmanager
 async def injected(process: int, *faults: str) -> AsyncIterator[None]:
-    """From here on these system calls of a process fail, or kill it, as strace's `inject=` says."""
+    """Inject faults into a process's system calls. Each fault uses the syntax of strace's `inject=`."""
     chosen = [part for fault in faults for part in ("-e", f"inject={fault}")]
     calls = ",".join(fault.partition(":")[0] for fault in faults)
     command = [strace(), "-f", "-p", str(process), "-e", f"trace={calls}", *chosen]
@@ -113,7 +112,7 @@ async def injected(process: int, *faults: str) -> AsyncIterator[None]:
 
 
 @pytest.mark.scenario("S12")
-async def test_a_leader_whose_sync_fails_ends_and_another_leads(make_cluster: Callable[..., LocalCluster]) -> None:
+async def test_leader_whose_sync_fails_exits_and_is_replaced(make_cluster: Callable[..., LocalCluster]) -> None:
     cluster = make_cluster()
     cluster.start()
     leader = (await cluster.ready())["node_id"]
@@ -129,7 +128,7 @@ async def test_a_leader_whose_sync_fails_ends_and_another_leads(make_cluster: Ca
         assert load.errors == {}
         failed = [line for line in cluster.log_lines(leader) if line["event"] == "log_failed"]
         assert [line["code"] for line in failed] == ["STORAGE_FAILED"]
-        # The file decides what exists, and not what the process believed.
+        # After a restart, the node recovers from what is on disk.
         cluster.start(leader)
         await cluster.caught_up((await cluster.ready())["commit_index"], leader)
     await cluster.stop()
@@ -139,7 +138,7 @@ async def test_a_leader_whose_sync_fails_ends_and_another_leads(make_cluster: Ca
 
 
 @pytest.mark.scenario("S12")
-async def test_who_waited_for_the_failed_sync_hears_that_it_is_unknown(
+async def test_client_of_a_failed_sync_gets_an_unknown_outcome(
     make_cluster: Callable[..., LocalCluster],
 ) -> None:
     cluster = make_cluster(nodes=["n1"])
@@ -159,7 +158,7 @@ async def test_who_waited_for_the_failed_sync_hears_that_it_is_unknown(
     assert audit(cluster, ["before", "during"]).problems == []
 
 
-# -- ends in the middle of a call -----------------------------------------------------------------------
+# -- kills during a system call --------------------------------------------------------------------
 
 
 @pytest.mark.scenario("S13")
@@ -189,7 +188,7 @@ async def test_a_leader_that_is_killed_in_the_nth_call_loses_nothing(
 @pytest.mark.scenario("S14")
 @pytest.mark.parametrize("call", [WRITES, "fdatasync", "fsync", "rename"])
 def test_a_workload_that_is_killed_in_the_nth_call_is_recovered(call: str, tmp_path: Path) -> None:
-    """A life on a real disk, in a process of its own for each place where it ends."""
+    """Runs the storage workload on a real disk, in a new process for each kill point."""
     tracer, killed = strace(), 0
     for nth in (1, 2, 3, 5, 8, 13, 21, 34):
         folder, acks = tmp_path / f"{nth}", tmp_path / f"{nth}.acks"
@@ -200,7 +199,7 @@ def test_a_workload_that_is_killed_in_the_nth_call_is_recovered(call: str, tmp_p
         ]
         with acks.open("wb") as lines:
             code = subprocess.run(command, stdout=lines, env=environment(), check=False).returncode
-        # strace ends in the way that its process did.
+        # strace exits with the status of the traced process.
         assert code in (0, -signal.SIGKILL, 128 + signal.SIGKILL), code
         killed += code != 0
         judged = subprocess.run(
@@ -213,11 +212,11 @@ def test_a_workload_that_is_killed_in_the_nth_call_is_recovered(call: str, tmp_p
         assert judged.returncode == 0, (nth, judged.stdout, judged.stderr)
         if code == 0:
             break
-    # Calls are counted thread by thread, so a later one may not come any more.
+    # strace counts calls per thread, so a high count may never be reached.
     assert killed >= 3
 
 
-# -- full ---------------------------------------------------------------------------------------------
+# -- full disks ------------------------------------------------------------------------------------
 
 
 def large(name: str) -> Command:
@@ -225,12 +224,12 @@ def large(name: str) -> Command:
 
 
 @pytest.mark.scenario("S11")
-async def test_a_node_on_a_full_disk_ends_and_heals_when_there_is_space(
+async def test_node_on_a_full_disk_exits_and_recovers_once_space_is_freed(
     mounts: Mounts, make_cluster: Callable[..., LocalCluster]
 ) -> None:
     cluster = make_cluster()
     place = cluster.data_path("n3")
-    # Of all names, this one is no stranger in a data directory.
+    # A data directory tolerates a foreign file of this name.
     ballast = place / "lost+found"
     mounts.mount(place, "-t", "tmpfs", "-o", "size=40m", "tmpfs")
     cluster.start()
@@ -242,7 +241,7 @@ async def test_a_node_on_a_full_disk_ends_and_heals_when_there_is_space(
             assert await cluster.exit_code("n3", within_s=60) == 1
             failed = [line for line in cluster.log_lines("n3") if line["event"] == "log_failed"]
             assert [line["code"] for line in failed] == ["STORAGE_FULL"]
-            # The others go on; and without a free byte it says what is wrong, and changes nothing.
+            # The others keep serving. Restarting on the full disk fails with a clear error.
             await load.answered(len(load.answers) + 10)
             said = len(cluster.log_path("n3").read_text())
             cluster.start("n3")
@@ -269,8 +268,8 @@ def fill_up(ballast: Path) -> None:
 
 
 @pytest.mark.scenario("S12")
-def test_a_sync_that_fails_once_and_then_succeeds_is_not_believed(mounts: Mounts, tmp_path: Path) -> None:
-    """An ext4 image on a memory file system that is full: what is written back to it is lost, once."""
+def test_failed_sync_is_final_although_a_retry_would_succeed(mounts: Mounts, tmp_path: Path) -> None:
+    """Uses an ext4 image stored on a tmpfs. While the tmpfs is full, writeback to the image fails and loses data."""
     if shutil.which("mkfs.ext4") is None:
         pytest.skip("there is no mkfs.ext4 here: apt-get install e2fsprogs")
     below, place = tmp_path / "below", tmp_path / "place"
@@ -278,7 +277,7 @@ def test_a_sync_that_fails_once_and_then_succeeds_is_not_believed(mounts: Mounts
     image = below / "image"
     with image.open("wb") as file:
         file.truncate(64 << 20)
-    # Without a journal: its own failure would end the file system before the data's is seen.
+    # No journal, because a journal failure would stop the file system before the data failure is seen.
     command = ["mkfs.ext4", "-q", "-O", "^has_journal", "-E", "lazy_itable_init=0", os.fspath(image)]
     subprocess.run(command, check=True, capture_output=True)
     # With dioread_nolock, recent kernels answer reads of the lost pages with EIO until the next mount.
@@ -290,11 +289,11 @@ def test_a_sync_that_fails_once_and_then_succeeds_is_not_believed(mounts: Mounts
         if acknowledged == 5:
             fill_up(ballast)
         acknowledged = write_one(store, acknowledged, failures)
-    # EIO or ENOSPC, as the system has it: a sync that failed is the last one either way.
+    # The kernel reports EIO or ENOSPC. Either must fail the store.
     assert len(failures) == 1
     assert "syncing" in failures[0].message
     assert 5 <= acknowledged < 400
-    # The trap: the very same file can be synced now, and what it was asked to keep is gone.
+    # A second sync of the same file now succeeds, although the data was lost.
     segment = max((place / "n1" / "log").glob("*.log"))
     with segment.open("r+b", buffering=0) as file:
         os.fdatasync(file.fileno())
@@ -305,7 +304,7 @@ def test_a_sync_that_fails_once_and_then_succeeds_is_not_believed(mounts: Mounts
     held = read_again(place, acknowledged)
     mounts.unmount(place)
     mounts.mount(place, "-o", "loop", os.fspath(image))
-    # What the first start found is there when nothing of the cache is left.
+    # After a remount has emptied the page cache, the log still holds what the first restart found.
     assert read_log(place / "n1").entries == held
 
 
@@ -331,7 +330,7 @@ def write_one(store: FileLogStore, acknowledged: int, failures: list[StorageErro
 
 
 def read_again(place: Path, acknowledged: int) -> list[Entry]:
-    """Start again: everything acknowledged is there, and of what was under way all or nothing."""
+    """Reopen the log and check that it has every acknowledged entry, and the last write whole or not at all."""
     directory = open_there(place)
     store, recovered = FileLogStore.open(directory, segment_bytes=64 << 20)
     store.close()

@@ -30,9 +30,10 @@ async def cluster(make_cluster: Callable[..., LocalCluster]) -> LocalCluster:
 
 
 @pytest.mark.scenario("S34")
-async def test_what_a_submitter_hears(cluster: LocalCluster, tmp_path: Path, monkeypatch) -> None:
-    """One cluster for all that needs a sound one: done, replayed, reused, malformed, failed,
-    wrong endpoints, interrupted."""
+async def test_submit_reports_each_outcome_with_its_exit_code(
+    cluster: LocalCluster, tmp_path: Path, monkeypatch
+) -> None:
+    """The cases share one healthy cluster: success, replay, reused id, bad JSON, failure, bad endpoints, SIGINT."""
 
     monkeypatch.chdir(tmp_path)
 
@@ -66,13 +67,13 @@ async def test_what_a_submitter_hears(cluster: LocalCluster, tmp_path: Path, mon
     assert failed.document()["state"] == "failed"
     assert "cents" in failed.error()["message"]
 
-    # A follower names the leader; one endpoint of three is enough, whichever it is.
+    # Any single endpoint is enough, because a follower names the leader.
     for number, endpoint in enumerate(cluster.endpoints.values()):
         assert (await submit('{"cents": 5}', "--id", f"by-{number}", at=endpoint)).code == 0
     dead = next(iter(free_peer_addresses(["dead"]).values()))
     assert (await submit('{"cents": 5}', "--id", "past-a-dead-one", at=f"{dead},{endpoints(cluster)}")).code == 0
 
-    # The same operation at two nodes at once, written in two ways: one answer, one effect (S34).
+    # One command, spelled in two ways and sent to two nodes at once, is executed once.
     at_one, at_other = list(cluster.endpoints.values())[:2]
     both = await asyncio.gather(
         in_subprocess('{"cents": 5, "to": "a"}', "--id", "twice", at=at_one),
@@ -86,7 +87,7 @@ async def test_what_a_submitter_hears(cluster: LocalCluster, tmp_path: Path, mon
     assert (wrong.code, wrong.error()["code"], wrong.error()["committed"]) == (3, "NO_ENDPOINT", "no")
     assert dead in "".join(wrong.error()["tried"])
     assert "refused" in "".join(wrong.error()["tried"])
-    # The peer port speaks, but not to clients.
+    # The peer port refuses clients.
     peer_port = await submit('{"cents": 5}', "--timeout", "500ms", at=cluster.peers["n1"])
     assert peer_port.code != 0
     assert peer_port.error()["committed"] == "no"
@@ -109,7 +110,7 @@ async def test_what_a_submitter_hears(cluster: LocalCluster, tmp_path: Path, mon
 
 
 @pytest.mark.endure
-async def test_no_leader_with_one_node_reachable(cluster: LocalCluster, tmp_path: Path) -> None:
+async def test_submit_without_a_leader_says_that_nothing_was_committed(cluster: LocalCluster, tmp_path: Path) -> None:
     leader = (await cluster.ready())["node_id"]
     left, *others = (node for node in cluster.nodes if node != leader)
     cluster.kill(leader, *others)
@@ -125,7 +126,7 @@ async def test_no_leader_with_one_node_reachable(cluster: LocalCluster, tmp_path
         assert ("refused" in answer) == (node != left), answer
     assert "majority" in refused.stderr
 
-    # And with nobody there at all.
+    # Now no node is reachable.
     cluster.kill(left)
     nobody = await fencepost(
         *CREDIT, '{"cents": 1}', "--timeout", "1s", "--endpoints", endpoints(cluster), cwd=tmp_path
@@ -142,7 +143,7 @@ async def test_no_leader_with_one_node_reachable(cluster: LocalCluster, tmp_path
 @pytest.mark.scenario("S32")
 @pytest.mark.endure
 async def test_a_command_whose_answer_does_not_come_is_unknown(cluster: LocalCluster, tmp_path: Path) -> None:
-    """Its leader froze after it had taken the command: exit code 5, the id, and what to type."""
+    """The leader freezes after accepting the command. The output has exit code 5, the id, and the next step."""
     leader = (await cluster.ready())["node_id"]
     slow = await start_fencepost(
         "submit", "ledger", "slow", '{"cents": 1}', "--id", "slow", "--timeout", "2s",
@@ -166,7 +167,7 @@ async def test_a_command_whose_answer_does_not_come_is_unknown(cluster: LocalClu
     assert "fencepost command show slow" in text
     cluster.thaw(*cluster.nodes)
     await cluster.ready()
-    # The advice is good: the same id tells what became of it.
+    # Resubmitting the same id returns the real outcome.
     again = await fencepost(
         "submit", "ledger", "slow", '{"cents": 1}', "--id", "slow", *JSON, "--endpoints", endpoints(cluster),
         cwd=tmp_path,

@@ -38,7 +38,7 @@ async def send(address, data, context=None):
     return b""
 
 
-async def test_without_a_credential_one_can_neither_read_nor_submit_nor_cause_an_election(make_cluster, tmp_path):
+async def test_caller_without_credentials_cannot_read_submit_or_cause_an_election(make_cluster, tmp_path):
     cluster = make_cluster(tls=True, definitions='[raft]\nelection_timeout = "2s"\n' + LEDGER)
     cluster.start()
     before = await cluster.ready()

@@ -32,7 +32,7 @@ class Release(NamedTuple):
     cluster_module: str
     """Where that version defines what ``node_command`` imports."""
     refusal: str
-    """What it says about a directory of the current level."""
+    """The error code with which it refuses a directory of the current feature level."""
 
 
 RELEASES = {
@@ -86,7 +86,7 @@ def install(commit, tmp_path):
 
 
 async def replace(cluster, node, program, *, snapshot_from):
-    """Restart ``node`` with another version, so late that it needs a snapshot from that leader."""
+    """Restart ``node`` with ``program``, late enough that it needs a snapshot from the leader ``snapshot_from``."""
     assert await cluster.stop(node) == {node: 0}
     stopped_at = (await cluster.leader())["last_index"]
     await lead(cluster, snapshot_from)
@@ -167,7 +167,7 @@ async def refuses_tls(cluster):
 
 @pytest.mark.requirement(107, 109, 133)
 @pytest.mark.parametrize("version", RELEASES)
-async def test_upgrade_under_load_can_go_back_until_the_level_is_raised(make_cluster, tmp_path, version):
+async def test_rolling_upgrade_can_be_reverted_until_the_level_is_raised(make_cluster, tmp_path, version):
     """The client of 0.2.0 also uses TLS and a token, and holds one lease throughout."""
     release = RELEASES[version]
     installed = await asyncio.to_thread(install, release.commit, tmp_path)

@@ -1,4 +1,4 @@
-"""The programs of `examples/`, in a folder of their own and at addresses that are free."""
+"""Runs copies of the programs in `examples/` on free ports."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from collections.abc import Iterator
 from pathlib import Path
 from types import ModuleType
 
-from tests.project.docs_helpers import free_distance
+from tests.project.free_ports import free_distance
 from tests.project.tree import ROOT, example_files
 
 _PORT = re.compile(r"127\.0\.0\.1:(\d+)")
 
 
 def copied(name: str, folder: Path) -> Path:
-    """A copy of `examples/NAME` in `folder`, with every address moved by one distance."""
+    """Copy `examples/NAME` into `folder`, shifting all its ports by the same offset."""
     place = folder / name
     sources = {place / path: text for path, text in example_files(name)}
     distance = free_distance({int(port) for text in sources.values() for port in _PORT.findall(text)})
@@ -30,7 +30,7 @@ def copied(name: str, folder: Path) -> Path:
 
 
 def module(path: Path) -> ModuleType:
-    """The program as a module, a new one at each call."""
+    """Load the program as a new module."""
     spec = importlib.util.spec_from_file_location(f"example_{path.stem}", path)
     assert spec is not None
     assert spec.loader is not None

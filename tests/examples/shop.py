@@ -1,4 +1,4 @@
-"""A copy of examples/shop, as its customers and its operator reach it."""
+"""A client for a running copy of examples/shop."""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""examples/cron: each tick once, in order, none missing, whoever leads and dies."""
+"""examples/cron fires each tick exactly once and in order, even if leaders are killed."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .programs import copied, module, running
 
 
 def ticks(place: Path) -> int:
-    """How many were fired."""
+    """Return the number of ticks fired so far."""
     file = place / "runs.db"
     if not file.exists():
         return 0
@@ -26,7 +26,7 @@ def ticks(place: Path) -> int:
             return 0
 
 
-def test_the_check_finds_what_is_wrong(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_check_detects_repeated_and_skipped_ticks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     place = copied("cron", tmp_path)
     monkeypatch.chdir(place)
     cron: Any = module(place / "cron.py")

@@ -1,4 +1,4 @@
-"""examples/kv: what was set is read on every node, and nothing is lost with one."""
+"""examples/kv: values survive killed nodes, and the read model catches up."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from tests.waiting import eventually_async
 from .programs import copied, module, running
 
 
-def test_it_has_under_a_hundred_lines() -> None:
+def test_example_has_under_a_hundred_lines() -> None:
     assert len((ROOT / "examples" / "kv" / "kv.py").read_text(encoding="utf-8").splitlines()) < 100
 
 
 @pytest.mark.endure
-def test_nothing_is_lost_with_nodes_that_are_killed(tmp_path: Path) -> None:
+def test_values_survive_killed_nodes(tmp_path: Path) -> None:
     place = copied("kv", tmp_path)
     with running(place) as processes:
         for name in ("n1", "n2", "n3"):

@@ -1,4 +1,4 @@
-"""examples/payments: what a client hears, and what is at the provider. The page of the examples runs its `demo.py`."""
+"""The HTTP responses of examples/payments. The manual's page of examples runs its `demo.py`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .programs import copied, module, running
 
 @pytest.mark.endure
 @pytest.mark.servers
-def test_what_a_client_hears(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_payment_service_answers_valid_and_invalid_requests(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     place = copied("payments", tmp_path)
     monkeypatch.syspath_prepend(str(place))
     demo: Any = module(place / "demo.py")
@@ -36,7 +36,7 @@ def test_what_a_client_hears(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
             status, answer = demo.call(address, "/payments", payment, "paid")
             assert (status, answer) == (201, {"payment": "paid", "number": 1, "attempt": 1})
 
-        # Told to stop, the leader hands over: the others are not without one for an election timeout.
+        # After the leader is stopped, another node takes over and serves payments.
         process = processes.by_name.pop(leader)
         process.send_signal(signal.SIGTERM)
         assert process.wait(20) in (0, -signal.SIGTERM)

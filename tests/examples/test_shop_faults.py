@@ -117,7 +117,7 @@ class Run:
         """Customers stop at this many orders, so that every fault gets its share of them."""
         self.done = Counter()
         self.nobody_frozen = asyncio.Lock()
-        """A frozen leader may still send a request, so the operator must not resolve a doubt meanwhile."""
+        """A frozen leader may still send its request later, so no in-doubt command is resolved while one is frozen."""
 
     # -- customers and the operator -------------------------------------------------------------------
 
@@ -136,7 +136,7 @@ class Run:
             await asyncio.sleep(0.3)
 
     async def decide(self, client):
-        """Cancel the orders for tomorrow and a few that are under way. Resolve doubts from the provider's records."""
+        """Cancel tomorrow's orders and a few running ones. Resolve in-doubt commands from the provider's records."""
         for command in await commands(client, resource="payments", states=UNFINISHED):
             number = int(command.id.removeprefix("charge-"))
             if command.state == "in-doubt":
@@ -180,7 +180,7 @@ class Run:
             await self.cluster.caught_up(successor["commit_index"], leader, within_s=WITHIN_S)
 
     async def kill_worker(self):
-        """It dies after it has committed a receipt, and before it answers."""
+        """The worker dies after it has committed a receipt and before it replies."""
         (self.shop.folder / "die").touch()
         started = self.processes.by_name
         [dead] = await until(lambda: [name for name in self.workers if started[name].poll() is not None], "a death")
@@ -262,7 +262,7 @@ async def test_orders_are_charged_settled_and_receipted_once(tmp_path, monkeypat
     paid = [order for order in orders if order["state"] == "succeeded"]
     assert len(orders) >= ORDERS
     assert {f"charge-{order['id']}": order["state"] for order in orders} == ended
-    # Exactly the paid orders were charged, once each, and know their charge.
+    # Exactly the paid orders were charged, once each, and each stores the id of its charge.
     assert sorted((each["order"], each["id"], each["cents"]) for each in charges) == sorted(
         (order["id"], order["payment"], order["cents"]) for order in paid
     )

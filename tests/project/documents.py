@@ -1,11 +1,11 @@
-"""Markdown pages read for what can be run in them.
+"""Parses the runnable blocks of Markdown pages.
 
-A fenced block names its language. Before it may stand a comment that says how to take it:
+A fenced block names its language. A comment before it may say how to treat it:
 
 - ``<!-- file: n1.toml -->``: the block is written to that file in the page's scratch folder.
 - ``<!-- example: kv -->``: examples/kv is copied to the same path in the scratch folder.
-- ``<!-- exits: 4 -->``: the last command of the console block ends with this status, not with 0.
-- ``<!-- not executed: why -->``: the block is not run, and the page says why.
+- ``<!-- exits: 4 -->``: the last command of the console block exits with this status instead of 0.
+- ``<!-- not executed: why -->``: the block is skipped, for the given reason.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 RUN = frozenset({"console", "python"})
-"""Blocks that are executed. ``toml`` and ``json`` are parsed; other languages are for the eye only."""
+"""Languages that are executed. JSON and TOML blocks are only parsed, and the rest are not checked."""
 SHOWN = frozenset({"text", "toml", "json", "jsonl", "sql", "makefile", "mermaid"})
 
 _FENCE = re.compile(r"^(?P<mark>`{3,})(?P<language>[\w-]*)\s*$")
@@ -32,7 +32,7 @@ class Block(NamedTuple):
     example: str
     exits: int
     not_executed: str
-    """The reason; empty when the block is executed or is not of a kind that is."""
+    """The reason from a ``not executed`` comment, or empty."""
 
 
 class Command(NamedTuple):
@@ -98,8 +98,11 @@ def commands(block: Block) -> list[Command]:
 
 
 def matches(expected: str, printed: str) -> bool:
-    """Whether the output is as shown. ``...`` stands for anything, also over several lines; runs of
-    blanks are one, since columns are as wide as what is in them. Nothing shown: nothing promised."""
+    """Whether ``printed`` matches the output shown on the page.
+
+    ``...`` matches anything, including several lines. Runs of spaces count as one, because column widths vary. If the
+    page shows no output, anything matches.
+    """
     if not expected.strip():
         return True
     parts = [re.escape(part.strip(" ")) for part in _squeezed(expected).split("...")]

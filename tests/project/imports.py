@@ -1,4 +1,4 @@
-"""Who imports whom, read from the source: lazy imports and those for type checkers count as well."""
+"""The rules for which modules may import which, checked on the source, including lazy and type-only imports."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def module_name(path: Path, root: Path) -> str:
 
 
 def imports_of(source: str, module: str, *, is_package: bool) -> Iterator[Import]:
-    """Every import in `source`, wherever it stands."""
+    """Every import in `source`, at any nesting depth."""
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Import):
             for alias in node.names:
@@ -46,8 +46,8 @@ def imports_of(source: str, module: str, *, is_package: bool) -> Iterator[Import
                 yield Import(module, ".".join(target), node.lineno, inside=True)
 
 
-# Directions inside the package. A module may always import from its own room.
-ROOMS = (
+# The allowed imports between the package's components. A module may always import from its own component.
+COMPONENTS = (
     *("raft.core", "raft.outbox", "raft.node", "raft.effects", "raft.ports", "raft.measures"),
     *("raft.values", "raft.fsync", "raft.logs", "raft.handlers", "raft.coordination", "raft.principal", "raft.api"),
     *("raft.times", "raft.metadata", "raft.tracing", "raft.settings"),
@@ -78,13 +78,13 @@ MAY_IMPORT: dict[str, frozenset[str]] = {
         {"raft.api", "raft.coordination", "raft.core", "raft.ports", "raft.outbox", "raft.principal"}
     ),
     "resources": frozenset({"raft.coordination", "raft.core", "raft.ports", "raft.handlers"}),
-    "runtime": frozenset(ROOMS) - {"cli", "jepsen"},
-    "jepsen": frozenset(ROOMS) - {"cli"},
-    "cli": frozenset(ROOMS),
+    "runtime": frozenset(COMPONENTS) - {"cli", "jepsen"},
+    "jepsen": frozenset(COMPONENTS) - {"cli"},
+    "cli": frozenset(COMPONENTS),
 }
-OF_THE_OUTBOX_TRANSPORT_KNOWS = "raft.outbox.codec"
+OUTBOX_MODULE_FOR_TRANSPORT = "raft.outbox.codec"
 
-# Libraries and modules of Python. Where a room is not named, anything but the last table is allowed.
+# Third-party and standard modules. A component without its own list may use any that ONLY_IN does not reserve.
 ALWAYS = frozenset({"__future__"})
 CORE_MAY_USE = frozenset({"dataclasses", "enum", "typing", "collections"})
 OUTBOX_MAY_USE = CORE_MAY_USE | {
@@ -94,28 +94,30 @@ OUTBOX_MAY_USE = CORE_MAY_USE | {
 ONLY_IN: dict[str, str] = {"click": "cli", "rich": "cli", "uvloop": "cli", "prometheus_client": "runtime"}
 
 
-def room_of(module: str) -> str | None:
-    """The room of a dotted module; None for the front door and for `raft/__init__`."""
-    return next((room for room in ROOMS if module == room or module.startswith(f"{room}.")), None)
+def component_of(module: str) -> str | None:
+    """The component that a dotted module belongs to. None for the public top-level modules and `raft/__init__`."""
+    return next(
+        (component for component in COMPONENTS if module == component or module.startswith(f"{component}.")), None
+    )
 
 
 def complaint(found: Import) -> str | None:
     """Why this import is not allowed; None when it is."""
-    room = room_of(found.importer)
-    if room is None:
+    component = component_of(found.importer)
+    if component is None:
         return None
     if found.inside:
-        return _complaint_inside(found, room)
+        return _complaint_inside(found, component)
     library = found.imported.split(".")[0]
     if library in ALWAYS:
         return None
-    if room == "raft.core" and library not in CORE_MAY_USE:
+    if component == "raft.core" and library not in CORE_MAY_USE:
         return f"the core is pure and may use {', '.join(sorted(CORE_MAY_USE))}; not {found.imported}"
-    if room == "raft.outbox" and library not in OUTBOX_MAY_USE:
+    if component == "raft.outbox" and library not in OUTBOX_MAY_USE:
         return f"the outbox is pure and may not use {found.imported}"
-    if room == "raft.values" and library not in OUTBOX_MAY_USE | {"contextlib", "decimal", "re", "shlex"}:
+    if component == "raft.values" and library not in OUTBOX_MAY_USE | {"contextlib", "decimal", "re", "shlex"}:
         return f"the value model is pure and may not use {found.imported}"
-    if library in ONLY_IN and ONLY_IN[library] != room:
+    if library in ONLY_IN and ONLY_IN[library] != component:
         return f"{library} belongs to {ONLY_IN[library]}"
     return None
 
@@ -126,18 +128,18 @@ def _folder(module: str) -> str:
     return name if (ROOT / "resources" / name).is_dir() else ""
 
 
-def _complaint_inside(found: Import, room: str) -> str | None:
+def _complaint_inside(found: Import, component: str) -> str | None:
     if found.imported.split(".")[0] == "fencepost":
-        return "imports inside the package are relative, and nobody inside uses the front door"
-    target = room_of(found.imported)
+        return "imports inside the package are relative, and never go through the public modules"
+    target = component_of(found.imported)
     if target is None:
-        return f"{found.imported} is the front door or no room of the house"
-    if target == room == "resources":
+        return f"{found.imported} is a public module or belongs to no component"
+    if target == component == "resources":
         ours, theirs = (_folder(name) for name in (found.importer, found.imported))
         return None if theirs in (ours, "common", "") else f"only the registry may load the kind {theirs}"
-    if target == room or (target in ("raft.values", "raft.metadata") and room != "raft.core"):
+    if target == component or (target in ("raft.values", "raft.metadata") and component != "raft.core"):
         return None
-    if target in ("raft.fsync", "raft.logs", "raft.settings", "raft.times", "raft.tracing") and room not in (
+    if target in ("raft.fsync", "raft.logs", "raft.settings", "raft.times", "raft.tracing") and component not in (
         "raft.core",
         "raft.outbox",
         "raft.values",
@@ -145,8 +147,12 @@ def _complaint_inside(found: Import, room: str) -> str | None:
         return None
     if found.importer == "transport.client.backup" and found.imported.startswith("storage.backup."):
         return None
-    if target not in MAY_IMPORT[room]:
-        return f"{room} may not import {target}"
-    if room == "transport" and target == "raft.outbox" and not found.imported.startswith(OF_THE_OUTBOX_TRANSPORT_KNOWS):
-        return f"of the outbox, transport knows {OF_THE_OUTBOX_TRANSPORT_KNOWS} only"
+    if target not in MAY_IMPORT[component]:
+        return f"{component} may not import {target}"
+    if (
+        component == "transport"
+        and target == "raft.outbox"
+        and not found.imported.startswith(OUTBOX_MODULE_FOR_TRANSPORT)
+    ):
+        return f"from the outbox, transport may import only {OUTBOX_MODULE_FOR_TRANSPORT}"
     return None

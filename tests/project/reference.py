@@ -69,7 +69,7 @@ def _code(text: str) -> str:
 
 
 def commands(group: click.Group, path: str = "fencepost") -> Iterator[tuple[str, click.Command]]:
-    """Every command that is no group, with the words to type, in the order of the help."""
+    """Yield every leaf command with its full command line, in the order of the help."""
     context = click.Context(group, info_name=path)
     for name in group.list_commands(context):
         command = group.get_command(context, name)
@@ -105,7 +105,7 @@ def _is_shared(parameter: click.Parameter) -> bool:
 
 
 def _record(parameter: click.Parameter) -> tuple[str, str]:
-    """An option in our own words: how click words it differs from version to version."""
+    """Format an option ourselves, because click's formatting changes between versions."""
     assert isinstance(parameter, click.Option)
     value = ""
     if isinstance(parameter.type, click.Choice):
@@ -268,7 +268,7 @@ def _errors() -> Iterator[str]:
 
 
 def kinds() -> dict[str, set[str]]:
-    """Every document kind that the source of `cli/` names, with the files that do."""
+    """Map each JSON document kind that `cli/` prints to the files that print it."""
     found: dict[str, set[str]] = {}
     for path in sorted((ROOT / "cli").rglob("*.py")):
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):

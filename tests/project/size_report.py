@@ -1,7 +1,4 @@
-"""Signs worth a second look: long files, long functions, a table that lags behind the tests.
-
-Printed by `make verify`; never a failure.
-"""
+"""Lists overly long files and functions. `make verify` prints the list, which never fails the build."""
 
 from __future__ import annotations
 
@@ -13,7 +10,7 @@ FILE_LINES = 400
 FUNCTION_LINES = 70
 
 
-def signs() -> list[tuple[int, str]]:
+def oversized() -> list[tuple[int, str]]:
     found = []
     for path in [*module_files(), *files_of_the_tests()]:
         name = path.relative_to(ROOT).as_posix()
@@ -30,5 +27,5 @@ def signs() -> list[tuple[int, str]]:
 
 
 if __name__ == "__main__":
-    for _, sign in signs():
-        print(f"worth a second look: {sign}")
+    for _, line in oversized():
+        print(f"worth a second look: {line}")

@@ -1,4 +1,4 @@
-"""The benchmarks run and print what they promise. No figure is judged here: the machine is shared."""
+"""Smoke tests of the benchmarks. They check the output's form, not its figures, which depend on the machine."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from .benchmarks_helpers import run
+from .run_benchmark import run
 from .tree import ROOT
 
 pytestmark = pytest.mark.endure
@@ -21,7 +21,7 @@ def test_the_comparison_measures_both_systems_in_one_run(tmp_path: Path) -> None
     report = tmp_path / "report.json"
     text = run("benchmarks.compare", "--rounds", "1", "--seconds", "0.3", "--submitters", "1,16", "--json", str(report))
     rows = json.loads(report.read_text())["rows"]
-    # CI installs etcd and h2load; whoever lacks them is told how to get them, by the benchmark itself.
+    # CI installs etcd and h2load. If they are missing, the benchmark says how to install them.
     systems = {"log", "tls", "outbox", "done", "etcd"}
     assert {row["what"] for row in rows if row["submitters"] == 16} == systems, (
         "apt-get install etcd-server nghttp2-client"
@@ -32,7 +32,7 @@ def test_the_comparison_measures_both_systems_in_one_run(tmp_path: Path) -> None
 
 
 @pytest.mark.servers
-def test_commands_are_measured_into_each_database_and_counted_there(tmp_path: Path) -> None:
+def test_outbox_benchmark_measures_and_audits_each_database(tmp_path: Path) -> None:
     report = tmp_path / "report.json"
     command = ("benchmarks.outbox", "--rounds", "1", "--seconds", "0.3", "--submitters", "1,16")
     text = run(*command, "--json", str(report))
@@ -40,13 +40,13 @@ def test_commands_are_measured_into_each_database_and_counted_there(tmp_path: Pa
     assert len(found["rows"]) == 10, "apt-get install --no-install-recommends postgresql"
     assert all(row["rate"] > 0 and 0 < row["p50_ms"] <= row["p99_ms"] for row in found["rows"])
     assert [row["ratio_to_log"] for row in found["rows"] if row["what"].startswith("plain")] == [1.0, 1.0]
-    # Of each database four measurements at least, each with its warm-up.
+    # Each database is measured several times, and each measurement has its own warm-up commands.
     assert all(count > 2 * 50 for count in found["exactly_once"].values())
     assert set(found["exactly_once"]) == {"sqlite", "table", "ordered"}
     assert "x log" in text
 
 
-def test_what_is_not_there_exactly_once_fails_the_benchmark(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_or_duplicate_row_fails_the_benchmark(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(str(ROOT))
     outbox = importlib.import_module("benchmarks.outbox")
     (tmp_path / "cluster").mkdir()
@@ -63,16 +63,16 @@ def test_what_is_not_there_exactly_once_fails_the_benchmark(tmp_path: Path, monk
             asyncio.run(outbox.check(tmp_path, ["sqlite"], ""))
 
 
-def test_large_payloads_are_measured_beside_the_disk() -> None:
+def test_large_payloads_are_compared_with_the_disk() -> None:
     assert "of the disk" in run("benchmarks.large", "--count", "20")
 
 
-def test_http_is_measured_beside_the_gateway() -> None:
+def test_http_api_is_compared_with_the_etcd_gateway() -> None:
     assert "x etcd at 64 connections" in run("benchmarks.http", "--rounds", "1", "--requests", "256")
 
 
 @pytest.mark.servers
-def test_calls_to_an_api_are_measured_beside_a_bare_client() -> None:
+def test_effects_are_compared_with_a_bare_client() -> None:
     text = run("benchmarks.effects", "--rounds", "1", "--seconds", "0.3", "--only", "tls,nats,block2")
     rows = [line.split()[:3] for line in text.splitlines()[2:]]
     assert rows == [["tls", "256", "100"], ["nats", "16", "0"], ["block2", "64", "100"]]
@@ -104,7 +104,7 @@ def test_the_stages_of_a_command_are_all_measured() -> None:
         assert stage in text
 
 
-def test_the_log_is_measured_beside_the_bare_disk(tmp_path: Path) -> None:
+def test_log_is_compared_with_the_raw_disk(tmp_path: Path) -> None:
     report = tmp_path / "report.json"
     command = ("benchmarks.storage", "--rounds", "2", "--seconds", "0.1", "--entries", "20000", "--batches", "1,16")
     text = run(*command, "--json", str(report))
@@ -120,7 +120,7 @@ def test_the_log_is_measured_beside_the_bare_disk(tmp_path: Path) -> None:
     assert "x raw" in text
 
 
-def test_embedded_nodes_are_measured_beside_their_peers(tmp_path: Path) -> None:
+def test_embedded_nodes_are_compared_with_pysyncobj_and_etcd(tmp_path: Path) -> None:
     report = tmp_path / "report.json"
     run("benchmarks.embedded", "--rounds", "1", "--seconds", "0.2", "--callers", "8", "--json", str(report))
     rows = json.loads(report.read_text())["rows"]

@@ -1,4 +1,4 @@
-"""README and docs are run: every console and python block, in order, one scratch folder a page."""
+"""Runs every console and Python block of the README and the manual, in order, in one scratch folder per page."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ import pytest
 from fencepost.resources.registry import built_in_kinds
 
 from ..cli.running import run
-from .docs_helpers import free_distance
 from .documents import RUN, SHOWN, Block, Command, blocks, commands, matches
+from .free_ports import free_distance
 from .tree import ROOT, example_files
 
 PAGES = sorted(
@@ -94,14 +94,14 @@ def with_examples(found: Iterator[Block]) -> Iterator[Block]:
 
 
 class Script:
-    """One page as one bash session, so that variables and background processes last as for a reader."""
+    """Runs a page as one bash session, so that variables and background processes persist as for a reader."""
 
     def __init__(self, page: Path, scratch: Path) -> None:
         self.scratch = scratch
         self.commands: list[tuple[str, Command]] = []
         found = list(with_examples(blocks(page, ROOT)))
-        # Two pages, or two people on one machine, may not fight for a port that a page names. All are
-        # moved by one distance, because `cluster init` takes client ports 100 above peer ports.
+        # Ports are shifted so that concurrent runs do not collide. All move by the same offset, because `cluster init`
+        # puts client ports 100 above peer ports.
         named = {int(port) for block in found for port in _ADDRESS.findall(block.text)}
         self.distance = free_distance({near for port in named for near in (port, port + 100)})
         self.lines = ["exec 2>&1"]
@@ -113,7 +113,7 @@ class Script:
         if block.file and not block.not_executed:
             path = (self.scratch / block.file).resolve()
             assert path.is_relative_to(self.scratch.resolve()), place
-            # Written when the page comes to it, as a reader would.
+            # The file appears only when the script reaches this block.
             source = self.scratch / f".block-{number}"
             source.write_text(self.outward(block.text), encoding="utf-8")
             self.lines.append(f"mkdir -p '{path.parent}' && cp '{source}' '{path}'")
@@ -129,7 +129,7 @@ class Script:
         number = len(self.commands)
         line = self.outward(command.line)
         if line.rstrip().endswith("&"):
-            # What stays behind would otherwise print into the output of what follows.
+            # A background process would otherwise mix its output into that of later commands.
             line = f"{line.rstrip()[:-1]} >'.job-{number}.log' 2>&1 &"
         self.commands.append((place, command))
         self.lines += [line, f"printf '{_MARK}%d{_MARK}' $?"]
@@ -141,7 +141,7 @@ class Script:
         return _ADDRESS.sub(lambda found: f"127.0.0.1:{int(found[1]) - self.distance}", text)
 
     def run(self) -> Iterator[tuple[str, Command, str, int]]:
-        """Run all of it; then one (place, command, output, status) for each that was reached."""
+        """Run the page, then yield (location, command, output, status) for each command that was reached."""
         programs, temporary = self.scratch / ".bin", self.scratch / ".tmp"
         programs.mkdir()
         temporary.mkdir()
@@ -158,7 +158,7 @@ class Script:
             "PYTHONWARNINGS": "error",
         }
         transcript = self.scratch / ".transcript"
-        # A file and not a pipe: a process left in the background may hold it open for ever.
+        # Output goes to a file, because a background process could keep a pipe open forever.
         with transcript.open("w") as out:
             process = subprocess.Popen(
                 ["bash", "-c", "\n".join(self.lines)],
@@ -170,7 +170,7 @@ class Script:
                 start_new_session=True,
             )
         try:
-            # Should it take too long, the caller finds commands that were not reached.
+            # After a timeout, the caller reports the commands that were not reached.
             with contextlib.suppress(subprocess.TimeoutExpired):
                 process.wait(timeout=PAGE_TIMEOUT_S)
         finally:
@@ -184,7 +184,7 @@ class Script:
 
 
 def end_session(leader: int) -> None:
-    """Kill what a page left in the background; it has our session's process group."""
+    """Kill the page's background processes, which share its process group."""
     try:
         os.killpg(leader, signal.SIGKILL)
     except ProcessLookupError:
@@ -257,7 +257,7 @@ def outcomes(tmp_path: Path, text: str, monkeypatch: pytest.MonkeyPatch) -> list
     ]
 
 
-def test_a_page_that_tells_the_truth_passes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_correct_page_passes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert outcomes(tmp_path, PAGE, monkeypatch) == [(True, True)] * 4
 
 
@@ -265,7 +265,7 @@ def test_a_page_that_tells_the_truth_passes(tmp_path: Path, monkeypatch: pytest.
     ("old", "new", "wrong"),
     [("$ (exit 4)", "$ (exit 5)", 3), ("3 and ...", "4 and ...", 2), ("\nlistening", "\nlistens", 0)],
 )
-def test_a_page_that_does_not_is_found(
+def test_wrong_output_or_exit_status_is_detected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, old: str, new: str, wrong: int
 ) -> None:
     assert old in PAGE

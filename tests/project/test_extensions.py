@@ -1,7 +1,7 @@
-"""The compiled halves of the libraries on the hot path are there.
+"""The libraries on the hot path use their C extensions.
 
-Each of these falls back to Python without a word where its extension is missing, ten to a hundred
-times slower. On CPython that is a broken installation, not a choice.
+Each silently falls back to pure Python if its extension is missing, which is ten to a hundred times slower. On CPython
+that means a broken installation.
 """
 
 from __future__ import annotations

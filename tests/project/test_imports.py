@@ -1,4 +1,4 @@
-"""Imports run downhill, and the core is pure (docs/architecture.md)."""
+"""Imports follow the layers of docs/architecture.md, and the core is pure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def complaints(source: str, module: str, *, is_package: bool = False) -> list[st
     return [f"{module}:{line.line}: {why}" for line, why in found if why is not None]
 
 
-def test_every_import_of_the_package_runs_downhill() -> None:
+def test_all_imports_follow_the_layers() -> None:
     found = []
     for path in module_files():
         module = module_name(path, ROOT)
@@ -82,7 +82,7 @@ def test_a_planted_violation_is_found(module: str, source: str) -> None:
         ("jepsen.sim.node", "from ...runtime import assembly"),
     ],
 )
-def test_what_is_allowed_is_not_complained_about(module: str, source: str) -> None:
+def test_allowed_import_is_accepted(module: str, source: str) -> None:
     assert complaints(source, module) == []
 
 
@@ -99,7 +99,7 @@ def lint_imports(sources: Path) -> subprocess.CompletedProcess[str]:
 
 
 def test_import_linter_follows_the_links(tmp_path: Path) -> None:
-    """A contract over a package whose links are not followed would be kept whatever the code does."""
+    """If import-linter did not follow the symbolic links, its contracts would pass for any code."""
     sources = copy_sources(tmp_path / "sources")
     shutil.copy(ROOT / "pyproject.toml", sources)
     assert lint_imports(sources).returncode == 0

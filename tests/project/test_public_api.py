@@ -24,7 +24,7 @@ def test_every_public_name_is_there_and_documented(name: str) -> None:
     assert value.__doc__, f"{name} says nothing about itself"
 
 
-def test_the_names_seen_by_type_checkers_are_the_names_given_out() -> None:
+def test_type_checkers_see_the_same_names_as_are_exported() -> None:
     tree = ast.parse(Path(fencepost.__file__).read_text(encoding="utf-8"))
     guarded = [node for node in tree.body if isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING"]
     imports = [node for block in guarded for node in block.body if isinstance(node, ast.ImportFrom)]
@@ -73,6 +73,7 @@ def test_every_class_that_the_python_guides_name_is_exported():
     pages = [path.read_text() for path in (root / "README.md", *(root / "docs").rglob("*.md"))]
     guides = [page for page in pages if re.search(r"from fencepost(\.testing)? import", page)]
     named = classes & set(re.findall(r"`(?:fencepost\.)?([A-Z]\w+)[`(.]", "\n".join(guides)))
-    named -= set(re.findall(r"^class (\w+)", "\n".join(guides), re.MULTILINE))  # The reader's own.
+    # Ignore classes that the guide itself defines.
+    named -= set(re.findall(r"^class (\w+)", "\n".join(guides), re.MULTILINE))
     assert "Node" in named
     assert named <= {*fencepost.__all__, *fencepost.testing.__all__, *fencepost.plugin.__all__}

@@ -37,7 +37,7 @@ def test_a_setting_that_kinds_share_is_listed_once() -> None:
 
 
 def test_every_json_kind_is_described_and_no_other() -> None:
-    # The error's kind stands in no call: the renderer writes it by itself.
+    # The renderer writes these two kinds itself, so the search of calls does not find them.
     assert set(reference.kinds()) | {"Error", "Notice"} == set(facts.KINDS)
 
 
@@ -59,7 +59,7 @@ def test_a_generated_docstring_does_not_count(monkeypatch: pytest.MonkeyPatch) -
     assert list(python_reference.undocumented()) == ["fencepost.plugin.Ping"]
 
 
-def test_the_python_page_has_inherited_methods_and_no_wiring() -> None:
+def test_python_page_has_inherited_methods_and_no_internal_ones() -> None:
     page = reference.pages()["python.md"]
     assert all(f"#### {name}\n" in page for name in ("Client.submit", "Client.status"))
     assert "- `status`. The blocking form of `Client.status`." in page

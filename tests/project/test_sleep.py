@@ -1,4 +1,4 @@
-"""No test waits by sleeping: what is awaited has an event, a line of output or a clock of its own."""
+"""No test waits by sleeping. Tests wait for an event or a line of output, or use a virtual clock."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ ALLOWED: dict[str, str] = {
     "tests/cli/nodes.py::pay": "an effect that does not return until the test releases it",
     "tests/jepsen/sim/test_loop.py::work": "on virtual time: that the loop can sleep is what is tested",
     "tests/jepsen/sim/test_loop.py::other": "the same, by the other task of that test",
-    "tests/end_to_end/test_big_snapshot.py::watch": "looks again and again, to measure gaps; nobody waits by it",
     "tests/end_to_end/test_incident.py::orders": "customers order at a steady pace; nobody waits by it",
     "tests/end_to_end/test_incident.py::phase_passes": "the time over which the provider counts requests",
     "tests/examples/test_shop_faults.py::operator": "an operator looks at a steady pace; nobody waits by it",
@@ -26,11 +25,11 @@ ALLOWED: dict[str, str] = {
     "tests/runtime/embedding/test_members.py::main": "on virtual time, until a leader gives up on a removed node",
     "tests/raft/effects/test_isolation.py::slowly": "the same, for some commands, on virtual time",
 }
-"""`file::function` and the reason. A sleep that *is* the thing under test belongs here as well."""
+"""The allowed sleeps, as `file::function`, each with its reason."""
 
 
 def sleeps(source: str, file: str) -> Iterator[tuple[str, int]]:
-    """Each call of a sleep as (`file::function`, line). `asyncio.sleep(0)` only yields and is none."""
+    """Yield (`file::function`, line) for each call of sleep. `asyncio.sleep(0)` only yields and is not counted."""
 
     def walk(node: ast.AST, function: str) -> Iterator[tuple[str, int]]:
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
@@ -74,5 +73,5 @@ def test_a_planted_sleep_is_found(source: str) -> None:
     assert len(list(sleeps(f"async def f():\n    {source.splitlines()[-1]}", "x.py"))) == 1
 
 
-def test_yielding_is_no_sleep() -> None:
+def test_yielding_does_not_count_as_sleeping() -> None:
     assert not list(sleeps("async def f():\n    await asyncio.sleep(0)", "x.py"))

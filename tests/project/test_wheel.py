@@ -1,4 +1,4 @@
-"""What a user installs: the wheel, built through the sdist as an index would have it."""
+"""The wheel that users install, built from the sdist as it would be for a release."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from .tree import FOLDERS, ROOT, package_files
-from .wheel_helpers import OWNERS_MODULES, run
-from .wheel_helpers import owner as owner
-from .wheel_helpers import wheel as wheel
+from .wheel_fixtures import USER_MODULES, run
+from .wheel_fixtures import owner as owner
+from .wheel_fixtures import wheel as wheel
 
 pytestmark = pytest.mark.endure
 
@@ -25,7 +25,7 @@ RUN_AGAINST_WHEEL = (
         "tests/transport/wire/test_codec.py",
     ),
 )
-"""Something of every folder below the command line, quick enough to run twice."""
+"""A selection of quick tests from the core, the outbox, storage and transport."""
 
 
 def test_the_wheel_holds_the_modules_of_the_folders_and_nothing_else(wheel: Path) -> None:
@@ -40,10 +40,10 @@ def test_pytest_finds_its_plugin_in_the_wheel(wheel: Path) -> None:
     assert "[pytest11]\nfencepost = fencepost.jepsen.contracts.plugin" in declared
 
 
-def test_the_owners_modules_and_ours_do_not_collide(owner: Path, tmp_path: Path) -> None:
+def test_users_modules_do_not_collide_with_ours(owner: Path, tmp_path: Path) -> None:
     program = "\n".join(
         [
-            *(f"import {name}; assert {name}.OWNER == 'not fencepost', {name}" for name in OWNERS_MODULES),
+            *(f"import {name}; assert {name}.OWNER == 'not fencepost', {name}" for name in USER_MODULES),
             "import importlib, pathlib, sys, fencepost",
             *(f"importlib.import_module('fencepost.{folder}')" for folder in FOLDERS),
             "home = pathlib.Path(fencepost.__file__).resolve()",
@@ -87,7 +87,7 @@ def test_the_command_is_installed(owner: Path, tmp_path: Path) -> None:
 
 
 def test_a_selection_of_tests_passes_against_the_wheel(owner: Path, tmp_path: Path) -> None:
-    """With the sources out of reach: only the tests are copied."""
+    """Only the tests are copied, so they cannot import the source tree."""
     shutil.copytree(ROOT / "tests", tmp_path / "tests", ignore=shutil.ignore_patterns("__pycache__"))
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     pytest_options = ("-o", "pythonpath=", "-p", "no:cacheprovider", "-q", "--basetemp", tmp_path / "temporary")
@@ -95,8 +95,8 @@ def test_a_selection_of_tests_passes_against_the_wheel(owner: Path, tmp_path: Pa
     assert " passed" in printed.splitlines()[-1], printed
 
 
-def test_the_wheel_installs_with_what_it_asks_for(wheel: Path, tmp_path: Path) -> None:
-    """Nothing lent: the dependencies come from the index, as they do for a user."""
+def test_wheel_installs_with_its_declared_dependencies(wheel: Path, tmp_path: Path) -> None:
+    """The dependencies come from the package index, as they do for a user."""
     venv.create(tmp_path / "venv", with_pip=True, symlinks=True)
     python = tmp_path / "venv" / "bin" / "python"
     run(python, "-m", "pip", "install", "--quiet", wheel, cwd=tmp_path)

@@ -14,7 +14,7 @@ from fencepost.jepsen.cluster.local import LocalCluster, until
 from fencepost.jepsen.cluster.servers import ApiServer, PostgresServer
 
 from ..servers.program import require, shared_folder
-from .wheel_helpers import owner, wheel
+from .wheel_fixtures import owner, wheel
 
 __all__ = ["owner", "wheel"]
 

@@ -1,4 +1,4 @@
-"""Where the sources lie, for the tests that look at their form."""
+"""Paths and file lists of the source tree, for tests that inspect it."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ PACKAGE = ROOT / "src" / "fencepost"
 FOLDERS = ("raft", "storage", "transport", "resources", "runtime", "cli", "jepsen")
 """The real folders behind the links in src/fencepost."""
 
-FRONT_DOORS = ("__init__.py", "testing.py", "plugin.py", "guards.py", "__main__.py")
-"""The modules that lie in src/fencepost itself and give out names."""
+PUBLIC_MODULES = ("__init__.py", "testing.py", "plugin.py", "guards.py", "__main__.py")
+"""The public modules, which are real files in src/fencepost."""
 
 BUILD_FILES = ("pyproject.toml", "setup.py", "README.md", "LICENSE")
 
 
 def module_files() -> Iterator[Path]:
-    """Every module of the package by its real path, the front doors left out."""
+    """Every module of the package by its real path, except those in PUBLIC_MODULES."""
     for folder in FOLDERS:
         yield from sorted((ROOT / folder).rglob("*.py"))
 
@@ -32,11 +32,11 @@ def package_files() -> set[str]:
     """What a wheel must hold, as paths below site-packages."""
     found = {f"fencepost/{path.relative_to(ROOT).as_posix()}" for path in module_files()}
     found |= {f"fencepost/{path.relative_to(ROOT)}" for path in (ROOT / "runtime/http/page").glob("*.*")}
-    return found | {f"fencepost/{name}" for name in (*FRONT_DOORS, "py.typed", "cli/explanations.toml")}
+    return found | {f"fencepost/{name}" for name in (*PUBLIC_MODULES, "py.typed", "cli/explanations.toml")}
 
 
 def copy_sources(target: Path) -> Path:
-    """Copy what a build needs, links as links, so that a build leaves nothing in the repository."""
+    """Copy the build's inputs, preserving symbolic links, so that building leaves nothing in the repository."""
     target.mkdir(parents=True)
     for name in BUILD_FILES:
         shutil.copy(ROOT / name, target / name)

@@ -23,7 +23,7 @@ from fencepost import (
 from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses
 from fencepost.raft.core.level import LevelTooLow
 from fencepost.runtime.http.metrics import scrape
-from tests.project.benchmarks_helpers import run
+from tests.project.run_benchmark import run
 from tests.runtime.embedding.support import counting
 from tests.waiting import eventually_async
 

@@ -15,7 +15,7 @@ from fencepost.raft.core.events import Accepted, Transition
 from fencepost.raft.core.options import MILLISECOND, SECOND
 
 from .cluster import NETWORK, Cluster
-from .scenarios_members_helpers import QUICK, TIMEOUT, is_settled
+from .settling import QUICK, TIMEOUT, is_settled
 
 SMALL = replace(QUICK, append_bytes_max=64, in_flight_max=4, promotion_lag_max=8, chunk_timeout=60 * MILLISECOND)
 OPTIONS = (

@@ -14,7 +14,7 @@ from fencepost.raft.core.messages import PreVoteResponse, RequestVote, RequestVo
 from fencepost.raft.core.options import MILLISECOND
 
 from .cluster import Cluster
-from .scenarios_members_helpers import QUICK, TIMEOUT, is_settled
+from .settling import QUICK, TIMEOUT, is_settled
 from .single_node import FIVE, THREE, SingleNode, entries
 
 VOTER, LEARNER, REMOVE = ChangeKind.ADD_VOTER, ChangeKind.ADD_LEARNER, ChangeKind.REMOVE

@@ -1,6 +1,6 @@
 import pytest
 
-from ...project.benchmarks_helpers import run
+from ...project.run_benchmark import run
 from ...servers.program import require
 
 pytestmark = [pytest.mark.endure, pytest.mark.servers]

@@ -15,8 +15,8 @@ from fencepost.storage.log.segments import HEADER_BYTES, decode_segment_header, 
 from fencepost.storage.log.state import LogState
 from fencepost.storage.reader import read_log
 
-from ..compaction_helpers import LOG, TrimmedMeanwhile, format_1
 from ..crashes import crash_at_every_step
+from ..disks import LOG, TrimmedMeanwhile, format_1
 from ..world import ROOT, Log, entries, label, open_log, opened, recover
 
 SEGMENT_BYTES = 1100

@@ -23,8 +23,8 @@ from fencepost.storage.snapshots import files as snapshot_files
 from fencepost.storage.snapshots.files import Owner, encode_header, parse_snapshot_name, snapshot_name
 from fencepost.storage.snapshots.store import FileSnapshotStore, check_log_follows
 
-from ..compaction_helpers import TrimmedMeanwhile, format_1
 from ..crashes import crash_at_every_step
+from ..disks import TrimmedMeanwhile, format_1
 from ..snapshots_helpers import open_store
 from ..world import ROOT, label, label_of, open_directory, opened, recover
 

@@ -1,4 +1,4 @@
-"""Settings whose wrong value shows as a green run that looked at nothing."""
+"""Tool settings that, if wrong, would let a check pass without checking anything."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_pyright_is_told_the_real_folders(settings: dict[str, Any]) -> None:
 
 @pytest.mark.endure
 def test_coverage_counts_modules_that_nobody_imports(tmp_path: Path) -> None:
-    """Measured, not read: a run that imports nothing must list every module of the folders."""
+    """Runs coverage on a program that imports almost nothing. The report must still list every module."""
     data = f"--data-file={tmp_path / 'data'}"
     (tmp_path / "nothing.py").write_text("import fencepost\n")
     report = tmp_path / "report.json"

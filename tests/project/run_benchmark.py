@@ -1,4 +1,4 @@
-"""Helpers that test_benchmarks.py shares with other tests."""
+"""Runs a benchmark module in a subprocess."""
 
 from __future__ import annotations
 

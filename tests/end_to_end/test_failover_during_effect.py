@@ -1,4 +1,4 @@
-"""The leader freezes or dies around the external call (S47, S50)."""
+"""The leader is frozen or killed before, during or after its call to a resource."""
 
 from __future__ import annotations
 
@@ -50,8 +50,13 @@ async def _state(cluster: LocalCluster, node: str, name: str) -> dict[str, Any]:
 
 @pytest.mark.scenario("S50")
 @pytest.mark.endure
-async def test_killed_around_the_external_call(make_cluster: Callable[..., LocalCluster], tmp_path: Path) -> None:
-    """Before: it was never called. Inside: the database rolls back. After: it is done, but not in the log."""
+async def test_effect_happens_once_if_the_leader_dies_before_during_or_after_the_call(
+    make_cluster: Callable[..., LocalCluster], tmp_path: Path
+) -> None:
+    """Killed before the call, nothing has happened.
+
+    Killed inside it, the database rolls back. Killed after it, the effect exists but its outcome is not in the log.
+    """
     cluster = make_cluster(command=node_command(STOP_ONCE.format(folder=str(tmp_path))))
     cluster.start()
     effects_at = {"before": 0, "inside": 0, "after": 1}
@@ -59,7 +64,7 @@ async def test_killed_around_the_external_call(make_cluster: Callable[..., Local
     async with cluster.client(timeout_s=60) as client:
         for point, effects in effects_at.items():
             await cluster.ready()
-            # The rest of the lane must wait for it, whichever node executes it.
+            # The later commands of the lane must wait for the first, on any leader.
             names += [point, f"{point}-2", f"{point}-3"]
             answers = asyncio.gather(*(client.submit(credit(name, lane="lane")) for name in names[-3:]))
 
@@ -75,7 +80,7 @@ async def test_killed_around_the_external_call(make_cluster: Callable[..., Local
             # A fenced effect does not wait for its dispatch to commit, and only a committed attempt is counted.
             await until(dispatched, within_s=20, what="the attempt in the log")
             followers = [node for node in cluster.nodes if node != leader]
-            cluster.freeze(*followers)  # Or a successor could execute the command before the ledger is read.
+            cluster.freeze(*followers)  # Otherwise a new leader could execute the command before the ledger is read.
             cluster.kill(leader)
             accepted = [row.operation_id for row in read_ledger(cluster.folder / "ledger.db").operations]
             assert accepted.count(point) == effects
@@ -139,6 +144,6 @@ async def test_a_frozen_leaders_late_write_is_refused(make_cluster: Callable[...
     assert refusal.operations == ["victim"]
     assert refusal.reason == "STALE_LEADER"
     assert (refusal.token.term, refusal.stored.term) == (leader["term"], successor["term"])
-    # What the old leader had to say about the command came too late to count: no failure, no third attempt.
+    # The deposed leader's outcome was ignored, so it caused neither a failure nor a third attempt.
     assert found.machine.commands["victim"].failures == 0
     assert found.machine.commands["victim"].attempt == 2

@@ -1,4 +1,4 @@
-"""The folders at the top, the links to them, and what happens without links."""
+"""The top-level source folders, their symbolic links in src/fencepost, and checkouts that lack the links."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from pathlib import Path
 
 import pytest
 
-from .tree import FOLDERS, FRONT_DOORS, PACKAGE, ROOT, copy_sources
+from .tree import FOLDERS, PACKAGE, PUBLIC_MODULES, ROOT, copy_sources
 
 
-def test_the_package_holds_front_doors_and_relative_links_only() -> None:
+def test_package_holds_only_public_modules_and_relative_links() -> None:
     links = {path.name: os.readlink(path) for path in PACKAGE.iterdir() if path.is_symlink()}
     assert links == {name: f"../../{name}" for name in FOLDERS}
     files = {path.name for path in PACKAGE.iterdir() if not path.is_symlink()} - {"__pycache__"}
-    assert files == {*FRONT_DOORS, "py.typed"}
+    assert files == {*PUBLIC_MODULES, "py.typed"}
 
 
 @pytest.mark.parametrize("folder", FOLDERS)
 def test_every_folder_with_modules_is_a_package(folder: str) -> None:
-    """A folder without __init__.py would be left out of the wheel without a word."""
+    """A folder without __init__.py would silently be left out of the wheel."""
     holders = {path.parent for path in (ROOT / folder).rglob("*.py")}
     assert holders
     for holder in holders:
@@ -37,7 +37,7 @@ def test_a_bare_import_does_not_work_in_tests(folder: str) -> None:
 
 
 def test_a_bare_import_would_work_with_the_root_on_the_path() -> None:
-    """The test above can fail: only the path stands between a test and a bare import."""
+    """Shows that the test above can fail."""
     run = subprocess.run([sys.executable, "-c", "import storage"], cwd=ROOT, check=False)
     assert run.returncode == 0
 

@@ -1,4 +1,4 @@
-"""Helpers that test_operating.py shares with other tests."""
+"""A mail handler and a command-line runner for tests that act as an operator."""
 
 import shlex
 
@@ -13,7 +13,7 @@ def send(context, payload):
 
 
 def shell(folder):
-    """Runs a command line in ``folder`` and checks its exit code."""
+    """Return a function that runs a command line in ``folder`` and checks its exit code."""
 
     async def run(line, code=0):
         ran = await fencepost(*shlex.split(line.strip().removeprefix("fencepost ")), cwd=folder)

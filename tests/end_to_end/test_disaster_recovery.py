@@ -1,5 +1,4 @@
-"""Real processes after a restore and after a forced recovery: what is left of the old cluster is refused, by the
-nodes and by what is protected."""
+"""After a restore or a forced recovery, the new nodes and the resources refuse what is left of the old cluster."""
 
 from __future__ import annotations
 
@@ -24,15 +23,15 @@ election_timeout = "3s"
 heartbeat = "50ms"
 """
 SHARED = FAST + LEDGER.replace('"ledger.db"', '"../ledger.db"')
-"""Two clusters in folders beside each other have one ledger."""
+"""Definitions that let two clusters in sibling folders share one ledger."""
 
 
 @pytest.mark.scenario("S56")
 @pytest.mark.requirement(80, 120)
-async def test_the_old_leader_that_runs_on_after_a_restore_is_refused_at_the_resource(
+async def test_old_cluster_is_fenced_off_after_a_restore(
     make_cluster: Callable[..., LocalCluster],
 ) -> None:
-    """Nobody has told the old cluster. Its leader has a majority, leads, and takes commands; the ledger refuses it."""
+    """The old cluster keeps running, and its leader still has a majority. The ledger refuses its writes."""
     old = make_cluster(definitions=SHARED)
     ledger = old.folder.parent / "ledger.db"
     old.start()
@@ -45,7 +44,7 @@ async def test_the_old_leader_that_runs_on_after_a_restore_is_refused_at_the_res
         )
         assert saved.code == 0, saved.stderr
         assert saved.document()["incarnation"] == 1
-        # The file does not have it, and the ledger does.
+        # This command is in the ledger but not in the backup.
         assert (await client.submit(credit("between", lane="a"))).state == "succeeded"
 
     new = make_cluster(nodes=["n1"], definitions=SHARED, cluster_id=old.cluster_id)
@@ -59,7 +58,7 @@ async def test_the_old_leader_that_runs_on_after_a_restore_is_refused_at_the_res
     leader = await new.ready()
     async with new.client() as client:
         assert (await client.submit(credit("after", lane="a"))).state == "succeeded"
-        # Lost from the log, known to the ledger: done once.
+        # The restored log lacks this command, but the ledger recognizes it, so it is not executed again.
         again = await client.submit(credit("between", lane="a"))
         assert again.state == "succeeded"
     still = await old.leader()
@@ -79,7 +78,9 @@ async def test_the_old_leader_that_runs_on_after_a_restore_is_refused_at_the_res
     assert rows == [*(f"before-{number}" for number in range(5)), "between", "after"]
 
 
-async def test_a_node_goes_on_alone_and_others_join_it_again(make_cluster: Callable[..., LocalCluster]) -> None:
+async def test_recovered_node_refuses_the_old_incarnation_and_accepts_a_new_member(
+    make_cluster: Callable[..., LocalCluster],
+) -> None:
     survivor, kept = "n1", "n2"
     cluster = make_cluster(nodes=[survivor, kept])
     cluster.start()
@@ -95,8 +96,8 @@ async def test_a_node_goes_on_alone_and_others_join_it_again(make_cluster: Calla
     )
     assert done.code == 0, done.stderr
     assert done.document()["incarnation"] == 2
-    # The other directory was not lost after all, and somebody starts it. And of two nodes that are to join, the
-    # file of the first lacks the incarnation.
+    # n2 is started with its directory from before the recovery. Of the two new nodes, only n5 is configured with the
+    # new incarnation.
     cluster.prepare("n4")
     address = cluster.prepare("n5", incarnation=2)
     cluster.start(survivor, kept, "n4", "n5")
@@ -126,7 +127,7 @@ async def test_a_node_goes_on_alone_and_others_join_it_again(make_cluster: Calla
 async def test_a_second_process_over_a_copy_of_a_directory_is_refused(
     make_cluster: Callable[..., LocalCluster],
 ) -> None:
-    # Patient, for a term that changes shall be due to the copy and not to a busy machine.
+    # A long election timeout, so that a busy machine cannot cause a change of term.
     cluster = make_cluster(nodes=["n1", "n2"], definitions=PATIENT + LEDGER)
     cluster.start()
     await cluster.ready()
@@ -137,7 +138,7 @@ async def test_a_second_process_over_a_copy_of_a_directory_is_refused(
     leader = await cluster.leader()
     await cluster.caught_up(int(leader["commit_index"]))
 
-    # The same node once more, on another machine as it were: other addresses, a copy of the directory.
+    # Start n2 a second time, with other addresses and a copy of its directory.
     other = make_cluster(nodes=["n2"])
     text = (cluster.folder / "n2.toml").read_text()
     for mine, theirs in ((cluster.peers["n2"], other.peers["n2"]), (cluster.endpoints["n2"], other.endpoints["n2"])):

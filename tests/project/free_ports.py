@@ -1,4 +1,4 @@
-"""Helpers that test_docs.py shares with other tests."""
+"""Finds free ports for pages and examples that name fixed ones."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import socket
 
 
 def free_distance(ports: set[int]) -> int:
-    """How far to move `ports` so that all are free. Workers get separate ranges, below that of test clusters."""
+    """Return an offset that makes all `ports` free. Each xdist worker has its own range, below the test clusters'."""
     start = 3_000 + 2_000 * (int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]) % 4)
     for distance in random.SystemRandom().sample(range(start, start + 700, 10), 50):
         with contextlib.ExitStack() as held:

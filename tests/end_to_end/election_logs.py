@@ -1,4 +1,4 @@
-"""Helpers that test_drain.py shares with other tests."""
+"""Reads elections and election timeouts from the log output of a cluster's nodes."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from fencepost.jepsen.cluster.local import LocalCluster
 
 
 def elections(cluster: LocalCluster) -> list[tuple[int, str]]:
-    """(term, node) of every leadership, by the nodes' own logs."""
+    """Return (term, node) for every election that was won."""
     return sorted(
         (line["term"], node)
         for node in cluster.nodes
@@ -19,6 +19,6 @@ def elections(cluster: LocalCluster) -> list[tuple[int, str]]:
 
 
 def missed(cluster: LocalCluster) -> list[dict[str, Any]]:
-    """Log lines of followers that had heard no leader for an election timeout."""
+    """Return the log lines of nodes whose election timeout expired."""
     lines = [line for node in cluster.nodes for line in cluster.log_lines(node)]
     return [line for line in lines if line.get("event") == "role changed" and line["role"] == "pre-candidate"]

@@ -1,4 +1,4 @@
-"""The whole life of a command as a user has it: by the command line, over real processes and two dead leaders."""
+"""Takes commands through their lifecycle from the command line, on real processes and across two failovers."""
 
 from __future__ import annotations
 
@@ -53,14 +53,14 @@ effects.credit.sql = "INSERT INTO entries VALUES (:operation_id, :lane, :cents)"
 
 
 class Shell:
-    """Types commands in the folder of a cluster. In this process: they are many, and each is what a user would type."""
+    """Runs command lines against a cluster. They run in this process, because there are many."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self.cluster = cluster
         self._context = str(cluster.folder / "fencepost.toml")
 
     async def types(self, *words: str, code: int = 0) -> dict[str, Any]:
-        """The document that the command answers with, or its error where it ends with another code than 0."""
+        """Run a command line and return its JSON output, or its JSON error if ``code`` is not 0."""
         result = await asyncio.to_thread(run, *words, "-o", "json", FENCEPOST_CONTEXT=self._context)
         assert result.exit_code == code, f"{words}\n{result.stdout}{result.stderr}"
         if code == 0:
@@ -73,7 +73,7 @@ class Shell:
         await self.types("submit", "bank", "pay", "{}", "--id", name, "--wait", "committed", *more)
 
     async def shows(self, name: str) -> dict[str, Any]:
-        """All that is known of it, apart from how old that is."""
+        """Return the command and its history, without the ``read`` field, which changes between calls."""
         body = await self.types("command", "show", name, "--history")
         return {key: value for key, value in body.items() if key != "read"}
 
@@ -85,7 +85,7 @@ class Shell:
         return [each["id"] for each in body["items"]]
 
     async def loses_its_leader(self) -> str:
-        """Kill -9 whoever leads, and wait until another acts. Whom it was."""
+        """Kill the leader, wait for a new one, restart the old one, and return its name."""
         leader: str = (await self.cluster.leader())["node_id"]
         self.cluster.kill(leader)
         await self.cluster.ready(besides=[leader])
@@ -100,7 +100,7 @@ def states(shown: dict[str, Any]) -> list[str]:
 @pytest.mark.scenario("S50", "S51", "S52")
 @pytest.mark.requirement(131)
 @pytest.mark.endure
-async def test_the_life_of_commands_over_two_dead_leaders(
+async def test_command_lifecycle_survives_two_failovers(
     make_cluster: Callable[..., LocalCluster], tmp_path: Path
 ) -> None:
     (tmp_path / "bank.py").write_text(BANK)
@@ -113,14 +113,14 @@ async def test_the_life_of_commands_over_two_dead_leaders(
     await cluster.ready()
     shell = Shell(cluster)
 
-    # A bank that is down: the head of the lane dies of it, and its lane stands.
+    # While the bank is down, the first command of a lane becomes a dead letter and blocks the lane.
     down.touch()
     await shell.pays("p1", "--lane", "k")
     await shell.pays("p2", "--lane", "k")
     await shell.pays("p3", "--lane", "other")
     for name in ("soon", "never"):
         await shell.pays(name, "--not-before", "+1h", "--deadline", "+2h")
-    # Its lane stands, and so its deadline passes before it was begun.
+    # Lane k is blocked, so this command's deadline passes before its first attempt.
     await shell.pays("late", "--lane", "k", "--deadline", "+300ms")
     await shell.until_it_is("p1", "dead")
     await shell.until_it_is("p3", "dead")
@@ -133,14 +133,14 @@ async def test_the_life_of_commands_over_two_dead_leaders(
     cancelled = await shell.types("command", "cancel", "never", "--note", "ordered twice")
     assert (cancelled["did"], cancelled["definite"], cancelled["state"]) == ("cancelled", True, "cancelled")
 
-    # Its leader dies, and nothing of that is forgotten.
+    # All of this state survives a failover.
     await shell.loses_its_leader()
     assert {name: await shell.shows(name) for name in before} == before
     assert await shell.lists("dead") == ["p1", "p3", "late"]
     assert await shell.lists("cancelled") == ["never"]
     assert await shell.lists("committed") == ["p2", "soon"]
 
-    # The bank is back. What is redriven keeps its id and its count, and takes a place behind its lane.
+    # The bank is back. A redriven command keeps its id and attempt count, and moves to the end of its lane.
     down.unlink()
     discarded = await shell.types("command", "discard", "p3", "--note", "paid in cash")
     assert (discarded["did"], discarded["state"]) == ("discarded", "failed")
@@ -157,7 +157,7 @@ async def test_the_life_of_commands_over_two_dead_leaders(
     replayed = await shell.types("submit", "bank", "pay", "{}", "--id", "p1", "--lane", "k")
     assert (replayed["replayed"], replayed["state"]) == (True, "succeeded")
 
-    # The bank is called, and nobody hears the answer: no one may say what became of it but a person.
+    # The bank is called but never answers. After a failover the commands are in doubt until an operator resolves them.
     hang.write_text("p4 p5")
     await shell.pays("p4")
     await shell.pays("p5")
@@ -180,7 +180,7 @@ async def test_the_life_of_commands_over_two_dead_leaders(
     assert (resolved["state"], await shell.lists("dead")) == ("dead", ["p5"])
     assert sorted(calls.read_text().split()) == ["p1", "p2", "p4", "p5"], "each was called once"
 
-    # What the cluster says of itself, once more from a process of its own.
+    # Finally, the health checks pass and the event list shows the elections.
     await cluster.caught_up(int((await cluster.leader())["commit_index"]))
     context = str(cluster.folder / "fencepost.toml")
     for check in (("ready",), ("live",), ("lag",), ("fences",), ("quorum-critical", "n1")):

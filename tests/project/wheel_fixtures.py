@@ -1,4 +1,4 @@
-"""Helpers that test_wheel.py shares with other tests."""
+"""Fixtures that build the wheel and install it into a fresh environment."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from .tree import copy_sources
 
 STEP_TIMEOUT_S = 240
 
-OWNERS_MODULES = ("raft", "storage", "transport", "resources", "runtime", "cli", "jepsen", "tests")
-"""Names that an owner may well use himself."""
+USER_MODULES = ("raft", "storage", "transport", "resources", "runtime", "cli", "jepsen", "tests")
+"""Top-level module names that a user's project may also have."""
 
 
 def run(*command: str | Path, cwd: Path, **variables: str) -> str:
-    """Run to the end and return what it printed; fail with all of it when it failed."""
+    """Run a command and return its output. If it fails, fail the test with that output."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "COV_"))}
     done = subprocess.run(
         [str(part) for part in command],
@@ -39,7 +39,7 @@ def run(*command: str | Path, cwd: Path, **variables: str) -> str:
 
 @pytest.fixture(scope="session")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Built from a copy, with the setuptools at hand, so that no index is needed."""
+    """Build the wheel from a copy of the sources, with the installed setuptools so that no index is needed."""
     place = tmp_path_factory.mktemp("build")
     sources = copy_sources(place / "sources")
     # Without --wheel or --sdist, `build` makes the wheel from the sdist and not from the tree.
@@ -50,12 +50,12 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="session")
 def owner(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A fresh environment with the wheel in it, beside the owner's own modules. Its interpreter."""
+    """The interpreter of a fresh environment that holds the wheel and a user's own modules."""
     place = tmp_path_factory.mktemp("owner") / "venv"
     venv.create(place, symlinks=True)
     python = place / "bin" / "python"
     packages = Path(run(python, "-c", "import sysconfig; print(sysconfig.get_path('purelib'))", cwd=place).strip())
-    for name in OWNERS_MODULES:
+    for name in USER_MODULES:
         (packages / f"{name}.py").write_text("OWNER = 'not fencepost'\n")
     run(
         sys.executable,
@@ -70,7 +70,7 @@ def owner(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
         wheel,
         cwd=place,
     )
-    # The dependencies are lent by the environment that runs the tests. A line in a .pth file adds a
-    # folder without reading the .pth files in it, so an editable fencepost there stays out of reach.
+    # The dependencies come from the environment that runs the tests. A line in a .pth file adds a folder without
+    # reading that folder's own .pth files, so an editable fencepost there is not importable.
     (packages / "lent.pth").write_text("".join(f"{path}\n" for path in site.getsitepackages()))
     return python
