@@ -54,7 +54,7 @@ class EffectContext:
     operation_id: str
     """Use it as the idempotency key. It is the same across attempts, leaders and restarts."""
     index: int
-    """The operation's log index."""
+    """The command's log index."""
     entry_term: int
     """The term of its log entry. Use ``token`` for fencing."""
     token: FencingToken

@@ -1,5 +1,7 @@
-"""Plain numbers that a node keeps about itself, for whoever scrapes them. No library, no lock, no I/O: each
-object belongs to one loop, and a reader on that loop sees whole values."""
+"""Plain counters and histograms for a node's metrics.
+
+They need no lock, because each object is written and read on one event loop only.
+"""
 
 from __future__ import annotations
 
@@ -12,14 +14,14 @@ LEADERSHIP_BOUNDS_S = (1.0, 10.0, 60.0, 300.0, 900.0, 3600.0, 21_600.0, 86_400.0
 
 
 class Seconds:
-    """How often something took how long: a histogram with fixed upper bounds, in seconds."""
+    """A histogram of durations in seconds, with fixed bucket bounds."""
 
     __slots__ = ("bounds", "counts", "sum_s")
 
     def __init__(self, bounds: Sequence[float]) -> None:
         self.bounds = tuple(bounds)
         self.counts = [0] * (len(self.bounds) + 1)
-        """By upper bound, not added up; the last one is of what exceeds them all."""
+        """The count of each bucket, not cumulative. The last bucket holds the values above all bounds."""
         self.sum_s = 0.0
 
     def observe(self, seconds: float) -> None:

@@ -15,12 +15,12 @@ METADATA_LEVEL = 3
 ENTRIES_MAX = 32
 KEY_BYTES_MAX = 64
 BYTES_MAX = 4096
-"""Of all keys and values together, in UTF-8."""
+"""The limit for all keys and values together, in UTF-8."""
 
 NO_METADATA: Mapping[str, str] = MappingProxyType({})
 
 TRACE_KEYS = frozenset({"traceparent", "tracestate"})
-"""The W3C trace context. It is added without being asked for, so it is dropped wherever it would cause a refusal."""
+"""The W3C trace context. It is added automatically, so it is dropped if it would cause a refusal."""
 
 # Version ff and ids of only zeros are invalid. Versions after 00 may append fields.
 _TRACEPARENT = re.compile(r"(?!ff)([0-9a-f]{2})(-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2})(-.*)?")

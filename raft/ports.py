@@ -63,11 +63,11 @@ class LogStore(Protocol):
 
 
 class Erasure(NamedTuple):
-    """How far a log has come with removing entries from its files."""
+    """A log's progress in erasing entries from its files."""
 
     done: bool
     compact_to: int = 0
-    """The log must be compacted up to this index first. 0 if it waits for any write."""
+    """The log must first be compacted up to this index. 0 means that it only waits for its next write."""
 
 
 class ErasableLog(Protocol):
@@ -258,11 +258,11 @@ class Guarantee(StrEnum):
 
 
 class Attempt(NamedTuple):
-    """One attempt to execute an operation. The token is passed with the batch."""
+    """One attempt to execute a command. The token is passed with the batch."""
 
     operation_id: str
     index: int  # type: ignore[assignment]  # shadows tuple.index, which is unused
-    """The operation's log index, which orders it within its lane."""
+    """The command's log index, which orders it within its lane."""
     entry_term: int
     """The term of its log entry. Do not use it as a fencing token."""
     effect: str
@@ -309,7 +309,7 @@ class AttemptOutcome(NamedTuple):
 
     status: AttemptStatus
     result: bytes
-    """The operation's original result as JSON; empty unless SUCCEEDED."""
+    """The command's original result as JSON; empty unless SUCCEEDED."""
     error: str
     """A readable error message; empty when SUCCEEDED."""
     replayed: bool
@@ -319,7 +319,7 @@ class AttemptOutcome(NamedTuple):
 
 
 class Found(StrEnum):
-    """Whether an operation was applied, according to its resource."""
+    """Whether a command was applied, according to its resource."""
 
     APPLIED = "applied"
     NOT_APPLIED = "not-applied"
@@ -327,7 +327,7 @@ class Found(StrEnum):
 
 
 class Answered(NamedTuple):
-    """What a resource's ``query`` found out about an operation."""
+    """What a resource's ``query`` found out about a command."""
 
     found: Found
     result: bytes = b""
@@ -361,7 +361,7 @@ class Resource(Protocol):
     :class:`DuplicateGeneration` or :class:`WrongCluster` if the fence refuses them, and :class:`ResourceUnavailable`
     for an outage. Other exceptions count against the command that causes them.
 
-    Six members are optional. ``missing_effects``: those that the target cannot execute yet, for the status.
+    Six members are optional. ``missing_effects``: the effects that the target cannot execute yet, for the status.
     ``remedy(error)``: what an operator can do about an outcome's error, or "".
     ``retry_horizon_ns``: how long to retry if no attempt limit is set. ``async revoke(token)``: cancels the work of a
     deposed leader. ``no_modes``: two strings, why it is not a :class:`ModalResource` and what to do instead.
@@ -369,7 +369,7 @@ class Resource(Protocol):
     has no call running and is closed next.
 
     Two flags are optional too, and false by default. ``dedupes_by_position`` (or ``dedupes_by_place``): it drops old
-    records and then recognises old operations only by log position. A redriven command gets a new position, so its
+    records and then recognises old commands only by log position. A redriven command gets a new position, so its
     earlier outcome must be known first. ``refusal_is_definite`` (or ``refusal_tells``): it deduplicates before
     refusing, so that a refusal proves that no earlier attempt was applied.
     """
@@ -421,12 +421,12 @@ def refusal_is_definite(resource: Resource) -> bool:
 
 @runtime_checkable
 class QueryableResource(Resource, Protocol):
-    """A resource that can report whether an operation was applied."""
+    """A resource that can report whether a command was applied."""
 
     @property
     def absence_is_final(self) -> bool:
         """Whether NOT_APPLIED after a claim stays true for all attempts under lower tokens. Otherwise one may still
-        arrive, and the operation must not be repeated or abandoned on that answer."""
+        arrive, and the command must not be repeated or abandoned on that answer."""
 
     async def query(self, attempt: Attempt) -> Answered:
         """Whether any attempt up to ``attempt`` was applied; UNKNOWN if that cannot be determined. Read-only.
@@ -437,10 +437,10 @@ class QueryableResource(Resource, Protocol):
 
 @runtime_checkable
 class PrunableResource(Resource, Protocol):
-    """A resource that can delete its records of operations that the cluster has forgotten."""
+    """A resource that can delete its records of commands that the cluster has forgotten."""
 
     async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
-        """Delete the records of this incarnation's operations below index ``below``, which the cluster has
+        """Delete the records of this incarnation's commands below index ``below``, which the cluster has
         forgotten. Examines at most ``limit`` and returns whether there may be more. Atomic, fenced and safe to
         repeat.
 
@@ -467,9 +467,9 @@ class ReleasableResource(Protocol):
     async def release(self, token: FencingToken, holder: str, owner: str) -> bool:
         """Take the ledger from cluster ``owner``, and return whether there was one to take.
 
-        One atomic, durable step: delete the resource's operations, lane positions, claims and refusals, then store the
+        One atomic, durable step: delete the command records, lane positions, claims and refusals, then store the
         fence as this cluster's first claim would. The protected data and the fence mode are kept. The ledger is
-        never without an owner, or a surviving node of the old cluster could claim it and repeat its operations.
+        never without an owner, or a surviving node of the old cluster could claim it and repeat its commands.
         """
 
 

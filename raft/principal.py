@@ -1,4 +1,4 @@
-"""Who a caller is, and what its roles allow."""
+"""A caller's identity, and what its roles allow."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class PermissionDenied(ClientError):
 
 
 class Certificate(NamedTuple):
-    """What a verified certificate says."""
+    """The identity and roles in a verified certificate."""
 
     name: str
     serial: str
@@ -54,7 +54,7 @@ class Principal(NamedTuple):
     key: str = ""
     """The certificate's serial number, or the token's hash."""
     via: str = ""
-    """The serial number of the peer that vouches for it. Revoking that revokes this too."""
+    """The serial number of the peer that forwarded this caller. Revoking that peer revokes this principal too."""
 
     def __str__(self) -> str:
         return f"{self.kind} {self.name}".strip()

@@ -1,7 +1,7 @@
-"""Reading TOML into frozen dataclasses: units, "did you mean", and every problem in one go.
+"""Reads TOML into frozen dataclasses. It parses units, suggests corrections, and reports all problems together.
 
-A dataclass field made by :func:`setting` is the one place that knows a setting: its key in the file,
-its kind (and with it the environment variable and the ``--set`` flag), its default and its help.
+A setting is defined once, by a dataclass field made with :func:`setting`. The field gives its key in the file, its
+kind, its default and its help. The environment variable and the ``--set`` flag are derived from it.
 """
 
 from __future__ import annotations

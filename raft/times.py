@@ -12,7 +12,7 @@ Duration = float | timedelta
 """A number of seconds, or a ``timedelta``."""
 
 FOREVER_NS = 36_500 * 86_400 * SECOND
-"""Longer durations are shortened to these hundred years, so that a time plus a duration always fits 64 bits."""
+"""Longer durations are capped at a hundred years, so that a time plus a duration always fits in 64 bits."""
 
 _FOREVER_S = FOREVER_NS / SECOND
 _EPOCH = datetime.fromtimestamp(0, UTC)

@@ -50,7 +50,7 @@ def effect_contract(
         limit = _limit(cell, node)
         undeclared = (cell.needs_query and not queryable) or (cell.needs_lanes and not ordered)
         promised = set(() if limit or undeclared else cell.promised_by)
-        why_not = limit or _why_not(cell, declared)
+        why_not = limit or _why_not_repeated(cell, declared)
         reports.append(_report(cell, declared, promised, why_not, replace(setting, only_step=step), call))
     return Report(subject, declared, tuple(reports), 0 if only is None else len(CELLS))
 
@@ -82,7 +82,7 @@ def _limit(cell: Cell, node: Node) -> str:
     return "" if node.forwards_claims else cell.needs_claim
 
 
-def _why_not(cell: Cell, declared: Guarantee) -> str:
+def _why_not_repeated(cell: Cell, declared: Guarantee) -> str:
     if declared not in cell.promised_by:
         return f"by {declared}"
     return "no query is declared" if cell.needs_query else "no lane order is declared"

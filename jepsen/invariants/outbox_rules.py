@@ -43,11 +43,11 @@ _AFTER = {
     AttemptVerdict.NOT_ATTEMPTED: _FREE,
     AttemptVerdict.IN_DOUBT: (CommandState.IN_DOUBT,),
     AttemptVerdict.UNANSWERED: (CommandState.RETRY_WAIT,),
-    AttemptVerdict.UNHEARD: _FREE,
+    AttemptVerdict.NO_RESPONSE: _FREE,
 }
 _COUNTED = (AttemptVerdict.FAILED, AttemptVerdict.DEAD, AttemptVerdict.RETRY, AttemptVerdict.UNANSWERED)
 """The verdicts that count towards the limit on failed attempts."""
-_UNSURE = (AttemptVerdict.UNANSWERED, AttemptVerdict.UNHEARD)
+_UNSURE = (AttemptVerdict.UNANSWERED, AttemptVerdict.NO_RESPONSE)
 _AGAIN = (AttemptVerdict.RETRY, AttemptVerdict.NOT_ATTEMPTED, *_UNSURE)
 """Verdicts that lead to another attempt unless the command is cancelled."""
 

@@ -56,7 +56,7 @@ class Election(Struct):
 
 
 class Activation(Struct):
-    """A leader took over a resource. Of the dispatched commands it `returned` some to the queue."""
+    """A leader took over a resource. `returned` counts the dispatched commands that went back to the queue."""
 
     index: Int64
     time_ns: Int64

@@ -22,10 +22,11 @@ class HealthState(StrEnum):
 
 
 class Health(Struct, kw_only=True):
-    """As the leader sees it. `stale` means that there has been no call for a minute, the last at `checked_ns`.
+    """The health as the leader sees it.
 
-    The two rates cover the last minute. `oldest_id` is the first unfinished command that is due, and has been since
-    `oldest_ns`. `next_try_ns` is set while the whole resource waits. A source counts rows as attempts.
+    `checked_ns` is the time of the last call, and `stale` means that this was over a minute ago. The two rates cover
+    the last minute. `oldest_id` is the first unfinished command that is due, and it has been due since `oldest_ns`.
+    `next_try_ns` is set while the whole resource waits. A source counts rows as attempts.
     """
 
     state: HealthState

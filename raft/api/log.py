@@ -23,8 +23,9 @@ class LogPage(Struct):
 
 @method("log.entries", READ)
 class GetEntries(Request[LogPage]):
-    """Read committed entries after an index, or the `last` so many. Compacted entries are skipped. Entries about
-    credentials are blank unless the caller has the right `operate`."""
+    """Read committed entries after an index, or the `last` N entries. Compacted entries are skipped. Entries about
+    credentials are blank unless the caller has the right `operate`.
+    """
 
     after_index: Count = 0
     last: Count | None = None

@@ -56,9 +56,9 @@ class Method(NamedTuple):
     """The default of a :class:`Query`. Other methods have none."""
     audited: bool = False
     writes: bool = False
-    """Whether an attempt that is not answered leaves the outcome unknown."""
+    """Whether the method changes state, so that an unanswered call leaves the outcome unknown."""
     idempotent: bool = True
-    """Whether a client may send it again after such an attempt."""
+    """Whether a client may repeat an unanswered call."""
     by_scope: bool = False
     """Whether the right to each scope that a request concerns is enough."""
     while_cut_off: bool = False

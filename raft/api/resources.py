@@ -9,7 +9,7 @@ from .method import Method, Request, Timed, Token, change, method
 
 
 class Fence(Struct):
-    """The highest token that a resource has stored, or the `error` that kept it from saying so."""
+    """The highest token that a resource has stored, or the `error` from reading it."""
 
     kind: str
     guarantee: str

@@ -10,7 +10,7 @@ from ..core.errors import UnknownEntry
 
 class Change(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_unknown_fields=True):
     incarnation: int
-    """Of the proposing leader. A token that results from this entry has it, however old its lease is."""
+    """The incarnation of the proposing leader. A token granted by this entry carries it, even for an older lease."""
     key: bytes
 
 

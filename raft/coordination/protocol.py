@@ -40,7 +40,7 @@ class LeaseStatus(StrEnum):
 
 
 Report = tuple[int, str, str, bytes]
-"""Lease number, standing, token (for FULL, the reason), checkpoint."""
+"""(lease number, status, token, checkpoint). For FULL, the reason takes the place of the token."""
 
 
 def session_hash(secret: bytes) -> bytes:

@@ -23,7 +23,7 @@ _DIGEST = struct.Struct(">BQ")
 
 
 class Lease(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """One client's claim on one scope. Immutable, so that a snapshot can share it."""
+    """One client's lease on one scope, held or waiting. Immutable, so that a snapshot can share it."""
 
     key: bytes
     created: int
@@ -32,7 +32,7 @@ class Lease(msgspec.Struct, array_like=True, frozen=True, gc=False):
     ttl_ms: int
     holder: str
     token: str = ""
-    """Empty while it waits."""
+    """Empty while the lease waits in its scope's queue."""
     since_ns: int = 0
     resigned: bool = False
     checkpoint_sequence: int = 0

@@ -11,7 +11,7 @@ NEVER = 1 << 63
 
 
 class Timetable(Generic[K]):
-    """Keys by deadline, rounded up to ``step_ns``. Unlike in a heap, moving or removing a key leaves no entry."""
+    """Keys by deadline, rounded up to ``step_ns``. Unlike a heap, it keeps no stale item for a moved key."""
 
     def __init__(self, step_ns: int) -> None:
         self._step_ns = step_ns

@@ -40,7 +40,7 @@ class Batch:
     deferred: bool = False
     """Its entries may wait for the next log write."""
     raised: bool = False
-    """Its outcomes stand for an exception, which says nothing about earlier attempts."""
+    """Its outcomes were derived from an exception, which says nothing about earlier attempts."""
     crashed: bool = False
     """``execute`` raised something other than an outage, so retrying until the horizon would not help."""
     afterwards: list[Callable[[], None]] = field(default_factory=list)
@@ -91,7 +91,7 @@ def checked(resource: str, outcomes: object, count: int) -> list[AttemptOutcome]
         if not (fitting and outcome is fitting[-1]) and not _fits(outcome):
             raise TypeError(f"resource {resource!r} returned {outcome!r:.200} for an attempt")
         if len(outcome.result) > RESULT_BYTES_MAX:
-            _LOG.warning("result too large, not kept", resource=resource, bytes=len(outcome.result))
+            _LOG.warning("result_too_large", resource=resource, bytes=len(outcome.result))
             outcome = outcome._replace(result=b"null")
         fitting.append(outcome)
     return fitting
@@ -127,7 +127,7 @@ def checked_fence(resource: str, fence: Any) -> Fence | None:
 
 
 def is_definite(error: BaseException) -> bool:
-    """Whether nothing was applied for certain."""
+    """Whether the error proves that nothing was applied."""
     return isinstance(error, FencepostError) and error.outcome is not OutcomeOf.UNKNOWN
 
 

@@ -56,7 +56,7 @@ async def diagnose(resource: Resource, attempts: Sequence[Attempt], error: BaseE
 @dataclass(slots=True)
 class _Suspect:
     successes: int
-    """Its effect's success count when it last raised."""
+    """The success count of the command's effect when the command last raised."""
     strikes: int = 0
 
 
@@ -68,7 +68,7 @@ class Suspects:
         """Commands that get a batch of their own."""
         self._suspects: dict[str, _Suspect] = {}
         self._successes: dict[str, int] = {}
-        """By effect: an outage may affect one table or endpoint only."""
+        """Successes by effect, because an outage may affect only one table or endpoint."""
 
     def answered(self, attempts: Sequence[Attempt], outcomes: Sequence[AttemptOutcome]) -> None:
         if self._suspects:

@@ -1,4 +1,4 @@
-"""What outlives a tenure: the node's ports, and each resource with its policies and counters."""
+"""The state that outlives a tenure: the node's ports, and each resource with its policies and counters."""
 
 from __future__ import annotations
 

@@ -275,7 +275,7 @@ class EffectsCoordinator:
         return body
 
     def waiting_reason(self, command: CommandRecord) -> str:
-        """Why its definition, its time or its resource keeps a command waiting; empty if none of them does."""
+        """Why the command waits, if the cause is its definition, its not-before time or its resource; else empty."""
         resource = self._resources.get(command.resource)
         if resource is None:
             return f"this node has no resource {command.resource!r}"
@@ -377,7 +377,7 @@ class EffectsCoordinator:
             self._wake_timer = None
         if tenure is not None:
             tenure.revoke()
-            _LOG.info("authority revoked", token=str(tenure.authority.token))
+            _LOG.info("authority_revoked", token=str(tenure.authority.token))
         self._stages = StageClock()
         self._stages.start(self._clock.monotonic_ns())
         self._handing_over = False

@@ -20,9 +20,9 @@ _LOG = get_logger("fencepost.effects")
 _FREE = (CommandState.COMMITTED, CommandState.RETRY_WAIT)
 
 EXPIRED_AT_ONCE = 256
-"""Operations in one entry."""
+"""The most commands in one expiry entry."""
 FORGETTING_PAUSE_NS = 60 * 1_000_000_000
-"""An idle cluster batches expiry by this delay, or by a sixteenth of the retention if that is shorter."""
+"""An idle leader waits this long before it forgets commands, to batch them. A short retention shortens the delay."""
 
 
 class Deadlines:
@@ -68,7 +68,7 @@ class Deadlines:
         if current != wanted:
             self._propose(wanted)
             if window_ns == SUSPENDED:
-                _LOG.warning("retention suspended", next_step="synchronise the clocks (NTP)")
+                _LOG.warning("retention_suspended", next_step="synchronise the clocks (NTP)")
 
     def pump(self, cluster_time_ns: int, blocked: Collection[str] = ()) -> int:
         """Propose what is due, except at ``blocked`` resources. Returns the cluster time at which more is due, or 0."""

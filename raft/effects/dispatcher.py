@@ -1,4 +1,18 @@
-"""Dispatch at one resource, for one tenure: from committed command to committed outcome."""
+"""Drives the commands of one resource from "committed" to a committed outcome, during one term of leadership.
+
+The dispatcher takes a batch from the queue, proposes a dispatch entry, calls the resource, and proposes an outcome
+entry. When that entry is applied, commands that need another attempt return to the queue. Three rules must always hold:
+
+- At a keyed or naked resource, the call starts only after its dispatch entry is committed. Otherwise the next leader
+  would not know that the effect may have happened, and could repeat it or report it as not applied. A fenced resource
+  recognises repeats and refuses old tokens, so most of its calls need not wait.
+- A call without a definite answer is never recorded as "not applied". Clients would resubmit the command under a new
+  id, and the effect could happen twice.
+- While this node leads, every batch that was taken from the queue is released exactly once. Otherwise its lanes would
+  stay busy forever, or a command would run twice.
+
+Everything here runs on the node's loop, except the call itself, which runs on the effects loop.
+"""
 
 from __future__ import annotations
 
@@ -28,9 +42,9 @@ from .spans import execute_with_spans
 from .throttle import Throttle
 
 BUSY_NS = 50_000_000
-"""For this long after a successful batch, more are expected and log writes are worth sharing."""
+"""The resource counts as busy for this long after a successful batch. A busy resource's entries share log writes."""
 PACE_NS = 10_000_000
-"""A busy fenced resource gets one partial batch in this time, unless a client waits for an outcome."""
+"""A busy fenced resource gets at most one partial batch per this interval, unless a client waits for an outcome."""
 
 _LOG = get_logger("fencepost.effects")
 _SUCCEEDED, _SUCCESS = AttemptStatus.SUCCEEDED, int(AttemptVerdict.SUCCEEDED)
@@ -67,7 +81,7 @@ class Dispatcher:
         self._refused: set[int] = set()
         """Indexes of inherited commands that the resource has definitely refused since this leader's claim."""
         self._executing = 0
-        """Running ``execute`` calls of this tenure."""
+        """The number of ``execute`` calls of this tenure that have not returned."""
         self._running = 0
         self._suspended = True
         self._batch_max = dispatch_policy.slow_start
@@ -116,7 +130,7 @@ class Dispatcher:
 
     def _revoked(self, _: None, error: BaseException | None) -> None:
         if error is not None and self._executing:
-            _LOG.warning("effects not cancelled", resource=self._resource.name, error=text_of(error))
+            _LOG.warning("effects_not_cancelled", resource=self._resource.name, error=text_of(error))
 
     def take_over(self, previous: Dispatcher) -> None:
         """Keep what an idle dispatcher of the same tenure knew about the target, but not its queue."""
@@ -156,7 +170,8 @@ class Dispatcher:
             if not self._authority.valid():
                 break
             allowed = self.throttle.allowance(cluster_now, self._running)
-            if not allowed:  # Otherwise the slow start limits it, and the end of a call brings the next turn.
+            # If the time is not the limit, the slow start is, and the end of a running call triggers the next turn.
+            if not allowed:
                 if (ready_ns := self.throttle.ready_at_ns()) > cluster_now:
                     due_ns = min(ready_ns, queue.next_wake_ns() or ready_ns)
                 break
@@ -168,7 +183,7 @@ class Dispatcher:
                 batch = self._start(commands)
                 self._paced_until_ns = now + PACE_NS if batch.deferred else 0
             elif queue.has_ready:
-                due_ns = cluster_now  # It has skipped enough for one turn.
+                due_ns = cluster_now  # The queue has skipped its maximum of stale items. Continue in the next turn.
                 break
         self._dispatches.flush()
         return due_ns or queue.next_wake_ns()
@@ -186,7 +201,8 @@ class Dispatcher:
         """Whether the batch's entries may wait for the next write, which makes a crash more likely to lose them."""
         if self._cluster_time_ns() >= self._busy_until_ns:
             return False
-        # A redrive at a new place relies on the count of lost attempts, as does giving up a command that kills leaders.
+        # A lost dispatch entry leaves an attempt uncounted. That count decides whether a redrive is safe at a resource
+        # that deduplicates by position, and when to give up an inherited command that may be crashing leaders.
         term = self._authority.token.term
         return not dedupes_by_position(self._resource) and all(each.term == term for each in commands)
 
@@ -214,7 +230,9 @@ class Dispatcher:
             # The lease has lapsed. It may come back, so the batch must return to the queue.
             self._give_back(batch, "the leader had not heard a quorum when it was due")
             return
-        given_up = [self._why_not(each) if each.lost_attempts or each.maybe_applied else "" for each in batch.commands]
+        given_up = [
+            self._why_not_repeated(each) if each.lost_attempts or each.maybe_applied else "" for each in batch.commands
+        ]
         if any(given_up):
             doubts = [AttemptOutcome(AttemptStatus.DOUBT, b"", why, False) if why else _SKIPPED for why in given_up]
             self._executed(batch, doubts, None)
@@ -222,7 +240,8 @@ class Dispatcher:
         authority, resource = self._authority, self._resource
 
         async def execute() -> list[AttemptOutcome]:
-            # Another handler may have delayed us. Check only the flag: the lease belongs to the node's thread.
+            # Another handler may have blocked this loop, so check again. The lease itself may only be read on the
+            # node's thread, so this checks just the flag.
             if authority.revoked:
                 return [_SKIPPED] * len(batch.attempts)
             try:
@@ -260,8 +279,8 @@ class Dispatcher:
         inherited = command.term != self._authority.token.term
         return self._cluster_time_ns() + (self._context.node_loop.time_uncertainty_ns() if inherited else 0)
 
-    def _why_not(self, command: CommandRecord) -> str:
-        """Why an operation that may have been applied is not repeated; empty if it may be."""
+    def _why_not_repeated(self, command: CommandRecord) -> str:
+        """Why a command that may have been applied must not be repeated. Empty if a repeat is safe."""
         if command.lost_attempts >= self._policy.of(command.effect).lost_max:
             # A command whose leaders keep dying may be what kills them.
             return "too many attempts were lost with their leader; it may have been applied"
@@ -274,9 +293,9 @@ class Dispatcher:
     def _executed(
         self, batch: Batch, outcomes: list[AttemptOutcome] | None, error: BaseException | None, *, called: bool = False
     ) -> None:
-        """Handle a batch's outcomes, on the node's loop. ``called``: they come from the resource."""
+        """Handle a batch's outcomes on the node's loop. ``called`` is true if the resource was really called."""
         if isinstance(error, StaleLeader | DuplicateGeneration):
-            # This leader is deposed. The commands have not failed: its successor has them.
+            # This leader is deposed. The commands have not failed, and its successor will take them over.
             if isinstance(error, StaleLeader):
                 self._managed.measures.refused.append((self._authority.token, batch.attempts))
             self._end(batch)
@@ -315,7 +334,7 @@ class Dispatcher:
         elif blamed or guarantee is Guarantee.NAKED or (guarantee is Guarantee.KEYED and outage):
             status = AttemptStatus.UNKNOWN
         else:
-            # The resource recognises a repeat, so no attempt need be spent.
+            # The resource recognises a repeat, so this need not count against the retry limit.
             status, batch.no_response = AttemptStatus.NOT_ATTEMPTED, True
         batch.raised = True
         return AttemptOutcome(status, b"", text, False)
@@ -345,7 +364,7 @@ class Dispatcher:
                 cluster_time_ns=now,
                 randomness=self._context.randomness,
                 suspended=self._suspended,
-                no_response=batch.no_response or self._may_be_missing(command, outcome, refusal_tells),
+                no_response=batch.no_response or self._may_have_unrecorded_attempt(command, outcome, refusal_tells),
                 refusal_tells=refusal_tells,
                 horizon_ns=0 if batch.crashed else self.retry_horizon_ns,
             )
@@ -368,7 +387,9 @@ class Dispatcher:
             self._release_lanes(batch)
             self._busy_until_ns = now + BUSY_NS
 
-    def _may_be_missing(self, command: CommandRecord, outcome: AttemptOutcome, refusal_tells: bool) -> bool:
+    def _may_have_unrecorded_attempt(
+        self, command: CommandRecord, outcome: AttemptOutcome, refusal_tells: bool
+    ) -> bool:
         """Whether an earlier leader's unrecorded attempt may have been applied, despite this outcome.
 
         Fenced effects do not wait for their dispatch entry, which may be lost. One definite refusal after this leader's
@@ -403,16 +424,16 @@ class Dispatcher:
         self._held.add(command.index)
 
     def withdraw(self, command: CommandRecord, then: Callable[[], None]) -> None:
-        """Stop retrying a command and put it in doubt, after its running attempt, if any, has ended.
+        """Stop retrying a command and put it in doubt. If an attempt is running, this happens after it has ended.
 
-        Whatever ``then`` proposes is applied after that.
+        ``then`` is called next, so any entry that it proposes is applied when the command is already in doubt.
         """
         self.hold(command)
         for batch in self._batches:
             if command in batch.commands:
                 batch.afterwards.append(partial(self.withdraw, command, then))
                 return
-        # The log leads into doubt only through an attempt, so one is recorded that is never executed.
+        # Only a dispatched command can go in doubt, so record an attempt that is never executed.
         name, token, attempt = self._resource.name, self._authority.token, command.attempt + 1
         row = OutcomeRow(
             command.index, attempt, AttemptVerdict.IN_DOUBT, b"", "not executed: withdrawn by an operator", 0
@@ -450,7 +471,7 @@ class Dispatcher:
                 self._give_back(batch, "its dispatch was overtaken")
 
     def finished(self, batch: Batch) -> None:
-        """The outcome entry is applied: what must run again goes back into the queue."""
+        """The outcome entry is applied: commands that need another attempt go back into the queue."""
         self._batches.discard(batch)
         for callback in batch.afterwards:
             callback()

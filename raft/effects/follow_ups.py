@@ -25,7 +25,7 @@ class FollowUps:
         self._context = context
         self._incarnation = incarnation
         self._recorded: OnEndByEffect | None = None
-        """The definitions that hold for every entry that is proposed from now on."""
+        """The definitions in force for entries proposed from now on."""
         self._source: OnEndByEffect | None = None
         """This node's definitions when they were recorded."""
         self._enqueuing = False
@@ -46,14 +46,15 @@ class FollowUps:
         if machine.level < 3 and wanted:
             self.blocked = frozenset(resource for resource, _ in wanted)
             self._not_recorded()
-            with suppress(FencepostError):  # A new cluster that has not settled its level does so when asked.
+            # A new cluster that has not chosen its level yet raises it in response to this call.
+            with suppress(FencepostError):
                 self._context.require_level("on_end", 3)
             return
         current = machine.on_end if self._recorded is None else self._recorded
         restored = self._recorded is None and machine.incarnation != self._incarnation
-        # This node can cancel or expire the commands of a resource that it lacks, and knows nothing of its ``on_end``.
-        # What is kept cannot close a cycle, because this node's own definitions lead only to resources that it has.
-        # A resource that drains for a reload keeps its definitions too, because its running calls have yet to end.
+        # Keep the recorded definitions of resources that this node lacks, because it can still cancel or expire their
+        # commands. They cannot form a cycle with this node's own definitions, which only name resources that it has. A
+        # resource that is draining for a reload keeps its definitions too, because its running calls have yet to end.
         settled = {name for name, managed in self._context.resources.items() if not managed.outgoing}
         kept = {key: on_end for key, on_end in current.items() if key[0] not in settled}
         self._source, wanted = wanted, {**kept, **wanted}

@@ -19,7 +19,7 @@ _LOG = get_logger("fencepost.effects")
 WINDOW_S = 60
 """The error rate covers this many seconds, and a reading is stale after this long without a call."""
 DEGRADED_SHARE = 0.05
-"""The share of transient failures from which a resource is degraded. It is ok again below half of that."""
+"""A resource is degraded above this share of transient failures, and ok again below half of it."""
 RECENT_S = 10
 """That share covers only this many seconds, so that a recovery shows soon."""
 REJECTIONS_IN_A_ROW = 10
@@ -85,7 +85,7 @@ class HealthTracker:
         self.last_error, self._remedy, self._error_ns, self._checked_ns = error, remedy, now_ns, now_ns
 
     def update(self, now_ns: int, *, paused: bool, failing: bool, held: bool, waiting: bool) -> None:
-        """``failing``: nothing gets through. ``held``: commands are held back. ``waiting``: commands wait."""
+        """Derive the state. ``failing``: no call succeeds. ``held``: commands are delayed. ``waiting``: some exist."""
         recent = [each for each in self._seconds if each.number > now_ns // SECOND - RECENT_S]
         attempts, transient = sum(each.attempts for each in recent), sum(each.transient for each in recent)
         share = DEGRADED_SHARE if self.state is HealthState.OK else DEGRADED_SHARE / 2

@@ -25,7 +25,7 @@ _IN_DOUBT = CommandState.IN_DOUBT
 
 @dataclass
 class InDoubtResolver:
-    """Queries one command at a time, and only after the claim: until then an old attempt could still arrive."""
+    """Queries one command at a time, and only after the claim, because until then an old attempt could still arrive."""
 
     _context: EffectsContext
     _managed: ManagedResource
@@ -46,7 +46,7 @@ class InDoubtResolver:
         return self._resource is not None and not self._authority.revoked and self._is_active()
 
     def consider(self, commands: Iterable[CommandRecord]) -> None:
-        """Queue a query for each operation that is in doubt."""
+        """Queue a query for each command that is in doubt."""
         if self._resource is not None:
             doubtful = (each for each in commands if each.state is _IN_DOUBT and each is not self._asked)
             self._to_ask.update((each.index, each) for each in doubtful)
@@ -55,14 +55,17 @@ class InDoubtResolver:
     def ask(
         self, command: CommandRecord, heard: Callable[[Answered | None], None], within_s: float = ANSWER_TIMEOUT_S
     ) -> None:
-        """Query one command; requires ``can_ask``. None if there is no answer in time, UNKNOWN if it is not final."""
+        """Query one command, which requires ``can_ask``, and pass the result to ``heard``.
+
+        The result is None after an error or a timeout. "Not applied" becomes UNKNOWN if an attempt could still arrive.
+        """
         resource, attempt = self._resource, attempt_of(command, command.attempt)
         assert resource is not None
 
         def answered(answer: Answered | None, error: BaseException | None) -> None:
             if error is not None:
                 _LOG.warning(
-                    "query failed", resource=resource.name, operation=attempt.operation_id, error=text_of(error)
+                    "query_failed", resource=resource.name, operation=attempt.operation_id, error=text_of(error)
                 )
             if answer is not None and answer.found is Found.NOT_APPLIED and not resource.absence_is_final:
                 answer = Answered(Found.UNKNOWN)
@@ -98,6 +101,6 @@ class InDoubtResolver:
         if answer.found is not Found.NOT_APPLIED:
             return Finding.DONE if answer.found is Found.APPLIED else None
         if command.lost_attempts >= self._managed.retry_policy.of(command.effect).lost_max:
-            return Finding.NOT_DONE  # It may be what kills its leaders, so do not retry it.
+            return Finding.NOT_DONE  # The command may be crashing its leaders, so do not retry it.
         # This leader's own attempt may still be in flight, and its fence would let it through.
         return None if command.token == self._authority.token else Finding.ABSENT

@@ -1,6 +1,7 @@
-"""Effects that succeeded after their leader was deposed.
+"""Keeps the successes of effects that finished after their leader was deposed.
 
-Only this process may know, since a naked resource cannot be queried. It records them when it leads again.
+A deposed leader cannot append an outcome, and at a naked resource it may be the only process that knows of the success.
+It therefore records these successes when it leads again.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ LATE_ROWS_MAX = 10_000
 
 
 class LateSuccesses:
-    """Kept from one tenure to the next."""
+    """Unrecorded successes, kept from one tenure to the next."""
 
     def __init__(self) -> None:
         self._kept: list[Outcome] = []
@@ -31,7 +32,7 @@ class LateSuccesses:
     def keep(self, resource: str, token: FencingToken, rows: list[OutcomeRow]) -> None:
         """``rows`` must be successes: a deposed leader's failures do not count."""
         if len(self) + len(rows) > LATE_ROWS_MAX:
-            _LOG.warning("late successes not kept", resource=resource, token=str(token), commands=len(rows))
+            _LOG.warning("late_successes_not_kept", resource=resource, token=str(token), commands=len(rows))
             return
         self._kept += [Outcome(resource, token, part) for part in in_parts(rows)]
 
@@ -39,5 +40,5 @@ class LateSuccesses:
         """Propose all of them. Recording a success twice is harmless."""
         kept, self._kept = self._kept, []
         for late in kept:
-            _LOG.info("late successes recorded", resource=late.resource, token=str(late.token), commands=len(late.rows))
+            _LOG.info("late_successes_recorded", resource=late.resource, token=str(late.token), commands=len(late.rows))
             propose(proposer, late, failed=partial(self.keep, *late))

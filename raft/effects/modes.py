@@ -108,7 +108,7 @@ async def release(resource: Resource, authority: Authority | None, owner: str) -
             raise NotLeader("only the leader can release a resource", next_step="try again")
         released = await resource.release(authority.token, authority.holder, owner)
     if released:
-        _log.warning("resource released", resource=name, previous_cluster=owner)
+        _log.warning("resource_released", resource=name, previous_cluster=owner)
     if found is None:
         return Release(name, None, None, None, released)
     return Release(name, found.cluster, Token.of(found.token), found.holder, released)

@@ -25,8 +25,10 @@ class RetryPolicy:
     """Exponential backoff with full jitter: up to ``backoff_ns * 2**(n-1)`` after failure n, capped."""
 
     max_attempts: int | None = None
-    """Failures before a command is dead, or in doubt if the last attempt got no answer. None: :data:`DEFAULT_ATTEMPTS`,
-    or until the resource's horizon if that is later."""
+    """How many failures make a command dead, or in doubt if the last attempt got no answer.
+
+    With None, the limit is :data:`DEFAULT_ATTEMPTS` or the resource's horizon, whichever comes later.
+    """
     backoff_ns: int = 100_000_000
     backoff_max_ns: int = 30_000_000_000
     lost_max: int = 20
@@ -38,7 +40,7 @@ class RetryPolicy:
         return self.by_effect.get(effect, self)
 
     def exhausted(self, command: CommandRecord, cluster_time_ns: int, horizon_ns: int) -> str:
-        """The limit that one more failure reaches; empty if the command may be retried."""
+        """Describes the limit that one more failure would reach. Empty if the command may still be retried."""
         limit = DEFAULT_ATTEMPTS if self.max_attempts is None else self.max_attempts
         if command.failures + 1 < limit:
             return ""
@@ -79,7 +81,7 @@ class DispatchPolicy:
     limits: Limits = field(default_factory=Limits)
 
     def is_past_horizon(self, command: CommandRecord, cluster_time_ns: int) -> bool:
-        """Whether the resource could mistake another attempt for a new operation."""
+        """Whether the resource could mistake another attempt for a new command."""
         return self.horizon_ns > 0 and age_ns(command, cluster_time_ns) > self.horizon_ns
 
 
@@ -108,7 +110,7 @@ def began_ns(command: CommandRecord) -> int:
             return command.submitted_ns
         begun = (row.time_ns for row in rows if row.state == CommandState.DISPATCHED)
         return min(begun, default=rows[0].time_ns)
-    # The first dispatch may have been trimmed, and a later one would be no lower bound.
+    # The first dispatch may have been trimmed from the history. A later one would not be a lower bound.
     begun = (row.time_ns for row in rows if row.state == CommandState.DISPATCHED and row.attempt == 1)
     return min(begun, default=max(command.submitted_ns, command.not_before_ns))
 
@@ -121,7 +123,9 @@ def age_ns(command: CommandRecord, cluster_time_ns: int) -> int:
 
 
 STEP_DOWNS_MAX = 2
-"""Consecutive step-downs for one unreachable resource. After that, serving the others beats more elections."""
+"""The limit on consecutive step-downs for one unreachable resource. After that, the node stays leader and serves the
+other resources.
+"""
 
 
 def judge(
@@ -141,7 +145,7 @@ def judge(
     """The outcome row for one attempt (docs/lifecycle.md).
 
     ``suspended``: dispatch waits for a new claim, so no backoff is needed.
-    ``unheard``: an attempt may have been applied despite this outcome, and the resource would recognise a repeat.
+    ``no_response``: an attempt may have been applied despite this outcome, and the resource would recognise a repeat.
     ``refusal_tells``: a fenced resource's refusal proves that no earlier attempt was applied.
     ``horizon_ns``: how long to retry if the policy sets no limit.
     """
@@ -154,7 +158,7 @@ def judge(
     tells = replayed or (refusal_tells and guarantee is Guarantee.FENCED)
     doubtful = (command.maybe_applied or no_response) and not tells
     if status == AttemptStatus.NOT_ATTEMPTED:
-        verdict = AttemptVerdict.UNHEARD if no_response else AttemptVerdict.NOT_ATTEMPTED
+        verdict = AttemptVerdict.NO_RESPONSE if no_response else AttemptVerdict.NOT_ATTEMPTED
     elif status == AttemptStatus.FAILED:
         verdict = AttemptVerdict.IN_DOUBT if doubtful else AttemptVerdict.FAILED
         error += STORED_ANSWER if replayed else ""
@@ -170,7 +174,7 @@ def judge(
     elif status == AttemptStatus.UNKNOWN or no_response:
         verdict = AttemptVerdict.UNANSWERED
     if command.cancel_ns and command.maybe_applied and error and verdict not in _ENDINGS:
-        # A cancelled command is repeated only to learn what became of an unanswered attempt, and only once.
+        # A command with a cancel request is repeated only once, to learn the outcome of an unanswered attempt.
         verdict = AttemptVerdict.DEAD if verdict is AttemptVerdict.RETRY and tells else AttemptVerdict.IN_DOUBT
         error = f"cancelled: {error}"
     next_try_ns = 0

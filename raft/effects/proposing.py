@@ -40,7 +40,7 @@ class NodeLoop(Protocol):
         """Whether this leader has read a majority of the clocks. Until then its proposals wait."""
 
     def time_uncertainty_ns(self) -> int:
-        """How much more time than cluster time shows may have passed since earlier terms."""
+        """How far cluster time may lag behind real time because the clocks disagree."""
 
     def guarded(self, callback: Callable[_P, None]) -> Callable[_P, None]:
         """Wrap a callback so that an exception stops the node."""

@@ -38,7 +38,7 @@ class Pruner:
         resource = self._managed.resource
         self._resource: PrunableResource | None = resource if is_prunable(resource) else None
         self._due_at = 0
-        """How many operations the cluster must have forgotten before the next round."""
+        """How many commands the cluster must have forgotten before the next round."""
         self._below = 0
         self._under_way = False
 
@@ -65,8 +65,8 @@ class Pruner:
         def ended(more: bool | None, error: BaseException | None) -> None:
             self._under_way = False
             if error is not None:
-                self._below = 0  # The next round does what this one has left.
-                _LOG.warning("rows not forgotten", resource=resource.name, below=below, error=text_of(error))
+                self._below = 0  # The next round covers the rows that this one missed.
+                _LOG.warning("pruning_failed", resource=resource.name, below=below, error=text_of(error))
                 if isinstance(error, FenceError):
                     self._on_trouble(error)
             elif more and not authority.revoked and self._is_active():

@@ -1,10 +1,16 @@
-"""Decides which commands of a resource may start next. No I/O.
+"""Decides which commands of a resource may start next, and in which order. No I/O.
 
-Each tenure rebuilds the queue from the replicated state, so a failover loses nothing.
+The queue is not replicated. Each new leader rebuilds it from the replicated state, so a failover loses nothing. Two
+rules must always hold:
 
-A command must never be handed out twice for one attempt, or its effect would run twice. Deadlines and operators change
-commands while they are queued or in a batch, and may offer them again. Two rules make that harmless: the ready queue
-holds each item at most once, and a command that was taken cannot be queued until its batch releases it.
+- The commands of a lane start in the order of their lane positions, and at most one batch per lane is running.
+  Otherwise a later command could take effect before an earlier one.
+- A command is never handed out twice for one attempt, or its effect would run twice.
+
+The second rule needs care, because deadlines and operators change commands while they are queued or in a batch, and may
+offer them again. This is harmless because the ready queue holds each item at most once, and because a command that was
+taken cannot be queued until its batch releases it. Items that have become outdated are not searched for, but skipped
+when they reach the front.
 """
 
 from __future__ import annotations
@@ -27,13 +33,13 @@ PROBE_SEARCH_MAX = 1000
 BATCH_BYTES_MAX = 16 << 20
 """A batch ends once its payloads reach this size, because they are hashed and archived on the node's loop."""
 EXAMINED_MAX = 2000
-"""Items that one call may wake or skip. A hundred thousand commands can become due, or expire, at the same time."""
+"""The most items that one call may wake or skip. A hundred thousand commands can become due or expire at once."""
 
 
 class DispatchQueue:
-    """Operations in dispatch order.
+    """Commands in dispatch order.
 
-    A batch takes consecutive operations from a lane, which is then busy until :meth:`release_lane`. A lane is blocked
+    A batch takes consecutive commands from a lane, which is then busy until :meth:`release_lane`. A lane is blocked
     while its head is in doubt, has an unknown effect or is past its deadline, and, with ``dead_blocks``, while it has a
     dead letter.
     """
@@ -44,23 +50,24 @@ class DispatchQueue:
         self._now_ns = 0
         """The latest cluster time passed to :meth:`wake`."""
         self._ready: OrderedDict[CommandRecord | str, None] = OrderedDict()
-        """Operations without a lane, and the names of lanes that are ready."""
+        """Commands without a lane, and the names of lanes that are ready."""
         self._taken: set[CommandRecord] = set()
-        """The operations of batches that have not been released."""
+        """The commands of batches that have not been released."""
         self._lanes: dict[str, deque[CommandRecord]] = {}
         self._busy: set[str] = set()
         self._waiting: list[tuple[int, int, int, CommandRecord | str]] = []
-        """Heap of (due time, place, tie-breaker, operation or lane). Items are checked again when they are due."""
+        """A heap of (due time, lane position, tie-breaker, command or lane). Each item is checked again when it is due.
+        """
         self._waited = 0
         self._next_probe: CommandRecord | str | None = None
         self.may_collect = 0
         """How many more commands the next batch may wait for; 0 after a backlog, a retry or a deadline."""
         self._blocked_lanes: set[str] = set()
-        """Blocked lanes."""
+        """Lanes that cannot continue until an operator or an entry changes a command."""
         self._retrying: dict[str, CommandRecord] = {}
         """The heads of lanes that wait for a retry, or are in one."""
         self._dead: dict[str, dict[int, CommandRecord]] = {}
-        """Dead letters by lane and index. Empty unless they block it."""
+        """Dead letters by lane and index. Empty unless dead letters block their lanes."""
 
     def startable(self, command: CommandRecord) -> bool:
         state = command.state
@@ -69,7 +76,7 @@ class DispatchQueue:
         return not command.deadline_ns or command.deadline_ns > self._now_ns
 
     def offer(self, command: CommandRecord) -> None:
-        """Add an unfinished operation. Those of one lane must arrive in place order."""
+        """Add an unfinished command. The commands of one lane must be offered in the order of their lane positions."""
         self.may_collect = 0 if command.deadline_ns else self.may_collect - 1
         if command in self._taken:
             return
@@ -113,7 +120,7 @@ class DispatchQueue:
     # -- external changes --------------------------------------------------------------------------
 
     def changed(self, command: CommandRecord) -> None:
-        """An operation that was not running here finished or became startable: check its lane again."""
+        """A command that was not running here finished or became startable: check its lane again."""
         name = command.lane
         if not name:
             if self.startable(command):  # Its due time may have changed, which makes its heap item invalid.
@@ -134,12 +141,12 @@ class DispatchQueue:
             self._dead.setdefault(command.lane, {})[command.index] = command
 
     def redriven(self, command: CommandRecord, *, offer: bool = True) -> None:
-        """Move a redriven command to the end of its lane. Without ``offer`` it only leaves its old place."""
+        """Move a redriven command to the end of its lane. Without ``offer`` it only leaves its old position."""
         if command.lane in self._dead:
             self._unblock(command)
         lane = self._lanes.get(command.lane)
         if lane is not None and any(each is command for each in lane):
-            # It died behind a blocked head, so it is still at its old place.
+            # It became dead while the lane's head was blocked, so it is still at its old position.
             self._lanes[command.lane] = deque(each for each in lane if each is not command)
         if command.lane in self._blocked_lanes:
             self._blocked_lanes.discard(command.lane)
@@ -148,7 +155,7 @@ class DispatchQueue:
             self.offer(command)
 
     def retried(self, command: CommandRecord) -> None:
-        """An operator wants it tried now, and its time may have moved. Its earlier heap item stays, and is harmless."""
+        """An operator asked for an immediate retry, so queue the command again. Its old heap item is harmless."""
         name = command.lane
         self._next_probe = name or command
         if not name:
@@ -168,7 +175,7 @@ class DispatchQueue:
         return bool(self._blocked_lanes or self._dead)
 
     def blocked_lanes(self) -> dict[str, Any]:
-        """The number of blocked lanes and a few of them, those that need an operator first. Constant time."""
+        """The number of blocked lanes and a sample of them, in constant time. Those that need an operator are first."""
         names = chain(sorted(islice(self._blocked_lanes, BLOCKED_LANES_SHOWN)), self._retrying)
         return {
             "count": len(self._blocked_lanes) + len(self._retrying),
@@ -200,9 +207,9 @@ class DispatchQueue:
     # -- taking -----------------------------------------------------------------------------------
 
     def take(self, limit: int, isolated: Collection[str] = ()) -> list[CommandRecord]:
-        """Up to ``limit`` operations to dispatch now. Their lanes are busy until released.
+        """Up to ``limit`` commands to dispatch now. Their lanes are busy until released.
 
-        An operation whose id is in ``isolated`` is taken alone.
+        A command whose id is in ``isolated`` is taken alone.
         """
         batch: list[CommandRecord] = []
         ready, room = self._ready, BATCH_BYTES_MAX
@@ -246,9 +253,9 @@ class DispatchQueue:
         return head.operation_id if (head := self._head(item)) else ""
 
     def prefer_untried(self, *, newest: bool) -> None:
-        """Move a command that has not failed yet to the front. It makes a better probe than one that may be bad.
+        """Move a command that has not failed yet to the front, because it probes the resource more reliably.
 
-        A command that an operator has retried comes first.
+        A command that an operator has retried takes precedence.
         """
         wanted, self._next_probe = self._next_probe, None
         if wanted is not None and wanted in self._ready:
@@ -260,7 +267,7 @@ class DispatchQueue:
                 return
 
     def behind(self, command: CommandRecord) -> str:
-        """What the operation waits for in its lane; empty if nothing is ahead of it."""
+        """What the command waits for in its lane; empty if nothing is ahead of it."""
         name = command.lane
         if not name or command in self._taken:
             return ""
@@ -275,7 +282,10 @@ class DispatchQueue:
         return due_of(command) <= self._now_ns and self.startable(command)
 
     def release(self, batch: list[CommandRecord], *, lanes_released: bool = False) -> None:
-        """A batch has ended: queue its unfinished operations again. With ``lanes_released``, all have succeeded."""
+        """Release a finished batch, and queue its unfinished commands again.
+
+        ``lanes_released`` means that all its commands succeeded and their lanes were released already.
+        """
         self._taken.difference_update(batch)
         lanes: dict[str, list[CommandRecord]] = {}
         for command in () if lanes_released else batch:
@@ -290,7 +300,7 @@ class DispatchQueue:
             self.release_lane(name, returned)
 
     def release_lane(self, name: str, returned: list[CommandRecord]) -> None:
-        """Release a busy lane. ``returned`` are its unfinished operations, in order, which go back to the front."""
+        """Release a busy lane. ``returned`` are its unfinished commands, in order, which go back to the front."""
         self._busy.discard(name)
         self._lanes[name].extendleft(reversed(returned))
         if any(
@@ -327,5 +337,5 @@ class DispatchQueue:
 
 
 def due_of(command: CommandRecord) -> int:
-    """The earliest cluster time at which the operation may start, or 0."""
+    """The earliest cluster time at which the command may start, or 0."""
     return command.next_try_ns if command.next_try_ns > command.not_before_ns else command.not_before_ns

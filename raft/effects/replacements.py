@@ -33,7 +33,7 @@ class Replacements:
         self._resources = resources
         self._measures = measures
         self.waiting: dict[str, Definition | None] = {}
-        """What each draining resource is to become. None removes it."""
+        """The new definition of each draining resource. None removes the resource."""
         self.count = 0
         """Finished replacements."""
 
@@ -71,7 +71,9 @@ class Replacements:
         _LOG.info("resource_reloaded", resource=name, change="removed" if not new else "changed" if old else "added")
 
     def _close(self, resource: Resource, successor: Resource | None = None) -> None:
-        """Work starts in the order in which it is submitted, so the handover comes before the successor's claim."""
+        """Close a replaced adapter. Work starts in submission order, so ``take_over`` runs before the successor's
+        claim.
+        """
 
         async def close() -> None:
             if type(successor) is type(resource) and (take_over := getattr(successor, "take_over", None)):

@@ -35,7 +35,7 @@ _LOG = get_logger("fencepost.effects")
 CLAIM_RETRY_MIN_S = 0.1
 CLAIM_RETRY_MAX_S = 2.0
 ASSESS_NS = 500_000_000
-"""How often the health is derived anew. This also keeps it from flapping in the log."""
+"""How often the health is recomputed. The interval also keeps it from flapping in the log."""
 
 
 class ResourceSession:
@@ -54,7 +54,7 @@ class ResourceSession:
         self.name = name
         self._context = context
         self._managed = managed = context.resources[name]
-        # Its own, so that a reload can end this session while the tenure goes on.
+        # The session has its own authority, so that a reload can revoke it while the tenure continues.
         self._authority = authority = Authority(authority.token, authority.holder, authority.valid)
         self._on_claimed = on_claimed
         self._on_activation_applied = on_activation_applied
@@ -70,7 +70,7 @@ class ResourceSession:
         """The queue has been filled from the replicated state, so new commands must be offered to it."""
         self.claiming = False
         self._before = managed.activation_policy.before
-        """None once it has succeeded."""
+        """The ``before_activation`` hook, or None once it has succeeded."""
         self.claim_failures = 0
         """Failures since the last successful effect. A successful claim alone does not prove the resource healthy."""
         self.retry: asyncio.TimerHandle | None = None
@@ -79,7 +79,7 @@ class ResourceSession:
         self.blocked = False
         """The resource must not be used, so it is not claimed."""
         self._reloaded = False
-        """It follows a reload, and has neither become active nor failed yet."""
+        """The session was created by a reload, and has neither become active nor failed yet."""
         self._backlog_watch = BacklogWatch(name, context.machine, managed.dispatch_policy.limits)
         self._was_paused = False
         self._assess_at_ns = 0
@@ -104,7 +104,7 @@ class ResourceSession:
                 for command in part:
                     if command.lane_position <= last_place and command.state not in TERMINAL:
                         self.dispatcher.queue.offer(command)
-                    if command.error:  # The resource may still be in the trouble that the previous leader had.
+                    if command.error:  # The outage that the previous leader saw may not be over.
                         self.dispatcher.throttle.start_slowly()
                 yield len(part)
             unread = _placed_after(machine.pending[self.name], last_place)
@@ -113,7 +113,7 @@ class ResourceSession:
     def activate(self, draining: bool) -> bool:
         """Called when the activation entry is applied. Returns whether the resource became active."""
         if self.claiming or self.retry is not None or self.blocked:
-            return False  # It failed again after that claim: the next claim decides.
+            return False  # The resource failed again after this claim, so wait for the next one.
         self._reloaded = False
         self.enter(ActivationState.DRAINING if draining else ActivationState.ACTIVE)
         if not draining:
@@ -220,7 +220,7 @@ class ResourceSession:
         self.dispatcher.throttle.probe_now()
 
     def earliest_try_ns(self, command: CommandRecord, now_ns: int) -> int | None:
-        """None if it waits for something other than time."""
+        """The earliest time of the command's next attempt, or None if it waits for something other than time."""
         queue = self.dispatcher.queue
         if self.state is not ActivationState.ACTIVE or self.dispatcher.paused:
             return None
@@ -268,7 +268,7 @@ class ResourceSession:
                 async with bounded(policy.timeout_ns / 1e9, "before_activation"):
                     await self._before(variables, self._authority.valid)
                 self._before = None
-                _LOG.info("before_activation succeeded", **self._log_fields)
+                _LOG.info("before_activation_succeeded", **self._log_fields)
             async with bounded(ANSWER_TIMEOUT_S, f"resource {self.name!r} to the claim of {token}"):
                 await resource.open()
                 return checked_fence(self.name, await resource.claim(token, holder))
@@ -276,7 +276,7 @@ class ResourceSession:
         self._context.runtime.run(claim, self._claimed)
 
     def _variables(self) -> dict[str, str]:
-        """For ``before_activation``. A leader since the last activation in the log cannot have used the resource."""
+        """The environment of ``before_activation``. Only the last activated leader can have used the resource."""
         node, last = self._context.node_id, self._context.machine.tokens.get(self.name)
         previous = last.holder.partition("/")[0] if last else ""
         return {
@@ -298,7 +298,7 @@ class ResourceSession:
             return
         self.last_error = ""
         self.enter(ActivationState.RECONCILING)
-        _LOG.info("fence claimed", **self._log_fields, previous=str(previous.token) if previous is not None else "")
+        _LOG.info("fence_claimed", **self._log_fields, previous=str(previous.token) if previous is not None else "")
         self._on_claimed()
         entry = Activation(self.name, self._authority.token, self._authority.holder, self.resource.guarantee.value)
         propose(self._context.node_loop, entry, applied=partial(self._on_activation_applied, self))
@@ -340,7 +340,7 @@ class ResourceSession:
             return
         self.overdue = None
         step_down = self._managed.step_downs < STEP_DOWNS_MAX
-        _LOG.error("required resource away", resource=self.name, error=self.last_error, hands_on=step_down)
+        _LOG.error("required_resource_unreachable", resource=self.name, error=self.last_error, hands_on=step_down)
         if step_down:
             self._managed.step_downs += 1
             self._context.node_loop.step_down(f"required resource {self.name} is not active: {self.last_error}")

@@ -15,8 +15,11 @@ Scan = Iterator[int]
 
 
 def in_slices(commands: Iterable[CommandRecord]) -> Iterator[list[CommandRecord]]:
-    """The operations as of the first step, in order. Only references are copied, which is a hundred times cheaper than
-    a visit. The operations themselves may change between steps."""
+    """Yield the commands that exist at the first step, in slices and in order.
+
+    Only references are copied, which is a hundred times cheaper than visiting the commands. The commands themselves may
+    change between steps.
+    """
     left = list(commands)
     left.reverse()
     while left:

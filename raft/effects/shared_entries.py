@@ -18,7 +18,7 @@ from .proposing import NodeLoop, propose
 Row = TypeVar("Row")
 
 ROWS_COLLECTED_MAX = 64
-"""This many rows are proposed at once, because their callbacks run in one step when the entry is applied."""
+"""Rows are proposed as soon as there are this many, because all their callbacks run in one step on apply."""
 
 
 class SharedEntries(Generic[Row]):

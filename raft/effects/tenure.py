@@ -43,7 +43,7 @@ class Tenure:
         self._nothing_waited = False
         """All resources are active and no command has arrived, so the first-effect stage has not begun."""
         self._scans = Scans()
-        """They advance at the end of a turn, when every applied entry has been reported to :meth:`applied`."""
+        """Scans advance at the end of a turn, when every applied entry has been reported to :meth:`applied`."""
         self._recorded: list[str] = []
         self._deadlines = Deadlines(context.machine, self.token, context.node_loop)
         self._follow_ups = FollowUps(context, self.token.incarnation)
@@ -63,7 +63,7 @@ class Tenure:
 
     def renew(self, name: str) -> None:
         """The resource was added, replaced or removed. Its previous session, if any, is idle."""
-        if not self._sessions:  # The time without any resource is no part of the failover.
+        if not self._sessions:  # Time spent without any resource does not count towards the failover.
             self._stages.begun("fence", self._context.clock.monotonic_ns())
         if (previous := self._sessions.pop(name, None)) is not None:
             previous.retire()
@@ -87,7 +87,8 @@ class Tenure:
             return  # Which commands an earlier incarnation may have executed depends on the time.
         if self.token.incarnation > 1 and self._context.machine.follow_ups:
             self._follow_ups.enqueue()
-            return  # It may have executed these too, and only commands with an index can be marked.
+            # The earlier incarnation may have executed these too, and only commands with an index can be marked.
+            return
         self.record_definitions()
         self._unrecorded = UnrecordedAttempts(self._context, self.token, self._deadlines.watch)
         if self.token.incarnation == 1:
@@ -105,7 +106,7 @@ class Tenure:
     def _begin_acting(self) -> None:
         self.recovered = True
         self._stages.reached("catch-up", self._context.clock.monotonic_ns())
-        # Before any activation, which would put these commands in doubt or repeat them.
+        # Late successes must precede any activation, which would put their commands in doubt or repeat them.
         self._context.late.propose(self._context.node_loop)
         for session in self._sessions.values():
             session.claim()
@@ -114,7 +115,7 @@ class Tenure:
         """Started when the session's activation entry is applied."""
         if session.filling:
             return  # The scan that fills its queue will activate it.
-        if not session.filled:  # After an outage it already is.
+        if not session.filled:  # After an outage, the queue is already filled.
             yield from session.fill()
         if session is not self._sessions.get(session.name):
             return  # A reload has replaced it meanwhile.
@@ -151,22 +152,22 @@ class Tenure:
                 self._changed(entry.data[1], result)
 
     def _changed(self, kind: int, commands: list[CommandRecord]) -> None:
-        """An entry changed these operations, all of one resource. A dispatcher tracks its own entries itself."""
+        """An entry changed these commands, all of one resource. A dispatcher tracks its own entries itself."""
         if kind == RESOLVE:
             self._deadlines.watch(commands)  # A deadline is dropped if it passes while its command is in doubt.
         session = self._sessions.get(commands[0].resource)
         if session is None:
             return
         has_queue = session.filled or session.filling
-        standing = kind in INTERVENTIONS or any(
+        affects_queue = kind in INTERVENTIONS or any(
             each.dispatcher.queue.has_blocked_lanes for each in self._sessions.values()
         )
-        for command in commands if standing else [each for each in commands if each.state is _IN_DOUBT]:
+        for command in commands if affects_queue else [each for each in commands if each.state is _IN_DOUBT]:
             if has_queue and kind == REDRIVE:
                 session.dispatcher.queue.redriven(command, offer=session.filled)
             elif kind == RETRY:
                 session.retry_now(command)
-            elif has_queue and standing and (command.state in TERMINAL or kind in (RESOLVE, CANCEL)):
+            elif has_queue and affects_queue and (command.state in TERMINAL or kind in (RESOLVE, CANCEL)):
                 session.dispatcher.changed(command)  # Other changes leave it where it is in the queue.
             if command.state is _IN_DOUBT:
                 session.resolver.consider((command,))
@@ -190,7 +191,7 @@ class Tenure:
             session.dispatcher.hold(command)
 
     def retry_now(self, command: CommandRecord) -> bool:
-        """Let a command that is due pass its resource's backoff. Returns whether there is one."""
+        """Let a due command skip its resource's backoff. Returns whether the resource was backing off."""
         session = self._sessions.get(command.resource)
         if session is None or not session.dispatcher.throttle.is_holding(self._context.node_loop.cluster_time_ns()):
             return False
@@ -217,7 +218,7 @@ class Tenure:
         return name in self._sessions
 
     def dedupes_by_place(self, name: str) -> bool:
-        """Whether the resource recognises a repeat in a lane by its place alone."""
+        """Whether the resource recognises a repeated command only by its lane position."""
         return name in self._sessions and dedupes_by_position(self._sessions[name].resource)
 
     def claim_again(self, name: str) -> None:

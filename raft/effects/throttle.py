@@ -26,7 +26,7 @@ PROBE_MAX_NS = 4 * SECOND
 HOLD_MAX_NS = 60 * SECOND
 """A longer ``Retry-After`` may concern one customer only, so after this long another command probes."""
 LATENESS_NS = SECOND // 10
-"""How much the time from a dispatch to its commit may vary before the rate limit sends the attempt back."""
+"""How much the commit latency of dispatch entries may vary before the rate limit returns an attempt to the queue."""
 FAILED_KEPT = 10_000
 UNLIMITED = 1 << 30
 
@@ -34,17 +34,18 @@ _ANSWERED = (AttemptStatus.SUCCEEDED, AttemptStatus.FAILED)
 
 
 def is_transient_failure(outcome: AttemptOutcome) -> bool:
-    """A rejected command is no such failure: the target is working, and has said no."""
+    """Whether the outcome suggests trouble at the target. A rejection does not, because the target has responded."""
     return outcome.status not in _ANSWERED and bool(outcome.error)
 
 
 class Throttle:
-    """One resource during one tenure."""
+    """The rate limit and backoff of one resource during one tenure."""
 
     def __init__(self, policy: DispatchPolicy, now_ns: int) -> None:
         self._interval_ns, self._burst = policy.interval_ns, policy.burst
         self._empty_at_ns = now_ns
-        """When the token bucket was or will be empty. It starts so, because a predecessor may just have used it up."""
+        """When the token bucket was or will be empty. It starts empty, because the previous leader may have drained it.
+        """
         self._sent_empty_at_ns = now_ns - LATENESS_NS
         """The same for the bucket of :meth:`may_send`."""
         self.held_until_ns = 0
@@ -56,7 +57,8 @@ class Throttle:
         self._window = UNLIMITED
         """The number of concurrent calls that the slow start allows."""
         self.failing: set[str | int] = set()
-        """The lanes, or else indexes, of the calls that have failed since the last good one."""
+        """The lanes whose calls have failed since the last good call. A command without a lane is listed by its index.
+        """
         self._good_calls = 0
         self._failed: dict[int, int] = {}
         """By index of a command that has failed: the number of good calls before its first failure."""
@@ -107,9 +109,9 @@ class Throttle:
         self._window = 1
 
     def probe_now(self) -> None:
-        """An operator has changed something, so waiting any longer is pointless.
+        """Probe soon, because an operator has changed something.
 
-        Probes keep their least distance, or retrying a thousand commands would send a thousand of them.
+        Probes still keep their minimum interval. Otherwise retrying a thousand commands would send a thousand probes.
         """
         soon_ns = self._started_ns + PROBE_MIN_NS
         self.held_until_ns, self._probe_at_ns = min(self.held_until_ns, soon_ns), min(self._probe_at_ns, soon_ns)
@@ -143,7 +145,8 @@ class Throttle:
         if len(self.failing) < FAILING_LANES:
             self.failing.add(command.lane or command.index)
         if pause_ns and len(self.failing) >= min(command.failures + 1, 2):
-            # A command that keeps asking for a pause while no other fails would otherwise stop them all for good.
+            # A repeatedly failing command pauses the resource only if another lane fails too. Otherwise it could block
+            # all other commands forever.
             self.held_until_ns = max(self.held_until_ns, now_ns + min(pause_ns, HOLD_MAX_NS))
             self.start_slowly()
         if len(self.failing) >= FAILING_LANES and not self.backing_off:

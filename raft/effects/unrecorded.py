@@ -2,10 +2,12 @@
 
 A leader proposes these entries before any claim, expiry or cancellation of its term, so they are applied first.
 
-Below feature level 3 there is no entry for this. The leader then records an attempt that it does not execute, with an
-unknown outcome. That is impossible once a command's deadline has passed, so such a command waits, neither expired nor
-cancelled, until the level is raised. Dead letters are only marked then, too. So is a command that is due only by a
-clock that is ahead of cluster time, unless it has been dispatched by then.
+Below feature level 3 there is no entry type for this. The leader then records an attempt that it does not execute, with
+an unknown outcome. Three kinds of command cannot be dispatched, and so are marked only after the level is raised:
+
+- Commands past their deadline. Until then they are neither expired nor cancelled.
+- Dead letters.
+- Commands that are due only according to a clock that is ahead of cluster time, unless they are dispatched first.
 """
 
 from __future__ import annotations
@@ -96,7 +98,7 @@ class UnrecordedAttempts:
             self._mark([command])
 
     def _mark(self, commands: list[CommandRecord]) -> None:
-        """The operations are all of one resource."""
+        """Propose entries that mark these commands as uncertain. They must all belong to one resource."""
         for first in range(0, len(commands), MARKED_AT_ONCE):
             part = commands[first : first + MARKED_AT_ONCE]
             propose(self._context.node_loop, *self._entries(part), applied=partial(self._marked, part))
@@ -109,7 +111,7 @@ class UnrecordedAttempts:
         naked = guarantee == Guarantee.NAKED
         if self._context.machine.level >= 3:
             return [Uncertain(name, token, [each.index for each in commands], naked)]
-        verdict = AttemptVerdict.IN_DOUBT if naked else AttemptVerdict.UNHEARD
+        verdict = AttemptVerdict.IN_DOUBT if naked else AttemptVerdict.NO_RESPONSE
         attempts = [DispatchRow(each.index, each.attempt + 1) for each in commands]
         outcomes = [OutcomeRow(*attempt, verdict, b"", UNRECORDED, 0) for attempt in attempts]
         return [Dispatch(name, token, attempts), Outcome(name, token, outcomes)]

@@ -23,7 +23,7 @@ _Pool = tuple[str, bool]
 
 @dataclass(slots=True)
 class _Room:
-    """What a pool can still take, and what a frame has taken of that."""
+    """A pool's free capacity, and how much of it the current frame has taken."""
 
     commands: int
     payload_bytes: int
@@ -44,7 +44,9 @@ class Admission:
         self._proposed_bytes: Counter[_Pool] = Counter()
         """These two count the commands that are admitted and not yet applied."""
         self._reservations: dict[int, _Reservation] = {}
-        """By the identity of the frame's last admitted key. Equality would not do: a client may repeat a request id."""
+        """Keyed by ``id()`` of the frame's last admitted key. Keys can be equal, since a client may repeat a request
+        id.
+        """
         self.refused: Counter[str] = Counter()
         """By resource or :data:`UNDEFINED`, since the node started."""
 
@@ -92,7 +94,7 @@ class Admission:
         return refusals
 
     def release(self, keys: Sequence[object]) -> None:
-        """These consecutive commands of one frame are applied, or this node no longer waits for that."""
+        """Release a frame's reservation when its last command is applied, refused or given up."""
         if keys and (reservation := self._reservations.pop(id(keys[-1]), None)):
             self._count(reservation, -1)
 
@@ -102,7 +104,10 @@ class Admission:
             self._proposed_bytes[pool] += sign * room.taken_bytes
 
     def _full_target(self, effect: tuple[str, str]) -> str:
-        """Follow-ups are never refused, so the commands that would cause them are. Empty if all targets have room."""
+        """Why the target of the effect's follow-ups is full, or empty if it has room.
+
+        Follow-ups are never refused, so the commands that would cause them are refused instead.
+        """
         for _ in self._state.on_end:
             if (on_end := self._state.on_end.get(effect)) is None:
                 break
@@ -120,7 +125,8 @@ class Admission:
         due = self._used(name, False)
         if not scheduled:
             return _Room(commands - due[0], payload_bytes - due[1])
-        # A command that becomes due before it is appended counts as not scheduled, so that pool can exceed its limit.
+        # A scheduled command that becomes due before it is appended moves to the unscheduled pool, which can then
+        # exceed its limit. Charge that excess to the scheduled pool.
         return _Room(
             *(
                 limit - used - max(others - limit, 0)

@@ -44,7 +44,7 @@ class Budget:
             self._loop.soon(self._renew)
 
     def has_time(self) -> bool:
-        """For long work to ask between its steps, inside the ``with`` block."""
+        """Whether time is left. Long work calls this between its steps, inside the ``with`` block."""
         return self._loop.now() < self._ends_at
 
     def _renew(self) -> None:

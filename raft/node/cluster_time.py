@@ -1,7 +1,16 @@
-"""Cluster time: what a leader stamps on entries, and the measure of deadlines, retries, horizons and retention.
+"""Cluster time: the time that a leader stamps on entries. Deadlines, retries, horizons and retention all use it.
 
-Every node polls the wall clocks of the other members. A leader starts at the time of its last entry, advances
-with its monotonic clock, and steps forward only to a time that a majority of the voters' clocks has reached.
+Every node polls the wall clocks of the other members. A leader starts at the time of its last entry, advances with its
+monotonic clock, and steps forward only to a time that a majority of the voters' clocks has reached. Two rules must
+always hold:
+
+- Cluster time never decreases along the log. Otherwise a deadline could pass and later lie in the future again.
+- A minority of wrong clocks cannot move it. Otherwise one leader whose clock is a month ahead would expire every
+  deadline and make the cluster forget operation ids, so that a client's retry would be executed twice.
+
+Cluster time can therefore lag behind real time while the clocks disagree. ``uncertainty_ns`` bounds that lag for code
+that must assume the later time, such as the check of a horizon.
+
 Clocks are kept as offsets from the local monotonic clock, so reading cluster time costs one addition.
 """
 
@@ -38,11 +47,11 @@ class _Reading(NamedTuple):
 
 class _Survey(NamedTuple):
     offsets: dict[str, int]
-    """By member."""
+    """The offset of each member's wall clock from the local monotonic clock."""
     low: int
-    """What a majority's clocks are known to have reached."""
+    """The offset that a majority of the clocks is known to have reached."""
     high: int
-    """What they may have reached, if the silent voters side with the latest clock."""
+    """The offset that a majority may have reached, if the silent voters agree with the latest clock."""
     clocks: int
     """How many voters' clocks were read."""
 
@@ -77,7 +86,8 @@ class ClusterTime:
             self._offset = self._floor_ns - self._clock.monotonic_ns()
             self.known = False
             self._advance()
-        self.poll_at = 0  # A candidate's readings then arrive with its votes, and add nothing to a failover.
+        # Poll at once, so that a candidate's readings arrive with its votes and do not delay the failover.
+        self.poll_at = 0
 
     def poll(self, now: int) -> None:
         raft, survey = self._raft, self._survey()
@@ -146,7 +156,7 @@ class ClusterTime:
     def _advance(self) -> None:
         survey = self._survey() if self._raft.role is Role.LEADER else None
         if survey is None or (self.known and survey.clocks == 1):
-            return  # A clock that no other can confirm is read once, at the election.
+            return  # A single clock cannot be cross-checked, so it is trusted only once, at the election.
         self._offset = max(self._offset, survey.low)
         lag_ns = max(survey.high - self._offset, 0)
         self.uncertainty_ns = min(self.uncertainty_ns, lag_ns) if self.known else lag_ns
@@ -156,9 +166,9 @@ class ClusterTime:
         status = self.status()
         skewed, ahead = status["skewed"], bool(status["ahead_s"])
         if skewed and skewed != self._skewed:
-            _LOG.error("clock skew", nodes=skewed, skew_s=status["skew_s"], next_step="synchronise the clocks (NTP)")
+            _LOG.error("clock_skew", nodes=skewed, skew_s=status["skew_s"], next_step="synchronise the clocks (NTP)")
         elif self._skewed and not skewed:
-            _LOG.info("clock skew ended")
+            _LOG.info("clock_skew_ended")
         if ahead and not self._ahead:
-            _LOG.error("cluster time is ahead of the clocks", seconds=status["ahead_s"])
+            _LOG.error("cluster_time_ahead", seconds=status["ahead_s"])
         self._skewed, self._ahead = skewed, ahead

@@ -98,7 +98,7 @@ class CommandLog(LoopObserver):
 
 
 def line_of(command: CommandRecord) -> dict[str, Any]:
-    """The fields of the line. ``…_s`` are the seconds, of cluster time, that it spent in each state."""
+    """The fields of a command's log line. Those ending in ``_s`` are the seconds of cluster time in each state."""
     spent = seconds_by_state(command)
     return {
         "id": command.operation_id,

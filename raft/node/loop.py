@@ -100,7 +100,7 @@ class RaftLoop:
         self._current_at: int | None = None
         """When a follower's state was last known to be current, before any postponed entries."""
         self._will_propose = False
-        """A turn is running and has yet to look at the buffer."""
+        """A turn is running and will still check the proposal buffer, so no wake-up is needed."""
 
     # -- state -------------------------------------------------------------------------------------
 
@@ -163,7 +163,7 @@ class RaftLoop:
             try:
                 end()
             except Exception as error:  # One failing callback must not skip the others.
-                _LOG.exception("raised while the node was stopping")
+                _LOG.exception("stop_callback_raised")
                 if not self.failed.done():
                     self.failed.set_result(error)
 
@@ -197,7 +197,7 @@ class RaftLoop:
             try:
                 callback(*arguments, **named)
             except Exception as error:  # asyncio would only log it.
-                _LOG.exception("callback raised")
+                _LOG.exception("callback_raised")
                 self.fail(error)
 
         return call
@@ -252,7 +252,7 @@ class RaftLoop:
             self._wake_to_propose()
 
     def propose_deferred(self, kind: int, data: Sequence[bytes], sink: ProposalSink, keys: Sequence[Any]) -> None:
-        """:meth:`propose_internal` for entries that nothing waits for. They join the next write, in order."""
+        """Like :meth:`propose_internal`, for entries that nothing waits for. They join the next write, in order."""
         if self.stopped:
             sink.refused(keys, "NOT_LEADER", "")
         else:
@@ -314,13 +314,14 @@ class RaftLoop:
         try:
             self.event_loop.call_soon_threadsafe(callback, *arguments)
         except RuntimeError:
-            _LOG.debug("completion after the loop has closed")
+            _LOG.debug("completion_after_close")
 
     def _durable(self, sequence: int) -> None:
         if self.stopped:
             return
         self._inbox.append(Durable(self._clock.monotonic_ns(), sequence))
-        # Not through call_soon: the replies that wait for this write are the hot path.
+        # Run the turn directly instead of through call_soon, because the replies that wait for this write are the hot
+        # path.
         self._run()
 
     def storage_failed(self, error: BaseException) -> None:
@@ -340,7 +341,7 @@ class RaftLoop:
         except FencepostError as error:
             self.fail(error)
         except Exception as error:  # A bug or a broken invariant, so continuing is unsafe.
-            _LOG.exception("node loop raised")
+            _LOG.exception("node_loop_raised")
             self.fail(error)
 
     def _turn(self) -> None:

@@ -24,7 +24,8 @@ _LOG = get_logger("fencepost.node")
 
 STEP_NS = SECOND // 4
 SLOW_STEP_NS = 30 * SECOND
-"""The pause after ``QUICK_STEPS`` steps. By then something is in the way, such as a full disk or a running backup."""
+"""The pause after ``QUICK_STEPS`` steps. By then something blocks the purge, such as a full disk or a running backup.
+"""
 QUICK_STEPS = 40
 
 

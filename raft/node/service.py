@@ -147,8 +147,9 @@ class ClientService(LoopObserver):
                     self._repeat_when_current(connection, SubmitRequest(request_id, wait, body))
                     continue
                 if record is not None and record.state is not _DEAD:
-                    # A shortcut that is correct on any node, since applied state is committed. Apply checks again.
-                    # "Dead" means not applied, yet a redrive can change it. So only the log may give that answer.
+                    # This shortcut is correct on any node, because applied state is committed. It excludes dead
+                    # letters: "dead" means "not applied", and a redrive that this node has not seen yet may have
+                    # changed that.
                     same = record.is_command(command)
                     self._answer_submission(key, SubmitResult(record, same, not same))
                     continue
@@ -162,7 +163,9 @@ class ClientService(LoopObserver):
                     keys.append(key)
                     data.append(body)
                     commands.append(command if record is None else None)
-            except StorageError:  # The id may be known. This node stops at the end of the turn; another can tell.
+            # The id may be in the unreadable archive. This node stops at the end of the turn, so the client must ask
+            # another.
+            except StorageError:
                 self.answer_all([key], AnswerStatus.RETRY, "NOT_LEADER", "")
             except Exception as error:
                 self._failed(key, error, committed=record is not None)
@@ -197,7 +200,7 @@ class ClientService(LoopObserver):
         return False
 
     def _repeat_when_current(self, connection: Connection, request: SubmitRequest) -> None:
-        """A failed command may have been redriven since, so this node must first know that it does not lag."""
+        """Answer a replay of a failed command after a linearizable read, because it may have been redriven."""
 
         def read(_: None, error: BaseException | None) -> None:
             if error is None:
@@ -521,7 +524,7 @@ class _SubmissionSink(_ClientSink):
     def applied(self, keys: Sequence[_Key], entries: Sequence[Entry], results: Sequence[Any]) -> None:
         self._service.admission.release(keys)
         for key, result in zip(keys, results, strict=True):
-            if key[_WAIT] != _UNTIL_ACCEPTED:  # Else answered when it was appended, and only once.
+            if key[_WAIT] != _UNTIL_ACCEPTED:  # Otherwise it was already answered when it was appended.
                 try:
                     self._service._answer_submission(key, result)
                 except Exception as error:

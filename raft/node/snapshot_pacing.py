@@ -14,7 +14,7 @@ from .observers import LoopObserver
 UNFINISHED_MIN = 100_000
 """Below this many unfinished commands, only the settings decide when a snapshot is taken."""
 EXPANSION = 3
-"""From then on the log must also have grown by this multiple of them, in entries or in bytes."""
+"""Above that, the log must also have grown by this multiple of the unfinished commands, in entries or in bytes."""
 _COMMAND_BYTES = 256
 
 

@@ -104,7 +104,7 @@ class SnapshotKeeper:
         if snapshot is None:
             self._loop.feed(SnapshotNotTaken(self._loop.now()))
             return
-        _LOG.info("snapshot taken", last_index=snapshot.last_index, bytes=snapshot.size_bytes)
+        _LOG.info("snapshot_taken", last_index=snapshot.last_index, bytes=snapshot.size_bytes)
         self._loop.feed(SnapshotTaken(self._loop.now(), snapshot))
 
     def delete_before(self, index: int, done: Callable[[bool], None]) -> None:
@@ -165,11 +165,11 @@ class SnapshotKeeper:
         elif error is not None:
             self._failed(error)
         elif isinstance(result, PreparedState):
-            _LOG.info("snapshot received", last_index=snapshot.last_index, bytes=snapshot.size_bytes)
+            _LOG.info("snapshot_received", last_index=snapshot.last_index, bytes=snapshot.size_bytes)
             self._prepared[snapshot] = result
             self._loop.feed(SnapshotReceived(now, snapshot))
         elif result is None:
-            _LOG.warning("snapshot damaged on its way", last_index=snapshot.last_index)
+            _LOG.warning("snapshot_damaged_in_transit", last_index=snapshot.last_index)
             self._loop.feed(SnapshotUnusable(now, snapshot))
         else:
             self._loop.feed(ChunkStored(now, snapshot, result))

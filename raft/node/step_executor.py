@@ -97,7 +97,11 @@ class StepExecutor:
             self.notify(effects)
 
     def _may_postpone(self, effects: Effects) -> bool:
-        """The leader waits for a follower's write, whose thread needs the GIL, but not for its state machines."""
+        """Whether applying may wait for the next turn.
+
+        The leader waits for a follower's write but not for its apply, and applying would hold the GIL that the writer
+        thread needs.
+        """
         return bool(effects.persist) and effects.take_snapshot is None and self._raft.role is Role.FOLLOWER
 
     def apply_postponed(self) -> None:
@@ -167,11 +171,11 @@ class StepExecutor:
             self._role_changed(change)
         transfer = effects.transfer
         if isinstance(transfer, TransferBegun):
-            _LOG.info("transfer begun", target=transfer.target)
+            _LOG.info("transfer_begun", target=transfer.target)
             for observer in self.observers:
                 observer.transfer_begun(transfer)
         elif isinstance(transfer, TransferEnded):
-            _LOG.warning("transfer ended", target=transfer.target, reason=transfer.reason)
+            _LOG.warning("transfer_ended", target=transfer.target, reason=transfer.reason)
             self.transfers.ended(transfer)
             for observer in self.observers:
                 observer.transfer_ended(transfer)

@@ -1,6 +1,16 @@
-"""Finished operations in encoded blocks, oldest first. Blocks are joined into volumes, which snapshots move to disk.
+"""The archive: finished commands, encoded in immutable blocks, oldest first.
 
-What stays in memory is twenty bytes per operation, with which a new id is recognised without any read.
+The cluster must remember a finished command for the whole retention period, to answer a client's retry with the
+original outcome. Keeping millions of them as objects would exhaust memory, and every snapshot would write them again.
+So they are encoded into *blocks*, and blocks are joined into *volumes*, which a snapshot writes to disk once. Only
+twenty bytes per command stay in memory, which is enough to recognise a new id without reading the disk.
+
+Two rules must always hold:
+
+- Every node builds the same blocks and volumes, byte for byte. They are part of the state digest, and a follower reuses
+  its own volumes when it installs a snapshot, so any difference would look like a diverged node.
+- A failed read is an error, and never means "unknown id". Otherwise a retry would be executed as a new command. The
+  node stops instead (see ``Archive.failure``).
 """
 
 from __future__ import annotations
@@ -31,18 +41,18 @@ _T = TypeVar("_T")
 
 
 class Archive:
-    """Used on the machine's thread only. Whatever reads a block may raise :class:`StorageError`."""
+    """Used only on the state machine's thread. Any method that reads a block may raise :class:`StorageError`."""
 
     def __init__(self) -> None:
         self.blocks: dict[int, Block] = {}
-        """By number, from ``first`` on."""
+        """The blocks by number, starting at ``first``."""
         self.first = 0
         self.skipped = 0
-        """The forgotten operations at the start of the first block."""
+        """How many commands at the start of the first block are forgotten."""
         self.count = 0
-        """The remembered operations, including hidden ones."""
+        """The number of remembered commands, including hidden ones."""
         self.hidden: dict[tuple[int, int], str] = {}
-        """The outdated copies of failed operations that were redriven: their resource, by block number and index."""
+        """The outdated copies of failed commands that were redriven: their resource, by block number and index."""
         self.volumes: deque[Volume] = deque()
         self.loose: deque[Block] = deque()
         """The newest blocks, which are not yet joined. Each has a volume of its own, in memory."""
@@ -51,11 +61,14 @@ class Archive:
         self.failure: StorageError | None = None
         """The last failed read. The node must stop, since it no longer knows every id."""
         self._buckets: list[bytes] = []
-        """Records by the low bits of their hash, oldest first. Bytes, because a bytearray costs another cache miss."""
+        """A hash table of packed ``_RECORD`` items, oldest first. A bytearray bucket would cost another cache miss."""
         self._highest: dict[int, str] = {}
-        """By length, the highest id ever archived. New UUIDv7s and counters exceed it, and so skip the buckets."""
+        """The highest id ever archived, for each id length. New UUIDv7s and counters are higher, and so need no lookup.
+        """
         self._lows: deque[Block] = deque()
-        """The blocks after the first whose lowest index is below that of all later ones."""
+        """A sliding-window minimum for :meth:`lowest_index`: each later block whose lowest index is below all that
+        follow.
+        """
         self._front: tuple[Head, list[Run]] = Head([], [], []), []
         self._heads: dict[int, tuple[Head, list[Run]]] = {}
         self._records: dict[int, list[Raw]] = {}
@@ -81,7 +94,7 @@ class Archive:
         return self.loose[-1]
 
     def register(self, block: Block, head: Head) -> None:
-        """Make the operations of the next block known."""
+        """Make the commands of the next block known."""
         self._buckets = self._buckets or [b""] * (_BUCKET_MASK + 1)
         number, buckets, pack = self.next_number, self._buckets, _RECORD.pack
         _summarize(block, head)
@@ -110,12 +123,12 @@ class Archive:
     # -- reading -----------------------------------------------------------------------------------
 
     def get(self, operation_id: str) -> CommandRecord | None:
-        """A copy of the operation with that id."""
+        """A copy of the command with that id."""
         found = self._find(operation_id) if self.may_hold(operation_id) else None
         return None if found is None else self.record(*found)
 
     def _find(self, operation_id: str) -> tuple[int, int] | None:
-        """The number of its block, and its position there."""
+        """The block number and position of the command with this id, or None."""
         hashed = hash(operation_id)
         for other, number in _RECORD.iter_unpack(self._buckets[hashed & _BUCKET_MASK]):
             if other == hashed:
@@ -127,7 +140,7 @@ class Archive:
         return None
 
     def hide(self, command: CommandRecord) -> tuple[int, int]:
-        """Treat this archived operation as absent from now on. Returns its key in ``hidden``."""
+        """Treat this archived command as absent from now on. Returns its key in ``hidden``."""
         found = self._find(command.operation_id)
         assert found is not None
         self.hidden[found[0], command.index] = command.resource
@@ -147,7 +160,7 @@ class Archive:
         return decode_record(head.ids[position], head.indexes[position], runs[position], records[position])
 
     def members(self, number: int) -> Iterator[tuple[int, str, Run, int]]:
-        """Index, id, run and position of each remembered operation of a block."""
+        """Index, id, run and position of each remembered command of a block."""
         head, runs = self._head(number)
         members = ((head.indexes[at], head.ids[at], runs[at], at) for at in range(self._start(number), len(runs)))
         return (each for each in members if (number, each[0]) not in self.hidden) if self.hidden else members
@@ -156,7 +169,7 @@ class Archive:
         return (self.record(number, at) for number in self.blocks for *_, at in self.members(number))
 
     def lowest_index(self) -> int:
-        """0 if it is empty. Hidden operations count."""
+        """The lowest log index in the archive, including hidden commands; 0 if it is empty."""
         later = [self._lows[0].indexes[0]] if self._lows else []
         return min(self._front[0].indexes[self.skipped :] + later) if self.count else 0
 
@@ -185,11 +198,11 @@ class Archive:
         return self._front[1][self.skipped]
 
     def oldest_key(self) -> tuple[int, int]:
-        """The key in ``hidden`` that its first operation would have. A failed operation is always a run of its own."""
+        """The key in ``hidden`` of the oldest run's first command. A failed command always forms a run of its own."""
         return self.first, self._front[0].indexes[self.skipped]
 
     def forget_oldest(self) -> tuple[list[str], Block | None]:
-        """Forget that run. Returns its ids, and its block if nothing of it remains."""
+        """Forget the oldest run. Returns its ids, and its block if that is now empty."""
         start, buckets, size = self.skipped, self._buckets, _RECORD.size
         self.skipped += self.oldest().length
         ids = self._front[0].ids[start : self.skipped]
@@ -212,7 +225,7 @@ class Archive:
         return block
 
     def cut_forgotten(self) -> int:
-        """Replace the first volume by one without its forgotten operations. Returns the change of the digest terms."""
+        """Replace the first volume by one without its forgotten commands. Returns the change in the hash sum."""
         if not self.blocks or not (self.skipped or self.blocks[self.first].offset):
             return 0
         old = self.blocks[self.first]
@@ -239,7 +252,7 @@ def _summarize(block: Block, head: Head) -> None:
 
 
 def _spread(head: Head) -> tuple[Head, list[Run]]:
-    """The head, and the run of each of its operations."""
+    """The head, and the run of each of its commands."""
     runs: list[Run] = []
     for run in head.runs:
         runs += [run] * run.length

@@ -1,6 +1,6 @@
-"""Totals over the unfinished commands of one resource, so that nobody has to scan them.
+"""Running totals over the unfinished commands of one resource, so that status and admission need no scan.
 
-They are derived from the operations, and rebuilt when a snapshot is loaded.
+They are derived from the commands, and rebuilt when a snapshot is loaded.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ class Backlog:
     """A command counts as *scheduled* for its whole life if it was not yet due when it was submitted."""
 
     payload_bytes: int = 0
-    """Of the commands that are not scheduled."""
+    """The payload bytes of the commands that are not scheduled."""
     scheduled: int = 0
     scheduled_bytes: int = 0
     attempted: dict[int, CommandRecord] = field(default_factory=dict)
     """The commands that are dispatched or in doubt, by index."""
 
     def count(self, command: CommandRecord, sign: int) -> None:
-        """Add an unfinished operation to the totals, or with a ``sign`` of -1 remove it."""
+        """Add an unfinished command to the totals, or with a ``sign`` of -1 remove it."""
         if command.not_before_ns > command.submitted_ns:
             self.scheduled += sign
             self.scheduled_bytes += sign * len(command.payload)
@@ -34,14 +34,14 @@ class Backlog:
             self.payload_bytes += sign * len(command.payload)
 
     def track(self, command: CommandRecord) -> None:
-        """Call after the operation's state has changed."""
+        """Call after the command's state has changed."""
         if command.state in OUTCOME_OPEN:
             self.attempted[command.index] = command
         else:
             self.attempted.pop(command.index, None)
 
     def in_state(self, state: CommandState) -> list[CommandRecord]:
-        """Those of ``attempted`` that are in this state, in place order."""
+        """The commands of ``attempted`` that are in this state, by lane position."""
         return sorted(
             [each for each in self.attempted.values() if each.state is state], key=attrgetter("lane_position")
         )

@@ -1,4 +1,4 @@
-"""The encoding of a block of finished operations (docs/formats.md).
+"""The encoding of a block of finished commands (docs/formats.md).
 
 The head has what lookups, counts and retention need; the body has payloads and results. Each has its own checksum, so
 the head can be read alone. Blocks enter the state digest: a change to these bytes needs a new feature level.
@@ -22,7 +22,7 @@ from .record import CommandRecord, HistoryRow, RecordWithMetadata, as_stored
 
 
 class Run(msgspec.Struct, array_like=True, gc=False):
-    """What consecutive operations have in common."""
+    """The fields that a run of consecutive commands in a block has in common."""
 
     length: int
     resource: str
@@ -32,7 +32,7 @@ class Run(msgspec.Struct, array_like=True, gc=False):
     submitted_ns: int
     finished_ns: int
     rows: msgspec.Raw
-    """The encoded dispatch and success of compact operations. Empty for an operation that is stored in full."""
+    """The encoded dispatch and success of compact commands. Empty for a command that is stored in full."""
 
 
 class Head(NamedTuple):
@@ -51,7 +51,7 @@ _decode_compact = msgspec.msgpack.Decoder(tuple[str, bytes, bytes]).decode
 _decode_rows = msgspec.msgpack.Decoder(list[HistoryRow]).decode
 _decode_full = msgspec.msgpack.Decoder(RecordWithMetadata).decode
 _shared = attrgetter("rows", "submitted_ns", "term", "effect")
-"""Never equal for expanded operations, whose first row has their own index."""
+"""The fields that a run shares. An expanded command never shares them, because its first row has its own index."""
 
 
 def encode_block(commands: list[CommandRecord]) -> tuple[Head, bytes]:
@@ -68,7 +68,7 @@ def encode_block(commands: list[CommandRecord]) -> tuple[Head, bytes]:
 
 
 def encode_rest(head: Head, records: list[msgspec.Raw], skipped: int) -> tuple[Head, bytes]:
-    """A block without its first ``skipped`` operations, which are whole runs."""
+    """A block without its first ``skipped`` commands, which are whole runs."""
     ends = accumulate(run.length for run in head.runs)
     runs = [run for run, end in zip(head.runs, ends, strict=True) if end > skipped]
     rest = Head(head.ids[skipped:], head.indexes[skipped:], runs)
@@ -97,11 +97,11 @@ def decode_record(operation_id: str, index: int, run: Run, record: msgspec.Raw) 
 
 
 class Block:
-    """Where a block is, and enough about it to skip it in a listing. Reads raise :class:`StorageError`."""
+    """A block's location, and enough metadata to skip it in a listing. Reads raise :class:`StorageError`."""
 
     __slots__ = ("header", "indexes", "offset", "size", "states", "volume")
     indexes: Sequence[int]
-    """Its operations' indexes, sorted."""
+    """Its commands' indexes, sorted."""
     states: tuple[CommandState, ...]
 
     def __init__(self, volume: Volume, offset: int) -> None:
@@ -115,7 +115,7 @@ class Block:
 
     @property
     def hash(self) -> int:
-        """Its term in the state digest."""
+        """The block's contribution to the state digest."""
         return int(google_crc32c.value(self.header)) ** 2
 
     def head(self) -> Head:

@@ -13,7 +13,7 @@ from .state import ActivationRecord, ElectionRecord, OutboxState
 from .state_digest import command_hash_sum, counters_hash, kept_row_hash, record_hash, schedule_hash, sum_of
 
 HISTORY_ROWS_MAX = 128
-"""History rows kept per operation: the first and the most recent."""
+"""History rows kept per command: the first and the most recent."""
 
 FENCED = "fenced"
 """The ``raft.ports.Guarantee`` under which no earlier leader's attempt can arrive after a claim."""
@@ -60,7 +60,7 @@ def remember(state: OutboxState, records: deque[_R], record: _R) -> None:
 
 
 def begin_change(state: OutboxState, command: CommandRecord) -> None:
-    """Call before changing an operation's fields, and :func:`finish_change` afterwards."""
+    """Call before changing a command's fields, and :func:`finish_change` afterwards."""
     if state.captures.active:
         state.captures.keep(command)
     expand(state, command)
@@ -68,7 +68,7 @@ def begin_change(state: OutboxState, command: CommandRecord) -> None:
 
 
 def expand(state: OutboxState, command: CommandRecord) -> None:
-    """Give a compact operation its own history and digest terms."""
+    """Give a compact command its own history, and add its hashes to the state digest."""
     if not command.stored_digest:
         command.rows, command.stored_digest = command.history, command.digest
         state.hash_sum += command_hash_sum(command)
@@ -83,7 +83,7 @@ def finish_change(
     token: FencingToken | None,
     note: str,
 ) -> None:
-    """Move the operation to ``after``, with a history row."""
+    """Move the command to ``after``, with a history row."""
     counts, before = state.counts[command.resource], command.state
     counts[before] -= 1
     counts[after] += 1
@@ -100,7 +100,7 @@ def finish_change(
 
 
 def _end(state: OutboxState, entry: Entry, command: CommandRecord, before: CommandState) -> None:
-    """Move a newly terminal operation out of the pending or dead table."""
+    """Move a newly terminal command out of the pending or dead table."""
     command.finished_ns = entry.time_ns
     table = state.dead if before is _DEAD else state.pending
     del table[command.resource][command.index]

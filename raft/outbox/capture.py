@@ -1,6 +1,6 @@
-"""A copy-on-write view of the operations, which another thread can read while the machine continues.
+"""A copy-on-write view of the commands, which another thread can read while the machine continues.
 
-Copying them all would block the loop for 0.1 s per 100,000. The machine copies an operation before changing it, and the
+Copying them all would block the loop for 0.1 s per 100,000. The machine copies a command before changing it, and the
 reader looks for that copy after reading the original, so a torn read is never used.
 """
 
@@ -26,15 +26,16 @@ class Capture:
         self.parts = dict(by_index.parts)
         self.last_index = last_applied
         self.kept: dict[int, CommandRecord] = {}
-        """The originals of unread operations that have changed, by index."""
+        """The originals of unread commands that have changed, by index."""
         self.drawn = 0
-        """The index of the last operation read. Written by the reader, read by the machine."""
+        """The index of the last command read. Written by the reader, read by the machine."""
         self.ended = False
 
     def records(self) -> Iterator[CommandRecord]:
         kept = self.kept
         for number, part in self.parts.items():
-            # In this order: an operation is in ``kept`` before it leaves its part.
+            # Copy the part before listing ``kept``: a command enters ``kept`` before it leaves its part, so none is
+            # missed.
             resident = part.copy()
             removed = [index for index in list(kept) if index >> INDEX_BITS == number]
             for index in sorted({*resident, *removed}):
@@ -62,7 +63,7 @@ class Captures:
         return capture
 
     def keep(self, command: CommandRecord) -> None:
-        """Copy an operation that is about to change, for each capture that has yet to read it."""
+        """Copy a command that is about to change, for each capture that has yet to read it."""
         index = command.index
         ended = False
         for capture in self.active:

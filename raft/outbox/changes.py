@@ -11,12 +11,12 @@ from .record import AT_REST, CommandRecord
 
 
 class Changes(NamedTuple):
-    """Operations have their state as of the end of the batch."""
+    """The commands here show their state as of the end of the batch."""
 
     submitted: int
     """The number of new commands."""
     changed: list[tuple[int, list[CommandRecord]]]
-    """The type of each other entry but dispatches, and the operations that it changed, all of one resource."""
+    """For each entry except submissions and dispatches: its type, and the commands of one resource that it changed."""
     settled: list[CommandRecord]
     """Those that finished or went in doubt, each once."""
 

@@ -101,7 +101,7 @@ class DispatchRow(NamedTuple):
 
 
 class Dispatch(NamedTuple):
-    """These operations start these attempts under ``token``."""
+    """These commands start these attempts under ``token``."""
 
     resource: str
     token: FencingToken
@@ -112,7 +112,7 @@ class OutcomeRow(NamedTuple):
     index: int  # type: ignore[assignment]  # shadows tuple.index
     attempt: int
     verdict: int
-    """A :class:`AttemptVerdict`."""
+    """An :class:`AttemptVerdict`."""
     result: bytes
     error: str
     next_try_ns: int
@@ -197,7 +197,7 @@ class Discard(NamedTuple):
 
 
 class Expiry(NamedTuple):
-    """The deadlines of these operations have passed, by the time of the entry."""
+    """The deadlines of these commands have passed, by the time of the entry."""
 
     resource: str
     token: FencingToken
@@ -205,7 +205,7 @@ class Expiry(NamedTuple):
 
 
 class Uncertain(NamedTuple):
-    """These operations may have been executed without a record in the log. From feature level 3."""
+    """These commands may have been executed without a record in the log. From feature level 3."""
 
     resource: str
     token: FencingToken
@@ -222,7 +222,7 @@ class Definitions(NamedTuple):
 
 
 class Enqueue(NamedTuple):
-    """Gives its index to the oldest follow-up that has none. From feature level 3."""
+    """Assigns this entry's index to the oldest waiting follow-up. From feature level 3."""
 
 
 class Tick(NamedTuple):
@@ -235,7 +235,7 @@ Only leaders interpret this. To the state machine, of any version, it is just a 
 
 
 class Retention(NamedTuple):
-    """How long finished operations are kept. A cluster-wide setting."""
+    """How long finished commands are kept. A cluster-wide setting."""
 
     window_ns: int = 0
     """The maximum age since finishing, in cluster time; 0 for no limit."""
@@ -382,7 +382,8 @@ def check_command(command: Command) -> None:
 def _check_sizes(command: Command) -> None:
     operation_id, resource, effect, lane, payload, not_before_ns, deadline_ns = command
     names = operation_id + resource + effect + lane if operation_id and resource and effect else ""
-    if not (0 < len(names) <= NAME_BYTES_MAX and names.isascii() and names.isprintable()):  # Else all four pass.
+    # Otherwise all four names are valid.
+    if not (0 < len(names) <= NAME_BYTES_MAX and names.isascii() and names.isprintable()):
         _check_name("operation id", operation_id, OPERATION_ID_BYTES_MAX, required=True)
         _check_name("resource", resource, NAME_BYTES_MAX, required=True)
         _check_name("effect", effect, NAME_BYTES_MAX, required=True)

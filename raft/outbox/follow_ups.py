@@ -41,7 +41,7 @@ def apply_definitions(state: OutboxState, entry: Entry, definitions: Definitions
 
 
 def create_follow_ups(state: OutboxState, entry: Entry, changed: list[CommandRecord]) -> None:
-    """Called with the operations that an entry has changed."""
+    """Called with the commands that an entry has changed."""
     for command in dict.fromkeys(changed):
         on_end = state.on_end.get((command.resource, command.effect))
         if on_end is None or command.state not in on_end.states:
@@ -107,14 +107,14 @@ def find_command(state: OutboxState, operation_id: str) -> CommandRecord | None:
 
 
 def follow_ups_of(state: OutboxState, command: CommandRecord) -> Iterator[tuple[HistoryRow, CommandRecord]]:
-    """Each ending in the operation's history that has a remembered follow-up, with that follow-up."""
+    """Each ending in the command's history that has a remembered follow-up, with that follow-up."""
     for row in command.rows if state.incarnations else ():
         if row.state in AT_REST and (found := find_command(state, _id_of(state, command, row))):
             yield row, found
 
 
 def origin_of(command: CommandRecord) -> str | None:
-    """If the operation is a follow-up, the id of the command whose ending it reports."""
+    """If the command is a follow-up, the id of the command whose ending it reports."""
     if not is_follow_up_id(command.operation_id):
         return None
     try:
@@ -131,7 +131,10 @@ def _id_of(state: OutboxState, command: CommandRecord, ending: HistoryRow) -> st
 
 
 def _lane_of(command: CommandRecord) -> str:
-    """A lane keeps the endings of one command in order. Resources store a row per lane, so an only ending has none."""
+    """The follow-up's lane, which keeps the endings of one command in order.
+
+    Resources store a row per lane, so a command that can end only once gets no lane.
+    """
     earlier = command.rows[:-1]
     ended_before = len(command.rows) >= HISTORY_ROWS_MAX or any(row.state in AT_REST for row in earlier)
     return FOLLOW_UP_PREFIX + command.operation_id if ended_before or command.state not in _LAST_ENDINGS else ""
@@ -158,7 +161,7 @@ def _payload_of(follow_up: FollowUp) -> bytes:
 
 
 def _embedded(data: bytes) -> msgspec.Raw | str | None:
-    """JSON as it is, and anything else as text. The brackets count the level of nesting that the payload adds."""
+    """Embed valid JSON unchanged and anything else as text. The added brackets account for the payload's nesting."""
     try:
         is_json = len(parse(b"[%b]" % data)) == 1
     except InvalidValue:

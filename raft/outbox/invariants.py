@@ -19,7 +19,7 @@ from .transitions import ARROWS
 
 
 class RecordView(NamedTuple):
-    """An immutable copy of an operation."""
+    """An immutable copy of a command."""
 
     identity: tuple[str, str, str, str, bytes, bytes, int, int, int]
     history: tuple[HistoryRow, ...]
@@ -45,7 +45,7 @@ class View(NamedTuple):
     """Not-before times by operation id."""
     retention: Retention
     ended: int
-    """The number of operations in a final state."""
+    """The number of commands in a final state."""
 
 
 def view(state: OutboxState) -> View:
@@ -94,13 +94,13 @@ def violations(state: OutboxState) -> Iterator[str]:
     yield from _archive_violations(state, archived)
     for command in [*state.by_id.values(), *archived]:
         for what in _record_violations(state, command):
-            yield f"operation {command.operation_id!r}: {what}"
+            yield f"command {command.operation_id!r}: {what}"
 
 
 def _archive_violations(state: OutboxState, archived: list[CommandRecord]) -> Iterator[str]:
     hidden = state.archive.hidden
     if len(archived) + len(hidden) != state.archive.count:
-        yield f"{len(archived)} operations are archived, but the count is {state.archive.count}"
+        yield f"{len(archived)} commands are archived, but the count is {state.archive.count}"
     if (
         min([each.index for each in archived] + [index for _, index in hidden], default=0)
         != state.archive.lowest_index()
@@ -109,22 +109,22 @@ def _archive_violations(state: OutboxState, archived: list[CommandRecord]) -> It
     for command in archived:
         found = state.commands.get(command.operation_id)
         if command.state not in FINAL:
-            yield f"operation {command.operation_id!r} is archived while it is {command.state}"
+            yield f"command {command.operation_id!r} is archived while it is {command.state}"
         if found is None or found.index != command.index:
-            yield f"archived operation {command.operation_id!r} is not found by its id"
+            yield f"archived command {command.operation_id!r} is not found by its id"
 
 
 def _index_violations(state: OutboxState, archived: list[CommandRecord]) -> Iterator[str]:
-    """The lookup tables must match the operations, from which a restore rebuilds them."""
+    """The lookup tables must match the commands, from which a restore rebuilds them."""
     in_order = list(state.by_id.values())
     if state.level < 3 and (state.on_end or state.follow_ups):
         yield "follow-ups below feature level 3"
     if [command.index for command in in_order] != sorted({command.index for command in in_order}):
-        yield "operations are not in log order, or two share an index"
+        yield "commands are not in log order, or two share an index"
     if {command.index: command for command in in_order} != state.by_index:
-        yield "by_index does not agree with operations"
+        yield "by_index does not agree with commands"
     if in_order != state.in_order:
-        yield "in_order does not agree with operations"
+        yield "in_order does not agree with commands"
     pending: dict[str, list[int]] = {}
     dead: dict[str, dict[int, CommandRecord]] = {}
     counts: dict[str, dict[CommandState, int]] = {}
@@ -139,31 +139,31 @@ def _index_violations(state: OutboxState, archived: list[CommandRecord]) -> Iter
     for indexes in pending.values():
         indexes.sort(key=lambda index: state.by_index[index].lane_position)
     if {name: list(each) for name, each in _filled(state.pending)} != dict(_filled(pending)):
-        yield "pending does not agree with operations"
+        yield "pending does not agree with commands"
     for name, backlog in state.backlogs.items():
         counted = Backlog()
         for index in pending.get(name, ()):
             counted.count(state.by_index[index], 1)
             counted.track(state.by_index[index])
         if backlog != counted:
-            yield f"the backlog of {name!r} does not agree with operations"
+            yield f"the backlog of {name!r} does not agree with commands"
     if dict(_filled(state.dead)) != dict(_filled(dead)):
-        yield "dead does not agree with operations"
+        yield "dead does not agree with commands"
     final = sorted([each for each in in_order if each.state in FINAL], key=lambda each: (each.finished_ns, each.index))
     if sorted(state.ended, key=lambda each: (each.finished_ns, each.index)) != final:
-        yield "ended does not agree with operations"
+        yield "ended does not agree with commands"
     if any(before.finished_ns > after.finished_ns for before, after in pairwise([*archived, *state.ended])):
         yield "ended is not sorted by finish time"
     if {name: each for name, each in state.counts.items() if any(each.values())} != counts:
         yield f"counts are {state.counts}, and counting gives {counts}"
     for operation_id, command in state.by_id.items():
         if command.operation_id != operation_id:
-            yield f"operation {command.operation_id!r} is stored under {operation_id!r}"
+            yield f"command {command.operation_id!r} is stored under {operation_id!r}"
     blocks = sum([block.hash for block in state.archive.blocks.values()])
     if state.hash_sum != sum_of(
         other_hash_sum(state) + blocks + sum([command_hash_sum(command) for command in in_order])
     ):
-        yield "the sum of terms differs from the recomputed sum"
+        yield "the hash sum differs from the recomputed sum"
 
 
 _T = TypeVar("_T", bound=Sized)
@@ -234,20 +234,20 @@ def step_violations(before: View, after: View) -> Iterator[str]:
         if resource not in after.tokens or after.tokens[resource] < token:
             yield f"the active token of {resource} went down from {token}"
     if len(after.commands) > len(before.commands) + 1:
-        yield "one entry made more than one operation"
+        yield "one entry made more than one command"
     for operation_id, old in before.commands.items():
         new = after.commands.get(operation_id)
         if new is None:
             if not _may_be_forgotten(old, before, after):
-                yield f"operation {operation_id!r} is gone"
+                yield f"command {operation_id!r} is gone"
             continue
         not_before_ns = before.dispatchable_from_ns.get(operation_id, 0)
         dispatched = new.state is CommandState.DISPATCHED and new.attempt > old.attempt
         if dispatched and after.cluster_time_ns < not_before_ns:
-            yield f"operation {operation_id!r}: dispatched before its time"
+            yield f"command {operation_id!r}: dispatched before its time"
         if new is not old and new != old:
             for what in _change_violations(old, new, after.last_applied):
-                yield f"operation {operation_id!r}: {what}"
+                yield f"command {operation_id!r}: {what}"
 
 
 def _may_be_forgotten(old: RecordView, before: View, after: View) -> bool:

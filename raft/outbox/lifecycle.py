@@ -1,4 +1,18 @@
-"""Applies the entries of a command's normal life: submission, dispatch, outcome, and takeover by a new leader."""
+"""Applies the entries of a command's normal life: submission, dispatch, outcome, and takeover by a new leader.
+
+A leader only proposes these entries. Whether one takes effect is decided here, when it is applied, because entries can
+arrive late, twice, or from a deposed leader. These rules must always hold:
+
+- Applying depends only on the state and the entry. Otherwise the replicas would diverge.
+- An operation id names at most one command. A second submission returns the first, or the effect would run twice.
+- A success counts whichever attempt or leader reports it, because the effect has happened. Dropping it could report an
+  applied command as dead.
+- A failure counts only for the running attempt under the current token. Otherwise a deposed leader could fail a command
+  that its successor is executing.
+
+Each change must also update the counts, the tables, the digest and any open snapshot capture. ``bookkeeping`` does
+that, except on the hot paths in this module, which inline it.
+"""
 
 from __future__ import annotations
 
@@ -53,9 +67,9 @@ _TRIGGERS = {
     int(AttemptVerdict.NOT_ATTEMPTED): Trigger.RELEASE,
     int(AttemptVerdict.IN_DOUBT): Trigger.DOUBT,
     int(AttemptVerdict.UNANSWERED): Trigger.RETRY,
-    int(AttemptVerdict.UNHEARD): Trigger.RELEASE,
+    int(AttemptVerdict.NO_RESPONSE): Trigger.RELEASE,
 }
-_UNSURE = frozenset({int(AttemptVerdict.UNANSWERED), int(AttemptVerdict.UNHEARD)})
+_MAYBE_APPLIED = frozenset({int(AttemptVerdict.UNANSWERED), int(AttemptVerdict.NO_RESPONSE)})
 _FAILURES = frozenset({Trigger.RETRY, Trigger.FAILURE, Trigger.DEATH})
 _VERDICTS = frozenset(int(verdict) for verdict in AttemptVerdict)
 _NO_ROWS: list[HistoryRow] = []
@@ -65,7 +79,7 @@ class SubmitResult(NamedTuple):
     """The result of applying a submission."""
 
     record: CommandRecord
-    """The new or existing operation with that id."""
+    """The new or existing command with that id."""
     replayed: bool
     """The same command was submitted before."""
     reused: bool
@@ -111,11 +125,10 @@ def apply_command(state: OutboxState, entry: Entry, command: Command) -> SubmitR
 
 
 def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[Any], due_ns: int) -> None:
-    """Apply the entries from ``len(results)`` on, as compact operations, while they submit new ids without extras.
+    """Apply entries from position ``len(results)`` on, for as long as they are plain submissions of new ids.
 
-    Commands with times or metadata are left to :func:`apply_command`.
-
-    Stops after an entry of time ``due_ns`` or later. This is the hot path: ``place_record`` is inlined.
+    This is the hot path: it creates compact records and inlines ``place_record``. It stops before a command with times
+    or metadata, which :func:`apply_command` handles, and after an entry whose time has reached ``due_ns``.
     """
     decode, archived = UNTIMED_DECODER.decode, state.archive.may_hold
     by_id, by_index, mask = state.by_id.parts, state.by_index.parts, ID_PARTS - 1
@@ -139,7 +152,7 @@ def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[A
             backlog = state.backlogs[resource]
         if index >= part_end:
             part, part_end = by_index.setdefault(index >> INDEX_BITS, {}), ((index >> INDEX_BITS) + 1) << INDEX_BITS
-        # Positional up to ``place``, because keywords are slower.
+        # The arguments are positional up to ``lane_position``, because keywords are slower.
         ids[operation_id] = part[index] = pending[index] = command = CommandRecord(
             operation_id, resource, effect, lane, payload, b"", index, term, time_ns,
             _COMMITTED, 0, 0, 0, None, b"", "", 0, 0, _NO_ROWS, index,
@@ -158,7 +171,7 @@ def apply_dispatch(state: OutboxState, entry: Entry, dispatch: Dispatch) -> list
         return []
     counts, captures, attempted = state.counts[resource], state.captures, state.backlogs[resource].attempted
     index, time_ns = entry.index, entry.time_ns
-    arrow, hash_sum = row_prefix_crc(index, time_ns, _DISPATCHED, token), state.hash_sum
+    prefix_crc, hash_sum = row_prefix_crc(index, time_ns, _DISPATCHED, token), state.hash_sum
     shared = [new_tuple(HistoryRow, (index, time_ns, _DISPATCHED, 1, token, ""))]
     changed, expanded = [], []
     for command_index, attempt in rows:
@@ -183,7 +196,7 @@ def apply_dispatch(state: OutboxState, entry: Entry, dispatch: Dispatch) -> list
             command.next_try_ns = 0
             hash_sum += counters_hash(command)
         command.rows.append(new_tuple(HistoryRow, (index, time_ns, _DISPATCHED, attempt, token, "")))
-        hash_sum += row_hash(arrow, command_index, attempt, "")
+        hash_sum += row_hash(prefix_crc, command_index, attempt, "")
         expanded.append(command)
     state.hash_sum = sum_of(hash_sum)
     counts[_DISPATCHED] += len(changed)
@@ -204,7 +217,7 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Co
     counts, captures, backlog = state.counts[resource], state.captures, state.backlogs[resource]
     current = is_current(state, entry, resource, token)
     index, time_ns = entry.index, entry.time_ns
-    arrow = row_prefix_crc(index, time_ns, _SUCCEEDED, token)
+    prefix_crc = row_prefix_crc(index, time_ns, _SUCCEEDED, token)
     hash_sum = 0  # Successes only; _fail() adds its own.
     success = new_tuple(HistoryRow, (index, time_ns, _SUCCEEDED, 1, token, ""))
     dispatched = shared = _NO_ROWS
@@ -212,7 +225,7 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Co
     for row in rows:
         command_index, attempt, verdict, result, _, _ = row
         command = pending.get(command_index) or dead.get(command_index)
-        if command is None:  # Unknown here, or final: the first success has won.
+        if command is None:  # The command is unknown or already final.
             continue
         if captures.active:
             captures.keep(command)
@@ -226,7 +239,7 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Co
             if command.rows is not dispatched:
                 dispatched, shared = command.rows, [*command.rows, success]
             del pending[command_index], backlog.attempted[command_index]
-            backlog.payload_bytes -= len(command.payload)  # A compact operation is never scheduled.
+            backlog.payload_bytes -= len(command.payload)  # A compact command is never scheduled.
             command.state = _SUCCEEDED
             command.finished_ns = time_ns
             command.rows = shared
@@ -255,7 +268,7 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Co
             command.token = token
         counts[_SUCCEEDED] += 1
         command.rows.append(new_tuple(HistoryRow, (index, time_ns, _SUCCEEDED, attempt, token, note)))
-        hash_sum += row_hash(arrow, command_index, attempt, note, result)
+        hash_sum += row_hash(prefix_crc, command_index, attempt, note, result)
         state.ended.append(command)
         expanded.append(command)
     state.ended += compact
@@ -277,7 +290,7 @@ def _fail(state: OutboxState, entry: Entry, token: FencingToken, command: Comman
     begin_change(state, command)
     command.error = row.error
     command.failures += trigger in _FAILURES
-    command.maybe_applied |= row.verdict in _UNSURE
+    command.maybe_applied |= row.verdict in _MAYBE_APPLIED
     note = row.error
     if command.cancel_ns and after in _OPEN:
         after = _after_cancel_request(state, entry, command, after)
@@ -310,19 +323,19 @@ def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -
     if not is_current(state, entry, resource, token):
         return []
     if active is not None and active.token == token and active.holder != activation.holder:
-        return []  # Two holders of one token: the resource raises the alarm, the first one stays.
+        return []  # Two holders have one token. The first stays active, and the resource reports the conflict.
     if active is not None:
         state.hash_sum -= record_hash(active)
     state.tokens[resource] = activation
     state.hash_sum += record_hash(activation)
     if state.level >= 3:
         record_fenced_term(state, activation)
-    arrows = TRANSITIONS[trigger]
+    transitions = TRANSITIONS[trigger]
     # One more attempt shows whether a cancelled command was applied, but only a fenced resource can answer that.
     repeats_cancelled = activation.guarantee == FENCED and state.level >= 3
     changed = []
     for command in state.backlogs[resource].in_state(_DISPATCHED) if resource in state.backlogs else ():
-        after = arrows.get(command.state)
+        after = transitions.get(command.state)
         if after is None or command.token is None or command.token >= token:
             continue
         begin_change(state, command)

@@ -1,4 +1,4 @@
-"""Pages through the operations in log order, whether they are resident or archived."""
+"""Pages through the commands in log order, whether they are resident or archived."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .record import CommandRecord
 from .state import OutboxState
 
 _Item = tuple[int, str, CommandRecord | Run, int, int]
-"""Signed index, id, and a resident operation or a run with block number and position."""
+"""(signed index, id, resident record or archived run, block number, position in the block)."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -39,7 +39,7 @@ class Filter:
 def scan(
     state: OutboxState, wanted: Filter, after: int, *, newest_first: bool = False
 ) -> Iterator[tuple[int, CommandRecord | None, int]]:
-    """For each index beyond ``after`` (0 to start): the index, its operation if it matches, and the cost of looking."""
+    """Yield each command's index after ``after`` (0 for all), its record if it matches, and the cost of the lookup."""
     sign = -1 if newest_first else 1
     cursor = sign * after or -inf
     resident: Iterator[_Item] = (
@@ -57,7 +57,7 @@ def scan(
 
 
 def records_at(state: OutboxState, indexes: list[int]) -> Iterator[CommandRecord]:
-    """The remembered operations with these sorted indexes, in any order."""
+    """The remembered commands with these sorted indexes, in any order."""
     yield from filter(None, map(state.by_index.get, indexes))
     archive, wanted = state.archive, set(indexes)
     for number, block in archive.blocks.items():

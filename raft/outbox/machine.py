@@ -53,13 +53,13 @@ class OutboxMachine(OutboxState):
     def apply(self, entry: Entry) -> Any:
         """Apply a committed entry. Raises :class:`UnknownEntry`, with the state untouched, if it is too new.
 
-        Returns :class:`SubmitResult` or :class:`Expired` for a new command, a list of operations for an entry that
+        Returns :class:`SubmitResult` or :class:`Expired` for a new command, a list of commands for an entry that
         changes commands, and otherwise None.
         """
         return self.apply_batch([entry])[0]
 
     def apply_batch(self, entries: list[Entry]) -> list[Any]:
-        """The same as applying the entries one by one. After an error, ``last_applied`` tells how far it got."""
+        """The same as applying the entries one by one. After an error, ``last_applied`` is the last one applied."""
         results: list[Any] = []
         due_ns = retention.next_due_ns(self) or _NEVER
         while (start := len(results)) < len(entries):
@@ -106,7 +106,7 @@ class OutboxMachine(OutboxState):
         return lowest or self.last_applied + 1
 
     def next_forgetting_ns(self) -> int:
-        """Cluster time at which the next operation is to be forgotten or purged; 0 if none is."""
+        """Cluster time at which the next command is to be forgotten or purged; 0 if none is."""
         return retention.next_due_ns(self)
 
     def snapshot(self) -> Contents:

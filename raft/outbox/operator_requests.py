@@ -43,11 +43,11 @@ def apply_cancel(state: OutboxState, entry: Entry, cancel: Cancel) -> list[Comma
 
 
 def _way_to_cancel(state: OutboxState, entry: Entry, command: CommandRecord, cancel: Cancel) -> Trigger:
-    """Cancel at once only if no unrecorded attempt can have taken effect or still can.
+    """Choose the transition for a cancel. It is immediate only if no attempt has taken effect or still can.
 
     A leader's own dispatches precede its cancel in the log. An earlier leader's may be missing, but only at a fenced
-    resource, where effects do not wait for their dispatch entry. An attempt after the current claim settles that, or
-    else marks the operation unsure (``AttemptVerdict.UNHEARD``).
+    resource, where effects do not wait for their dispatch entry. An attempt after the current claim either settles
+    that, or sets ``maybe_applied`` (through ``AttemptVerdict.NO_RESPONSE``).
     """
     if command.state is CommandState.DISPATCHED:
         return Trigger.CANCEL_LATER
@@ -150,12 +150,12 @@ def apply_expiry(state: OutboxState, entry: Entry, expiry: Expiry) -> list[Comma
     if not pending or not is_current(state, entry, expiry.resource, expiry.token):
         return []
     changed = []
-    arrows = TRANSITIONS[Trigger.EXPIRE]
+    transitions = TRANSITIONS[Trigger.EXPIRE]
     for index in expiry.indexes:
         command = pending.get(index)
         if command is None or not 0 < command.deadline_ns <= entry.time_ns:
             continue
-        after = arrows.get(command.state)
+        after = transitions.get(command.state)
         if after is None:
             continue
         if not is_certainly_unapplied(state, entry, command):
@@ -169,7 +169,7 @@ def apply_expiry(state: OutboxState, entry: Entry, expiry: Expiry) -> list[Comma
 
 
 def was_fenced(state: OutboxState, command: CommandRecord) -> bool:
-    """Whether a leader may have executed the operation as fenced. The guarantee of a resource can change over time.
+    """Whether a leader may have executed the command as fenced. The guarantee of a resource can change over time.
 
     Below feature level 3 only the most recent activations are consulted, so the answer can wrongly be no.
     """

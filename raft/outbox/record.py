@@ -1,4 +1,4 @@
-"""One operation's replicated state, and the transitions it may make (docs/lifecycle.md)."""
+"""The replicated state of one command (docs/lifecycle.md)."""
 
 from __future__ import annotations
 
@@ -16,14 +16,15 @@ from .codec import Command, digest_fields
 TERMINAL = frozenset({CommandState.SUCCEEDED, CommandState.FAILED, CommandState.DEAD, CommandState.CANCELLED})
 
 AT_REST = TERMINAL | {CommandState.IN_DOUBT}
-"""No attempt is scheduled, so waiting clients are answered."""
+"""The states in which no attempt is scheduled, so waiting clients are answered."""
 
 FINAL = TERMINAL - {CommandState.DEAD}
-"""Only these operations may be archived and forgotten. None changes again, unless a failed one is redriven."""
+"""Only commands in these states are archived and forgotten. They never change again, unless a failed one is redriven.
+"""
 
 
 class HistoryRow(NamedTuple):
-    """One transition of an operation, and the entry that caused it."""
+    """One transition of a command, and the entry that caused it."""
 
     index: int  # type: ignore[assignment]  # shadows tuple.index
     time_ns: int
@@ -34,11 +35,14 @@ class HistoryRow(NamedTuple):
 
 
 class CommandRecord(Struct, array_like=True, eq=False, gc=False, forbid_unknown_fields=True):
-    """Snapshots and blocks store these fields in this order. Nodes compare blocks, so a new field needs a new level.
+    """The replicated state of one command.
 
-    From feature level 2 an operation is *compact* for as long as it heads straight for a success at its first attempt:
-    its digest and first history row are derived, and it shares the other rows with its batch. Any other change
-    *expands* it.
+    Snapshots and blocks store these fields in this order. Nodes compare blocks, so a new field needs a new feature
+    level.
+
+    From feature level 2 a record is *compact* while its command is on course to succeed at the first attempt: its
+    digest and first history row are derived, and it shares the other rows with its batch. Any other change *expands*
+    it.
     """
 
     operation_id: str
@@ -47,7 +51,7 @@ class CommandRecord(Struct, array_like=True, eq=False, gc=False, forbid_unknown_
     lane: str
     payload: bytes
     stored_digest: bytes
-    """Empty exactly if the operation is compact."""
+    """Empty exactly if the command is compact."""
     index: int
     term: int
     submitted_ns: int
@@ -66,7 +70,7 @@ class CommandRecord(Struct, array_like=True, eq=False, gc=False, forbid_unknown_
     next_try_ns: int = 0
     finished_ns: int = 0
     rows: list[HistoryRow] = field(default_factory=list)
-    """The stored history. While the operation is compact, the list is shared and never changed in place."""
+    """The stored history. While the command is compact, the list is shared and never changed in place."""
     lane_position: int = 0
     """The position in its lane: its index, or that of its latest redrive."""
     not_before_ns: int = 0
@@ -76,14 +80,14 @@ class CommandRecord(Struct, array_like=True, eq=False, gc=False, forbid_unknown_
     maybe_applied: bool = False
     """An unanswered attempt may have been applied, and later refusals cannot rule that out."""
     metadata: ClassVar[Mapping[str, str]] = NO_METADATA
-    """A field only of :class:`RecordWithMetadata`, so other operations spend no memory or stored byte on it."""
+    """A field only of :class:`RecordWithMetadata`, so other commands spend no memory or stored byte on it."""
 
     @property
     def digest(self) -> bytes:
         return self.stored_digest or digest_fields(self.resource, self.effect, self.lane, self.payload)
 
     def is_command(self, command: Command) -> bool:
-        """The same as comparing digests, but a small command need not pay for hashing a large one."""
+        """Whether this record is for the same command. Comparing fields avoids hashing a large payload."""
         return (
             self.payload == command.payload
             and self.resource == command.resource
@@ -105,12 +109,12 @@ class RecordWithMetadata(CommandRecord):
 
 
 def attach_metadata(command: CommandRecord, metadata: Mapping[str, str]) -> CommandRecord:
-    """A new, expanded operation with this metadata. Call it before the operation enters the state and its digest."""
+    """A new, expanded command with this metadata. Call it before the command enters the state and its digest."""
     if not metadata:
         return command
     return RecordWithMetadata(*astuple(command), metadata=dict(metadata))  # type: ignore[misc]  # not repeated
 
 
 def as_stored(command: RecordWithMetadata) -> CommandRecord:
-    """Undo the decoding of a plain operation as one with metadata, so that it is encoded as before."""
+    """Undo the decoding of a plain command as one with metadata, so that it is encoded as before."""
     return command if command.metadata else CommandRecord(*astuple(command)[:-1])

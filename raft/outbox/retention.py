@@ -42,7 +42,7 @@ def is_expired(state: OutboxState, operation_id: str) -> bool:
 
 
 def next_due_ns(state: OutboxState) -> int:
-    """Cluster time at which :func:`forget_old` has something to do; 0 if it has not."""
+    """The cluster time at which :func:`forget_old` next has work; 0 if it has none."""
     forgetting_ns, purge_ns = _forgetting_due_ns(state), _purge_due_ns(state)
     return min(forgetting_ns, purge_ns) if forgetting_ns and purge_ns else forgetting_ns or purge_ns
 
@@ -54,7 +54,7 @@ def _purge_due_ns(state: OutboxState) -> int:
 
 
 def _forgetting_due_ns(state: OutboxState) -> int:
-    """Cluster time at which the next operation is to be forgotten; 0 if none is."""
+    """Cluster time at which the next command is to be forgotten; 0 if none is."""
     count = state.archive.count + len(state.ended)
     if not count:
         return 0
@@ -78,7 +78,7 @@ def forget_old(state: OutboxState) -> None:
         last_ns = ended_ns
         count, time_ns = forget_run(state) if state.archive.count else _forget_resident(state)
         state.forgotten += count
-        enough -= not count  # Removing a hidden copy takes as long.
+        enough -= not count  # Removing a hidden copy forgets no command, but takes as long.
         if time_ns > state.forgotten_ids_ns:
             state.forgotten_ids_ns = time_ns
     # During a mass expiry the purge waits for the last command, which would otherwise stay for another interval.
@@ -92,7 +92,7 @@ def _is_due(state: OutboxState, time_ns: int) -> bool:
 
 
 def _last_forgotten_index(state: OutboxState) -> int:
-    """Commands are forgotten in the order of their ends, so all that are forgotten ended before the oldest one left."""
+    """An index at or before which every forgotten command finished. Commands are forgotten in finishing order."""
     archive, ended = state.archive, state.ended
     if archive.count:
         return archive.record(archive.first, archive.skipped).rows[-1].index - 1

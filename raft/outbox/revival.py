@@ -34,7 +34,7 @@ def may_be_revived(command: CommandRecord) -> bool:
 
 
 def revive(state: OutboxState, command: CommandRecord) -> None:
-    """Take a failed operation out of the finished ones. Its state and counts are left to the caller."""
+    """Take a failed command out of the finished ones. Its state and counts are left to the caller."""
     if command.operation_id in state.by_id:
         state.ended.remove(command)
         return

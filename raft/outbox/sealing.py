@@ -1,4 +1,4 @@
-"""Moves finished operations into the archive.
+"""Moves finished commands into the archive.
 
 Every node cuts the same blocks at the same entries, which is what lets nodes share volumes. So the numbers here are
 part of the format.
@@ -16,22 +16,22 @@ from .state import OutboxState
 from .state_digest import command_hash_sum, sum_of
 
 RECORD_WEIGHT = 1024
-"""An operation weighs this, plus the bytes of its payload and result."""
-BLOCK_OPERATIONS = 256
-"""A block weighs about as much as this many empty operations. The first blocks are smaller, like the first volumes."""
+"""A command weighs this, plus the bytes of its payload and result."""
+BLOCK_COMMANDS = 256
+"""A full block weighs about this many empty commands. The first blocks are smaller, like the first volumes."""
 CATCH_UP = 8
-"""After an upgrade, this many times the newly finished weight is sealed, so that no entry takes long."""
+"""A backlog from before an upgrade is archived gradually: this multiple of the newly finished weight at a time."""
 CATCH_UP_COMMANDS = 1024
-"""But no more than this many beyond twice those just finished: a large payload outweighs a thousand small ones."""
+"""A step also archives at most this many commands plus twice those just finished, in case one payload is huge."""
 
 _finished_ns = attrgetter("finished_ns")
 _index = attrgetter("index")
 
 
 def seal(state: OutboxState, finished: int) -> None:
-    """Called after an entry that added ``finished`` operations to ``state.ended``."""
+    """Called after an entry that added ``finished`` commands to ``state.ended``."""
     state.unsealed += sum(_weights(islice(reversed(state.ended), finished)))
-    block_weight = min(4 + state.archive.next_number, BLOCK_OPERATIONS) * RECORD_WEIGHT
+    block_weight = min(4 + state.archive.next_number, BLOCK_COMMANDS) * RECORD_WEIGHT
     if state.unsealed < block_weight:
         return
     commands, weights = _take(state, CATCH_UP * state.unsealed, CATCH_UP_COMMANDS + 2 * finished)
@@ -47,7 +47,7 @@ def seal(state: OutboxState, finished: int) -> None:
 
 
 def _take(state: OutboxState, allowance: int, count: int) -> tuple[list[CommandRecord], list[int]]:
-    """The oldest finished operations, and their weights."""
+    """The oldest finished commands, and their weights."""
     commands: list[CommandRecord] = []
     weights: list[int] = []
     for _, group in groupby(state.ended, _finished_ns):

@@ -1,4 +1,4 @@
-"""The outbox's snapshot format: a versioned head, chunks of operations, and a tail with a digest.
+"""The outbox's snapshot format: a versioned head, chunks of commands, and a tail with a digest.
 
 Derived tables (``by_index``, ``pending``, ``counts``) are rebuilt on load, so a snapshot cannot contradict itself.
 """
@@ -24,16 +24,16 @@ from .state import ActivationRecord, ElectionRecord, FollowUp, OutboxState, Purg
 from .state_digest import command_hash_sum, other_hash_sum, sum_of
 
 FORMAT_VERSION = 5
-"""Version 2 added ``Head.hash_sum``. Version 3 added retention and the operation fields after ``rows``.
-Version 4 added the archive and compact operations. Version 5 added the chunk of :class:`Additions`."""
+"""Version 2 added ``Head.hash_sum``. Version 3 added retention and the command fields after ``rows``.
+Version 4 added the archive and compact commands. Version 5 added the chunk of :class:`Additions`."""
 _VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5}
 """The version that is written at each feature level."""
-OPERATIONS_PER_CHUNK = 256
+COMMANDS_PER_CHUNK = 256
 CHUNK_BYTES = 1 << 20
 """The target size of a chunk. Encoding one holds the GIL, which blocks the node's loop."""
 
 _HEAD = b"H"
-_OPERATIONS = b"O"
+_COMMANDS = b"O"
 _ARCHIVE = b"A"
 _ADDITIONS = b"X"
 _BLOCK = b"B"
@@ -50,7 +50,7 @@ class Head(NamedTuple):
     elections: list[ElectionRecord]
     activations: list[ActivationRecord]
     hash_sum: int = -1
-    """The sum of digest terms (``state_digest``); -1 in version 1."""
+    """The hash sum of the state (see ``state_digest``); -1 in version 1."""
     retention: Retention = Retention()
     forgotten: int = 0
     forgotten_ids_ns: int = 0
@@ -76,12 +76,12 @@ class Additions(msgspec.Struct, omit_defaults=True):
 
 _ENCODER = msgspec.msgpack.Encoder()
 _HEAD_DECODER = msgspec.msgpack.Decoder(Head)
-_OPERATIONS_DECODER = msgspec.msgpack.Decoder(list[CommandRecord])
+_COMMANDS_DECODER = msgspec.msgpack.Decoder(list[CommandRecord])
 _WITH_METADATA_DECODER = msgspec.msgpack.Decoder(list[RecordWithMetadata])
 
 
 def head_of(state: OutboxState) -> Head:
-    """Everything but the operations, as it is now."""
+    """Everything but the commands, as it is now."""
     return Head(
         state.last_applied,
         state.cluster_time_ns,
@@ -115,7 +115,7 @@ class CapturedChunks(Iterator[bytes]):
 
 
 def _level_chunks(state: OutboxState) -> Iterable[bytes]:
-    """The chunks that the feature levels above 1 add between the head and the operations."""
+    """The chunks that the feature levels above 1 add between the head and the commands."""
     if not state.compact:
         return ()
     archive = state.archive
@@ -154,11 +154,11 @@ def _body(head: Head, records: Iterable[CommandRecord], middle: Iterable[bytes],
     for record in records:
         part.append(record)
         size += len(record.payload) + len(record.result)
-        if len(part) == OPERATIONS_PER_CHUNK or size >= CHUNK_BYTES:
-            yield _OPERATIONS + _ENCODER.encode(part)
+        if len(part) == COMMANDS_PER_CHUNK or size >= CHUNK_BYTES:
+            yield _COMMANDS + _ENCODER.encode(part)
             part, size = [], 0
     if part:
-        yield _OPERATIONS + _ENCODER.encode(part)
+        yield _COMMANDS + _ENCODER.encode(part)
 
 
 def load(chunks: Iterable[bytes]) -> OutboxState:
@@ -181,7 +181,7 @@ def load(chunks: Iterable[bytes]) -> OutboxState:
         kind = chunk[:1]
         if kind == _TAIL:
             _check_tail(state, chunk, hasher.digest(), head.commands, stream)
-            _check_terms(state, head)
+            _check_hash_sum(state, head)
             _arrange(state)
             return state
         hasher.update(chunk)
@@ -189,7 +189,7 @@ def load(chunks: Iterable[bytes]) -> OutboxState:
             _load_block(state, state.archive.loose_block(chunk[1:]), skipped)
         elif kind == _FOLLOW_UP and state.level >= 3:
             _load_follow_up(state, chunk)
-        elif kind == _OPERATIONS:
+        elif kind == _COMMANDS:
             _load_records(state, chunk)
         else:
             raise _corrupt(f"a chunk of kind {kind!r}")
@@ -217,12 +217,12 @@ def _load_head(state: OutboxState, chunk: bytes) -> Head:
     state.forgotten = head.forgotten
     state.forgotten_ids_ns = head.forgotten_ids_ns
     if (head.hash_sum < 0) is (chunk[1] > 1):
-        raise _corrupt(f"a sum of terms in a head of format {chunk[1]}: {head.hash_sum}")
+        raise _corrupt(f"a hash sum in a head of format {chunk[1]}: {head.hash_sum}")
     return head
 
 
 def _load_archive(state: OutboxState, chunk: bytes, volumes: list[Volume]) -> int:
-    """Read the head of each block in the volumes. Returns how many operations of the first block are forgotten."""
+    """Read the head of each block in the volumes. Returns how many commands of the first block are forgotten."""
     try:
         head = msgspec.msgpack.decode(chunk[1:], type=ArchiveHead)
     except msgspec.DecodeError as error:
@@ -252,7 +252,8 @@ def _load_additions(state: OutboxState, chunk: bytes) -> None:
     state.incarnations = additions.incarnations
     for number, index, resource in additions.hidden:
         state.archive.hidden[number, index] = resource
-        state.counts_of(resource)[CommandState.FAILED] -= 1  # Loading its block counts it.
+        # Loading its block will count the hidden copy, so cancel that out.
+        state.counts_of(resource)[CommandState.FAILED] -= 1
 
 
 def _load_follow_up(state: OutboxState, chunk: bytes) -> None:
@@ -275,7 +276,7 @@ def _load_block(state: OutboxState, block: Block, skipped: int) -> None:
 
 def _decode_records(data: memoryview) -> list[CommandRecord]:
     try:
-        return _OPERATIONS_DECODER.decode(data)
+        return _COMMANDS_DECODER.decode(data)
     except msgspec.ValidationError:  # Some have metadata, or the chunk is damaged and fails again.
         return [as_stored(each) for each in _WITH_METADATA_DECODER.decode(data)]
 
@@ -284,14 +285,14 @@ def _load_records(state: OutboxState, chunk: bytes) -> None:
     try:
         records = _decode_records(memoryview(chunk)[1:])
     except msgspec.DecodeError as error:
-        raise _corrupt(f"operations that cannot be decoded: {error}") from error
+        raise _corrupt(f"commands that cannot be decoded: {error}") from error
     hash_sum = 0
     for command in records:
         if not command.lane_position:
             command.lane_position = command.index  # Written before version 3.
         hash_sum += command_hash_sum(command)
         if command.operation_id in state.commands or command.index in state.by_index:
-            raise _corrupt(f"operation {command.operation_id!r} at index {command.index} appears twice")
+            raise _corrupt(f"command {command.operation_id!r} at index {command.index} appears twice")
         state.place_record(command)
     state.hash_sum = sum_of(state.hash_sum + hash_sum)
 
@@ -310,12 +311,12 @@ def _check_tail(state: OutboxState, chunk: bytes, digest: bytes, commands: int, 
     if chunk[1:] != digest:
         raise _corrupt("its digest does not match")
     if len(state.commands) != commands:
-        raise _corrupt(f"{len(state.commands)} operations, and its head says {commands}")
+        raise _corrupt(f"{len(state.commands)} commands, and its head says {commands}")
     if next(stream, None) is not None:
         raise _corrupt("chunks after its last one")
 
 
-def _check_terms(state: OutboxState, head: Head) -> None:
+def _check_hash_sum(state: OutboxState, head: Head) -> None:
     """An end-to-end check that the loaded state matches the captured one."""
     state.hash_sum = sum_of(state.hash_sum + other_hash_sum(state))
     if head.hash_sum >= 0 and state.hash_sum != head.hash_sum:

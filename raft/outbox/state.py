@@ -31,7 +31,7 @@ class ActivationRecord(NamedTuple):
     time_ns: int
     activation: Activation
     returned: int
-    """Inherited operations that became dispatchable again."""
+    """Inherited commands that became dispatchable again."""
     in_doubt: int
 
 
@@ -74,29 +74,29 @@ class OutboxState:
         """The cluster's feature level. A rule that has changed keeps its old result below the level of the change."""
         self.by_id = RecordsById()
         self.by_index = RecordsByIndex()
-        """These two have the *resident* operations: all that are not archived."""
+        """``by_id`` and ``by_index`` hold the *resident* commands: all that are not archived."""
         self.archive = Archive()
         self.commands = Remembered(self.by_id, self.archive)
-        """Every operation, by operation id."""
+        """Every command, by operation id."""
         self.unsealed = 0
-        """The weight of the operations that have finished since the last block was sealed."""
+        """The weight of the commands that have finished since the last block was sealed."""
         self.inputs = 0
-        """A running checksum of the entries applied, which stands in for compact operations in the digest."""
+        """A running checksum of the entries applied, which stands in for compact commands in the digest."""
         self.pending: dict[str, dict[int, CommandRecord]] = {}
-        """Unfinished operations by resource and index, in place order."""
+        """Unfinished commands by resource and index, in the order of their lane positions."""
         self.backlogs: dict[str, Backlog] = {}
         self.dead: dict[str, dict[int, CommandRecord]] = {}
         """By resource, then by index: the dead letters."""
         self.ended: deque[CommandRecord] = deque()
-        """Resident final operations, in the order they finished. Archived ones finished no later."""
+        """Resident final commands, in the order they finished. Archived ones finished no later."""
         self.retention = Retention()
         self.forgotten = 0
-        """How many operations were forgotten."""
+        """How many commands were forgotten."""
         self.forgotten_ids_ns = 0
         """The latest timestamp in a forgotten id. An unknown id that is no newer may have been forgotten."""
         self.purge = Purge()
         self.counts: dict[str, dict[CommandState, int]] = {}
-        """By resource: how many operations are in each state."""
+        """By resource: how many commands are in each state."""
         self.tokens: dict[str, Activation] = {}
         """By resource: the activation with the highest token applied so far."""
         self.fenced_terms: dict[str, int] = {}
@@ -110,7 +110,7 @@ class OutboxState:
         self.elections: deque[ElectionRecord] = deque(maxlen=EVENTS_KEPT)
         self.activations: deque[ActivationRecord] = deque(maxlen=EVENTS_KEPT)
         self.hash_sum = 0
-        """The sum of digest terms (``state_digest``)."""
+        """The sum of hashes from which the digest is made (see ``state_digest``)."""
         self.cluster_time_ns = 0
         self.last_applied = 0
         """Index of the last outbox entry applied; entries of other kinds do not move it."""
@@ -119,7 +119,7 @@ class OutboxState:
 
     @property
     def compact(self) -> bool:
-        """Whether operations are compact and get archived."""
+        """Whether commands are compact and get archived."""
         return self.level >= 2
 
     @property
@@ -129,17 +129,17 @@ class OutboxState:
 
     @property
     def done_watermark(self) -> int:
-        """Every operation up to this place is finished or dead."""
+        """Every command up to this lane position is finished or dead."""
         firsts = [next(iter(pending.values())).lane_position for pending in self.pending.values() if pending]
         return min(firsts) - 1 if firsts else self.last_applied
 
     @property
     def in_order(self) -> list[CommandRecord]:
-        """The resident operations, in log order."""
+        """The resident commands, in log order."""
         return [command for part in self.by_index.parts.values() for command in part.values()]
 
     def counts_of(self, resource: str) -> dict[CommandState, int]:
-        """Creates the resource's tables if it has none."""
+        """The resource's counts by state. Creates all of its tables if it has none."""
         counts = self.counts.get(resource)
         if counts is None:
             counts = self.counts[resource] = dict.fromkeys(CommandState, 0)
@@ -149,7 +149,7 @@ class OutboxState:
         return counts
 
     def place_record(self, command: CommandRecord) -> None:
-        """Add an operation to all tables and counts."""
+        """Add a command to all tables and counts."""
         self.by_id[command.operation_id] = command
         self.by_index[command.index] = command
         resource, state = command.resource, command.state
@@ -162,7 +162,7 @@ class OutboxState:
             self.dead[resource][command.index] = command
 
     def remove_records(self, commands: list[CommandRecord]) -> None:
-        """Remove final operations from the two resident tables."""
+        """Remove final commands from the two resident tables."""
         if self.captures.active:
             for command in commands:
                 self.captures.keep(command)

@@ -1,12 +1,12 @@
 """An incremental digest of the outbox's state.
 
-The digest is a sum of *terms*: one per submission, one per later history row, and a few others. Each change adds and
-subtracts its terms, so the digest is available at any index without a scan. Loading a snapshot recomputes it.
+The digest is based on a sum of hashes: one per submission, one per later history row, and a few others. Each change
+adds and subtracts its hashes, so the digest is available at any index without a scan. Loading a snapshot recomputes it.
 
-Compact operations have no terms. A checksum of the entries and the counts stand in for them until they are archived;
-from then on their block has a term.
+Compact commands have no hashes. Until they are archived, the counts and a checksum of the entries stand in for them.
+After that, their block has a hash.
 
-A term is the square of a CRC-32C, modulo 2**64. A CRC alone is linear, so values swapped between two operations would
+Each hash is the square of a CRC-32C, modulo 2**64. A CRC alone is linear, so values swapped between two commands could
 cancel out. The digest detects accidents, not attacks.
 """
 
@@ -40,11 +40,11 @@ _RECORD_TAGS: dict[type, bytes] = {
 """Stored snapshots include these bytes in their digest, so they must stay the same when a class is renamed."""
 
 _MASK = (1 << 64) - 1
-_OPERATION = Struct(">QQQ").pack
-_ARROW = Struct(">QQQQ").pack
+_SUBMISSION = Struct(">QQQ").pack
+_ROW_PREFIX = Struct(">QQQQ").pack
 _ROW = Struct(">QQQ").pack
 _COUNTERS = Struct(">cQQQQ").pack
-_COURSE = Struct(">cQQQQQ?").pack
+_SCHEDULE = Struct(">cQQQQQ?").pack
 _HIDDEN = Struct(">cQQ").pack
 _SUMMARY = Struct(">QQQQQQ").pack
 _encode = msgspec.msgpack.Encoder().encode
@@ -56,8 +56,8 @@ _NO_TOKEN = FencingToken(0, 0)
 
 
 def submission_hash(command: CommandRecord) -> int:
-    """The term for the immutable fields. ``operation.digest`` covers resource, effect, lane and payload."""
-    head = _OPERATION(command.index, command.term, command.submitted_ns)
+    """The hash of the immutable fields. ``stored_digest`` covers resource, effect, lane and payload."""
+    head = _SUBMISSION(command.index, command.term, command.submitted_ns)
     crc = _crc_of(head + command.stored_digest + command.operation_id.encode())
     if command.metadata:
         crc = _crc_extend(crc, _encode(command.metadata))
@@ -66,17 +66,17 @@ def submission_hash(command: CommandRecord) -> int:
 
 def row_prefix_crc(index: int, time_ns: int, state: str, token: FencingToken) -> int:
     """The CRC prefix shared by all rows that one entry adds with one state, for :func:`row_hash`."""
-    return _crc_of(_ARROW(index, time_ns, token[0], token[1]) + state.encode())
+    return _crc_of(_ROW_PREFIX(index, time_ns, token[0], token[1]) + state.encode())
 
 
-def row_hash(arrow: int, command_index: int, attempt: int, note: str, result: bytes = b"") -> int:
-    """The term for a history row other than the first. Only a success has a ``result``."""
-    crc = _crc_extend(arrow, _ROW(command_index, attempt, len(note)) + note.encode() + result)
+def row_hash(prefix_crc: int, command_index: int, attempt: int, note: str, result: bytes = b"") -> int:
+    """The hash of a history row other than the first. Only a success has a ``result``."""
+    crc = _crc_extend(prefix_crc, _ROW(command_index, attempt, len(note)) + note.encode() + result)
     return crc * crc
 
 
 def counters_hash(command: CommandRecord) -> int:
-    """The term for the retry counters; 0 in the common case without retries."""
+    """The hash of the retry counters; 0 in the common case without retries."""
     if not (command.failures or command.lost_attempts or command.next_try_ns):
         return 0
     head = _COUNTERS(b"C", command.index, command.failures, command.lost_attempts, command.next_try_ns)
@@ -85,12 +85,12 @@ def counters_hash(command: CommandRecord) -> int:
 
 
 def schedule_hash(command: CommandRecord) -> int:
-    """The term for rarely used fields: times, a new place, a cancellation request, an unanswered attempt."""
+    """The hash of rarely used fields: times, a new lane position, a cancel request and ``maybe_applied``."""
     index, place = command.index, command.lane_position
     not_before_ns, deadline_ns, cancel_ns = command.not_before_ns, command.deadline_ns, command.cancel_ns
     if place == index and not (not_before_ns or deadline_ns or cancel_ns or command.maybe_applied):
         return 0
-    crc = _crc_of(_COURSE(b"L", index, place, not_before_ns, deadline_ns, cancel_ns, command.maybe_applied))
+    crc = _crc_of(_SCHEDULE(b"L", index, place, not_before_ns, deadline_ns, cancel_ns, command.maybe_applied))
     return crc * crc
 
 
@@ -105,7 +105,7 @@ def follow_up_hash(follow_up: FollowUp) -> int:
 
 
 def hidden_hash(block_number: int, index: int) -> int:
-    """The term for an archived copy that is hidden."""
+    """The hash that marks an archived copy as hidden."""
     crc = _crc_of(_HIDDEN(b"H", block_number, index))
     return crc * crc
 
@@ -113,8 +113,8 @@ def hidden_hash(block_number: int, index: int) -> int:
 def kept_row_hash(command: CommandRecord, row: HistoryRow) -> int:
     """The :func:`row_hash` of an existing history row."""
     result = command.result if row.state == _SUCCEEDED else b""
-    arrow = row_prefix_crc(row.index, row.time_ns, row.state, row.token or _NO_TOKEN)
-    return row_hash(arrow, command.index, row.attempt, row.note, result)
+    prefix_crc = row_prefix_crc(row.index, row.time_ns, row.state, row.token or _NO_TOKEN)
+    return row_hash(prefix_crc, command.index, row.attempt, row.note, result)
 
 
 def command_hash_sum(command: CommandRecord) -> int:
@@ -127,13 +127,13 @@ def command_hash_sum(command: CommandRecord) -> int:
 
 
 def other_hash_sum(state: OutboxState) -> int:
-    """Everything but the operations."""
+    """The sum of the hashes of everything but the commands."""
     total = sum([record_hash(activation) for activation in state.tokens.values()])
     total += sum([record_hash(election) for election in state.elections])
     total += sum([record_hash(activation) for activation in state.activations])
     total += sum(map(follow_up_hash, state.follow_ups.values()))
     total += sum([hidden_hash(*key) for key in state.archive.hidden])
-    # The default retention has no term, so sums from versions without retention stay valid.
+    # The default retention has no hash, so sums from versions without retention stay valid.
     return total + (record_hash(state.retention) if any(state.retention) else 0)
 
 

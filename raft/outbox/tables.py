@@ -8,7 +8,7 @@ from .archive import Archive
 from .record import CommandRecord
 
 ID_PARTS = 128
-"""A power of two. With ten million operations each part has eighty thousand."""
+"""A power of two. With ten million commands each part has eighty thousand."""
 INDEX_BITS = 13
 """Each shard covers ``2**INDEX_BITS`` indexes."""
 
@@ -40,13 +40,13 @@ class RecordsById(MutableMapping[str, CommandRecord]):
         return sum(map(len, self.parts))
 
     def __iter__(self) -> Iterator[str]:
-        """Sorts all operations, so keep it off the hot path."""
+        """Sorts all commands, so keep it off the hot path."""
         items = [item for part in self.parts for item in part.items()]
         items.sort(key=lambda item: item[1].index)
         return iter([operation_id for operation_id, _ in items])
 
     def discard(self) -> None:
-        """Empty it an operation at a time."""
+        """Empty the table one command at a time, so that other threads can run in between."""
         for part in self.parts:
             while part:
                 part.popitem()
@@ -80,7 +80,7 @@ class RecordsByIndex(MutableMapping[int, CommandRecord]):
         part[index] = command
 
     def insert(self, command: CommandRecord) -> None:
-        """Add an operation out of log order. Its part is replaced, so that open captures keep the old one."""
+        """Add a command out of log order. Its part is replaced, so that open captures keep the old one."""
         number = command.index >> INDEX_BITS
         part = {**self.parts.get(number, {}), command.index: command}
         self.parts[number] = {index: part[index] for index in sorted(part)}
@@ -93,7 +93,7 @@ class RecordsByIndex(MutableMapping[int, CommandRecord]):
             del self.parts[index >> INDEX_BITS]
 
     def beyond(self, cursor: float, sign: int) -> Iterator[CommandRecord]:
-        """The operations with ``sign * index > cursor``, in ascending order of that product."""
+        """The commands with ``sign * index > cursor``, in ascending order of that product."""
         for part in list(self.parts.values())[::sign]:
             if sign * next(reversed(part) if sign > 0 else iter(part)) > cursor:
                 yield from (each for each in list(part.values())[::sign] if sign * each.index > cursor)
@@ -111,13 +111,13 @@ class RecordsByIndex(MutableMapping[int, CommandRecord]):
         return iter([index for part in self.parts.values() for index in part])
 
     def discard(self) -> None:
-        """Empty it a part at a time."""
+        """Empty the table one part at a time, so that other threads can run in between."""
         while self.parts:
             self.parts.popitem()
 
 
 class Remembered(Mapping[str, CommandRecord]):
-    """Resident and archived operations by id. An archived one is decoded anew for each lookup."""
+    """Resident and archived commands by id. An archived one is decoded anew for each lookup."""
 
     def __init__(self, resident: RecordsById, archive: Archive) -> None:
         self._resident = resident

@@ -1,6 +1,6 @@
-"""The transition table of an operation (docs/lifecycle.md).
+"""The transition table of a command (docs/lifecycle.md).
 
-An entry without a matching transition is a no-op for the operation. The rules also check token and attempt.
+An entry without a matching transition is a no-op for the command. The rules also check token and attempt.
 
     submit > COMMITTED > DISPATCHED > SUCCEEDED
                  ^            |-----> RETRY_WAIT > DISPATCHED
@@ -40,7 +40,7 @@ class AttemptVerdict(IntEnum):
     """May have been applied, and the resource cannot tell."""
     UNANSWERED = 6
     """Counts as a failure and is tried again at ``next_try_ns`` like RETRY, but may have been applied."""
-    UNHEARD = 7
+    NO_RESPONSE = 7
     """Like NOT_ATTEMPTED, but it may have been applied. The resource would recognise a repeat."""
 
 
@@ -74,7 +74,7 @@ class Trigger(StrEnum):
     UNCERTAIN = "uncertain"
     """An earlier incarnation may have executed the command. The resource would recognise a repeat."""
     UNCERTAIN_NAKED = "uncertain-naked"
-    """The same at a resource that would not."""
+    """Like UNCERTAIN, but the resource would not recognise a repeat."""
     CANCEL = "cancel"
     CANCEL_LATER = "cancel-later"
     """Cancel as soon as the running attempt is known not to have been applied."""
@@ -132,7 +132,7 @@ TRANSITIONS: dict[Trigger, dict[CommandState, CommandState]] = {
 }
 
 ARROWS: frozenset[tuple[str, str]] = frozenset(
-    (before.value, after.value) for arrows in TRANSITIONS.values() for before, after in arrows.items()
+    (before.value, after.value) for transitions in TRANSITIONS.values() for before, after in transitions.items()
 )
 """Every legal (state, next state) pair."""
 

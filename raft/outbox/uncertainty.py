@@ -29,7 +29,7 @@ _MARKABLE = TRANSITIONS[Trigger.UNCERTAIN]
 
 
 class IncarnationStart(NamedTuple):
-    """A term and a cluster time at which an incarnation had already begun."""
+    """A point, as a term and a cluster time, by which an incarnation had already begun."""
 
     incarnation: int
     term: int
@@ -90,13 +90,13 @@ def may_have_been_applied(state: OutboxState, command: CommandRecord, start: Inc
 def apply_uncertain(state: OutboxState, entry: Entry, uncertain: Uncertain) -> list[CommandRecord]:
     if not is_current(state, entry, uncertain.resource, uncertain.token):
         return []
-    arrows = TRANSITIONS[Trigger.UNCERTAIN_NAKED if uncertain.in_doubt else Trigger.UNCERTAIN]
+    transitions = TRANSITIONS[Trigger.UNCERTAIN_NAKED if uncertain.in_doubt else Trigger.UNCERTAIN]
     changed = []
     for index in uncertain.indexes:
         command = state.by_index.get(index)
-        if command is None or command.state not in arrows:
+        if command is None or command.state not in transitions:
             continue
-        after = arrows[command.state]
+        after = transitions[command.state]
         begin_change(state, command)
         command.maybe_applied = True
         if after is CommandState.IN_DOUBT:

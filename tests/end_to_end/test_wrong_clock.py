@@ -28,6 +28,6 @@ async def test_ids_and_deadlines_survive_a_leader_with_a_wrong_clock(make_cluste
         assert (await client.submit(credit("first"))).replayed
 
     async def alarm():
-        return any(line["event"] == "clock skew" and line["nodes"] == ["n1"] for line in cluster.log_lines("n1"))
+        return any(line["event"] == "clock_skew" and line["nodes"] == ["n1"] for line in cluster.log_lines("n1"))
 
     await until(alarm, within_s=30, what="the skew alarm")

@@ -19,7 +19,7 @@ _PARAMETERS = "id node address learner target resource mode owner scope name rol
 """Only these are logged. Others may hold secrets or payloads."""
 
 Caller = tuple[Principal, str]
-"""With the host that it connected from."""
+"""A principal and the host that it connected from."""
 
 
 class Audit:
@@ -38,7 +38,7 @@ class Audit:
         _line(caller, method, outcome, parameters=shown)
 
     def submissions(self, caller: Caller) -> defaultdict[str, list[str]]:
-        """The operation ids for the caller's next lines, by resource, to append to."""
+        """The lists of operation ids, by resource, for the caller's next audit lines. Append to them."""
         self._flush_later()
         return self._submitted[caller]
 

@@ -49,7 +49,7 @@ class Gate(LoopObserver):
         self._stale_after = max(SECOND, 3 * loop.raft.options.heartbeat_interval)
         self._current_until = 0
         self._awaited = (0, 0)
-        """Once this index is applied, the state is current until this time."""
+        """(index, time): once that index is applied, the state counts as current until that time."""
 
     def authenticate(
         self, certificate: Certificate | None = None, token: str = "", on_behalf_of: Certificate | None = None
@@ -122,7 +122,11 @@ class Gate(LoopObserver):
             )
 
     def _advance(self, now: int) -> None:
-        """A busy follower may never have applied all that is committed, so it aims at one index at a time."""
+        """Extend the time until which this node's state counts as current.
+
+        A busy follower may never catch up with the commit index. So it notes one commit index, and waits until that is
+        applied before it notes the next.
+        """
         raft, applied = self.loop.raft, self.loop.applier.last_applied
         if applied >= self._awaited[0]:
             self._current_until = self._awaited[1]
@@ -171,7 +175,11 @@ class Authorized:
             self._service.submit(connection, requests, self._submission_check())
 
     def _submission_check(self) -> Callable[[Command], None]:
-        """A repeated id returns a result only for the same command, and so for a resource that is permitted here."""
+        """Returns a function that authorizes each command of a frame.
+
+        A replay leaks no result: it must match the original command, so it names the same resource and needs the same
+        right.
+        """
         audited: defaultdict[str, list[str]] | None = None
         allowed: set[str] = set()
 
@@ -182,7 +190,7 @@ class Authorized:
                 if not self._principal.may(SUBMIT, resource):
                     raise self._denied("submit", f"{SUBMIT}:{resource}")
                 allowed.add(resource)
-                # Not earlier: the frame may have waited while the audit lines were written.
+                # Fetch the lists only now, because the audit may have been flushed while the frame waited.
                 audited = self._gate.audit.submissions(self._caller) if self._leads() else None
             if audited is not None:
                 audited[resource].append(command.operation_id)
@@ -233,7 +241,7 @@ class Authorized:
     def _admit(
         self, connection: Connection, rule: Method, request: Request[Any] | None, parameters: dict[str, Any]
     ) -> Connection:
-        """Raises if the call is refused. Returns the connection for its reply, which filters or audits that."""
+        """Raise if the call is refused. Otherwise return the connection for its reply, which may filter or audit it."""
         principal, scopes, view = self._principal, [], None
         if self._anonymous and rule.by_scope:
             return connection

@@ -110,7 +110,7 @@ class BackupCalls:
         name = f"{self._prefix}-{self._begun}"
         session = self._sessions[name] = _Session(_cut(self._loop.applier.capture()))
         self._renew(name, session)
-        _LOG.info("snapshot is being saved", last_index=label.last_index, session=name)
+        _LOG.info("backup_started", last_index=label.last_index, session=name)
         return Capture(
             **self._identity,
             session=name,
@@ -189,4 +189,4 @@ def _encode_part(chunks: Iterator[bytes], sequence: int) -> Part:
 
 
 def _client_error(error: BaseException | None) -> FencepostError | None:
-    return None if error is None else request_failure("encoding the snapshot", error, "snapshot could not be encoded")
+    return None if error is None else request_failure("encoding the snapshot", error, "snapshot_encoding_failed")

@@ -17,7 +17,7 @@ _T = TypeVar("_T")
 _LOG = get_logger("fencepost.node")
 
 
-def request_failure(what: str, error: BaseException, event: str = "query raised") -> FencepostError:
+def request_failure(what: str, error: BaseException, event: str = "query_raised") -> FencepostError:
     """The error for a request whose handling raised. If that was unexpected, the outcome is unknown."""
     if isinstance(error, FencepostError):
         return error

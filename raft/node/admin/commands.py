@@ -82,7 +82,7 @@ class CommandCalls:
         if command.state in AT_REST:
             raise _wrong(command, "it can no longer be cancelled")
         call = self._call(request, reply, command, "cancelled")
-        # From now on none of its effects begins before its dispatch is committed, which is after this in the log.
+        # From now on, its effects wait for their dispatch entry to commit, so none can overtake the cancel.
         tenure.hold(command)
 
         def answered(answer: Answered | None) -> None:
@@ -103,7 +103,7 @@ class CommandCalls:
         elif state in (CommandState.COMMITTED, CommandState.RETRY_WAIT):
             reply(_body(command, "retried" if tenure.retry_now(command) else "unchanged"), None)
         elif state in (CommandState.DISPATCHED, CommandState.SUCCEEDED):
-            # No error, because retrying the first of many commands can set all of them going.
+            # This is not an error, because retrying one command can unblock others that the operator retries next.
             reply(_body(command, "unchanged"), None)
         else:
             raise _wrong(command, "it is not waiting for another attempt")

@@ -28,11 +28,14 @@ class _Undecided(RaiseLevel, frozen=True):
 
 
 class FeatureLevels(LoopObserver):
-    """A new cluster's level is carried by the no-op at index 1, so it uses no index and precedes every request.
+    """Decides and raises the feature level.
 
-    That level is ``initial_level``, or if that is 0, the highest that all voters support. If some have not appeared
-    yet, the no-op names them and level 1. The level then rises when they appear, or when a feature needs it. If one
-    runs an older version, or may have run one, only an operator raises it.
+    A new cluster's level is carried by the no-op at index 1, so it needs no extra entry and precedes every request.
+    That level is ``initial_level``, or if that is 0, the highest that all voters support.
+
+    If some voters have not connected yet, the no-op records level 1 and their names. The level then rises when they
+    connect, or when a feature needs it. If one of them runs or may have run an older version, only an operator can
+    raise the level.
     """
 
     def __init__(
@@ -117,7 +120,7 @@ class FeatureLevels(LoopObserver):
             self.propose(level_entry(SUPPORTED_LEVEL), request.limit_s, reply, lambda _: body)
 
     def _obstacles(self) -> list[str]:
-        """A disconnected member counts, because it may have been downgraded since its last handshake."""
+        """The reasons why the level cannot rise. A disconnected member is one, because it may have been downgraded."""
         links, found = self._links(), ["a membership change is in progress"] if self._members_changing() else []
         for member in self._others():
             peer = self.known.peers.get(member)
@@ -157,7 +160,7 @@ class FeatureLevels(LoopObserver):
             self._record(self.level)
             self.known.level = self.level
             self._absent = ()
-            _LOG.info("feature level raised", feature_level=self.level, index=self._cluster.state.level_index)
+            _LOG.info("feature_level_raised", feature_level=self.level, index=self._cluster.state.level_index)
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
         if entries and (first := entries[0]).index == 1 and first.kind == EntryKind.NO_OP and first.data:

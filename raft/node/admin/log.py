@@ -57,11 +57,11 @@ def _answer(
     elif isinstance(error, NotFound):
         reply(None, NotFound(error.message, next_step="the entries have just been compacted; try again"))
     else:
-        reply(None, request_failure("reading the log", error, "log could not be read"))
+        reply(None, request_failure("reading the log", error, "log_read_failed"))
 
 
 def _redacted(entry: Entry, hide_credentials: bool) -> Entry:
-    """Nobody sees a token's hash. With ``hide_credentials``, only the kind of change is left."""
+    """Remove token hashes from an entry. With ``hide_credentials``, only the kind of change is left."""
     if entry.kind != EntryKind.CLUSTER:
         return entry
     match change := decode_change(entry):

@@ -71,7 +71,11 @@ class CallRouter:
             reply(None, error)
 
     def _query(self, query: Callable[[], Any], reply: Reply[Any], consistency: Consistency) -> None:
-        """One quorum round can confirm thousands of queries. Those that wait for their turn only see a newer state."""
+        """Run a query once its read is confirmed.
+
+        One quorum round can confirm thousands of queries, so they are queued. Waiting is safe, since the state only
+        gets newer.
+        """
 
         def confirmed(_: None, error: BaseException | None) -> None:
             if error is not None:

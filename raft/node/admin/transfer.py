@@ -51,7 +51,8 @@ class TransferCalls:
             reply(body and Leader(body.leader, body.term, **extra), error)
 
         def transfer(drained: bool) -> None:
-            if not extra and not call.ended:  # The first of "drained" and "waited long enough" counts.
+            # Start once: when the drain ends or when it times out, whichever is first.
+            if not extra and not call.ended:
                 extra["drained"] = drained
                 self.loop.transfer_leadership(target, call.contained_sink(_TransferSink(self, call)))
 
@@ -80,9 +81,9 @@ class TransferCalls:
 
         def finish(body: Any, error: BaseException | None) -> None:
             if error is timed_out:
-                _LOG.warning("nobody has taken over in time", seconds=timeout_s)
+                _LOG.warning("transfer_timed_out", seconds=timeout_s)
             elif error is not None:
-                _LOG.warning("leadership not handed over", reason=str(error))
+                _LOG.warning("transfer_failed", reason=str(error))
             if not leader.done():
                 leader.set_result(body.leader if body else "")
 

@@ -32,7 +32,7 @@ class DigestVerdict(Enum):
 class Finding(NamedTuple):
     """A digest mismatch for one state machine at one point."""
 
-    standing: DigestVerdict
+    verdict: DigestVerdict
     index: int  # type: ignore[assignment]  # shadows tuple.index
     kind: int
     own: bytes
@@ -117,8 +117,8 @@ class DigestLedger:
             while len(self._told) > self._kept:
                 del self._told[next(iter(self._told))]
             self.differences += 1
-            standing = DigestVerdict.OUTVOTED if _is_majority(configuration, nodes) else DigestVerdict.DIFFERS
-            found.append(Finding(standing, index, kind, own, digest, holders))
+            verdict = DigestVerdict.OUTVOTED if _is_majority(configuration, nodes) else DigestVerdict.DIFFERS
+            found.append(Finding(verdict, index, kind, own, digest, holders))
         return found
 
 

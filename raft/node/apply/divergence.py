@@ -71,7 +71,7 @@ class DivergenceWatch(LoopObserver):
         """Log differences. If outvoted, stop the node and raise :class:`StateDiverged`."""
         for finding in found:
             index, holders = finding.index, ", ".join(finding.holders)
-            if finding.standing is DigestVerdict.DIFFERS:
+            if finding.verdict is DigestVerdict.DIFFERS:
                 _LOG.error(
                     "states differ",
                     index=index,

@@ -1,7 +1,7 @@
 """The ``lease.*`` calls, and admission control.
 
-Keep-alives bypass the log and every limit. New contenders are admitted a few batches at a time, so a herd of them
-cannot delay renewals by much. Limits are checked here and not at apply, so that versions may differ in them.
+Keep-alives bypass the log and every limit. New contenders are admitted a few batches at a time, so that a burst of them
+cannot delay renewals by much. Limits are checked here and not on apply, so that versions may have different limits.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from .quorum import Quorum
 
 LEASES_MAX = 250_000
 WAITERS_MAX = 10_000
-"""In one scope."""
+"""The limit on the waiters of one scope."""
 CHECKPOINTS_BYTES_MAX = 64 << 20
 GRANTS_IN_FLIGHT_MAX = 2000
 
@@ -85,9 +85,9 @@ class HolderCalls:
         if count := self._in_flight_by_scope.pop(scope, 0) + step:
             self._in_flight_by_scope[scope] = count
 
-    def _report(self, key: bytes, standing: LeaseStatus, token: str) -> Report:
+    def _report(self, key: bytes, status: LeaseStatus, token: str) -> Report:
         state = self._machine.state
-        return lease_number(key), standing, token, state.checkpoints.get(state.leases[key].scope, b"") if token else b""
+        return lease_number(key), status, token, state.checkpoints.get(state.leases[key].scope, b"") if token else b""
 
     @serves(api.RenewLeases)
     def _keep_alive(self, request: api.RenewLeases, reply: Reply[api.Reports]) -> None:
@@ -97,9 +97,9 @@ class HolderCalls:
             now, reports = self._keeper.loop.now(), []
             for number, known in request.leases:
                 key = lease_key(session, number)
-                standing, token = self._keeper.renew(key, now)
-                if token != known or not (token or standing is LeaseStatus.WAITING):
-                    reports.append(self._report(key, standing, token))
+                status, token = self._keeper.renew(key, now)
+                if token != known or not (token or status is LeaseStatus.WAITING):
+                    reports.append(self._report(key, status, token))
             return api.Reports(reports)
 
         self._quorum.confirm(reply, renewed)
@@ -139,7 +139,8 @@ class HolderCalls:
     def _wait(self, request: api.WaitForLeases, reply: Reply[api.News]) -> None:
         session = self._session(request)
         keeper = self._keeper
-        keeper.sessions.wake(session, Busy("replaced by a later call"))  # An abandoned poll would swallow the news.
+        # An abandoned earlier poll would otherwise consume the notifications.
+        keeper.sessions.wake(session, Busy("replaced by a later call"))
 
         def news() -> api.News:
             return api.News([lease_number(key) for key in keeper.news.pop(session, ())])

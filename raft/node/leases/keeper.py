@@ -1,7 +1,7 @@
 """The leader's clock for leases: it renews them in memory and proposes their expiry.
 
-A lease can be renewed exactly while it is in the timetable. It leaves the timetable when its expiry is proposed, so
-no renewal is confirmed that an entry already on its way would undo.
+A lease can be renewed exactly while it is in the timetable. It leaves the timetable when its expiry is proposed.
+Otherwise the leader could confirm a renewal that the pending expiry entry would then undo.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from .polls import Polls
 
 STEP_NS = 20 * MILLISECOND
 EXPIRING_MAX = 1000
-"""Expiries in flight. Renewals wait for committed entries to be applied, so a mass expiry goes in parts."""
+"""The limit on uncommitted expiries. Renewals wait for committed entries to be applied, so a mass expiry is split."""
 MARGIN_BOUNDS_S = (0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0)
 
 
@@ -41,14 +41,14 @@ class LeaseKeeper(LoopObserver):
         self.sessions: Polls[bytes] = Polls(loop)
         self.watchers: Polls[str] = Polls(loop)
         self.news: dict[bytes, dict[bytes, None]] = {}
-        """By session, the leases that were promoted or resigned. Only a hint to renew them now."""
+        """The leases that were promoted or resigned, by session. This only prompts their clients to renew at once."""
         self.margins = Seconds(MARGIN_BOUNDS_S)
         self.counts = dict.fromkeys(("requested", "refused", "granted", "woken", "expired"), 0)
         self._deadlines: Timetable[bytes] = Timetable(STEP_NS)
         self._expiries = _Expiries(self.counts)
 
     def renew(self, key: bytes, now: int, *, measured: bool = True) -> tuple[LeaseStatus, str]:
-        """Returns standing and token. A majority must have confirmed this leader since the request arrived."""
+        """Returns status and token. A majority must have confirmed this leader since the request arrived."""
         lease, deadline = self.machine.state.leases.get(key), self._deadlines.get(key)
         if lease is None or deadline is None:
             return LeaseStatus.GONE, ""
@@ -60,7 +60,7 @@ class LeaseKeeper(LoopObserver):
         return LeaseStatus.HELD if lease.token else LeaseStatus.WAITING, lease.token
 
     def resigning(self, lease: Lease) -> bool:
-        """Also true of a grant from before a restore, because the lost part of the log may have superseded it."""
+        """Whether the lease must end. That includes a grant from before a restore, which may be superseded."""
         return lease.resigned or (bool(lease.token) and not lease.token.startswith(self._token_prefix))
 
     def expires_in_s(self, lease: Lease) -> float | None:

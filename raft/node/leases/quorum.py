@@ -26,7 +26,7 @@ class Quorum:
         self._reads = LocalReads(keeper.loop, leader_address)
 
     def require_leader(self, term: int = 0) -> int:
-        """Returns the term. Raises unless this node keeps the leases, and in ``term`` if that is given."""
+        """Return the current term. Raises unless this node is ready to serve leases, in ``term`` if that is given."""
         require_leader(self._loop, self._leader_address)
         if not self._keeper.term or term not in (0, self._keeper.term):
             raise NotLeader("leadership is changing", next_step="retry")

@@ -218,7 +218,7 @@ def test_takeover_that_retries_naked_command_is_found(monkeypatch: pytest.Monkey
 def take_over_cancelled_command(feed: Feed) -> None:
     """An attempt goes unanswered, the command is cancelled, and the leader is lost during the next attempt."""
     feed.dispatch(OLD)
-    feed.end(OLD, AttemptVerdict.UNHEARD)
+    feed.end(OLD, AttemptVerdict.NO_RESPONSE)
     feed.tell(Cancel("one", OLD, False, ""))
     feed.dispatch(OLD, 2)
     feed.activate(NEW)

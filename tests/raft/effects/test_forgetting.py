@@ -120,7 +120,7 @@ def test_next_round_catches_up_after_failed_pruning() -> None:
         world.advance(1)
         world.done(leader, "b")
         forgotten(world, leader, "a")
-        world.until(lambda: world.logged("rows not forgotten"))
+        world.until(lambda: world.logged("pruning_failed"))
         leader.resource.forget_fails = None
         forgotten(world, leader, "b")
         world.advance(1)

@@ -28,7 +28,7 @@ def test_leadership_goes_to_a_node_that_reaches_the_resource() -> None:
         assert world.leader() is not lonely
         (again,) = world.submit(world.leader(), "a")
         assert world.answer(again).status == AnswerStatus.DONE
-        assert len(world.logged("required resource away")) == 1
+        assert len(world.logged("required_resource_unreachable")) == 1
         world.check_store()
 
 
@@ -38,7 +38,7 @@ def test_resource_down_for_all_nodes_does_not_cause_endless_elections() -> None:
         world.specs[1].store.down = True
         world.leader()
         world.advance(30 * BOUND_S)
-        handed_on = [line for line in world.logged("required resource away") if line["hands_on"]]
+        handed_on = [line for line in world.logged("required_resource_unreachable") if line["hands_on"]]
         assert 1 <= len(handed_on) <= STEP_DOWNS_MAX * len(world.up())
         leader = world.leader()
         term = leader.raft.current_term
@@ -58,7 +58,7 @@ def test_optional_resource_never_causes_a_step_down() -> None:
         world.advance(5 * BOUND_S)
         assert leader.leads
         assert leader.raft.current_term == 1
-        assert world.logged("required resource away") == []
+        assert world.logged("required_resource_unreachable") == []
         assert leader.effects.status()["down"]["required"] is False
         assert leader.effects.status()["up"]["required"] is True
 

@@ -527,7 +527,7 @@ def test_query_that_raises_does_not_crash_the_node() -> None:
             request = world.call(leader, method)
             world.advance(0.01)
             assert world.connection.errors[request].code == "INTERNAL"
-        assert [line["method"] for line in world.logged("query raised")] == ["status", "log.entries"]
+        assert [line["method"] for line in world.logged("query_raised")] == ["status", "log.entries"]
         world.done(leader, "a")
 
 

@@ -48,11 +48,11 @@ def test_clock_jump_during_a_term_is_logged_and_ignored(skew):
         leader.clock.skew_ns = skew
         world.advance(3)
         assert error_s(leader) == 0
-        assert world.logged("clock skew")[0]["nodes"] == [leader.name]
+        assert world.logged("clock_skew")[0]["nodes"] == [leader.name]
         assert round(leader.loop.cluster_time.status()["skew_s"][leader.name]) == skew // SECOND
         leader.clock.skew_ns = 0
         world.advance(3)
-        assert world.logged("clock skew ended")
+        assert world.logged("clock_skew_ended")
 
 
 @wrong_clocks
@@ -74,7 +74,7 @@ def test_time_follows_a_majority_forward_and_slows_down_when_they_go_back():
                 node.clock.skew_ns = skew * SECOND
             world.advance(seconds)
             assert error_s(leader) == expected
-        assert world.logged("cluster time is ahead of the clocks")
+        assert world.logged("cluster_time_ahead")
 
 
 def test_a_single_node_ignores_a_jump_during_its_term():

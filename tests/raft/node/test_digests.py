@@ -20,8 +20,8 @@ THREE = Configuration(("n1", "n2", "n3"))
 TWO = Configuration(("n1", "n2"))
 
 
-def standings(found: list[Finding]) -> list[tuple[DigestVerdict, tuple[str, ...]]]:
-    return [(finding.standing, finding.holders) for finding in found]
+def verdicts(found: list[Finding]) -> list[tuple[DigestVerdict, tuple[str, ...]]]:
+    return [(finding.verdict, finding.holders) for finding in found]
 
 
 def test_equal_digests_are_agreed_on_once_a_majority_has_them() -> None:
@@ -47,18 +47,18 @@ def test_single_differing_peer_does_not_outvote_this_node() -> None:
     ledger = DigestLedger("n1")
     ledger.reached(1000, {2: A}, THREE)
     assert ledger.heard("n2", 1000, {2: A}) == []
-    assert standings(ledger.heard("n3", 1000, {2: B})) == [(DigestVerdict.DIFFERS, ("n3",))]
+    assert verdicts(ledger.heard("n3", 1000, {2: B})) == [(DigestVerdict.DIFFERS, ("n3",))]
     assert ledger.agreed_index == 1000
 
 
 def test_no_node_is_outvoted_without_a_majority() -> None:
     two = DigestLedger("n1")
     two.reached(1000, {2: A}, TWO)
-    assert standings(two.heard("n2", 1000, {2: B})) == [(DigestVerdict.DIFFERS, ("n2",))]
+    assert verdicts(two.heard("n2", 1000, {2: B})) == [(DigestVerdict.DIFFERS, ("n2",))]
     three = DigestLedger("n1")
     three.reached(1000, {2: A}, THREE)
     three.heard("n2", 1000, {2: B})
-    assert standings(three.heard("n3", 1000, {2: C})) == [(DigestVerdict.DIFFERS, ("n3",))]
+    assert verdicts(three.heard("n3", 1000, {2: C})) == [(DigestVerdict.DIFFERS, ("n3",))]
     assert three.differences == 2
 
 
@@ -67,11 +67,11 @@ def test_learner_can_be_outvoted_but_has_no_vote() -> None:
     learner = DigestLedger("n4")
     learner.reached(1000, {2: A}, configuration)
     learner.heard("n1", 1000, {2: B})
-    assert standings(learner.heard("n2", 1000, {2: B})) == [(DigestVerdict.OUTVOTED, ("n1", "n2"))]
+    assert verdicts(learner.heard("n2", 1000, {2: B})) == [(DigestVerdict.OUTVOTED, ("n1", "n2"))]
     voter = DigestLedger("n1")
     voter.reached(1000, {2: A}, configuration)
     voter.heard("n2", 1000, {2: B})
-    assert standings(voter.heard("n4", 1000, {2: B})) == [(DigestVerdict.DIFFERS, ("n2", "n4"))]
+    assert verdicts(voter.heard("n4", 1000, {2: B})) == [(DigestVerdict.DIFFERS, ("n2", "n4"))]
 
 
 def test_a_joint_configuration_outvotes_with_both_majorities() -> None:
@@ -79,9 +79,9 @@ def test_a_joint_configuration_outvotes_with_both_majorities() -> None:
     ledger = DigestLedger("n1")
     ledger.reached(1000, {2: A}, joint)
     ledger.heard("n4", 1000, {2: B})
-    assert standings(ledger.heard("n5", 1000, {2: B})) == [(DigestVerdict.DIFFERS, ("n4", "n5"))]
+    assert verdicts(ledger.heard("n5", 1000, {2: B})) == [(DigestVerdict.DIFFERS, ("n4", "n5"))]
     ledger.heard("n2", 1000, {2: B})
-    assert standings(ledger.heard("n3", 1000, {2: B})) == [(DigestVerdict.OUTVOTED, ("n2", "n3", "n4", "n5"))]
+    assert verdicts(ledger.heard("n3", 1000, {2: B})) == [(DigestVerdict.OUTVOTED, ("n2", "n3", "n4", "n5"))]
 
 
 def test_a_difference_is_found_once() -> None:
@@ -112,7 +112,7 @@ def test_lagging_node_compares_only_the_newest_digests() -> None:
         ledger.heard("n2", index, {2: B})
         ledger.heard("n3", index, {2: B})
     assert ledger.reached(1000, {2: A}, THREE) == []
-    assert standings(ledger.reached(4000, {2: A}, THREE)) == [(DigestVerdict.OUTVOTED, ("n2", "n3"))]
+    assert verdicts(ledger.reached(4000, {2: A}, THREE)) == [(DigestVerdict.OUTVOTED, ("n2", "n3"))]
     assert (ledger.own(1000), ledger.own(4000)) == ({2: A}, {2: A})
     for index in range(5000, 9000, 1000):
         ledger.reached(index, {2: A}, THREE)

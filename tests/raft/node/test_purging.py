@@ -50,7 +50,7 @@ def test_an_idle_cluster_purges_and_keeps_newer_commands(options, count):
         for node in world.up():
             assert (node.machine.forgotten, len(node.machine.commands)) == (count, 30)
             assert holding(node, b"newer")
-        assert not any("snapshot received" in line["event"] for line in world.logs)
+        assert not any("snapshot_received" in line["event"] for line in world.logs)
 
 
 @pytest.mark.parametrize(

@@ -292,7 +292,7 @@ def test_snapshot_is_sent_again_after_damage_or_a_full_disk(trouble: str) -> Non
         else:
             fail_snapshots(follower, StorageFull("no space left"))
         world.heal()
-        logged = "snapshot damaged on its way" if trouble == "damaged" else "snapshot not stored"
+        logged = "snapshot_damaged_in_transit" if trouble == "damaged" else "snapshot not stored"
         world.until(lambda: world.logged(logged))
         assert follower.machine.state_hash() == before
         assert not kept(follower)

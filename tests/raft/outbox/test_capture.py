@@ -25,7 +25,7 @@ from .walk_helpers import STEPS, Walk
 @pytest.fixture
 def one_a_chunk(monkeypatch: pytest.MonkeyPatch) -> None:
     """Put each command in its own chunk, so that entries can be applied between any two commands."""
-    monkeypatch.setattr(snapshot, "OPERATIONS_PER_CHUNK", 1)
+    monkeypatch.setattr(snapshot, "COMMANDS_PER_CHUNK", 1)
 
 
 def drawing(machine: OutboxMachine) -> int:
@@ -242,14 +242,14 @@ def test_a_chunk_is_bounded_in_bytes() -> None:
 
 def any_walk() -> None:
     with pytest.MonkeyPatch.context() as monkeypatch:
-        monkeypatch.setattr(snapshot, "OPERATIONS_PER_CHUNK", 1)
+        monkeypatch.setattr(snapshot, "COMMANDS_PER_CHUNK", 1)
         for seed in range(20):
             test_applying_between_chunks_does_not_change_the_snapshot(seed)
 
 
 def copies() -> None:
     with pytest.MonkeyPatch.context() as monkeypatch:
-        monkeypatch.setattr(snapshot, "OPERATIONS_PER_CHUNK", 1)
+        monkeypatch.setattr(snapshot, "COMMANDS_PER_CHUNK", 1)
         test_only_unread_commands_are_copied_and_only_until_read()
 
 

@@ -44,7 +44,7 @@ STATES = {
     "counts are off": lambda machine: machine.counts[RESOURCE].update({CommandState.DEAD: 1}),
     "index points elsewhere": lambda machine: machine.by_index.update({2: machine.by_index[3]}),
     "out of order": lambda machine: machine.by_index.update([machine.by_index.popitem()]),
-    "stands under another id": lambda machine: machine.by_id.update(x=machine.by_id.pop("c")),
+    "stored under another id": lambda machine: machine.by_id.update(x=machine.by_id.pop("c")),
     "terminal without an end": _set("a", finished_ns=0),
     "success with an error": _set("a", error="why"),
     "result without success": _set("b", result=b"1"),
@@ -78,19 +78,19 @@ def _after(change: Callable[[OutboxMachine], object]) -> tuple[View, View]:
 
 
 STEPS = {
-    "an operation is gone": lambda machine: machine.by_id.pop("c"),
+    "a command is gone": lambda machine: machine.by_id.pop("c"),
     "a result changes": _set("a", result=b"other"),
     "a terminal state is left": _set("a", state=CommandState.COMMITTED),
     "an identity changes": _set("c", payload=b"other"),
     "an attempt is taken back": _set("b", attempt=0),
     "a token goes down": _set("b", token=FencingToken(1, 1)),
     "no row of history": _set("b", state=CommandState.DEAD),
-    "an arrow that is none": lambda machine: machine.commands["c"].history.append(
+    "an illegal transition": lambda machine: machine.commands["c"].history.append(
         HistoryRow(machine.last_applied, 1, "failed", 0, None, "")
     ),
     "the active token goes down": lambda machine: machine.tokens.clear(),
     "time goes backwards": lambda machine: setattr(machine, "cluster_time_ns", 0),
-    "the applied index stands": lambda machine: setattr(machine, "last_applied", machine.last_applied - 1),
+    "the applied index does not advance": lambda machine: setattr(machine, "last_applied", machine.last_applied - 1),
 }
 
 

@@ -106,7 +106,7 @@ def test_unanswered_retry_proves_nothing_about_a_lost_attempt() -> None:
     script.dispatch((command, 1))
     script.activate(4)
     script.dispatch((command, 2))
-    script.outcome(command, 2, AttemptVerdict.UNHEARD)
+    script.outcome(command, 2, AttemptVerdict.NO_RESPONSE)
     assert cancel(script, command) == "committed"
 
 
@@ -115,7 +115,7 @@ def test_absence_does_not_rule_out_the_same_leaders_unanswered_attempt() -> None
     script = leading()
     command = script.submit("a")
     script.dispatch((command, 1))
-    script.outcome(command, 1, AttemptVerdict.UNHEARD, error="no answer", next_try_ns=99)
+    script.outcome(command, 1, AttemptVerdict.NO_RESPONSE, error="no answer", next_try_ns=99)
     assert command.failures == 0
     assert cancel(script, command, absent=True) == "retry-wait"
 
@@ -148,7 +148,7 @@ def test_cancel_request_allows_a_retry_after_unanswered_fenced_attempt() -> None
     command = script.submit("a")
     script.dispatch((command, 1))
     cancel(script, command)
-    script.outcome(command, 1, AttemptVerdict.UNHEARD, error="no answer")
+    script.outcome(command, 1, AttemptVerdict.NO_RESPONSE, error="no answer")
     assert command.state is CommandState.COMMITTED
     script.dispatch((command, 2))
     script.succeed(command, 2)
@@ -244,7 +244,7 @@ def test_deadline_leaves_a_possibly_applied_command_in_doubt() -> None:
 
 
 @pytest.mark.parametrize(
-    ("verdict", "state"), [(None, "in-doubt"), (AttemptVerdict.UNHEARD, "in-doubt"), (AttemptVerdict.RETRY, "dead")]
+    ("verdict", "state"), [(None, "in-doubt"), (AttemptVerdict.NO_RESPONSE, "in-doubt"), (AttemptVerdict.RETRY, "dead")]
 )
 def test_deadline_leaves_a_lost_fenced_attempt_in_doubt(verdict: AttemptVerdict | None, state: str) -> None:
     """A dead letter must certainly not have been applied. A lost attempt may have been, until the resource responds."""

@@ -9,7 +9,7 @@ from fencepost.raft.core.errors import StorageCorrupt, StorageFormatUnknown
 from fencepost.raft.outbox.codec import Command, encode
 from fencepost.raft.outbox.invariants import view
 from fencepost.raft.outbox.machine import OutboxMachine
-from fencepost.raft.outbox.snapshot import OPERATIONS_PER_CHUNK
+from fencepost.raft.outbox.snapshot import COMMANDS_PER_CHUNK
 from fencepost.raft.outbox.transitions import AttemptVerdict
 
 from .script import Script
@@ -86,7 +86,7 @@ def test_every_field_makes_a_difference_to_the_hash(script: Script) -> None:
 
 
 def test_many_commands_take_many_chunks(script: Script) -> None:
-    for number in range(2 * OPERATIONS_PER_CHUNK):
+    for number in range(2 * COMMANDS_PER_CHUNK):
         entry = encode(Command(f"op{number}", "ledger", "credit", "", b"{}"))
         script.index += 1
         script.machine.apply(Entry(script.index, 3, EntryKind.OUTBOX, script.time_ns, entry))

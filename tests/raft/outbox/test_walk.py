@@ -39,7 +39,7 @@ def test_invariants_hold_after_every_entry(seed: int) -> None:
 def test_walks_reach_every_state_and_transition() -> None:
     """Otherwise the walks would leave some rules untested."""
     states: set[str] = set()
-    arrows: set[tuple[str, str]] = set()
+    transitions: set[tuple[str, str]] = set()
     for seed in range(120):
         walk = new_walk(seed)
         for number in range(STEPS):
@@ -49,11 +49,11 @@ def test_walks_reach_every_state_and_transition() -> None:
             for command in walk.machine.commands.values():
                 states.add(command.state)
                 rows = [row.state for row in command.history]
-                arrows.update(pairwise(rows))
-        if arrows >= ARROWS:
+                transitions.update(pairwise(rows))
+        if transitions >= ARROWS:
             break
     assert states == set(CommandState)
-    assert arrows == ARROWS
+    assert transitions == ARROWS
 
 
 @pytest.mark.parametrize("seed", SEEDS[:10])
