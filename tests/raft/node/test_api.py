@@ -78,5 +78,6 @@ def test_the_node_filters_commands_by_time_and_error(world):
 def test_every_definition_is_served_and_only_diagnostics_are_stale_by_default(world):
     served = {name: request.method for name, (request, _) in world.leader().service.router.handlers.items()}
     del served["registers.read"]
-    assert set(served) == {request.method.name for request in requests()}
+    # A simulated node has no configuration file to reload. tests/runtime/test_reload.py covers that method.
+    assert {*served, "node.reload"} == {request.method.name for request in requests()}
     assert {name for name, method in served.items() if method.consistency == "stale"} == {"status", "events"}

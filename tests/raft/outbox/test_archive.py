@@ -251,7 +251,7 @@ def test_forgetting_is_paced_and_leaves_nothing():
 @pytest.mark.parametrize(
     ("function", "line", "fault"),
     [
-        (lifecycle.apply_new_commands, " or archived(operation_id)", ""),
+        (lifecycle.apply_new_commands, " or (archived(operation_id) and state.archive.get(operation_id))", ""),
         (lifecycle.apply_new_commands, "if time_ns >= due_ns:", "if False:"),
         (lifecycle.apply_new_commands, "operation_id <= old_ids", "False"),
         (lifecycle.apply_outcome, " and command.token == token", ""),
