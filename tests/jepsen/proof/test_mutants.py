@@ -117,3 +117,14 @@ def test_a_mutant_of_a_property_is_caught_only_if_it_hides_a_violation(monkeypat
     assert hunt(Task(1, SHORT, mutant.name)).caught
     monkeypatch.setitem(MUTANTS, mutant.name, mutant._replace(fault=mutant.line))
     assert not hunt(Task(1, SHORT, mutant.name)).caught
+
+
+@pytest.mark.endure
+def test_a_harmless_change_is_reported_as_not_caught() -> None:
+    program = (
+        "from tests.jepsen.proof.hunting import GROUPS, main; mutant = GROUPS['core'][0]; "
+        "GROUPS['core'] = [mutant._replace(fault=mutant.line)]; raise SystemExit(main('core'))"
+    )
+    ran = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=False)
+    assert ran.returncode == 1
+    assert "NOT CAUGHT" in ran.stdout
