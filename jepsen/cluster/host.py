@@ -18,7 +18,7 @@ class Host:
     """Controls one node's machine. The node must run :attr:`prelude` first; its stderr is then copied to ``log``."""
 
     def __init__(self, log: Path) -> None:
-        self.prelude = f"from {__name__} import attach_to_host\nmove_in({str(log)!r})\n"
+        self.prelude = f"from {__name__} import attach_to_host\nattach_to_host({str(log)!r})\n"
         self._log = log
         self._pipe = -1
         log.with_suffix(".clock").write_bytes(bytes(8))
