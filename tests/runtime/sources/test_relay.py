@@ -8,7 +8,6 @@ import pytest
 
 from fencepost.raft.api.sources import FindRows
 from fencepost.raft.core.errors import ResourceUnavailable
-from fencepost.raft.node import service
 from fencepost.raft.outbox import state
 from fencepost.raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, encode
 from fencepost.runtime.sources import window
@@ -109,12 +108,17 @@ async def test_values_are_exact_and_a_repeated_row_is_replayed(shop):
 
 
 @only_sqlite
-async def test_order_survives_a_busy_leader_and_a_partly_committed_batch(shop, monkeypatch):
+@pytest.mark.parametrize("busy", [True, False], ids=["busy", "draining"])
+async def test_order_survives_a_refusal_and_a_partly_committed_batch(shop, monkeypatch, busy):
     submit, outcomes = BatchSubmitter.submit, []
 
     async def interrupted(self, batch):
-        monkeypatch.setattr(service, "PENDING_MAX", 0 if len(outcomes) == 1 else 1000)
-        outcomes.append(await submit(self, batch if outcomes else batch[:2]))
+        with monkeypatch.context() as patch:
+            if len(outcomes) == 1 and busy:
+                patch.setattr(self._service.admission, "admit", lambda keys, *_: dict.fromkeys(range(len(keys)), ""))
+            elif len(outcomes) == 1:
+                patch.setattr(self._service, "draining", True)
+            outcomes.append(await submit(self, batch if outcomes else batch[:2]))
         if len(outcomes) == 1:
             shop.insert(6)
             return None
@@ -124,7 +128,7 @@ async def test_order_survives_a_busy_leader_and_a_partly_committed_batch(shop, m
     shop.fill(5)
     async with shop.node():
         await until(lambda: 6 in shop.charged)
-    assert outcomes[1] is None
+    assert outcomes[1].busy == {"cards"} if busy else outcomes[1] is None
     assert shop.charged == [1, 2, 3, 4, 5, 6]
 
 

@@ -6,6 +6,7 @@ import uuid
 import pytest
 
 from fencepost import Busy, Client, Command, CommandInvalid, OutcomeUnknown
+from fencepost.raft.core.errors import FrameInvalid
 from fencepost.raft.outbox.codec import decode_submission
 from fencepost.transport.wire.codec import encode_refuse
 
@@ -100,7 +101,9 @@ async def test_uuid_id_and_dict_payload_are_accepted():
         await client.submit(Command(name, "r", "e", "", {"b": {2, 1}, "a": 2**70}))
         expected = Command(str(name), "r", "e", "", b'{"a":1180591620717411303424,"b":[1,2]}')
         assert decode_submission(node.submissions[0].data) == expected
-        assert (await client.cancel(name))["parameters"]["id"] == str(name)
+        with pytest.raises(FrameInvalid):  # The fake node only echoes the request.
+            await client.cancel(name)
+        assert node.calls[-1][1]["id"] == str(name)
         for operation_id, payload in ((7, b"{}"), ("a", "{}"), ("a", [float("nan")])):
             with pytest.raises(CommandInvalid):
                 await client.submit(Command(operation_id, "r", "e", "", payload))

@@ -393,7 +393,7 @@ async def test_reply_queue_is_bounded_and_prefers_heartbeats(nodes: Nodes) -> No
         proxy.frozen = True
         proxy.stop_reading()
         told = nodes.handlers["n1"].unreachable_peers
-        lanes = one._arrived["n9"]._lanes
+        lanes = one._arrived["n9"]._queues
         assert lanes is not None
         while not told:
             one.send("n9", AppendEntries(1, 0, 0, 0, 0, [Entry(1, 1, 2, 1, b"x" * 100_000)]))

@@ -15,8 +15,8 @@ from fencepost.testing import effect_contract
 from fencepost.transport.http.port import HttpPort
 
 from ...jepsen.contracts import handlers
-from .processes import SECRET
-from .serving import outbox_of
+from ...runtime.worker.processes import SECRET
+from ...runtime.worker.serving import outbox_of
 
 pytestmark = pytest.mark.endure
 
