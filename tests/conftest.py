@@ -23,7 +23,7 @@ ROOT = Path(__file__).resolve().parent.parent
 KEPT_VARIABLES = frozenset({"FENCEPOST_CONFORMANCE", "FENCEPOST_HISTORIES", "FENCEPOST_DATA", "FENCEPOST_CRASHSTATES"})
 """Variables that locate test data. All other FENCEPOST_* variables configure the program and are removed."""
 
-# Seeded, and no verdict depends on the machine's speed.
+# Hypothesis uses fixed seeds and no time limits, so that results do not depend on chance or the machine's speed.
 hypothesis.settings.register_profile(
     "seeded",
     derandomize=True,
@@ -35,7 +35,7 @@ hypothesis.settings.load_profile("seeded")
 
 
 class _Complaints(logging.Handler):
-    """Collects what asyncio can only log: exceptions nobody retrieved, tasks destroyed while pending."""
+    """Collects the errors that asyncio only logs, such as unretrieved exceptions and destroyed pending tasks."""
 
     def __init__(self) -> None:
         super().__init__(logging.ERROR)
@@ -52,7 +52,7 @@ _COMPLAINTS = _Complaints()
 
 
 def pytest_configure() -> None:
-    # `python -m pytest` puts the current folder on the path; a bare `import raft` would work there.
+    # `python -m pytest` adds the current folder to the path. Remove it, so that `import raft` fails as for users.
     sys.path[:] = [place for place in sys.path if Path(place or ".").resolve() != ROOT]
     # uvloop and asyncio both report through this logger.
     logging.getLogger("asyncio").addHandler(_COMPLAINTS)
@@ -70,20 +70,20 @@ def import_own_share(config: pytest.Config) -> None:
         return
     paths = sorted(ROOT.glob("tests/**/test_*.py"))
     for path in paths[int(worker["workerid"].removeprefix("gw")) :: worker["workercount"]]:
-        with suppress(Exception, pytest.skip.Exception):  # Collection imports it again and reports the error.
+        with suppress(Exception, pytest.skip.Exception):  # Collection will report the import error.
             importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection(session):
-    """Keep the modules and thousands of test items out of the many full garbage collections that tests cause."""
+    """Freeze the objects that test collection creates, so that later garbage collections need not scan them."""
     gc.disable()
     try:
         import_own_share(session.config)
         return (yield)
     finally:
         gc.freeze()
-        gc.set_threshold(20_000)  # As in a node process.
+        gc.set_threshold(20_000)  # A node process uses the same threshold.
         gc.enable()
 
 
@@ -105,7 +105,7 @@ def asyncio_complaints() -> Iterator[list[str]]:
 
 @pytest.fixture(autouse=True)
 def logging_of_no_other_test() -> Iterator[None]:
-    """Commands set up logging for the whole process; the next test must not inherit that."""
+    """Reset logging after each test, because CLI commands configure it for the whole process."""
     yield
     structlog.reset_defaults()
     redirect(None)
@@ -113,7 +113,7 @@ def logging_of_no_other_test() -> Iterator[None]:
 
 @pytest.fixture(autouse=True, scope="module")
 def collect_garbage_after_module() -> Iterator[None]:
-    """An unretrieved exception is only noticed when its task is collected: do so close to the cause."""
+    """Collect garbage after each module, so that a task's unretrieved exception is reported close to its cause."""
     yield
     gc.collect()
     gc.freeze()

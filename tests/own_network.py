@@ -12,7 +12,10 @@ _UNSHARE = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo u
 
 
 def in_own_network(request):
-    """True in a private network namespace. Outside, runs the calling test in one, or skips it, and returns False."""
+    """Return True if this process is in a private network namespace.
+
+    Otherwise, rerun the calling test in such a namespace (or skip it if that is impossible) and return False.
+    """
     if os.environ.get(_INSIDE) == str(os.getppid()):
         return True
     if not shutil.which("unshare") or subprocess.run([*_UNSHARE, "true"], capture_output=True, check=False).returncode:

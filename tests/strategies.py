@@ -1,4 +1,4 @@
-"""Hypothesis strategies for JSON as users write it, and an oracle that is independent of the value model."""
+"""Hypothesis strategies for JSON as users write it, and a JSON parser that shares no code with fencepost's."""
 
 import json
 from decimal import Decimal
@@ -23,7 +23,7 @@ def _objects(members, keys):
 
 
 def json_texts(strings=strings):
-    """The text of any valid value, on one line."""
+    """A strategy for the text of any valid JSON value, on one line."""
     quoted = st.builds(json.dumps, strings, ensure_ascii=st.booleans())
     return st.recursive(
         number_texts | quoted | st.sampled_from(["null", "true", "false"]),
@@ -33,5 +33,5 @@ def json_texts(strings=strings):
 
 
 def exact(text):
-    """What JSON text means, without rounding: compare ``exact(sent) == exact(arrived)``."""
+    """Parse JSON without rounding numbers. Tests compare ``exact(sent) == exact(arrived)``."""
     return json.loads(text, parse_float=Decimal)

@@ -6,7 +6,8 @@ import pytest
 from ..project.tree import ROOT
 from .files import DEPLOY, alerts, dashboard_queries, tool
 
-# For each alert: a series, its per-minute values when healthy (with at most a harmless blip), and when in trouble.
+# Each alert has a time series and two lists of per-minute values. The first list is healthy, apart from a harmless
+# blip at most, and the second must fire the alert.
 SERIES = {
     "NoLeader": ("holds_lease", "1x19 0", "0x20"),
     "NodeDown": ("up", "1x18 0 0", "0x20"),

@@ -102,7 +102,7 @@ def start(host, number, env, stack):
 
 
 def replace_lost_volume(section, hosts, nodes, env, stack):
-    """Runs the blocks for fencepost-1. ``kubectl exec`` enters a namespace, and the rest of kubectl is done here."""
+    """Follow the README's steps for replacing fencepost-1. ``kubectl`` is emulated with network namespaces."""
     prepare, restart, add = re.findall(r"```text\n(.*?)```", section, re.DOTALL)
     healthy, lost = hosts[:2]
     root = Path.cwd() / healthy.name
@@ -160,7 +160,7 @@ def test_the_setup_forms_a_cluster_that_refuses_strangers(request, tmp_path, mon
                 eventually(lambda url=url: stranger.get(url).is_success, within_s=60, what=url)
             tool(*check, env=env)
             assert stranger.get(f"{base}/v1/cluster").status_code == 401
-            assert admin.get(f"{base}/v1/commands").status_code == 200  # Followers must find the leader for this.
+            assert admin.get(f"{base}/v1/commands").status_code == 200  # A follower must reach the leader to answer.
             assert list(Path(host.name, "var/lib/fencepost").glob("*/identity"))
         if title == "Kubernetes":
             address = replace_lost_volume(lost_volume, list(hosts.values()), nodes, env, stack)

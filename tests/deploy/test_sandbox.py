@@ -1,4 +1,4 @@
-"""A node under the systemd unit's restrictions on files and privileges. Those on system calls are not reproduced."""
+"""Runs a node under the systemd unit's restrictions on files and privileges, but without its system call filter."""
 
 import configparser
 import shlex
@@ -26,7 +26,7 @@ OWN_MOUNTS = ("unshare", "--map-root-user", "--mount", "--propagation", "private
 MOUNTS = {
     ("ProtectSystem", "strict"): """mount --bind "$STATE" "$STATE"; mount --bind "$ETC" "$ETC"
         for each in / "$ETC" "$CHECKOUT"; do mount -o remount,bind,ro "$(findmnt -nfo TARGET -T "$each")"; done""",
-    # The interpreter may be in the real home directory, so the node gets another one.
+    # Hiding the real home directory could hide the interpreter, so the node gets a separate home directory.
     ("ProtectHome", "yes"): 'mount -t tmpfs -o ro,mode=000 none "${HOME%/*}"',
     ("PrivateTmp", "yes"): 'case "$CHECKOUT $PREFIX" in /tmp/*|*" /tmp/"*) ;; *) mount -t tmpfs none /tmp; esac',
 }

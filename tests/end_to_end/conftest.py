@@ -16,7 +16,7 @@ from .support import FAST, LEDGER
 
 @pytest.fixture
 async def make_cluster(tmp_path: Path) -> AsyncIterator[Callable[..., LocalCluster]]:
-    """A factory of clusters. The test starts them, and they are stopped when it ends."""
+    """Yield a factory of clusters. The test starts each cluster, and the fixture stops them all afterwards."""
     async with AsyncExitStack() as stack:
         made: list[LocalCluster] = []
 

@@ -10,4 +10,4 @@ chunk = "4KiB"
 [storage]
 segment = "64KiB"
 """
-"""Frequent snapshots and a short log."""
+"""Settings that make a node take snapshots often and keep only a short log."""

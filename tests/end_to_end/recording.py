@@ -41,7 +41,7 @@ COMMANDS = [
     Command("k2", "api", "credit", "lane", b'{"cents":6}'),
 ]
 INDEXES = {command.operation_id: index for index, command in enumerate(COMMANDS, 4)}
-"""The commands follow the no-op and two activations."""
+"""The log index of each command. The first three entries are the leader's no-op and two resource activations."""
 ROWS = b'{"rows":1}'
 SCHEMA = "CREATE TABLE IF NOT EXISTS entries(operation TEXT, lane TEXT, place INTEGER, payload TEXT)"
 INSERT = "INSERT INTO entries VALUES (:operation_id, :lane, :log_index, :payload)"

@@ -67,7 +67,7 @@ def credit(name: str, effect: str = "credit", lane: str = "", cents: int = 1) ->
 
 
 def endless(prefix: str = "op") -> Iterator[Command]:
-    """An endless stream of commands, each slowed down so that a minute yields thousands rather than millions."""
+    """Yield commands without end. Their effect is slowed down, so that a minute runs thousands and not millions."""
     return (credit(f"{prefix}-{number}", "paced") for number in itertools.count())
 
 
@@ -117,13 +117,13 @@ class Load:
 
 
 class Found(NamedTuple):
-    """What is on disk when every process has ended."""
+    """What an audit found on disk after all processes have ended."""
 
     machine: OutboxMachine
     entries: list[tuple[str, str, int]]
-    """The application's own table: operation, lane, cents, in the order of the effects."""
+    """The rows of the application's table as (operation id, lane, cents), in the order in which they were written."""
     problems: list[str]
-    """Everything that may never be, one sentence each."""
+    """One sentence for each violated guarantee. The list is empty after a correct run."""
 
 
 def audit(
@@ -156,7 +156,7 @@ def audit(
 
 
 def _state(cluster: LocalCluster, node: str, committed: list[Entry]) -> OutboxMachine:
-    """The state after the last of ``committed``, from this node's newest snapshot on, if it has one."""
+    """Return the outbox state after applying ``committed``. Starts from the node's newest snapshot, if it has one."""
     identity = read_identity(RealDisk(), cluster.data_path(node))
     directory = DataDirectory.open(
         cluster.data_path(node), cluster_id=identity.cluster_id, node_id=node, voters=identity.voters
@@ -171,7 +171,7 @@ def _state(cluster: LocalCluster, node: str, committed: list[Entry]) -> OutboxMa
         applier.adopt(applier.prepare(store.contents(snapshot)), snapshot.last_index)
         rest = [entry for entry in committed if entry.index > snapshot.last_index]
         assert [entry.index for entry in rest[:1]] in ([], [snapshot.last_index + 1])
-        if rest:  # Else the snapshot is of the very last entry.
+        if rest:  # If no entries remain, the snapshot already includes the last one.
             applier.apply(rest)
         return machine
     finally:
@@ -209,7 +209,7 @@ class Ran(NamedTuple):
 
 
 async def fencepost(*arguments: str, cwd: Path | None = None, within_s: float = 60.0) -> Ran:
-    """The command in a process of its own, as a user types it."""
+    """Run the ``fencepost`` program with these arguments in a subprocess, as a user would."""
     process = await start_fencepost(*arguments, cwd=cwd)
     async with asyncio.timeout(within_s):
         stdout, stderr = await process.communicate()
@@ -251,7 +251,7 @@ async def on_every_node(cluster, holds):
 
 
 def share_definitions(cluster: LocalCluster, definitions: str) -> Path:
-    """Write a file of definitions, and name it in every node's file."""
+    """Write the resource definitions to a shared file, and refer to it from every node's configuration."""
     for node in cluster.nodes:
         path = cluster.folder / f"{node}.toml"
         path.write_text(path.read_text().replace("[node]\n", '[node]\ndefinitions = "shared.toml"\n'))

@@ -53,7 +53,7 @@ effects.credit.sql = "INSERT INTO entries VALUES (:operation_id, :lane, :cents)"
 
 
 class Shell:
-    """Runs command lines against a cluster. They run in this process, because there are many."""
+    """Runs command lines against a cluster. They run in this process, because a subprocess for each would be slow."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self.cluster = cluster
@@ -133,7 +133,7 @@ async def test_command_lifecycle_survives_two_failovers(
     cancelled = await shell.types("command", "cancel", "never", "--note", "ordered twice")
     assert (cancelled["did"], cancelled["definite"], cancelled["state"]) == ("cancelled", True, "cancelled")
 
-    # All of this state survives a failover.
+    # The states of the commands and lanes checked above survive a failover.
     await shell.loses_its_leader()
     assert {name: await shell.shows(name) for name in before} == before
     assert await shell.lists("dead") == ["p1", "p3", "late"]

@@ -163,7 +163,7 @@ async def test_bulk_submission_of_webhooks_survives_three_killed_leaders(tmp_pat
     for repository, deliveries in expected.items():
         found = [delivery for delivery, lane in stored if lane == repository]
         wanted = list(dict.fromkeys(deliveries))
-        # Without a repository there is no lane, and no order is promised.
+        # Deliveries that name no repository have no lane, so their order is not checked.
         assert (found if repository else sorted(found)) == (wanted if repository else sorted(wanted)), repository
     for row in rows:
         assert json.loads(bodies[row["delivery"]])["payload"] == row["payload"]

@@ -108,21 +108,23 @@ async def test_component_exception_stops_the_node(make_cluster: Callable[..., Lo
 
 
 @pytest.mark.scenario("S41")
-async def test_a_peer_sender_that_raises_takes_the_node_down(make_cluster: Callable[..., LocalCluster]) -> None:
+async def test_exception_while_sending_to_a_peer_stops_the_node(make_cluster: Callable[..., LocalCluster]) -> None:
     cluster = make_cluster(command=node_command(PLANTED + RAISING))
     cluster.start()
     leader = (await cluster.ready())["node_id"]
     broken, other = (node for node in cluster.nodes if node != leader)
     await cluster.caught_up(1)
     plant(cluster, broken, "peer sender")
-    cluster.kill(other)  # This makes the link to that node reconnect, which triggers the fault.
+    cluster.kill(other)  # The kill makes the link to that node reconnect, which triggers the fault.
     assert await cluster.exit_code(broken, within_s=10) == 1
     lines = cluster.log_lines(broken)
     assert [line for line in lines if line["event"] == "node failed" and "planted into peer sender" in line["error"]]
 
 
 @pytest.mark.scenario("S41")
-async def test_a_request_that_raises_is_not_swallowed(make_cluster: Callable[..., LocalCluster]) -> None:
+async def test_exception_in_a_request_handler_gives_the_client_an_error(
+    make_cluster: Callable[..., LocalCluster],
+) -> None:
     """Either the node exits or only that connection is closed. In both cases the client gets an error."""
     cluster = make_cluster(nodes=["n1"], command=node_command(PLANTED + RAISING))
     cluster.start()
@@ -154,7 +156,7 @@ async def test_leader_with_a_hung_disk_steps_down_and_can_be_stopped(
         async with Load(client, [credit(f"op-{n}", "paced") for n in range(300)]) as load:
             await load.answered(50)
             plant(cluster, leader, "disk")
-            # The node is still connected and responsive, but must stop leading.
+            # The leader with the hung disk is still connected and responsive, but must stop leading.
             successor = await cluster.ready(besides=[leader], within_s=20)
             status = await cluster.status(leader)
             assert status is not None

@@ -25,7 +25,7 @@ async def refused_by_every_node(cluster, client):
             await client.call("status", {"probe": True}, endpoint=cluster.endpoints[node])
 
 
-async def test_credentials_hold_through_restore_and_recovery_and_leave_no_secret(make_cluster, monkeypatch):
+async def test_credentials_survive_restore_and_recovery_and_secrets_never_leak(make_cluster, monkeypatch):
     cluster = make_cluster(tls=True, environment={"FENCEPOST_NODE_LOG_LEVEL": "debug"})
     monkeypatch.chdir(cluster.folder)
     cluster.start("n1", "n2")

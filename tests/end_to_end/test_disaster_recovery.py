@@ -31,7 +31,7 @@ SHARED = FAST + LEDGER.replace('"ledger.db"', '"../ledger.db"')
 async def test_old_cluster_is_fenced_off_after_a_restore(
     make_cluster: Callable[..., LocalCluster],
 ) -> None:
-    """The old cluster keeps running, and its leader still has a majority. The ledger refuses its writes."""
+    """The old cluster keeps running, and its leader still has a majority. The ledger refuses that leader's writes."""
     old = make_cluster(definitions=SHARED)
     ledger = old.folder.parent / "ledger.db"
     old.start()

@@ -19,7 +19,7 @@ PATIENT = """
 election_timeout = "1500ms"
 heartbeat = "100ms"
 """
-"""A long election timeout, so that only a failed transfer makes it expire."""
+"""The election timeout is long, so that it expires only if a leadership transfer fails."""
 
 
 class Watched(NamedTuple):

@@ -53,9 +53,10 @@ async def _state(cluster: LocalCluster, node: str, name: str) -> dict[str, Any]:
 async def test_effect_happens_once_if_the_leader_dies_before_during_or_after_the_call(
     make_cluster: Callable[..., LocalCluster], tmp_path: Path
 ) -> None:
-    """Killed before the call, nothing has happened.
+    """If the leader is killed before the call, nothing has happened.
 
-    Killed inside it, the database rolls back. Killed after it, the effect exists but its outcome is not in the log.
+    If it is killed during the call, the database rolls back. If it is killed after the call, the effect exists but its
+    outcome is not in the log.
     """
     cluster = make_cluster(command=node_command(STOP_ONCE.format(folder=str(tmp_path))))
     cluster.start()
@@ -64,7 +65,7 @@ async def test_effect_happens_once_if_the_leader_dies_before_during_or_after_the
     async with cluster.client(timeout_s=60) as client:
         for point, effects in effects_at.items():
             await cluster.ready()
-            # The later commands of the lane must wait for the first, on any leader.
+            # The later commands of the lane must wait for the first command, even after a change of leader.
             names += [point, f"{point}-2", f"{point}-3"]
             answers = asyncio.gather(*(client.submit(credit(name, lane="lane")) for name in names[-3:]))
 
@@ -77,7 +78,8 @@ async def test_effect_happens_once_if_the_leader_dies_before_during_or_after_the
             async def dispatched(leader=leader, point=point):
                 return (await _state(cluster, leader, point)).get("state") == "dispatched"
 
-            # A fenced effect does not wait for its dispatch to commit, and only a committed attempt is counted.
+            # The leader calls a fenced resource before the log entry that records the attempt has committed.
+            # Wait for that entry, because otherwise the kill could lose it and the attempt would not be counted.
             await until(dispatched, within_s=20, what="the attempt in the log")
             followers = [node for node in cluster.nodes if node != leader]
             cluster.freeze(*followers)  # Otherwise a new leader could execute the command before the ledger is read.

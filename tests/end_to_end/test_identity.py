@@ -99,7 +99,7 @@ async def test_node_of_another_cluster_at_a_peer_address_is_refused(
         await until(told, within_s=20, what="the reason in the status of our leader")
         after = await theirs.ready()
         assert (after["node_id"], after["term"]) == (leader["node_id"], leader["term"])
-        # A client that was told the cluster's id is refused as well.
+        # A client that expects our cluster's id also refuses to submit to the other cluster's n3.
         refused = await fencepost(
             "submit", "ledger", "credit", '{"cents": 1}', "--endpoints", theirs.endpoints["n3"], "--timeout", "1s",
             cwd=ours.folder,

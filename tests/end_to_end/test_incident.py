@@ -36,7 +36,10 @@ REFUND = 'effects.refund.path = "/refunds"\n'
 
 
 class Provider(KeyedApi):
-    """Charges once per key. While it fails, it charges and then answers 503, so a retry under a new key would show."""
+    """A payment provider that charges once per idempotency key.
+
+    During an outage it charges and then answers 503, so a retry under a new key would cause a second charge.
+    """
 
     def __init__(self, log):
         super().__init__(log)
@@ -78,7 +81,7 @@ async def test_an_operator_gets_through_a_provider_outage_without_restarting_a_n
         return {each["name"]: each for each in json.loads(await run("resource list -o json"))["items"]}["payments"]
 
     async def sees(status, *states):
-        """Wait until the command line shows the error, and return the time at which it did."""
+        """Wait until the resource's health shows the HTTP error ``status``, and return the time at which it did."""
 
         async def look():
             health = (await payments())["health"]

@@ -1,4 +1,4 @@
-"""A leader whose followers are frozen, before it has noticed."""
+"""Requests to a leader that has not yet noticed that its followers are frozen."""
 
 from __future__ import annotations
 
@@ -63,10 +63,10 @@ async def test_isolated_leader_refuses_linearizable_reads_and_ends_every_request
     others = [other for other in cluster.nodes if other != node]
     async with asyncio.timeout(60), cluster.client() as connected, asyncio.TaskGroup() as group:
         await connected.submit(credit("x"))
-        # x is committed, so only the missing quorum can prevent reading it.
+        # Command x is committed, so a read of x can fail only because the quorum is missing.
         cluster.freeze(*others)
         caller = Caller(cluster, node)
-        for number in range(5):  # The connection is open, so these are appended before the leader notices.
+        for number in range(5):  # The leader appends these commands before it notices the lost quorum.
             group.create_task(caller.submit(connected, credit(f"pending-{number}")))
         for name, consistency in (("default", {}), ("asked", {"consistency": "linearizable"})):
             group.create_task(caller.ask(name, "command.get", {"id": "x", **consistency}))
@@ -86,7 +86,7 @@ async def test_isolated_leader_refuses_linearizable_reads_and_ends_every_request
     for name, result in caller.ended.items():
         assert isinstance(result, FencepostError), f"{name} was done: {result}"
     assert caller.ended["add"].outcome in (Outcome.UNKNOWN, Outcome.RETRY)
-    # These are in the leader's log and may still be committed, so they must not be reported as refused.
+    # The pending commands are in the leader's log and may still commit, so they must not be reported as refused.
     unknown = [caller.ended[f"pending-{number}"] for number in range(5)]
     assert [(error.code, error.outcome) for error in unknown] == [("OUTCOME_UNKNOWN", Outcome.UNKNOWN)] * 5
     # The leader has stepped down by itself.

@@ -63,7 +63,7 @@ def stale_repeat_let_in(evidence: Evidence) -> Evidence:
 
 
 def two_holders(evidence: Evidence) -> Evidence:
-    """F1: another node was let in with the same token."""
+    """F1: the resource accepted the same fencing token from a second node."""
     file = evidence.resources["file"]
     *rows, last = file.ledger.operations
     other = last._replace(holder="n3/e5f6/1/79")
@@ -87,7 +87,7 @@ def other_payload(evidence: Evidence) -> Evidence:
 
 
 def never_committed(evidence: Evidence) -> Evidence:
-    """F3: an effect of a command that no log holds."""
+    """F3: a command took effect although it is in no node's log."""
     api = evidence.resources["api"]
     stray = keyed_call("k2", SECOND, 4)._replace(operation_id="stray", place=99)
     return with_resource(evidence, replace(api, calls=[*api.calls, stray]))
@@ -99,7 +99,7 @@ def effect_missing(evidence: Evidence) -> Evidence:
 
 
 def without_end(evidence: Evidence) -> Evidence:
-    """F4: the last outcomes never came into the log."""
+    """F4: the outcomes of the last commands were never written to the log."""
     outcomes = [
         entry.index
         for entry in evidence.entries
@@ -183,7 +183,7 @@ def refused_for_nothing(evidence: Evidence) -> Evidence:
 
 
 def refused_before_anybody_came(evidence: Evidence) -> Evidence:
-    """F9: n1 was called stale before n2 had claimed."""
+    """F9: n1 was refused as stale before n2 had raised the fence."""
     file = evidence.resources["file"]
     claims = file.ledger.claims
     early = file.ledger.refusals[0]._replace(refused_ns=claims[1].claimed_ns - 1)

@@ -24,12 +24,12 @@ async def _beside(other: Load, commands: list[Command]) -> AsyncIterator[Command
 
 
 async def _kill_under_load(cluster: LocalCluster, seed: int, submissions: int, kills: int) -> None:
-    """Kill a node at seeded moments, the leader at least every other time, and restart it."""
+    """Kill and restart nodes at moments that the seed chooses. At least every second kill hits the leader."""
     randomness = random.Random(seed)
     cluster.start()
     await cluster.ready()
     commands = [credit(f"done-{n}", "paced") for n in range(submissions - submissions // 5)]
-    # These are acknowledged before they are executed, so they must survive the leader that acknowledged them.
+    # These commands are acknowledged on commit, before they run. They must still run if the leader then dies.
     promised = [credit(f"committed-{n}", "paced") for n in range(submissions // 5)]
     share = len(commands) // (kills + 1)
     async with (
@@ -88,7 +88,7 @@ async def _restart_all(cluster: LocalCluster, seed: int, rounds: int) -> None:
             acknowledged += load.answers
             order = randomness.sample(cluster.nodes, 3)
             cluster.start(*order[:2])
-            # The load goes on with the two that are back.
+            # The two restarted nodes are a majority, so commands are answered again.
             seen = len(load.answers)
             await load.answered(seen + 50)
             status = await cluster.ready()

@@ -29,7 +29,7 @@ async def members(client: Client) -> dict[str, str]:
 
 
 async def killed_meanwhile(cluster: LocalCluster, client: Client, load: Load, answers: int, *change: Any) -> None:
-    """Request a change, kill the leader after ``answers`` more commands are answered, and restart it."""
+    """Request a membership change, then kill and restart the leader once ``answers`` more commands are answered."""
     leader = (await cluster.ready())["node_id"]
     method, parameters = change
     asked = asyncio.ensure_future(
@@ -45,7 +45,7 @@ async def killed_meanwhile(cluster: LocalCluster, client: Client, load: Load, an
 
 
 async def finish(client: Client, part: str | None, method: str, node: str) -> None:
-    """Repeat ``method`` until ``node`` has the role ``part``, where None means that it is not a member."""
+    """Call ``method`` until ``node`` has the role ``part``. If ``part`` is None, until ``node`` is not a member."""
 
     async def look() -> bool:
         if (await members(client)).get(node) == part:

@@ -35,7 +35,7 @@ path = "/charges/{{operation_id}}"
 
 @pytest.fixture
 async def outside():
-    """A fake API and trace collector. It records request headers by operation id, and spans."""
+    """Run a fake API and trace collector. It records the spans, and each request's headers by operation id."""
 
     async def charge(request):
         server.headers[request.match_info["id"]] = request.headers
@@ -60,7 +60,7 @@ async def fencepost(*arguments, **options):
 
 
 async def started(cluster, *rows):
-    """Start the node, with a row in its source for each pair of an id and metadata."""
+    """Insert a row into the source table for each (operation id, metadata) pair, then start the node."""
     await fencepost("source", "init", "shop", "--config", str(cluster.folder / "n1.toml"))
     with closing(sqlite3.connect(cluster.folder / "shop.db")) as connection, connection:
         for operation_id, metadata in rows:
@@ -108,7 +108,7 @@ async def test_metadata_and_traces_arrive_from_every_submission_path(tmp_path, o
     assert sent == sorted(f"00-{TRACE}-{span.span_id.hex()}-01" for span in outside.spans)
 
 
-async def test_metadata_is_refused_until_level_3(tmp_path, outside):
+async def test_metadata_is_refused_below_feature_level_3(tmp_path, outside):
     definitions = DEFINITIONS.format(url=outside.url)
     async with LocalCluster(tmp_path, nodes=["n1"], definitions=definitions, initial_level=2) as cluster:
         await started(cluster, ("traced", {"traceparent": PARENT}), ("refused", {"user": "7"}), ("behind", None))
@@ -121,7 +121,7 @@ async def test_metadata_is_refused_until_level_3(tmp_path, outside):
             await fencepost("cluster", "upgrade", "--yes", FENCEPOST_ENDPOINTS=cluster.endpoints["n1"])
             await client.submit(command)
         assert set(outside.headers) == {"traced", "a"}
-        assert outside.headers["a"]["traceparent"] == PARENT  # Without OpenTelemetry it is passed on unchanged.
+        assert outside.headers["a"]["traceparent"] == PARENT  # Without OpenTelemetry, the header is passed on as is.
         with closing(sqlite3.connect(tmp_path / "shop.db", timeout=30)) as connection, connection:
             repair = "UPDATE fencepost_outbox SET error = NULL WHERE error LIKE 'LEVEL_TOO_LOW%'"
             assert connection.execute(repair).rowcount == 1

@@ -46,7 +46,7 @@ async def test_blocked_lanes_are_explained_and_cleared_after_an_outage(make_clus
     await cluster.ready()
     commands = [Command(name, "mail", "send", name[-1], b"{}") for name in ("-o a", "b", "c", "d")]
     commands.append(Command("typo", "mail", "snd", "e", b"{}"))
-    commands += [Command(f"e{number}", "mail", "send", "e", b"{}") for number in range(510)]  # Two pages.
+    commands += [Command(f"e{number}", "mail", "send", "e", b"{}") for number in range(510)]  # Needs two pages.
     async with cluster.client() as client:
         await asyncio.gather(*(client.submit(each, wait=Wait.COMMITTED) for each in commands))
     shown = (await eventually(run, "status", "blocked lanes: 5")).stdout
@@ -70,7 +70,7 @@ async def test_blocked_lanes_are_explained_and_cleared_after_an_outage(make_clus
 
 
 @pytest.mark.endure
-async def test_wait_covers_a_restarted_node_and_finds_an_unlisted_leader(make_cluster):
+async def test_cli_waits_for_a_node_to_catch_up_and_finds_the_leader_from_one_endpoint(make_cluster):
     cluster = make_cluster()
     run = shell(cluster.folder)
     cluster.start()
@@ -100,7 +100,7 @@ async def test_status_names_the_node_with_the_wrong_clock(make_cluster):
 
 
 @pytest.mark.endure
-async def test_the_ledger_of_a_deleted_cluster_is_released(make_cluster, tmp_path):
+async def test_operator_releases_a_resource_owned_by_a_deleted_cluster(make_cluster, tmp_path):
     definitions = FAST + LEDGER.replace("ledger.db", str(tmp_path / "ledger.db"))
     old, new = (make_cluster(nodes=("n1",), definitions=definitions) for _ in range(2))
     old.start()
@@ -151,7 +151,7 @@ async def test_the_backup_of_an_embedded_state_machine_keeps_state_and_ids(tmp_p
     assert "the application's own" in (await run("snapshot inspect online")).stdout
     await run("snapshot restore online second --node n1")
     async with node("second"):
-        for name in "bc":  # The second write makes the first one's commit index durable.
+        for name in "bc":  # Writing the second command also stores the commit index that covers the first.
             await run(f"submit later effect --id {name} --wait committed --endpoints {client}")
     assert "later" in (await run("log tail --data-dir second")).stdout
     await run("snapshot save offline --data-dir second")

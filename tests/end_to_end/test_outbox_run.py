@@ -87,7 +87,7 @@ async def test_commands_take_effect_once_and_in_order_despite_kills_and_freezes(
     [(NO_FENCE, "F1 token order"), (NO_DEDUPE, "F2 effect once"), (HASTE, "F6 lane order")],
     ids=["no fence", "no dedupe", "no lanes"],
 )
-async def test_a_fault_in_the_nodes_is_found(folder: Path, prelude: str, violated: str) -> None:
+async def test_run_detects_a_fault_planted_in_the_nodes(folder: Path, prelude: str, violated: str) -> None:
     outcome = await play(folder, commands=2200, seed=3, prelude=prelude, schedule=("kills", "freezes") * 3)
     assert violated in outcome.verdict.violations, outcome.report
     assert conclude(outcome, lambda line: None) == 1

@@ -18,7 +18,7 @@ NEW_HOST = "127.0.0.7"
 
 
 class Operator:
-    """Each method is a section of the manual."""
+    """Each method carries out one procedure of the manual."""
 
     def __init__(self, cluster):
         self.cluster, self.folder = cluster, cluster.folder
@@ -161,7 +161,7 @@ async def test_every_procedure_keeps_the_majority_and_every_command(make_cluster
         assert "raised the feature level" in await run("cluster upgrade")
         await run("cluster step-down")
         await operator.replace_healthy_node("n2", "n4")
-        # After both have moved, neither has the other's address in its file.
+        # After n3 and n4 have both moved, neither has the other's new address in its configuration file.
         await operator.change_address("n3")
         await operator.change_address("n4")
         await operator.stop("n1")

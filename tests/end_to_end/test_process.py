@@ -86,7 +86,7 @@ async def test_a_node_serves_and_stops_while_its_log_is_not_read(make_cluster, r
 
 @pytest.mark.endure
 async def test_copy_of_a_running_follower_exits_and_the_original_stays_a_member(make_cluster):
-    cluster = make_cluster(nodes=["n1", "n2"])  # Nothing commits without the follower.
+    cluster = make_cluster(nodes=["n1", "n2"])  # With two nodes, nothing commits without the follower.
     cluster.start()
     follower = "n2" if (await cluster.ready())["node_id"] == "n1" else "n1"
     copy = make_cluster(nodes=[follower])
@@ -100,7 +100,7 @@ async def test_copy_of_a_running_follower_exits_and_the_original_stays_a_member(
     async with cluster.client() as client:
         assert (await client.submit(credit("with-the-original"))).state == "succeeded"
 
-        # A supervisor restarts the copy while the original is down.
+        # A supervisor restarts the node on the copied directory while the original node is down.
         cluster.kill(follower)
         copy.start()
 

@@ -34,7 +34,7 @@ from .support import Load, audit, credit, endless, unfinished
 pytestmark = [pytest.mark.servers, pytest.mark.endure]
 
 WRITES = "pwritev,pwritev2"
-"""The C library may use either system call."""
+"""The system calls that write to the log. The C library may use either one."""
 
 BYTES = 60_000
 """A payload size that quickly fills a small disk."""
@@ -120,7 +120,7 @@ async def test_leader_whose_sync_fails_exits_and_is_replaced(make_cluster: Calla
         async with Load(client, [credit(f"op-{n}", "paced") for n in range(300)]) as load:
             await load.answered(30)
             async with injected(cluster.processes[leader].pid, "fdatasync:error=EIO:when=3"):
-                # Only the third one fails: the fourth would succeed, and must not be tried.
+                # Only the third fdatasync fails. A retry would succeed, but the node must exit instead of retrying.
                 assert await cluster.exit_code(leader, within_s=20) == 1
             successor = await cluster.ready(besides=[leader], within_s=20)
             assert successor["node_id"] != leader
@@ -163,7 +163,7 @@ async def test_client_of_a_failed_sync_gets_an_unknown_outcome(
 
 @pytest.mark.scenario("S13")
 @pytest.mark.parametrize("call", ["fdatasync", WRITES])
-async def test_a_leader_that_is_killed_in_the_nth_call_loses_nothing(
+async def test_leader_killed_during_a_write_or_sync_loses_nothing(
     call: str, make_cluster: Callable[..., LocalCluster]
 ) -> None:
     cluster = make_cluster()
@@ -187,7 +187,7 @@ async def test_a_leader_that_is_killed_in_the_nth_call_loses_nothing(
 
 @pytest.mark.scenario("S14")
 @pytest.mark.parametrize("call", [WRITES, "fdatasync", "fsync", "rename"])
-def test_a_workload_that_is_killed_in_the_nth_call_is_recovered(call: str, tmp_path: Path) -> None:
+def test_log_recovers_after_a_kill_during_a_system_call(call: str, tmp_path: Path) -> None:
     """Runs the storage workload on a real disk, in a new process for each kill point."""
     tracer, killed = strace(), 0
     for nth in (1, 2, 3, 5, 8, 13, 21, 34):
@@ -212,7 +212,7 @@ def test_a_workload_that_is_killed_in_the_nth_call_is_recovered(call: str, tmp_p
         assert judged.returncode == 0, (nth, judged.stdout, judged.stderr)
         if code == 0:
             break
-    # strace counts calls per thread, so a high count may never be reached.
+    # strace counts system calls per thread, so a run that is to be killed at a late call may finish unharmed.
     assert killed >= 3
 
 
@@ -229,7 +229,7 @@ async def test_node_on_a_full_disk_exits_and_recovers_once_space_is_freed(
 ) -> None:
     cluster = make_cluster()
     place = cluster.data_path("n3")
-    # A data directory tolerates a foreign file of this name.
+    # The file that fills the disk is named lost+found, because a node ignores that name in its data directory.
     ballast = place / "lost+found"
     mounts.mount(place, "-t", "tmpfs", "-o", "size=40m", "tmpfs")
     cluster.start()
@@ -241,7 +241,7 @@ async def test_node_on_a_full_disk_exits_and_recovers_once_space_is_freed(
             assert await cluster.exit_code("n3", within_s=60) == 1
             failed = [line for line in cluster.log_lines("n3") if line["event"] == "log_failed"]
             assert [line["code"] for line in failed] == ["STORAGE_FULL"]
-            # The others keep serving. Restarting on the full disk fails with a clear error.
+            # The other nodes keep serving. Restarting the failed node on the full disk gives a clear error.
             await load.answered(len(load.answers) + 10)
             said = len(cluster.log_path("n3").read_text())
             cluster.start("n3")
@@ -330,7 +330,7 @@ def write_one(store: FileLogStore, acknowledged: int, failures: list[StorageErro
 
 
 def read_again(place: Path, acknowledged: int) -> list[Entry]:
-    """Reopen the log and check that it has every acknowledged entry, and the last write whole or not at all."""
+    """Reopen the log and check that it has every acknowledged entry. The last write must be complete or absent."""
     directory = open_there(place)
     store, recovered = FileLogStore.open(directory, segment_bytes=64 << 20)
     store.close()

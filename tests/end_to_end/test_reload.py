@@ -68,7 +68,7 @@ async def test_a_busy_cluster_is_reloaded_without_losing_or_repeating_an_effect(
     assert "n1: no change" in output
     assert "n2 could not be reached" in output
     await cluster.stop()
-    assert len(events(cluster, "n1", "reloaded")) == 2  # Those since its log level was lowered.
+    assert len(events(cluster, "n1", "reloaded")) == 2  # n1 logs reloads only since its log level was lowered.
     assert audit(cluster, [*load.answers, "refund"]).problems == []
 
 

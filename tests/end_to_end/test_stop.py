@@ -52,7 +52,7 @@ def _ports(cluster: LocalCluster) -> list[int]:
 @pytest.mark.scenario("S45")
 @pytest.mark.endure
 async def test_stop_during_startup_leaves_a_usable_directory(make_cluster: Callable[..., LocalCluster]) -> None:
-    """The signal comes first while Python is still loading, and then right after each node's first log line."""
+    """SIGTERM is sent once while Python is still loading, and once right after each node's first log line."""
     cluster = make_cluster()
     cluster.start("n1")
     await cluster.stop("n1", within_s=HARD_DEADLINE_S)
@@ -109,7 +109,7 @@ async def test_stopping_leader_finishes_running_effects(make_cluster: Callable[.
 @pytest.mark.scenario("S45", "S58")
 @pytest.mark.endure
 async def test_endless_effect_does_not_block_a_stop(make_cluster: Callable[..., LocalCluster]) -> None:
-    """The process exits when its drain times out. The fence protects the resource from a late write."""
+    """The process exits when the wait for running effects times out. The fence refuses a late write."""
     cluster = make_cluster(definitions=FAST + LEDGER)
     cluster.start()
     leader = (await cluster.ready())["node_id"]

@@ -1,4 +1,4 @@
-"""``fencepost submit`` when something is wrong: the exit code, whether anything was committed, what to do."""
+"""What ``fencepost submit`` reports on errors: its exit code, whether anything was committed, and the next step."""
 
 from __future__ import annotations
 
@@ -142,7 +142,7 @@ async def test_submit_without_a_leader_says_that_nothing_was_committed(cluster: 
 
 @pytest.mark.scenario("S32")
 @pytest.mark.endure
-async def test_a_command_whose_answer_does_not_come_is_unknown(cluster: LocalCluster, tmp_path: Path) -> None:
+async def test_unanswered_submission_has_an_unknown_outcome(cluster: LocalCluster, tmp_path: Path) -> None:
     """The leader freezes after accepting the command. The output has exit code 5, the id, and the next step."""
     leader = (await cluster.ready())["node_id"]
     slow = await start_fencepost(

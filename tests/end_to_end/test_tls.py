@@ -75,7 +75,7 @@ async def test_caller_without_credentials_cannot_read_submit_or_cause_an_electio
     assert not any(cluster.cluster_id.encode() in reply for reply in replies)
     assert (await cluster.leader())["term"] == before["term"]
 
-    # The same bytes do depose the leader when a node sends them.
+    # The same message does depose the leader if it is sent with a node's certificate.
     await send(cluster.peers[leader], higher_term, peer)
 
     async def deposed():
@@ -109,7 +109,7 @@ async def test_a_cluster_moves_to_tls_node_by_node_under_load(make_cluster):
     assert audit(cluster, acknowledged).problems == []
 
 
-async def test_a_cluster_grows_replaces_its_authority_and_is_restored(make_cluster):
+async def test_tls_cluster_adds_a_node_replaces_its_ca_and_is_restored(make_cluster):
     cluster = make_cluster(tls=True, nodes=["n1"])
     folder, address = cluster.folder, cluster.prepare("n2")
     cluster.start("n1")

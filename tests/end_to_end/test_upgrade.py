@@ -1,4 +1,4 @@
-"""A rolling upgrade from each release, installed from git, under the load of one of its clients."""
+"""A rolling upgrade from each earlier release, installed from git, while a client of that release submits commands."""
 
 from __future__ import annotations
 
@@ -30,9 +30,9 @@ class Release(NamedTuple):
     commit: str
     level: int
     cluster_module: str
-    """Where that version defines what ``node_command`` imports."""
+    """The module of this release from which ``node_command`` imports its helpers."""
     refusal: str
-    """The error code with which it refuses a directory of the current feature level."""
+    """The error code with which this release refuses a data directory of the current feature level."""
 
 
 RELEASES = {
@@ -71,7 +71,7 @@ asyncio.run(main(*sys.argv[1:]))
 
 
 def install(commit, tmp_path):
-    """Returns the directory that the release is installed in. It uses this environment's dependencies."""
+    """Install the release at ``commit`` and return its directory. It uses this environment's dependencies."""
     archive = shutil.which("git") and subprocess.run(
         ["git", "archive", commit], cwd=ROOT, capture_output=True, check=False
     )
@@ -86,7 +86,10 @@ def install(commit, tmp_path):
 
 
 async def replace(cluster, node, program, *, snapshot_from):
-    """Restart ``node`` with ``program``, late enough that it needs a snapshot from the leader ``snapshot_from``."""
+    """Stop ``node``, wait until the leader ``snapshot_from`` has compacted its log, and restart ``node``.
+
+    The node then runs ``program``, and must catch up from a snapshot.
+    """
     assert await cluster.stop(node) == {node: 0}
     stopped_at = (await cluster.leader())["last_index"]
     await lead(cluster, snapshot_from)
@@ -168,7 +171,7 @@ async def refuses_tls(cluster):
 @pytest.mark.requirement(107, 109, 133)
 @pytest.mark.parametrize("version", RELEASES)
 async def test_rolling_upgrade_can_be_reverted_until_the_level_is_raised(make_cluster, tmp_path, version):
-    """The client of 0.2.0 also uses TLS and a token, and holds one lease throughout."""
+    """When upgrading from 0.2.0, the client also uses TLS and an access token, and holds one lease throughout."""
     release = RELEASES[version]
     installed = await asyncio.to_thread(install, release.commit, tmp_path)
     new = node_command()

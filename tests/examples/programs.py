@@ -35,7 +35,7 @@ def module(path: Path) -> ModuleType:
     assert spec is not None
     assert spec.loader is not None
     made = importlib.util.module_from_spec(spec)
-    sys.modules[spec.name] = made  # Its annotations are looked up there.
+    sys.modules[spec.name] = made  # Type annotations are resolved through sys.modules.
     spec.loader.exec_module(made)
     return made
 

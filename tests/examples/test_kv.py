@@ -62,7 +62,7 @@ def test_read_model_resumes_after_a_restart_and_after_compaction(tmp_path, monke
             await node.propose(kv.Set("a", "green"), id="first")
             await catch_up(cluster, ["a"])
             await node.propose(kv.Swap("a", "green", "red"))
-            await node.propose(kv.Set("a", "green"), id="first")  # A repeat, which must not turn it green again.
+            await node.propose(kv.Set("a", "green"), id="first")  # A repeated id must not overwrite the newer value.
             await node.propose(kv.Set("b", "green"))
             await catch_up(cluster, ["b"])
             assert len(rebuilds) == 1

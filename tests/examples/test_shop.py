@@ -32,7 +32,7 @@ def test_the_page_quotes_the_example():
 
 @pytest.mark.endure
 @pytest.mark.servers
-def test_runs_on_postgres_by_a_url(postgres, tmp_path, monkeypatch):  # noqa: F811
+def test_shop_runs_on_postgres_when_given_a_url(postgres, tmp_path, monkeypatch):  # noqa: F811
     monkeypatch.setenv("DATABASE_URL", postgres.url)
     shop = Shop(copied("shop", tmp_path))
     with running(shop.folder) as processes:

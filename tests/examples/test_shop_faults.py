@@ -33,7 +33,7 @@ WITHIN_S = 120 + ORDERS / 50
 APPLICATION = "django.core.wsgi:get_wsgi_application()"
 UNFINISHED = ("committed", "dispatched", "retry-wait", "in-doubt")
 
-# The shop's own handlers, with faults that strike inside the handler's call. Each is armed by creating a file.
+# The shop's own handlers, with faults added inside them. The test turns a fault on by creating a file.
 WORKER = """\
 import ctypes, os, pathlib, signal
 from django.db import transaction
@@ -60,7 +60,7 @@ post_save.connect(receipt_saved)
 
 
 def order_form(number):
-    """Of 50 orders, two are declined, two go in doubt, and one waits until it is cancelled."""
+    """Return an order. Of every 50, two are declined, two become in doubt, and one waits until it is cancelled."""
     card = {1: "declined", 2: "declined", 3: "error-before", 4: "error-after"}.get(number % 50, "good")
     form = {"email": f"customer{number}@example.org", "cents": 100 + number, "card": card}
     return {**form, "pay_tomorrow": "on"} if number % 50 == 5 else form
@@ -114,7 +114,7 @@ class Run:
         self.numbers = itertools.count()
         self.placed = 0
         self.allowed = 0
-        """Customers stop at this many orders, so that every fault gets its share of them."""
+        """Customers stop after this many orders. The limit rises in steps, so that orders run during every fault."""
         self.done = Counter()
         self.nobody_frozen = asyncio.Lock()
         """A frozen leader may still send its request later, so no in-doubt command is resolved while one is frozen."""
@@ -131,7 +131,7 @@ class Run:
 
     async def operator(self, client):
         while True:
-            with suppress(FencepostError):  # No leader, or the command has moved on.
+            with suppress(FencepostError):  # There may be no leader, or a command's state may have changed.
                 await self.decide(client)
             await asyncio.sleep(0.3)
 
@@ -212,7 +212,7 @@ class Run:
         async def idle():
             if self.database.query("SELECT 1 FROM fencepost_outbox LIMIT 1"):
                 return False
-            # Follow-ups are listed only once they have an index, so an unchanged log is part of the condition.
+            # A follow-up is listed only once it is in the log, so also require that the log did not grow meanwhile.
             applied = (await self.cluster.ready())["applied_index"]
             unfinished = await commands(client, states=UNFINISHED)
             return not unfinished and (await self.cluster.ready())["last_index"] == applied

@@ -320,4 +320,4 @@ LIMITS = {
         ("jepsen.checkers.history_file:PROBLEMS_SHOWN", "Problems listed per history file", ""),
     ],
 }
-"""By heading: where the constant is defined, what it limits, and what happens beyond it."""
+"""The limits, grouped by heading. Each has the constant's location, what it limits, and what happens beyond it."""

@@ -14,7 +14,7 @@ class Import(NamedTuple):
     importer: str
     """The importing module, dotted, without `fencepost.`: `raft.core.step`."""
     imported: str
-    """What it imports, dotted, as written or as a relative import resolves: `storage.disk`, `asyncio`."""
+    """The absolute dotted name of the imported module, such as `storage.disk` or `asyncio`."""
     line: int
     inside: bool
     """Whether `imported` is a module (or a name in a module) of the package."""
@@ -84,7 +84,8 @@ MAY_IMPORT: dict[str, frozenset[str]] = {
 }
 OUTBOX_MODULE_FOR_TRANSPORT = "raft.outbox.codec"
 
-# Third-party and standard modules. A component without its own list may use any that ONLY_IN does not reserve.
+# The allowed third-party and standard modules. A component that has no list of its own may import any module,
+# except those that ONLY_IN reserves for other components.
 ALWAYS = frozenset({"__future__"})
 CORE_MAY_USE = frozenset({"dataclasses", "enum", "typing", "collections"})
 OUTBOX_MAY_USE = CORE_MAY_USE | {

@@ -13,7 +13,7 @@ MARKERS = {"scenarios.md": "scenario", "requirements.md": "requirement"}
 
 
 def marked(body: list[ast.stmt], place: str) -> Iterator[tuple[str, str, str]]:
-    """Each marker, argument and test among the statements of a module or class."""
+    """Yield (marker name, marker argument, test name) for each marker in the body of a module or class."""
     for node in body:
         name, expressions = place, getattr(node, "decorator_list", [])
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
@@ -29,7 +29,7 @@ def marked(body: list[ast.stmt], place: str) -> Iterator[tuple[str, str, str]]:
 
 @cache
 def covering() -> dict[tuple[str, str], list[str]]:
-    """The tests of each marker and argument."""
+    """Map each (marker name, marker argument) to the tests that carry that marker."""
     found = defaultdict(list)
     for path in sorted((ROOT / "tests").rglob("*.py")):
         source = path.read_text(encoding="utf-8")

@@ -81,7 +81,7 @@ def test_effects_are_compared_with_a_bare_client() -> None:
 async def test_rounds_alternate_wait_for_quiet_and_discard_disturbed_runs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(str(ROOT))
     rounds = importlib.import_module("benchmarks.rounds")
-    shares = iter([0.5, 0, 0.5])  # Busy before the first run, then quiet, then busy during it.
+    shares = iter([0.5, 0, 0.5])  # Other programs use the CPU before the first run, stop, and then disturb that run.
     monkeypatch.setattr(rounds.OtherPrograms, "share", lambda self: next(shares, 0))
     monkeypatch.setattr(rounds, "OTHERS_MAX", 0.1)
     runs = iter(range(1, 10))

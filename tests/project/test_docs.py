@@ -85,7 +85,7 @@ def test_the_sample_configuration_of_a_resource_is_valid(kind: str, tmp_path: Pa
 
 
 def with_examples(found: Iterator[Block]) -> Iterator[Block]:
-    """Insert a file block for each file of the examples that blocks ask for."""
+    """Yield the blocks. Before a block that uses an example, yield a file block for each of that example's files."""
     for block in found:
         if block.example:
             for path, text in example_files(block.example):

@@ -27,5 +27,5 @@ def test_crc32c_runs_compiled() -> None:
 
 
 def test_crc32c_is_castagnoli() -> None:
-    """The check value of the CRC catalogue; a CRC-32 of another polynomial would write unreadable logs."""
+    """Compare with the published check value of CRC-32C. Another polynomial would make logs unreadable."""
     assert google_crc32c.value(b"123456789") == 0xE3069283

@@ -37,11 +37,11 @@ def test_a_setting_that_kinds_share_is_listed_once() -> None:
 
 
 def test_every_json_kind_is_described_and_no_other() -> None:
-    # The renderer writes these two kinds itself, so the search of calls does not find them.
+    # The renderer itself prints the document types Error and Notice, so `reference.kinds()` does not find them.
     assert set(reference.kinds()) | {"Error", "Notice"} == set(facts.KINDS)
 
 
-def test_every_command_is_there() -> None:
+def test_reference_lists_every_cli_command() -> None:
     page = reference.pages()["cli.md"]
     paths = [path for path, _ in reference.commands(root)]
     assert len(paths) > 10

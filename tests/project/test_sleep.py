@@ -56,7 +56,7 @@ def test_no_test_sleeps() -> None:
     assert not found, "\n".join(found)
 
 
-def test_every_allowance_is_used_and_has_a_reason() -> None:
+def test_every_allowed_sleep_exists_and_has_a_reason() -> None:
     used = {
         place
         for path in files_of_the_tests()

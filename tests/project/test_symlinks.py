@@ -37,7 +37,7 @@ def test_a_bare_import_does_not_work_in_tests(folder: str) -> None:
 
 
 def test_a_bare_import_would_work_with_the_root_on_the_path() -> None:
-    """Shows that the test above can fail."""
+    """Shows that `import storage` can succeed, so the test that expects it to fail really checks something."""
     run = subprocess.run([sys.executable, "-c", "import storage"], cwd=ROOT, check=False)
     assert run.returncode == 0
 
@@ -48,7 +48,7 @@ def _without_links(target: Path) -> Path:
         link = checkout / "src" / "fencepost" / name
         text = os.readlink(link)
         link.unlink()
-        link.write_text(text)  # what git leaves where core.symlinks is false
+        link.write_text(text)  # Git writes such a text file instead of a link if core.symlinks is false.
     return checkout
 
 

@@ -82,7 +82,7 @@ def test_import_fencepost_loads_no_command_line_http_metrics_or_tui_library(owne
     assert not loaded & set(UNWANTED)
 
 
-def test_the_command_is_installed(owner: Path, tmp_path: Path) -> None:
+def test_the_fencepost_executable_is_installed(owner: Path, tmp_path: Path) -> None:
     assert "0.3.0" in run(owner.parent / "fencepost", "--version", cwd=tmp_path)
 
 

@@ -52,7 +52,7 @@ async def submit(cluster, program, resource):
 async def test_every_value_arrives_once_and_unchanged(owner, data_folder):
     require("initdb", package="postgresql")
     deliveries = [*(data_folder / "webhooks.jsonl").read_text().splitlines(), HARD]
-    # Operation ids are unique across resources, so each line gets one for each.
+    # Operation ids must be unique across resources, so each webhook gets a separate id for each resource.
     ids = [exact(line)["delivery"] for line in deliveries]
     lines = [f'{{"database":"d{id}","api":"a{id}",{line[1:]}\n' for id, line in zip(ids, deliveries, strict=True)]
     expected = dict(zip(ids, map(exact, lines), strict=True))

@@ -22,7 +22,7 @@ PARTS = {
 
 
 def wired_in(source):
-    """The parts that the source constructs or subclasses, and the attributes that it sets on a node's loop."""
+    """Return the node components that ``source`` constructs or subclasses, and the node loop attributes it sets."""
     nodes = list(ast.walk(ast.parse(source)))
     aliases = {node.asname: node.name for node in nodes if isinstance(node, ast.alias)}
 

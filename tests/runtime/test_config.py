@@ -244,7 +244,7 @@ def test_invalid_toml_is_refused(tmp_path: Path) -> None:
     assert line.startswith("n1.toml: not TOML: ")
 
 
-def test_all_mistakes_at_once(tmp_path: Path) -> None:
+def test_all_mistakes_are_reported_together(tmp_path: Path) -> None:
     text = (
         GOOD.replace('id = "c1"', "id = 1").replace(":7002", ":x") + '[raft]\nheartbeat = 1\n[resources.p]\nkind="s4"\n'
     )

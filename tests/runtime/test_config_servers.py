@@ -150,7 +150,7 @@ def test_the_address_comes_from_the_environment_and_is_not_shown(tmp_path: Path)
     assert made.guarantee is Guarantee.FENCED
 
 
-def test_a_redis_resource_is_keyed_until_its_server_was_asked(tmp_path: Path) -> None:
+def test_redis_resource_is_keyed_until_the_servers_durability_is_known(tmp_path: Path) -> None:
     made = make_resources(read(tmp_path, GOOD + REDIS), {})["counters"]
     assert isinstance(made, RedisResource)
     assert (made.guarantee, made.guarantee_reason) == (Guarantee.KEYED, "the server has not been asked yet")
@@ -174,7 +174,7 @@ def test_effects_are_checked_without_a_server(tmp_path: Path, text: str, says: s
 
 
 def test_a_variable_that_is_not_set_here_is_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The node may run in another environment than the check."""
+    """An unset variable is only a warning, because the node may run in a different environment than the check."""
     monkeypatch.delenv("LEDGER_URL", raising=False)
     found, warnings = check_definitions(read(tmp_path, GOOD + POSTGRES))
     assert found == []

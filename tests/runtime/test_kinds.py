@@ -35,7 +35,7 @@ def test_digests_equal_those_of_the_previous_version(tmp_path):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_kind_has_a_page_and_runs_a_contract(kind, tmp_path):
+def test_each_kind_has_a_manual_page_and_contract_tests(kind, tmp_path):
     sample = read(tmp_path, GOOD + next(blocks(PAGES / f"{kind}.md", ROOT)).text)
     assert {each.kind for each in sample.resources.values()} == {kind}
     assert check_definitions(sample)[0] == []
@@ -81,7 +81,7 @@ def test_no_code_branches_on_resource_kind():
         f"{path}:{node.lineno}"
         for folder in ("cli", "runtime", "raft", "transport", "resources/common")
         for path in (ROOT / folder).rglob("*.py")
-        # These name the servers of guards and sources, which are not resources.
+        # These two files branch on the database of a guard or a source, which is not a resource kind.
         if path not in (ROOT / "cli/commands/scope.py", ROOT / "runtime/sources/settings.py")
         for node in filter(asks_for_a_kind, ast.walk(ast.parse(path.read_text())))
     ]
@@ -99,7 +99,7 @@ def test_only_the_kinds_in_use_are_imported(tmp_path):
 
 @pytest.fixture
 def install(tmp_path, monkeypatch):
-    """Lays out a distribution as an installer does, and returns its directory."""
+    """Yield a function that puts a plugin package on disk as an installer would, and returns its directory."""
 
     def install(source, package="spool_one", kind="spool"):
         info = tmp_path / package / f"{package}-1.0.dist-info"
@@ -127,7 +127,7 @@ async def test_a_plugin_runs_on_a_real_node(install, tmp_path):
     assert [path.read_text() for path in (cluster.folder / "letters").iterdir()] == ["Hello, Ada\n"]
 
 
-def test_a_plugin_is_checked_and_compared(install, tmp_path):
+def test_plugin_definitions_are_validated_and_included_in_the_digest(install, tmp_path):
     install(SPOOL)
     good, bad = (read(tmp_path, GOOD + text) for text in (LETTERS, LETTERS.replace("}", "")))
     assert check_definitions(good) == ([], [])

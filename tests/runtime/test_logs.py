@@ -96,7 +96,7 @@ def test_a_traceback_goes_to_stderr_without_locals(setup):
     assert ran.stdout == ""
 
 
-def test_the_host_gets_records_with_fields_and_without_frames(caplog):
+def test_host_program_gets_log_records_with_fields_and_tracebacks_as_text(caplog):
     exec(RAISING, {})
     [record] = caplog.records
     assert (record.name, record.levelname, record.exc_info) == ("fencepost.test", "ERROR", None)
@@ -134,7 +134,7 @@ def test_library_records_warnings_and_the_final_error_are_written_before_exit():
     assert lines[-1] == "the end"
 
 
-def test_nothing_waits_for_a_stuck_reader():
+def test_logging_does_not_block_when_stderr_is_not_read():
     reader, writer = os.pipe()
     with open(reader), open(writer, "w"):
         fill = "import sys; print('x' * 2_000_000, file=sys.stderr)\n"

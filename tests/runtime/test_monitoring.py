@@ -39,7 +39,7 @@ effects.credit.sql = "INSERT INTO entries VALUES (:account, :cents)"
 
 
 def configured(folder: Path, *, peers: str = "", node: str = "", more: str = "") -> NodeConfiguration:
-    """A stall of one election timeout deposes a leader, so the timeout is long and tests start the election."""
+    """Configure a node with a long election timeout, so that no stall deposes it. Tests start the election."""
     peer, client, http = free_peer_addresses(["peer", "client", "http"]).values()
     (folder / "n1.toml").write_text(
         f'[cluster]\nid = "alone"\n[node]\nid = "n1"\ndata_dir = "n1"\npeer = "{peer}"\nclient = "{client}"\n'
@@ -101,7 +101,7 @@ async def test_leader_is_ready_and_reports_metrics(tmp_path: Path) -> None:
     assert scraped["fencepost_term", ()] == 1
     assert scraped["fencepost_commands", ("ledger", "succeeded")] == 1
     assert scraped["fencepost_commands", ("ledger", "failed")] == 1
-    # Unknown resource names share one label, so clients cannot create new series.
+    # Unknown resource names share one metric label, so clients cannot create new time series.
     assert scraped["fencepost_commands", ("(elsewhere)", "committed")] == 2
     assert scraped["fencepost_oldest_pending_seconds", ("(elsewhere)",)] >= 0
     assert not [labels for _, labels in scraped if "misspelt" in labels]
@@ -191,7 +191,7 @@ async def test_command_log_can_be_limited_to_failures_or_disabled(
 async def test_fence_mode_is_shown_changed_and_exported(tmp_path: Path) -> None:
     configuration = configured(tmp_path)
     node = Server(configuration)
-    with capture_logs():  # The command runs in this process, and its stdout is read.
+    with capture_logs():  # The CLI runs in this process, so log lines must be kept out of its output.
         await modes_of(node, configuration, tmp_path)
 
 

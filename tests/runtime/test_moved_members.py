@@ -25,7 +25,7 @@ def recorded_everywhere(cluster, node, address):
 
 @pytest.fixture
 def moving(tmp_path):
-    """Led by n2. The spare node only reserves an address."""
+    """A cluster whose leader is n2. The spare node never runs, and only provides a free address to move to."""
     with Cluster(tmp_path, THREE, spare=("free",), definitions="") as cluster:
         yield cluster
 

@@ -32,7 +32,7 @@ effects.credit.sql = "INSERT INTO entries VALUES (:account, :cents)"
 
 
 def configured(folder: Path, data_dir: str = "n1") -> NodeConfiguration:
-    """A cluster of one that leads once it is told to campaign. Its timeout is long, so that no stall deposes it."""
+    """Configure a single node that leads once told to campaign. Its election timeout is too long to expire."""
     peer = free_peer_addresses(["n1"])["n1"]
     host, _, port = peer.rpartition(":")
     path = folder / f"{data_dir}.toml"
@@ -65,8 +65,8 @@ async def test_draining_leader_refuses_new_commands_and_answers_repeats(tmp_path
         await node.close()
 
 
-async def test_two_processes_over_copies_of_one_directory_are_two_holders(tmp_path: Path) -> None:
-    """They have the same node id, instance and boot count; a resource must tell them apart all the same."""
+async def test_nodes_on_copies_of_one_directory_are_different_fence_holders(tmp_path: Path) -> None:
+    """Both nodes have the same node id, instance id and boot count, but a resource must still tell them apart."""
     Server(configured(tmp_path)).directory.close()
     shutil.copytree(tmp_path / "n1", tmp_path / "copy")
     nodes = [Server(configured(tmp_path, data_dir)) for data_dir in ("n1", "copy")]

@@ -78,7 +78,7 @@ def test_joining_node_dials_configured_peers() -> None:
     assert node.dials() == {"n2", "n4"}
 
 
-def test_member_is_dialled_while_it_is_in_the_log() -> None:
+def test_peer_is_dialled_only_while_the_log_lists_it_as_a_member() -> None:
     before = Configuration(("n1", "n2", "n3"))
     node = Node(before)
     node.append(before._replace(learners=("n4",), addresses=(("n4", "four:1"),)), 5)

@@ -149,7 +149,7 @@ async def test_commands_wait_for_their_resource_to_be_added_again(alone):
     assert await alone.run("second", "pay") == "new"
 
 
-async def test_a_retry_after_a_reload_waits_for_a_handler_that_overran(alone):
+async def test_retry_after_a_reload_waits_for_a_timed_out_handler_that_still_runs(alone):
     slow = 'timeout = "50ms"\nbackoff_max = "100ms"\n'
     await alone.start(python("pay", more=slow))
     await alone.run("slow", "pay", b'"slow"', wait=Wait.COMMITTED)

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.servers
 OPERATIONS = [f"op{index}" for index in range(100)]
 
 
-async def test_a_node_with_a_folder(tmp_path: Path) -> None:
+async def test_node_executes_commands_on_a_file_resource(tmp_path: Path) -> None:
     resource = """[resources.ledger]
 kind = "file"
 path = "files"
@@ -30,7 +30,9 @@ effects.credit.steps = [["append", "{account}.lines", "{operation_id}"]]
     assert sorted((tmp_path / "files" / "a.lines").read_text().split()) == sorted(OPERATIONS)
 
 
-async def test_a_node_with_an_object(tmp_path: Path, s3: S3Server, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_node_executes_commands_on_an_s3_resource(
+    tmp_path: Path, s3: S3Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "key")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
     resource = f"""[resources.ledger]
@@ -45,7 +47,9 @@ effects.credit.steps = [["append", "entries", "{{operation_id}}"], ["add", "{{ac
     assert (sorted(values["entries"]), values["a"]) == (sorted(OPERATIONS), 100)
 
 
-async def test_a_node_with_an_api(tmp_path: Path, http_api: HttpApi, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_node_executes_commands_on_an_http_resource(
+    tmp_path: Path, http_api: HttpApi, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("API_TOKEN", "Bearer s3cret")
     resource = f"""[resources.ledger]
 kind = "http"

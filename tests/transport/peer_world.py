@@ -47,7 +47,7 @@ class Recorder:
 
 
 class Cluster(Protocol):
-    """What the conformance suite needs of a cluster of n1, n2, n3."""
+    """The interface that the transport contract tests need from a cluster of n1, n2 and n3."""
 
     handlers: Mapping[str, Recorder]
 
@@ -162,7 +162,7 @@ class SocketCluster:
 
 
 async def until(holds: Callable[[], Any], what: str) -> None:
-    """Poll a condition on every loop iteration. For state inside a transport, which no fake signals."""
+    """Poll a condition on every loop iteration. Use this for a transport's internal state, which signals no changes."""
     try:
         async with asyncio.timeout(DEADLINE_S):
             while not holds():  # noqa: ASYNC110 - nothing announces it
@@ -185,7 +185,7 @@ def transport_of(
 
 
 class FakeResolver:
-    """Names from a table; a name that is not in it does not resolve."""
+    """Resolves host names from a table. A name that is not in the table does not resolve."""
 
     def __init__(self) -> None:
         self.table: dict[str, list[tuple[str, int]]] = {}

@@ -70,7 +70,7 @@ ANSWERS = [
     Answer(2, AnswerStatus.RETRY, 0, 3, False, "", b"", "NOT_LEADER", "127.0.0.1:7102"),
 ]
 
-# Shapes that compare equal after a round trip, with the frame that carries each.
+# Frame bodies that compare equal after encoding and decoding, each with its frame type and encoded frame.
 BODIES: list[tuple[FrameType, Any, bytes]] = [
     (
         FrameType.HELLO,

@@ -6,7 +6,7 @@ from fencepost.transport.address import dialable
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "0", "[::]", "[::0]", "[0:0:0:0:0:0:0:0]"])
-def test_a_wildcard_takes_the_first_real_host(host):
+def test_wildcard_host_is_replaced_by_the_first_concrete_host(host):
     assert dialable(f"{host}:7101", "0.0.0.0:7001", "[::1]:7001") == "[::1]:7101"
     assert dialable(f"{host}:7101") == ""
 

@@ -75,7 +75,7 @@ async def test_close_flushes_batch_and_abort_discards_it() -> None:
     assert transport.writes == [b"a", b"b"]
 
 
-async def test_a_connection_that_does_not_finish_closing_is_aborted_by_the_next_sweep() -> None:
+async def test_connection_that_does_not_finish_closing_is_aborted_by_the_next_periodic_check() -> None:
     connection, transport = connected()
     connection.finish("bye")
     assert not transport.aborted
@@ -93,7 +93,7 @@ async def test_pings_are_answered_and_other_frames_delivered() -> None:
     assert len(connection.got) == 2
 
 
-async def test_a_peer_that_pings_and_does_not_read_gets_one_pong_when_it_does() -> None:
+async def test_pings_received_while_writing_is_paused_get_a_single_pong() -> None:
     connection, transport = connected()
     connection.pause_writing()
     for number in range(1, 1000):
@@ -114,7 +114,7 @@ async def test_pongs_are_reported_in_stream_order() -> None:
     assert [item if isinstance(item, str) else "frame" for item in connection.got] == ["pong 3", "frame"]
 
 
-async def test_silence_is_counted_in_sweeps() -> None:
+async def test_periodic_check_counts_silent_intervals_until_a_byte_arrives() -> None:
     connection, _ = connected()
     assert [connection.sweep() for _ in range(4)] == [0, 1, 2, 3]
     connection.data_received(b"F")

@@ -1,4 +1,4 @@
-"""A request or an answer that cannot be transferred fails alone."""
+"""A request or answer that cannot be transferred fails without affecting others on the same connection."""
 
 import asyncio
 import socket
@@ -41,7 +41,7 @@ def test_the_discarded_part_of_a_frame_is_checksummed():
     assert "checksum" in decoder.failure.message
 
 
-def test_the_truncated_request_is_identified():
+def test_request_id_is_recovered_from_a_truncated_frame():
     small = SubmitRequest(1, 2, b"small")
     frame = codec.encode_submit([small, SubmitRequest(9, 2, bytes(500))])
     assert split_oversized(codec.FrameType.SUBMIT, frame[16:100]) == ([small], 9)

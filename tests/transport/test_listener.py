@@ -117,7 +117,7 @@ async def test_a_refusal_says_why_and_closes(hello: Hello, code: str, says: str)
         assert node.lines.names() == ["client_refused"]
 
 
-async def test_too_many_unanswered_requests_are_busy() -> None:
+async def test_client_with_too_many_unanswered_requests_is_told_busy() -> None:
     async with LimitedNode(unanswered_max=10) as node:
         node.script = silent
         raw = await RawClient.to(node.address)

@@ -30,7 +30,7 @@ def openssl(line):
 
 @pytest.fixture
 def issue(tmp_path, monkeypatch):
-    """Issues certificates with their chains, by default from ``ca``, an intermediate under ``root``."""
+    """Issues certificates with their chains. The default issuer is ``ca``, an intermediate CA signed by ``root``."""
     monkeypatch.chdir(tmp_path)
 
     def issue(name, options, by="ca"):
@@ -54,7 +54,7 @@ async def test_chains_verify_against_their_root_with_any_key_and_serial_number(i
     assert node.seen[0][0].serial == parse_serial("0xa")
 
 
-async def test_an_intermediate_is_trusted_without_the_rest_of_its_root_and_can_sign(issue, tmp_path):
+async def test_intermediate_ca_can_issue_certificates_and_trusting_it_does_not_trust_its_root(issue, tmp_path):
     outsider = issue("outsider", f"{P384} {NODE}", by="root")
     replace_files(Authority.open(tmp_path).issue("shop", ["read"]))
     async with TlsNode(NodeTls("n1", issue("n1", f"{P384} {NODE}"))) as node:
@@ -63,7 +63,7 @@ async def test_an_intermediate_is_trusted_without_the_rest_of_its_root_and_can_s
             await node.ask(Credentials(**outsider._asdict()))
 
 
-async def test_clients_choose_any_curve_but_no_finite_field(issue):
+async def test_key_exchange_accepts_elliptic_curves_but_not_finite_field_groups(issue):
     expected = {
         "-groups X25519": "Key: X25519",
         "-groups P-384:ffdhe8192": "Key: ECDH, secp384r1",

@@ -31,7 +31,7 @@ DAY_S = 86_400
 
 async def connect(stack, address, **options):
     reader, writer = await asyncio.open_connection(*parse_address(address), **options)
-    stack.callback(lambda: writer.transport.abort())  # Also keeps the writer alive.
+    stack.callback(lambda: writer.transport.abort())  # The callback also keeps a reference to the writer.
     return reader, writer
 
 
@@ -59,7 +59,7 @@ async def peer_port(stack, tls):
     return transport.address
 
 
-async def test_the_gate_gets_the_certificate_or_token_and_large_frames_arrive_whole(pki):
+async def test_access_check_gets_the_certificate_or_token_and_large_frames_arrive_whole(pki):
     data = bytes(range(251)) * 4000
     async with TlsNode(pki.node()) as node:
         assert await node.ask(pki.client(role="submit:é [a-c]*%"), data=data) == {"data": data}
@@ -254,7 +254,7 @@ async def test_silent_connections_are_evicted_before_older_handshake(pki, stack)
         assert await node.ask(pki.client()) == {}
 
 
-async def test_hosts_take_turns_and_only_unauthenticated_clients_use_budget():
+async def test_handshakes_alternate_between_hosts_and_only_unknown_clients_are_throttled():
     queue, served = HandshakeQueue(cpu_s=itertools.count(0, 1000 * BURST_S).__next__), []
     for host, known in (("a", True), ("a", False), ("a", False), ("b", True)):
         queue.add(SimpleNamespace(host=host, known=known, steps=0, cost_s=0, step=lambda at=host: served.append(at)))

@@ -11,7 +11,7 @@ from .world import DEADLINE_S, FakeNode
 
 
 class TlsNode(FakeNode):
-    """A fake node that also acts as the access gate, and records the credentials of each connection."""
+    """A fake node that also does the access check, and records the credentials of each connection."""
 
     def __init__(self, tls, **limits):
         super().__init__()

@@ -57,13 +57,13 @@ Script = Callable[["FakeNode", Connection, SubmitRequest], Answer | None]
 
 
 def done(node: FakeNode, connection: Connection, request: SubmitRequest) -> Answer | None:
-    """A leader: executes and answers."""
+    """Act as a leader: execute the command and answer."""
     index, replayed = node.ledger.execute(decode_submission(request.data))
     return Answer(request.request_id, AnswerStatus.DONE, index, node.term, replayed, "succeeded", b"{}", "", "")
 
 
 def follow(node: FakeNode, connection: Connection, request: SubmitRequest) -> Answer | None:
-    """A follower: names the leader it knows."""
+    """Act as a follower: answer with the address of the known leader."""
     return answer(request, AnswerStatus.RETRY, "NOT_LEADER", node.hint, term=node.term)
 
 
@@ -82,8 +82,8 @@ def answer(request: SubmitRequest, status: AnswerStatus, code: str, detail: str 
 
 
 class FakeNode:
-    """A node behind a real :class:`ClientListener`. ``script`` answers each submission; scripts put in
-    ``once`` are used up first."""
+    """A fake node behind a real :class:`ClientListener`. The function ``script`` answers each submission, except
+    that functions in the list ``once`` go first and answer one submission each."""
 
     def __init__(self, node_id: str = "n1", *, ledger: Ledger | None = None, script: Script = done) -> None:
         self.node_id = node_id
@@ -210,11 +210,11 @@ class Proxy:
         self.frozen = False
         """If set, nothing is forwarded and nothing is closed, as with a stopped process or a dropping firewall."""
         self.reset_on_reply = False
-        """The next bytes of the server are dropped and the connection is reset."""
+        """If set, the next bytes from the server are dropped and the connection is reset."""
         self.hold = False
-        """Connections are accepted and nothing more happens to them."""
+        """If set, new connections are accepted but never forwarded."""
         self.refuse = False
-        """New connections are reset."""
+        """If set, new connections are reset."""
         self.trickle = 0
         """If not 0, bytes to the server are held back, and each ``drip`` releases this many."""
         self.connections = 0
@@ -283,7 +283,7 @@ class Proxy:
             side.other.transport.write(data)
 
     def thaw(self) -> None:
-        """Everything that was held back arrives, late."""
+        """Unfreeze the proxy, and deliver all bytes that it held back."""
         self.frozen = False
         kept, self._kept = self._kept, []
         for side, data in kept:

@@ -20,7 +20,7 @@ class Add:
 
 
 class Counters:
-    """Sums by name. ``apply`` fails for the name ``poison``."""
+    """A state machine that keeps one sum per name. ``apply`` fails for the name ``poison``."""
 
     def __init__(self) -> None:
         self.values: dict[str, int] = {}
@@ -60,7 +60,7 @@ class Post:
         self.calls: list[tuple[str, int]] = []
         self.threads: set[str] = set()
         self.gate = threading.Event()
-        """A mail to ``held`` blocks until this is set."""
+        """Sending a mail to the recipient ``held`` blocks until this event is set."""
 
     def send(self, context: EffectContext, mail: Mail) -> Sent:
         self.calls.append((context.operation_id, context.attempt))

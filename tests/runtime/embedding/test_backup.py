@@ -48,8 +48,8 @@ async def test_a_failed_backup_leaves_no_file(tmp_path: Path) -> None:
     assert list(folder.iterdir()) == []
 
 
-async def test_a_client_waits_for_a_node_that_is_silent_while_it_encodes(tmp_path: Path) -> None:
-    """The node's loop is blocked for twenty of the client's sweeps; four would close an ordinary connection."""
+async def test_client_waits_for_a_node_that_is_busy_encoding_a_backup(tmp_path: Path) -> None:
+    """The node is silent for twenty of the client's liveness checks. Four would close an ordinary connection."""
     async with counting(tmp_path) as cluster:
         await cluster.leader()
         client = Client([cluster.settings_of("n1").client], sweep_s=0.01)

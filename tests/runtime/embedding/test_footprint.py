@@ -37,10 +37,10 @@ def process_settings() -> dict[str, Any]:
     }
 
 
-# Only this test reads the loop policy.
+# Reading the event loop policy is deprecated, but this test must check that the policy is unchanged.
 @pytest.mark.filterwarnings("ignore:.*get_event_loop_policy:DeprecationWarning")
 def test_closed_nodes_leave_process_unchanged(tmp_path: Path) -> None:
-    gc.unfreeze()  # Objects frozen earlier in the suite would distort the count.
+    gc.unfreeze()  # Objects that gc.freeze() hid earlier in the suite would distort the count.
     before = process_settings()
     threads = set(threading.enumerate())
     descriptors = set(os.listdir("/proc/self/fd")) if os.path.isdir("/proc/self/fd") else set()

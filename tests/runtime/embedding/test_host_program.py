@@ -27,7 +27,7 @@ async def test_a_handler_uses_its_node_and_outbox_from_its_own_loop(tmp_path):
         entry = await anext(node.entries())
         return [context.operation_id, entry.command.by, await node.read(threading.get_ident)]
 
-    asyncio.get_running_loop().set_debug(True)  # Raises on calls from the wrong thread.
+    asyncio.get_running_loop().set_debug(True)  # Debug mode raises on calls from the wrong thread.
     outbox, effect = jobs(handler)
     cluster = counting(tmp_path)
     async with Node(cluster.settings_of("n1"), Counters(), outbox=outbox) as node:

@@ -112,7 +112,7 @@ def test_expired_uuid7_is_refused() -> None:
     expired = say(machine, 3, proposal("a", 1, seven(1000), one))
     assert expired.status == Status.EXPIRED
     assert counters.values == {"a": 2}
-    # An id without a timestamp counts as new, and so does one that is newer than every expired id.
+    # An id without a timestamp is treated as new. So is a UUIDv7 that is newer than every expired id.
     assert say(machine, 4, proposal("a", 1, "order-1", one)).status == Status.APPLIED
     assert say(machine, 5, proposal("a", 1, seven(9000), one)).status == Status.APPLIED
     fourth = str(uuid.UUID(int=1000 << 80 | 4 << 76 | 2 << 62 | 1))
@@ -279,7 +279,7 @@ def test_unreadable_snapshot_leaves_state_unchanged() -> None:
 
 
 class Large(Counters):
-    """Decodes a snapshot with ``prepare`` before it adopts it."""
+    """A state machine that decodes a snapshot in ``prepare`` and switches to the decoded state in a second step."""
 
     def prepare(self, chunks: Iterable[bytes]) -> dict[str, int]:
         return dict(json.loads(b"".join(chunks)))
@@ -314,7 +314,7 @@ def test_snapshot_is_prepared_before_it_is_adopted(kind: type[Counters]) -> None
     assert prepared.state is None
 
 
-def test_machine_can_be_added_if_nothing_was_proposed() -> None:
+def test_state_machine_can_be_added_to_a_cluster_only_if_nothing_was_proposed() -> None:
     machine = embedded()
     plain = PlainLog()
     machine.restore(list(plain.snapshot()))

@@ -18,7 +18,7 @@ NAMES = ["ann", "bob", "cy", "dee", "eve", "flo", "-bob", "gus", "-ann", "hal"]
 
 
 class Guests:
-    """A correct machine. A name is added, or removed if it starts with a minus."""
+    """A correct state machine that holds a set of names. The command "x" adds the name x, and "-x" removes it."""
 
     changes = 0
 
@@ -115,7 +115,7 @@ class Account:
 
 
 class Bank:
-    """Its snapshot turns a Decimal inside a slotted object into a float."""
+    """A faulty state machine, whose snapshot turns a Decimal inside an object with ``__slots__`` into a float."""
 
     def __init__(self):
         self.accounts = {}
@@ -130,7 +130,7 @@ class Bank:
         self.accounts = {name: Account(value) for name, value in json.loads(b"".join(chunks)).items()}
 
 
-def test_nested_difference_is_named_unless_state_leaves_it_out():
+def test_nested_difference_is_reported_unless_the_state_function_excludes_it():
     with pytest.raises(StateMachineFaulty, match=r"accounts\['a'\]\.balance is 0.1 instead of Decimal\('0.10'\)"):
         check_state_machine(Bank, ["a"])
     check_state_machine(Bank, ["a"], state=lambda bank: set(bank.accounts), other_processes=False)

@@ -19,7 +19,7 @@ PARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 
 @pytest.fixture
 def spans(monkeypatch):
-    """The global provider can be set only once in a process, so the function that returns tracers is replaced."""
+    """Record spans by replacing the function that returns tracers. OpenTelemetry's provider can be set only once."""
     exporter, provider = InMemorySpanExporter(), TracerProvider(shutdown_on_exit=False)
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     monkeypatch.setattr(trace, "get_tracer", provider.get_tracer)
@@ -112,7 +112,7 @@ async def test_below_level_3_a_trace_is_dropped_and_other_metadata_is_refused(ca
                 await client.submit(Command("b", "shop", "echo", metadata={"user": "7"}))
 
 
-def test_a_context_for_a_unit_test():
+def test_effect_context_builds_a_handler_context_for_unit_tests():
     context = effect_context("a", attempt=2, metadata={"user": "7"})
     assert (context.operation_id, context.attempt, str(context.token)) == ("a", 2, "1.1")
     assert context.metadata == {"user": "7"}

@@ -139,7 +139,7 @@ async def test_invalid_command_is_not_sent(tmp_path: Path) -> None:
         assert node.status.commit_index == before
 
 
-async def test_reads(tmp_path: Path) -> None:
+async def test_linearizable_reads_need_a_quorum_and_stale_reads_do_not(tmp_path: Path) -> None:
     async with counting(tmp_path, 3) as cluster:
         assert await cluster.nodes["n1"].read(lambda: 7) == 7, "a read waits for the first election"
         leader, follower = await cluster.leader(), await cluster.follower()
@@ -159,7 +159,7 @@ async def test_reads(tmp_path: Path) -> None:
         with pytest.raises(ConfigurationError, match="fresh"):
             await cluster.nodes[follower].read(lambda: 1, consistency="fresh")
 
-        # A follower that has caught up with its leader knows the maximum age of its state.
+        # A follower that has caught up with its leader can say how stale its state is at most.
         async def knows_its_age() -> bool:
             return cluster.nodes[follower].status.age_s is not None
 
@@ -233,7 +233,7 @@ async def test_new_leader_is_reported_after_applying_its_log(tmp_path: Path) -> 
         assert has_applied_own_term(cluster.nodes["n1"])
 
 
-async def test_leadership_is_reported_once_usable(tmp_path: Path) -> None:
+async def test_leadership_is_reported_only_after_an_entry_of_the_new_term_is_applied(tmp_path: Path) -> None:
     async with counting(tmp_path, 3) as cluster:
         leader, follower = await cluster.leader(), await cluster.follower()
         led = await cluster.nodes[leader].led()
@@ -293,7 +293,7 @@ async def test_apply_error_stops_node_and_fails_all_calls(tmp_path: Path) -> Non
         def apply(self, index: int, term: int, command: Add) -> int:
             return 0
 
-    # The entry is in the log, and a corrected program continues from it.
+    # The entry that crashed ``apply`` is still in the log. A corrected state machine applies it and continues.
     async with Node(cluster.settings_of("n1"), Fixed()) as node:
         assert (await node.propose(Add("poison", 1), id="p")).replayed
 
@@ -357,7 +357,7 @@ async def test_uncommitted_proposal_is_unknown_after_close(tmp_path: Path) -> No
         node = cluster.nodes[leader]
         await node.propose(Add("a", 1))
         raft = node._started.server.loop.raft
-        # It must still lead when the others have closed, however long that takes.
+        # Turn off the quorum check, so that this node still leads after the others have closed.
         raft.options = replace(raft.options, check_quorum=False)
         await cluster.stop(*[name for name in THREE if name != leader], hand_over=False)
         log = raft.log
@@ -373,7 +373,7 @@ async def test_uncommitted_proposal_is_unknown_after_close(tmp_path: Path) -> No
         assert [type(answer) for answer in answers] == [OutcomeUnknown] * 5
 
 
-async def test_a_body_that_raises_closes_the_node_and_keeps_its_error(tmp_path: Path) -> None:
+async def test_exception_inside_async_with_closes_the_node_and_propagates(tmp_path: Path) -> None:
     cluster = counting(tmp_path)
     settings = cluster.settings_of("n1")
     with pytest.raises(ZeroDivisionError):

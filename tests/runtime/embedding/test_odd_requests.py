@@ -17,7 +17,7 @@ ODD = [None, True, -1, 0, 2**63, 2**64 - 1, math.nan, 1e308, "", "\0", "é" * 70
 
 
 def variants(value):
-    """``value`` with each of its parts in turn replaced by each odd value."""
+    """Yield copies of ``value``, in each of which one part is replaced by an unusual value."""
     if isinstance(value, dict):
         yield from ({**value, key: odd} for key, part in value.items() for odd in variants(part))
     else:
@@ -39,7 +39,7 @@ def outbox():
 
 
 async def prepare(client, method, name):
-    """Valid parameters for ``method``, about a new command, lease or token that is in the right state for it."""
+    """Create a command, lease or token in the state that ``method`` needs, and return valid parameters for it."""
     session, lease = name.encode().ljust(16), [1, name, 60_000, "holder", True]
     if method.startswith("command."):
         waits = {"not_before_ns": 2**61} if method == "command.cancel" else {}

@@ -8,7 +8,7 @@ from fencepost import ConfigurationError, Ending, OnEnd, Outbox, Permanent
 from fencepost.testing import Cluster, simulate
 
 
-def test_a_handler_receives_each_ending():
+def test_follow_up_handler_is_told_how_each_command_ended():
     outbox, endings = Outbox(), asyncio.Queue()
     outbox.handlers("shop", guarantee="keyed")
 

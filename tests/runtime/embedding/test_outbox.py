@@ -226,7 +226,8 @@ async def test_errors_report_the_outcome(tmp_path: Path) -> None:
             await handle.result(timeout=0.1)
         post.gate.set()
         assert (await handle.result()).text == "held 1"
-        # A payload that this version cannot decode may come from another version, so it is retried, not failed.
+        # A payload that cannot be decoded may come from another version of the program. Its command is therefore
+        # retried instead of failed.
         node = cluster.nodes["n1"]._running
         await node.submissions.submit(Command("old", "mail", "send", "", b'{"to":5}'), 1, None)  # type: ignore[arg-type]
         machine = node.server.machine
@@ -274,7 +275,7 @@ async def test_handlers_run_on_the_chosen_loop(tmp_path: Path, elsewhere: asynci
 
 
 async def test_blocking_handler_does_not_stall_node(tmp_path: Path, elsewhere: asyncio.AbstractEventLoop) -> None:
-    """The handler blocks its loop until the node has made progress on another one."""
+    """The handler blocks its own event loop until the node, which runs on another loop, has made progress."""
     for number, choice in enumerate(("own", elsewhere)):
         post = Post()
         outbox, send = mailing(post, handlers_on=choice)
@@ -297,7 +298,7 @@ async def test_blocking_handler_does_not_stall_node(tmp_path: Path, elsewhere: a
             assert (await handle.result()).text == "held 1"
 
 
-async def test_resources_of_any_kind_are_attached(tmp_path: Path) -> None:
+async def test_outbox_runs_effects_on_a_sqlite_resource_defined_in_code(tmp_path: Path) -> None:
     outbox = Outbox()
     outbox.sqlite(
         "ledger",

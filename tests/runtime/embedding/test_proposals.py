@@ -40,7 +40,7 @@ async def test_bad_proposals_never_reach_the_log(tmp_path):
 async def test_node_starts_on_a_log_that_holds_bad_entries(tmp_path):
     cluster = counting(tmp_path)
     settings = cluster.settings_of("n1")
-    async with Node(settings), cluster.client() as client:  # Without a state machine, it accepts any bytes.
+    async with Node(settings), cluster.client() as client:  # A node without a state machine accepts any bytes.
         await client.propose(b"fpe!")
         undecodable = await client.propose(encode_envelope(Envelope("", None, b"\x01")))
     # The entry may be a command of another version of the program, so it is skipped only on request.

@@ -80,13 +80,13 @@ AMOUNTS = {
 
 
 def extremes(section, end, skipped=()):
-    """The smallest (``end=0``) or largest (``end=-1``) accepted value of each amount in a section, as TOML."""
+    """Return TOML that sets each numeric setting of a section to its minimum (``end=0``) or maximum (``end=-1``)."""
     lines = []
     for key, (_, setting) in settings_of(section).items():
         accepted = []
         for value in AMOUNTS.get(setting.kind.name, ()):
             with suppress(ValueError):
-                if setting.kind.parse(value, Path()):  # 0 turns most settings off.
+                if setting.kind.parse(value, Path()):  # Leave out 0, which turns most settings off.
                     accepted.append(value)
         if accepted and key not in skipped:
             lines.append(f"{key} = {json.dumps(accepted[end])}\n")
@@ -101,7 +101,7 @@ async def refuse(context, payload):
 async def test_a_node_runs_with_the_extreme_value_of_every_setting(end, monkeypatch, tmp_path):
     (tmp_path / "refusing.py").write_text(f"from {__name__} import refuse\n")
     monkeypatch.syspath_prepend(tmp_path)
-    # These have extra rules, or their minimum is too low for this test's commands and client.
+    # These settings depend on other settings, or their minimum is too low for this test's commands and client.
     skipped = ("heartbeat", "election_timeout", *(("retention", "statement_timeout", "timeout") if end == 0 else ()))
     sections = [name for name in SECTIONS if name not in ("cluster", "node", "raft")]
     config = "".join(f"[{name}]\n{extremes(SECTIONS[name], end, skipped)}" for name in sections)

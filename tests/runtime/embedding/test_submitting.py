@@ -73,6 +73,6 @@ def test_refused_connection_leaves_earlier_try_unknown(refusal) -> None:
         asyncio.run(proposed(refusal("no")))
 
 
-def test_error_about_the_command_overrides_unknown_try() -> None:
+def test_reused_id_error_is_raised_even_after_a_try_of_unknown_outcome() -> None:
     with pytest.raises(OperationIdReused):
         asyncio.run(proposed(OperationIdReused("belongs to another command")))

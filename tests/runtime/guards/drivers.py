@@ -46,7 +46,7 @@ def with_django(place, autocommit=False):
         settings.configure(LOGGING_CONFIG=None, TIME_ZONE=None)
         setup()
     with closing(ConnectionProxy(ConnectionHandler({"default": database}), "default")) as connection:
-        connection.set_autocommit(autocommit, force_begin_transaction_with_broken_autocommit=True)  # As atomic() does.
+        connection.set_autocommit(autocommit, force_begin_transaction_with_broken_autocommit=True)  # As in Django.
         yield connection, connection.cursor().execute
         connection.commit()
 

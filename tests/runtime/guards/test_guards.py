@@ -220,7 +220,7 @@ def test_postgres_survives_a_race_to_install(url, postgres, prepared):
 
 @endure
 @pytest.mark.parametrize("level", ["REPEATABLE READ", "SERIALIZABLE"])
-def test_postgres_does_not_trust_an_old_snapshot(url, level):
+def test_postgres_refuses_a_stale_token_from_an_old_transaction_snapshot(url, level):
     commit(url, token(1))
     with psycopg.connect(url) as old:
         old.execute(f"SET TRANSACTION ISOLATION LEVEL {level}; TABLE t")

@@ -55,7 +55,7 @@ async def test_key_in_header_or_body_is_executed_once(http):
     assert ledger(http) == [1, 1, 1]
 
 
-async def test_a_read_can_wait_for_the_end(http, monkeypatch):
+async def test_get_can_wait_until_the_command_ends(http, monkeypatch):
     monkeypatch.setattr(commands, "_REREAD_S", 3600)
     await submit(http, "a", WAITS)
     waiting = asyncio.ensure_future(http.get("/v1/commands/a?wait=done&timeout=1h"))
@@ -66,7 +66,7 @@ async def test_a_read_can_wait_for_the_end(http, monkeypatch):
     assert problem(await http.get("/v1/commands/unknown?wait=done")) == (404, "NOT_FOUND")
 
 
-async def test_a_repeat_in_flight_conflicts_or_joins(http, monkeypatch):
+async def test_repeat_of_a_waiting_request_shares_its_answer_or_gets_409(http, monkeypatch):
     late = await submit(http, "a", WAITS, wait="done", timeout="0.001ms")
     assert (*problem(late), late.json()["outcome"], late.json()["id"]) == (504, "OUTCOME_UNKNOWN", "unknown", "a")
     waiting = asyncio.gather(*(submit(http, "b", WAITS, wait="done") for _ in range(2)))
@@ -107,7 +107,9 @@ async def test_a_failure_to_forward_leaves_an_earlier_attempt_unknown(http, monk
         (OperationIdReused, (422, "OPERATION_ID_REUSED")),
     ],
 )
-async def test_a_later_refusal_counts_only_if_it_covers_the_unknown_try(http, monkeypatch, refusal, expected):
+async def test_refusal_after_an_unknown_try_stays_unknown_unless_the_id_was_reused(
+    http, monkeypatch, refusal, expected
+):
     def deposed(connection, requests):
         unknown = AnswerStatus.UNKNOWN
         connection.answer([Answer(each.request_id, unknown, 0, 0, False, "", b"", "", "") for each in requests])

@@ -153,7 +153,7 @@ async def test_schemathesis_finds_no_difference_from_the_document(cluster):
 
 
 def flood_requests(token):
-    """What each kind of connection sends again and again, without waiting for responses."""
+    """Return the request that each type of flooding connection sends repeatedly, without waiting for responses."""
     known = f"Authorization: Bearer {token}\r\nContent-Type: application/"
 
     def request(line, headers="A: b", body=""):

@@ -17,7 +17,7 @@ def client(app, address="127.0.0.1", host="localhost"):
     return httpx.AsyncClient(transport=transport, base_url=f"http://{host}/admin/fp/")
 
 
-async def test_it_works_under_a_prefix_on_any_loop_while_the_node_runs(tmp_path):
+async def test_mounted_api_works_under_a_prefix_on_any_loop_while_the_node_runs(tmp_path):
     async def use(key):
         http = client(app)
         await ready(http)

@@ -23,7 +23,8 @@ schema = "CREATE TABLE IF NOT EXISTS entries(cents CHECK (cents > 0))"
 effects.credit.sql = "INSERT INTO entries VALUES (:cents)"
 """
 CALM = LEDGER + '[raft]\nheartbeat = "20ms"\nelection_timeout = "30s"\n'
-"""A stall of one election timeout deposes a leader, so the timeout is long and tests start the election."""
+"""A leader that stalls for one election timeout is deposed. The timeout is therefore long, and tests start the
+election themselves."""
 CREDIT = {"resource": "ledger", "effect": "credit", "payload": {"cents": 1}}
 WAITS = {**CREDIT, "not_before": "2099-01-01T00:00:00Z"}
 JSON = {"Content-Type": "application/json"}
@@ -95,7 +96,7 @@ async def batch(http, lines, headers=None, **query):
 
 
 async def events_until(http, wanted, last=""):
-    """The (id, event) pairs of a stream, up to the first that is ``wanted``."""
+    """Read the event stream up to the first ``wanted`` event, and return the (id, event) pairs."""
     found = []
     async with asyncio.timeout(30), http.stream("GET", "v1/events", headers={"Last-Event-ID": last}) as response:
         async for line in response.aiter_lines():

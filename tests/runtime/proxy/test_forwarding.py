@@ -94,7 +94,7 @@ async def test_headers_pass_byte_by_byte_in_both_directions(between: Between) ->
     assert between.heard()["x-name"] == "été"
 
 
-async def test_connection_header_drops_only_optional_headers(between: Between) -> None:
+async def test_connection_header_cannot_remove_the_token_or_idempotency_key(between: Between) -> None:
     named = [("Connection", "X-Hop, keep-alive"), ("Connection", "X-Other, Idempotency-Key, X-Fencepost-Token")]
     others = [("X-Hop", "1"), ("X-Other", "2"), ("X-End", "3"), ("Keep-Alive", "timeout=5"), ("TE", "trailers")]
     assert (await between.ask("a", {"cents": 1}, [*named, *others])).status_code == 201
@@ -171,7 +171,7 @@ def test_status_does_not_scan_stored_responses(tmp_path: Path) -> None:
     store.run_batch(works[10:])
     assert told(store) == {"marked": 2, "answered": 998, "doubt": 0}
     assert steps[1] <= steps[0] + 2
-    # A file from before the counter existed has its responses counted once, when it is opened.
+    # An older file has no counter of stored responses. They are counted once, when the file is opened.
     store._connection.execute("DROP TABLE proxy_answers")
     store.close()
     store = store_in(tmp_path)
@@ -200,11 +200,11 @@ async def dots(between: Between) -> None:
          "dropped = _DROPPED_FROM_ANSWERS | named | {'content-encoding'}",
          test_headers_pass_byte_by_byte_in_both_directions),
         (FencedProxy._send, '",".join(lines)', "lines[0]",
-         test_connection_header_drops_only_optional_headers),
+         test_connection_header_cannot_remove_the_token_or_idempotency_key),
         (FencedProxy._send, " - _KEPT", "",
-         test_connection_header_drops_only_optional_headers),
+         test_connection_header_cannot_remove_the_token_or_idempotency_key),
         (FencedProxy._send, ' or name.startswith("x-fencepost-")', "",
-         test_connection_header_drops_only_optional_headers),
+         test_connection_header_cannot_remove_the_token_or_idempotency_key),
         (FencedProxy.__call__, 'if not {".", ".."}', 'if 0 and not {".", ".."}', dots),
         (FencedProxy.__call__, "except sqlite3.Error as error:", "except ZeroDivisionError as error:",
          test_fence_file_failure_is_reported_and_nothing_is_sent),
@@ -214,7 +214,7 @@ async def dots(between: Between) -> None:
          test_head_response_has_no_invented_length),
     ],
 )  # fmt: skip
-async def test_a_planted_fault_is_seen(
+async def test_forwarding_tests_detect_a_planted_fault(
     between: Between, function: Callable[..., Any], line: str, fault: str, test: Callable[[Between], Awaitable[None]]
 ) -> None:
     with planted(function, line, fault), pytest.raises((Exception, pytest.fail.Exception)):
@@ -229,7 +229,7 @@ async def test_a_planted_fault_is_seen(
         (ProxyStore.answered, "SET answered = answered + 1", "SET answered = 0"),
     ],
 )
-def test_a_planted_fault_in_the_counts_is_seen(
+def test_status_test_detects_a_planted_fault_in_the_counters(
     tmp_path: Path, function: Callable[..., Any], line: str, fault: str
 ) -> None:
     with planted(function, line, fault), pytest.raises((Exception, pytest.fail.Exception)):

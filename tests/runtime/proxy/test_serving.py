@@ -206,7 +206,7 @@ async def test_higher_token_waits_for_requests_with_lower_tokens(proxy: Proxy) -
 
 @pytest.mark.requirement(6)
 @pytest.mark.endure
-async def test_each_scope_has_own_fence_also_in_old_file(proxy: Proxy) -> None:
+async def test_each_scope_has_its_own_fence_even_in_a_file_of_an_older_version(proxy: Proxy) -> None:
     async def post(name, index, scope="é/1", cluster="shop", changed=None, **order):
         headers = proxy_headers(ScopeToken(cluster, scope, 1, index), name) | (changed or {})
         return (await proxy.client.post("/credits", headers=headers, json={"cents": 1, **order})).status_code
@@ -220,7 +220,7 @@ async def test_each_scope_has_own_fence_also_in_old_file(proxy: Proxy) -> None:
     held = asyncio.create_task(post("held", 2, "other", do="hold"))
     await asyncio.to_thread(proxy.held)
     assert [await post("a", 40), await post("a", 41), await post("b", 41)] == [201] * 3
-    assert not held.done()  # A lower token of another scope causes no delay.
+    assert not held.done()  # A request in flight with a lower token does not delay those of another scope.
     proxy.go()
     assert await held == 201
     assert await post("c", 40) == await post("c", 40, changed={"X-Fencepost-Scope": "é%2f1".encode()}) == 412
@@ -303,7 +303,7 @@ async def test_crash_before_response_leaves_request_in_doubt(proxy: Proxy, keyed
     assert proxy.api.rows("effects") == ["a"]
 
 
-async def test_api_crash_leaves_doubt_but_unreachable_api_does_not(proxy: Proxy) -> None:
+async def test_api_crash_leaves_request_in_doubt_but_unreachable_api_does_not(proxy: Proxy) -> None:
     proxy.start()
     assert code(await proxy.post("a", do="die-after")) == (504, "OUTCOME_UNKNOWN")
     proxy.api.end()
@@ -382,7 +382,7 @@ async def test_stopping_proxy_finishes_requests_in_flight(proxy: Proxy) -> None:
 
 
 @pytest.mark.requirement(103, 113)
-async def test_observe_mode_only_counts_and_cannot_be_restored(proxy: Proxy) -> None:
+async def test_observe_mode_only_counts_stale_writes_and_cannot_follow_enforce_mode(proxy: Proxy) -> None:
     proxy.start(mode='"observe"')
     assert (await proxy.claim(2)).json()["mode"] == "observe"
     assert (await proxy.post("", term=0)).status_code == 201
@@ -537,7 +537,7 @@ async def test_resource_reports_proxy_mode_and_where_to_change_it(proxy: Proxy, 
         (ProxyLink.mode, 'self._request("GET"', 'self._request("POST"'),
     ],
 )
-async def test_a_planted_fault_in_the_mode_of_a_proxy_is_seen(
+async def test_proxy_mode_test_detects_a_planted_fault(
     proxy: Proxy, resources: list[HttpResource], function: Callable[..., Any], line: str, fault: str
 ) -> None:
     with planted(function, line, fault), pytest.raises((Exception, pytest.fail.Exception)):

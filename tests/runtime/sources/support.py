@@ -17,7 +17,10 @@ from ...waiting import eventually_async
 
 
 class Shop:
-    """In PostgreSQL if there is a ``url``. Its effect ``cards charge`` appends the payload to ``charged``."""
+    """An application's database: PostgreSQL if ``url`` is given, and otherwise SQLite.
+
+    The effect ``charge`` of the resource ``cards`` appends its payload to ``charged``.
+    """
 
     def __init__(self, folder, url=""):
         self.folder, self.url, self.path = folder, url, folder / "shop.db"
@@ -59,13 +62,13 @@ class Shop:
         )
 
     def errors(self):
-        """The error code of every row, or None."""
+        """Return the error code of each row, with None for a row that has no error."""
         rows = self.execute("SELECT error FROM fencepost_outbox ORDER BY id").fetchall()
         return [error and error.partition(":")[0] for (error,) in rows]
 
     @asynccontextmanager
     async def node(self, more="", keys=""):
-        """An embedded node. ``client`` is connected to it."""
+        """Run an embedded node, and connect ``self.client`` to it."""
         outbox = Outbox()
         outbox.handlers("cards", guarantee="keyed")
 
@@ -74,7 +77,7 @@ class Shop:
             self.charged.append(payload)
 
         peers = free_peer_addresses(["n1"], reserved=self.stack)
-        # A stall of one election timeout deposes a leader, so the timeout is long and the node is told to campaign.
+        # The election timeout is long, so that a stall cannot depose the leader. The election is started explicitly.
         definitions = '\n[raft]\nheartbeat = "10ms"\nelection_timeout = "30s"\n'
         definitions += f'[sources.shop]\npoll = "10ms"\n{keys or self.keys}{more}'
         for old in self.folder.glob("*.toml"):

@@ -158,7 +158,7 @@ async def test_printed_migration_adds_the_columns(shop, tmp_path):
     check_everything(enqueued(shop.connection))
 
 
-async def test_a_column_of_the_application_is_not_taken_over(shop):
+async def test_migration_refuses_a_table_with_its_own_metadata_column(shop):
     as_before_0_3(shop)
     shop.execute("ALTER TABLE fencepost_outbox ADD COLUMN metadata text DEFAULT 'its own'")
     async with shop.table() as table:

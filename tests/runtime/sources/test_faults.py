@@ -53,7 +53,7 @@ class Run:
         return number
 
     def write(self, connection, transactions):
-        """Write each lane from changing connections, one transaction at a time. Every third is rolled back."""
+        """Write rows from changing connections, one transaction at a time per lane. Every third one is rolled back."""
         for transaction in transactions:
             lane, commits = self.lanes.get(), transaction % 3 > 0
             connection.execute("BEGIN")
@@ -63,7 +63,7 @@ class Run:
             self.lanes.put(lane)
 
     async def drain(self):
-        """Wait for a new command at the end of every lane."""
+        """Add a last command to every lane, and wait until all of these commands have taken effect."""
         last = tuple(self.insert(lane) for lane in LANES)
         count = f"SELECT count(DISTINCT number) FROM charges WHERE number IN {last}"
         await until(lambda: self.shop.execute(count).fetchone() == (len(LANES),), within_s=180)
@@ -110,7 +110,7 @@ def create_charges(shop):
 
 
 async def wrong_lanes(shop, transactions, prelude=""):
-    """The lanes whose effects are not exactly their committed rows, in order."""
+    """Return the lanes in which the executed commands differ from the committed rows, in content or order."""
     create_charges(shop)
     definitions = DEFINITIONS.format(keys=shop.keys)
     async with LocalCluster(shop.folder / "cluster", definitions=definitions, command=node_command(prelude)) as cluster:
@@ -186,7 +186,7 @@ async def test_a_leader_frozen_between_commit_and_delete_repeats_nothing(shop):
     ],
     ids=["highest id", "delete before commit"],
 )
-async def test_a_planted_fault_is_found(shop, fault, lane):
+async def test_lane_check_detects_a_planted_fault(shop, fault, lane):
     prelude = (
         "from fencepost.jepsen.proof.planting import planted\n"
         "from fencepost.runtime.sources.relay import Relay\n"

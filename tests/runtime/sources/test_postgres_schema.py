@@ -33,7 +33,7 @@ PARTITIONED = f"""{OUTBOX} RENAME TO plain;
     ],
     ids=["columns", "jsonb", "json", "uuid", "partitions"],
 )
-async def test_a_migration_under_a_running_relay(shop, migration):
+async def test_relay_keeps_working_during_a_schema_migration(shop, migration):
     async with shop.node():
         shop.insert(1)
         await shop.status(relayed=1, backlog=0)

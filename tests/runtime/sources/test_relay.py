@@ -133,7 +133,7 @@ async def test_order_survives_a_refusal_and_a_partly_committed_batch(shop, monke
 
 
 @only_sqlite
-async def test_a_relay_without_authority_submits_nothing_although_its_node_leads(shop):
+async def test_relay_that_lost_its_right_to_act_submits_nothing_although_its_node_leads(shop):
     command = Command("late", "cards", "charge", "a", b"1")
     batch = [(Row(1, 0, "late", "cards", "charge", "a", "1"), Submission(command, encode(command)))]
     async with shop.node() as node:
@@ -248,7 +248,7 @@ async def test_database_encodings(postgres, tmp_path, encoding, expected):
 
 
 @only_postgres
-async def test_a_role_with_the_documented_privileges_in_a_schema_of_its_own(shop):
+async def test_relay_works_with_the_documented_privileges_in_its_own_schema(shop):
     shop.insert(1)
     shop.execute("""CREATE ROLE relay LOGIN; ALTER ROLE relay SET default_transaction_isolation = serializable;
         CREATE SCHEMA queue; GRANT USAGE ON SCHEMA queue TO relay; SET search_path = queue, public;
@@ -263,7 +263,7 @@ async def test_a_role_with_the_documented_privileges_in_a_schema_of_its_own(shop
 
 
 @only_postgres
-async def test_truncating_and_restoring_under_a_running_relay(shop):
+async def test_relay_keeps_working_when_its_table_is_restored_or_truncated(shop):
     shop.fill(3)
     shop.execute("CREATE TABLE backup AS TABLE fencepost_outbox; DELETE FROM fencepost_outbox WHERE id = 3")
     async with shop.node():
@@ -314,7 +314,7 @@ async def test_outage_keeps_leadership_and_hides_password(postgres, shop, monkey
 
 
 @only_postgres
-async def test_behind_a_pooler(postgres, shop):
+async def test_relay_works_through_a_connection_pooler(postgres, shop):
     with pgbouncer(postgres, "DISCARD ALL") as url:
         async with shop.node(keys=shop.keys.replace(shop.url, url)):
             for number in range(3):

@@ -44,7 +44,7 @@ async def test_batches_are_limited_by_rows_and_bytes(shop, table):
         ("DELETE FROM fencepost_outbox", [2, 4]),
     ],
 )
-async def test_a_new_row_does_not_overtake_a_repaired_lane(shop, table, repair, expected):
+async def test_new_row_does_not_overtake_the_rows_of_a_repaired_lane(shop, table, repair, expected):
     shop.insert(1)
     [bad], _ = await table.read(())
     await table.settle([], [(bad, "bad")])
@@ -66,7 +66,7 @@ async def test_paused_lanes_and_resources_are_skipped_until_a_rewind(shop, table
     assert await payloads(table) == [1, 2, 3]
 
 
-async def test_a_late_delete_or_error_spares_edited_rows_and_reused_ids(shop, table):
+async def test_row_changed_since_it_was_read_is_not_deleted_or_marked_failed(shop, table):
     shop.fill(2)
     rows, _ = await table.read(())
     shop.execute("UPDATE fencepost_outbox SET payload = '7' WHERE id = 1")

@@ -8,7 +8,7 @@ from fencepost.runtime.sources.table import Row
 
 
 class Backlog:
-    """Commands in lanes that start with "stuck" never finish. The others finish before the next recount."""
+    """A fake cluster in which commands never finish if their lane starts with "stuck". All others finish at once."""
 
     def __init__(self):
         self.lanes = []
@@ -45,7 +45,7 @@ async def test_a_working_lane_reaches_its_full_limit_beside_stuck_ones(backlog, 
         assert await backlog.window.resume()
 
 
-async def test_a_resource_resumes_although_most_of_its_window_is_stuck(backlog):
+async def test_resource_resumes_although_most_of_its_unfinished_commands_are_stuck(backlog):
     weighs_100 = " " * 99 * window.COMMAND_BYTES
     await backlog.relay([f"stuck {number}" for number in range(150)], weighs_100)
     assert await backlog.relay([""] * 60, weighs_100) == 50
@@ -54,7 +54,7 @@ async def test_a_resource_resumes_although_most_of_its_window_is_stuck(backlog):
 
 
 @pytest.mark.parametrize(("lanes", "limit"), [(["stuck"], 2000), ([f"stuck {n}" for n in range(25_000)], 20_000)])
-async def test_a_new_leader_adds_nothing_to_a_full_window(backlog, lanes, limit):
+async def test_new_leader_relays_nothing_while_unfinished_commands_are_at_the_limit(backlog, lanes, limit):
     rows = lanes * (25_000 // len(lanes))
     assert await backlog.relay(rows) == limit
     backlog.window = window.Window(backlog.pending, backlog.unfinished)

@@ -29,7 +29,7 @@ async def served(app: ASGIApp) -> AsyncIterator[str]:
 
 @asynccontextmanager
 async def leader(url: str, guarantee: str = "keyed", **options: Any) -> AsyncIterator[ServiceResource]:
-    """The resource ``shop``, open but not claimed."""
+    """Yield the leader's side of the resource ``shop``. It is open, but its fence has not been claimed."""
     effects = options.pop("effects", {"credit": ServiceEffect(), "refund": ServiceEffect()})
     options = {"cluster_id": "cluster", "secrets": [SECRET], "allow_duplicates": True, **options}
     resource = ServiceResource("shop", url, effects, guarantee=Guarantee(guarantee), **options)

@@ -31,7 +31,7 @@ def documented_call(**changes: Any) -> bytes:
 
 
 def post(body: bytes, *, signed: bytes | None = None, secret: str | None = SECRET, **environ: str) -> tuple[str, str]:
-    """The status and the outcome. The handler must have run if and only if that is ``done``."""
+    """Call a worker and return the HTTP status and outcome. Asserts that the handler ran exactly for ``done``."""
     statuses, calls = [], []
     request = {"REQUEST_METHOD": "POST", "CONTENT_LENGTH": str(len(body)), "wsgi.input": io.BytesIO(body)}
     request["HTTP_FENCEPOST_SIGNATURE"] = protocol.signatures([SECRET], signed or body)[0]

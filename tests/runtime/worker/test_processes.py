@@ -96,7 +96,7 @@ async def test_deploy_and_crash_of_a_worker(tmp_path: Path) -> None:
             assert (await slow).result == b'{"charged":5}'
             assert await asyncio.to_thread(process.wait, 60) == 0
 
-            # The next release has the effect and another secret, which the node reads without a restart.
+            # The worker's next release adds the missing effect and changes the secret. The node needs no restart.
             (tmp_path / "effects.py").write_text(RELEASE_2)
             worker.environment["FENCEPOST_WORKER_SECRET"] = "the-secret-of-release-2"
             (tmp_path / "node-secret").write_text(f"{SECRET}\nthe-secret-of-release-2\n")

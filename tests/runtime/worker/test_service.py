@@ -105,7 +105,7 @@ async def test_rejected_token_reaches_the_leader(rejection: type[Exception]) -> 
             await execute(resource)
 
 
-async def test_not_applied_is_final_only_after_claim_hook() -> None:
+async def test_query_answer_not_applied_is_final_only_with_a_claim_hook() -> None:
     for hook, final in ((None, False), (lambda _: None, True), (raising(OSError("down")), None)):
         outbox = outbox_of(echo, "fenced")
         if hook:
@@ -145,7 +145,7 @@ async def test_late_result_goes_to_the_next_attempt() -> None:
     assert calls == [1]
 
 
-async def test_query_settles_crash_of_naked_effect_and_passed_horizon() -> None:
+async def test_query_resolves_a_crashed_naked_effect_and_an_attempt_past_the_horizon_is_in_doubt() -> None:
     outbox = outbox_of(raising(OSError()), query=lambda _, payload: payload)
     async with service(outbox, "naked") as resource:
         assert (await execute(resource, 7))[:2] == (AttemptStatus.SUCCEEDED, b"7")
@@ -229,7 +229,7 @@ async def test_mounted_in_starlette() -> None:
             assert (await execute(resource, 1)).result == b"1"
 
 
-async def test_options_that_only_the_cluster_applies_are_reported() -> None:
+async def test_worker_reports_effect_options_that_it_cannot_apply() -> None:
     with capture_logs() as events:
         async with service(outbox_of(echo, on_end=OnEnd("orders", "settle"))) as resource:
             await resource.claim(token(1), "n1")

@@ -51,7 +51,7 @@ async def test_an_answer_has_a_typed_state_and_a_decoded_value(client):
     assert (accepted.state, accepted.value) == ("accepted", None)
 
 
-async def test_get_waits_for_the_end(cluster, client):
+async def test_get_waits_until_the_command_ends(cluster, client):
     cluster.add("dispatched", "waited")
     assert (await client.get("waited")).state is CommandState.DISPATCHED
     with pytest.raises(fencepost.OutcomeUnknown, match="last seen as dispatched"):
@@ -100,7 +100,7 @@ async def test_a_command_takes_datetimes_and_timedeltas(client):
         assert (await client.call("scope.get", {"scope": "jobs"}))["ttl_s"] == 60
 
 
-def test_unreadable_reply_is_an_error_and_leaves_change_unknown(cluster):
+def test_unreadable_reply_is_an_error_and_a_write_then_has_an_unknown_outcome(cluster):
     cluster.tap.rewrite = {"status": lambda body: body | {"pid": "?"}, "resource.claim": lambda body: {}}
     (error,) = cluster.client.ask_all(GetStatus()).values()
     assert "$.pid" in error.message

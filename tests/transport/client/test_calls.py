@@ -51,7 +51,7 @@ async def test_concurrent_calls_get_their_own_replies() -> None:
         assert [body["parameters"]["n"] for body in bodies] == list(range(50))
 
 
-async def test_a_call_goes_to_the_first_that_answers() -> None:
+async def test_call_goes_to_the_first_node_that_answers() -> None:
     dead = await unused_address()
     async with FakeNode() as node, client_of(dead, node.address) as client:
         assert (await client.call("m", {}))["node_id"] == "n1"
@@ -148,7 +148,7 @@ async def test_leader_is_found_from_node_status() -> None:
 
 async def test_call_without_leader_raises_no_leader() -> None:
     async with FakeNode("n1") as one, FakeNode("n2") as two:
-        one.hint = two.address  # That node no longer leads.
+        one.hint = two.address  # The hint names a node that no longer leads.
         async with client_of(one.address, two.address, timeout_s=0.4) as client:
             with pytest.raises(NoLeader):
                 await client.call("m", {}, leader=True)
@@ -192,7 +192,7 @@ async def test_call_all_returns_each_reply_or_error() -> None:
 # -- submit_many ----------------------------------------------------------------------------------
 
 
-async def test_many_are_submitted_within_the_window() -> None:
+async def test_submit_many_limits_the_commands_in_flight() -> None:
     async with FakeNode() as node, client_of(node.address) as client:
         most = 0
 

@@ -49,7 +49,7 @@ async def test_a_refused_client_waits_for_a_free_connection_without_polling_the_
 
 
 @pytest.mark.parametrize("error", [Busy, NoLeader])
-async def test_a_full_node_is_the_reported_cause_only_if_it_leads(nodes, error):
+async def test_connection_limit_is_the_reported_error_only_if_the_full_node_leads(nodes, error):
     leader, follower = nodes
     if error is NoLeader:
         follower.leader = follower.hint = ""

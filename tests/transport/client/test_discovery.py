@@ -14,7 +14,7 @@ from ..world import DEADLINE_S, FakeNode, Proxy, command, silent, unused_address
 
 
 class Member(FakeNode):
-    """Reports its peers, and whether it hears a quorum."""
+    """A fake node that reports its peers, and whether it is in contact with a quorum."""
 
     def __init__(self, node_id, *, peers=None, role="follower", **options):
         super().__init__(node_id, **options)
@@ -67,7 +67,7 @@ async def test_a_learned_address_of_another_cluster_is_not_used():
         assert foreign.calls == []
 
 
-async def test_late_submissions_move_to_a_new_leader_and_proposals_do_not():
+async def test_unanswered_submissions_move_to_a_new_leader_but_proposals_do_not():
     async with (
         Member("n1", role="leader", script=silent) as old,
         Member("n2") as new,
@@ -78,7 +78,7 @@ async def test_late_submissions_move_to_a_new_leader_and_proposals_do_not():
         await old.changes.until(lambda: old.proposals)
         submissions = asyncio.gather(*(client.submit(command(name)) for name in "abc"))
         await old.changes.until(lambda: len(old.calls) >= 2)
-        assert (len(old.submissions), new.calls) == (3, [])  # A slow effect causes no calls to other nodes.
+        assert (len(old.submissions), new.calls) == (3, [])  # A slow answer alone causes no call to other nodes.
         old.confirmed, new.role, new.term = False, "leader", old.term + 1
         await submissions
         assert (new.ledger.effects, new.proposals) == (["a", "b", "c"], [])

@@ -16,7 +16,7 @@ S = 1_000_000_000
 
 
 @pytest.mark.requirement(105)
-def test_reroute_time_spans_answers_of_two_nodes() -> None:
+def test_reroute_time_runs_from_the_old_leaders_last_answer_to_the_new_leaders_first() -> None:
     found = Reroutes()
     found.answered("n1", 0, 1 * S)
     found.answered("n1", 1 * S, 5 * S)

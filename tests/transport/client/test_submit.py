@@ -123,7 +123,7 @@ async def test_a_malformed_command_is_refused_without_a_connection() -> None:
 # -- finding the leader ---------------------------------------------------------------------------
 
 
-async def test_the_hint_is_followed_and_remembered() -> None:
+async def test_leader_hint_is_followed_and_remembered() -> None:
     async with FakeNode("n1", script=follow) as follower, FakeNode("n2", ledger=follower.ledger) as leader:
         follower.hint = leader.address
         async with client_of(follower.address) as client:  # The leader's address is learned, not given.
@@ -134,7 +134,7 @@ async def test_the_hint_is_followed_and_remembered() -> None:
         assert [r.data for r in leader.submissions] == [encode(command(f"op-{n}")) for n in range(3)]
 
 
-async def test_without_a_hint_the_others_are_asked() -> None:
+async def test_without_a_leader_hint_the_other_nodes_are_tried() -> None:
     async with AsyncExitStack() as stack:
         ledger = Ledger()
         nodes = [
@@ -272,7 +272,7 @@ async def test_unknown_outcome_survives_later_refusal() -> None:
 
 
 async def test_command_in_doubt_fails_at_once() -> None:
-    """The outcome is unknown to the whole cluster, so the client neither retries nor waits for its deadline."""
+    """The whole cluster does not know the outcome, so the client neither retries nor waits for its own timeout."""
 
     def in_doubt(node: FakeNode, connection: Connection, request: SubmitRequest) -> Answer:
         state = CommandState.IN_DOUBT.value
@@ -289,7 +289,7 @@ async def test_command_in_doubt_fails_at_once() -> None:
 async def test_client_leaves_node_that_answers_unknown() -> None:
     """A partitioned node still has the running command but never learns its outcome.
 
-    The client must move on to the new leader, which knows it.
+    The client must move on to the new leader, which knows the outcome.
     """
     async with FakeNode("n1", script=UNKNOWN) as cut_off, FakeNode("n2", ledger=cut_off.ledger) as leader:
         async with client_of(cut_off.address, leader.address, timeout_s=5.0) as client:
@@ -306,7 +306,7 @@ async def test_suggested_command_is_shell_quoted(operation_id: str) -> None:
 
 
 async def test_each_request_has_its_own_timeout() -> None:
-    # The next sweep is in an hour, so only the shorter deadline can trigger an earlier one.
+    # The client's periodic check for timeouts is an hour away, so the request's own deadline must trigger a check.
     async with FakeNode(script=silent) as node, client_of(node.address, sweep_s=3600.0) as client:
         long = asyncio.ensure_future(client.submit(command("long"), timeout_s=3600.0))
         await node.changes.until(lambda: node.frames)
@@ -437,7 +437,7 @@ async def test_cancelling_one_submitter_leaves_the_others() -> None:
         assert first.cancelled()
 
 
-async def test_finished_requests_leave_the_table() -> None:
+async def test_client_keeps_no_state_for_finished_requests() -> None:
     async with FakeNode() as node, client_of(node.address, sweep_s=0.01) as client:
         node.once = [silent, BUSY, UNKNOWN]
         cancelled = asyncio.ensure_future(client.submit(command("x")))
@@ -450,7 +450,7 @@ async def test_finished_requests_leave_the_table() -> None:
         assert not engine._delayed
 
 
-async def test_all_requests_share_one_sweep_timer(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_all_requests_share_one_timeout_timer(monkeypatch: pytest.MonkeyPatch) -> None:
     sweeps = 0
     sweep = Engine._sweep
 
@@ -464,7 +464,7 @@ async def test_all_requests_share_one_sweep_timer(monkeypatch: pytest.MonkeyPatc
         with pytest.raises(NoLeader):
             await client.submit(command())
         assert node.calls
-    # Timers never fire early, so the only extra sweep is the one that the deadline triggers.
+    # The client checks for timeouts every 20 ms, and once more at the deadline. Timers never fire early.
     assert 3 <= sweeps <= 0.5 / 0.02 + 2
 
 

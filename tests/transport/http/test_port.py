@@ -255,7 +255,7 @@ async def test_address_in_use_is_reported_and_close_skips_idle_clients() -> None
     ],
 )  # fmt: skip
 @pytest.mark.endure
-async def test_a_planted_fault_is_seen(
+async def test_port_tests_detect_a_planted_fault(
     monkeypatch: pytest.MonkeyPatch, function: Callable[..., Any], line: str, fault: str, test: Callable[..., Any]
 ) -> None:
     more = {"monkeypatch": monkeypatch} if "monkeypatch" in test.__annotations__ else {}
@@ -318,7 +318,7 @@ async def test_untrusted_connections_wait_and_are_evicted_while_a_trusted_one_is
         server.app = app
         writer.write(GET)
         await read_answer(reader)
-        monkeypatch.setattr(http_port, "_BURST_S", 0)  # No allowance can accumulate.
+        monkeypatch.setattr(http_port, "_BURST_S", 0)  # Allow untrusted connections no burst above their rate limit.
         for _ in range(10):
             async with connected(server) as (_, stranger):
                 stranger.write(GET.replace(b"/b", b"/stranger"))

@@ -67,10 +67,10 @@ def test_an_older_copy_of_the_directory_is_refused() -> None:
         meet(known, n2(5, "bbbb"))
 
 
-def test_lower_boot_is_refused_after_higher_one() -> None:
+def test_lower_boot_number_is_refused_after_a_higher_one() -> None:
     known = identities()
     meet(known, n2(6, "aaaa"))
-    meet(known, n2(7, "bbbb"))  # This looks like a restart.
+    meet(known, n2(7, "bbbb"))  # A higher boot number looks like a restart.
     with pytest.raises(DirectoryCopied):
         meet(known, n2(6, "aaaa"))
 
@@ -112,7 +112,7 @@ class OpenConnection:
 
 
 @pytest.mark.parametrize("still_running", [False, True])
-def test_a_higher_boot_waits_until_the_earlier_process_answers_or_is_gone(still_running):
+def test_restarted_peer_is_admitted_only_once_its_earlier_process_is_gone(still_running):
     known, earlier = identities(), OpenConnection()
     meet(known, n2(6, "aaaa"))
     known.admitted("n2", earlier)

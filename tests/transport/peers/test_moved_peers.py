@@ -48,7 +48,7 @@ async def test_a_peer_is_found_at_the_address_it_advertises(start):
     assert n1.sightings() == {}
 
 
-async def test_the_logs_address_is_tried_after_the_files(start):
+async def test_address_from_the_log_is_tried_if_the_configured_one_fails(start):
     one, old, new = [await unused_address() for _ in range(3)]
     await start("n2", new, {})
     n1 = await start("n1", one, {"n2": old})

@@ -103,7 +103,7 @@ async def test_long_frame_on_slow_link_does_not_time_out() -> None:
         cluster.transport("n1").send("n2", AppendEntries(1, 0, 0, 0, 0, [Entry(1, 1, 2, 1, b"x" * 100_000)]))
         link = cluster.transport("n1")._links["n2"]
         before = pings(link)
-        # Far more intervals than a silent peer would be given.
+        # Keep the frame incomplete for three times as long as a silent peer is tolerated.
         while pings(link) < before + 3 * LIMITS.missed_pings_max:
             proxy.drip()
             ping = pings(link)
@@ -239,7 +239,7 @@ async def test_peer_that_lost_acknowledged_entries_is_refused_once_and_fails() -
         (told,) = failures
         assert isinstance(told, AcknowledgedLost)
         assert (told.message, told.next_step, told.code) == (lost.message, lost.next_step, "ACKNOWLEDGED_LOST")
-        # The refusal applies once. The next process is judged by its own log.
+        # The peer is refused only once. When it reconnects, it is admitted again.
         await until(connected, "connected again")
         assert len(failures) == 1
     finally:
@@ -262,7 +262,7 @@ async def test_other_refusals_do_not_stop_node() -> None:
         await other.close()
 
 
-async def test_instance_is_persisted_before_first_message() -> None:
+async def test_peers_instance_id_is_persisted_before_its_first_message() -> None:
     remembered: dict[str, str] = {}
     async with SocketCluster(2, remember_instance=remembered.__setitem__) as cluster:
         await cluster.connected()
@@ -522,7 +522,7 @@ async def test_close_does_not_wait_for_peers() -> None:
 
 @pytest.mark.parametrize("turns", range(5))
 async def test_closing_port_while_accepting_leaks_no_socket(turns: int) -> None:
-    """Close at every stage of accepting. A leaked socket raises a warning, which fails the test."""
+    """Close the port at each stage of accepting a connection. A leaked socket warns, which fails the test."""
     transport = transport_of(local_node("n1"), "127.0.0.1:0", {})
     await transport.start()
     host, _, port = transport.address.rpartition(":")

@@ -3,7 +3,7 @@
 from ..peer_world import SocketCluster, until
 
 
-async def test_a_refused_dial_counts_only_once_the_peers_own_connection_has_closed():
+async def test_refused_dial_marks_a_peer_dead_only_after_its_own_connection_has_closed():
     async with SocketCluster(2) as cluster:
         await cluster.connected()
         transport, down = cluster.transports["n1"], cluster.handlers["n1"].down_peers

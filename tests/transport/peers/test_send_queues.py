@@ -19,7 +19,7 @@ def test_order_is_kept() -> None:
     assert len(q) == q.queued_bytes == 0
 
 
-def test_the_newest_heartbeat_wins() -> None:
+def test_newer_heartbeat_replaces_a_queued_one() -> None:
     q = queue()
     for number in range(1000):
         assert q.add(b"beat%d" % number, heartbeat=True) == 0
@@ -37,7 +37,7 @@ def test_a_heartbeat_does_not_overtake_entries() -> None:
 
 
 @pytest.mark.scenario("S35")
-def test_too_many_bytes_drop_everything() -> None:
+def test_exceeding_the_byte_limit_drops_the_whole_queue() -> None:
     q = queue()
     q.add(b"x" * 60, heartbeat=False)
     assert q.add(b"y" * 41, heartbeat=False) == 2
@@ -45,7 +45,7 @@ def test_too_many_bytes_drop_everything() -> None:
     assert q.add(b"z" * 60, heartbeat=False) == 0
 
 
-def test_too_many_frames_drop_everything() -> None:
+def test_exceeding_the_frame_limit_drops_the_whole_queue() -> None:
     q = queue()
     for _ in range(4):
         assert q.add(b"x", heartbeat=False) == 0
@@ -88,7 +88,7 @@ def lanes() -> tuple[SendQueues, FakeWire]:
     return SendQueues(wire, bytes_max=100, count_max=4), wire
 
 
-def test_chunk_is_written_at_once_followed_by_ping() -> None:
+def test_snapshot_chunk_is_written_at_once_and_followed_by_a_ping() -> None:
     out, wire = lanes()
     assert out.send_bulk(b"part1") == 0
     assert wire.written == [b"part1", b"ping 1"]
@@ -101,7 +101,7 @@ def test_next_chunk_waits_for_pong_but_urgent_frames_do_not() -> None:
     out.ping()
     out.send_bulk(b"part1")
     out.send_bulk(b"part2")
-    for number in (0, 1):  # Neither an unsolicited pong nor the pong of an earlier ping releases the chunk.
+    for number in (0, 1):  # An unsolicited pong, or a pong for a ping sent before part1, does not confirm part1.
         out.ponged(number)
     out.send(b"urgent", heartbeat=False)
     assert wire.written == [b"ping 1", b"part1", b"ping 2", b"urgent"]
@@ -111,7 +111,7 @@ def test_next_chunk_waits_for_pong_but_urgent_frames_do_not() -> None:
     assert out.queued_bytes == 0
 
 
-def test_pong_of_later_ping_releases_chunk() -> None:
+def test_next_snapshot_chunk_is_sent_once_any_ping_after_the_previous_chunk_is_answered() -> None:
     out, wire = lanes()
     out.send_bulk(b"part1")
     out.send_bulk(b"part2")
@@ -129,7 +129,7 @@ def test_newer_chunk_replaces_queued_one() -> None:
     assert wire.written == [b"part1", b"ping 1", b"part4", b"ping 2"]
 
 
-def test_urgent_frames_precede_chunk_after_drain() -> None:
+def test_urgent_frames_go_before_a_snapshot_chunk_when_the_write_buffer_drains() -> None:
     out, wire = lanes()
     wire.full = True
     out.send_bulk(b"part")

@@ -27,7 +27,7 @@ ANSWER = AppendEntriesResponse(1, True, 1, 0, 0, 1)
 
 
 class Nodes:
-    """Transports by name, each at an address of its own; none knows another unless it is told."""
+    """Transports by node name, each with its own address. A transport knows only the peers that the test gives it."""
 
     def __init__(self) -> None:
         self.addresses: dict[str, str] = {}
@@ -180,7 +180,7 @@ async def test_removed_peer_is_disconnected_and_refused(nodes: Nodes) -> None:
     assert is_up(one, "n3")
 
 
-async def test_the_refusal_has_a_code() -> None:
+async def test_removed_peer_is_refused_with_not_a_member() -> None:
     transport = transport_of(local_node("n1"), "127.0.0.1:0", {})
     transport.set_peers({}, retired=["n2"])
     await transport.start()
@@ -241,7 +241,7 @@ async def test_peer_can_be_removed_during_dial() -> None:
 
 
 @pytest.mark.scenario("S21")
-async def test_readded_peer_must_have_same_instance(nodes: Nodes) -> None:
+async def test_readded_peer_must_have_the_same_data_directory(nodes: Nodes) -> None:
     one, two = await nodes.pair()
     one.set_peers({})
     await until(lambda: "not a member" in two.links()["n1"].last_error, "refused")
@@ -256,7 +256,7 @@ async def test_readded_peer_must_have_same_instance(nodes: Nodes) -> None:
     assert not is_up(one, "n2")
 
 
-async def test_only_retired_peers_are_refused(nodes: Nodes) -> None:
+async def test_peer_is_refused_only_once_its_removal_is_committed(nodes: Nodes) -> None:
     """An uncommitted removal may be undone, and the removed peer may still become this node's leader."""
     one, two = await nodes.pair()
     one.set_peers({}, retired=())
@@ -266,7 +266,7 @@ async def test_only_retired_peers_are_refused(nodes: Nodes) -> None:
     await until(lambda: "not a member" in two.links()["n1"].last_error, "refused")
     one.set_peers({}, retired=())
     await until(lambda: is_up(two, "n1"), "not any more")
-    # A node that is retired but also listed as a peer is admitted.
+    # A node that was removed for good is admitted if it is also listed as a peer.
     arrived = one._arrived["n2"]
     one.set_peers(nodes.addresses, retired=("n2",))
     await until(lambda: is_up(one, "n2"), "dialled")
@@ -349,12 +349,12 @@ async def test_an_unknown_node_of_another_cluster_or_with_another_disk_is_refuse
 async def test_unknown_node_with_other_initial_voters_is_refused(
     nodes: Nodes,
 ) -> None:
-    """The bootstrap check also applies to a node that is not in this node's list of peers."""
+    """The initial voters are compared even if the other node is not in this node's list of peers."""
     remembered: dict[str, str] = {}
     await nodes.start("n1", bootstrap_voters=("n1", "n2", "n3"), remember_instance=remembered.__setitem__)
     four = await nodes.start("n4", "n1", bootstrap_voters=("n2", "n3", "n4"))
     await until(lambda: "n1, n2, n3, and node n4 with others" in four.links()["n1"].last_error, "refused")
-    # Both admit a node that joined later.
+    # n1 and n4 refuse each other, but both admit n5, which joined later and so has no initial voters.
     five = await nodes.start("n5", "n1", "n4")
     await until(lambda: is_up(five, "n1") and is_up(five, "n4"), "n5 comes")
     assert list(remembered) == ["n5"]

@@ -35,7 +35,7 @@ def under_way_bytes(proxy: Proxy) -> int:
 
 
 def check_delays(handler: Recorder, chunks_when_sent: list[int]) -> int:
-    """No heartbeat waited for more than one chunk. Returns how many waited for one.
+    """Check that no heartbeat waited for more than one chunk. Returns how many heartbeats waited for a chunk.
 
     ``chunks_when_sent[n]`` is how many chunks had arrived when heartbeat n was sent.
     """
@@ -54,7 +54,7 @@ def check_delays(handler: Recorder, chunks_when_sent: list[int]) -> int:
 @pytest.mark.scenario("S36")
 @pytest.mark.parametrize("polite", [True, False], ids=["the next after the answer", "as many as there are"])
 async def test_no_heartbeat_waits_for_more_than_one_chunk_however_slow_the_reader(polite: bool) -> None:
-    """64 MiB to a peer that reads 64 KiB at a time, with a heartbeat to both peers before each."""
+    """Send 64 MiB to a peer that reads 64 KiB at a time. Before each read, send a heartbeat to both peers."""
     async with SocketCluster(limits=PATIENT) as cluster:
         await cluster.connected()
         n1, slow, other = cluster.transport("n1"), cluster.handlers["n2"], cluster.handlers["n3"]
@@ -75,7 +75,7 @@ async def test_no_heartbeat_waits_for_more_than_one_chunk_however_slow_the_reade
             highest = max(highest, under_way_bytes(proxy) + n1.links()["n2"].queued_bytes)
             proxy.drip()
         assert check_delays(slow, chunks_when_sent) > CHUNKS, "the reader was not slow"
-        # One chunk in transit, one queued, and some small messages.
+        # The sender may hold one chunk in transit, one queued chunk, and some small messages.
         assert highest < 2 * CHUNK_BYTES + 256 * 1024
         assert [message.sent_at for _, message in other.received] == list(range(len(chunks_when_sent)))  # type: ignore[union-attr]
         dropped = n1.links()["n2"].dropped

@@ -56,6 +56,6 @@ async def test_older_peer_receives_everything_but_digests() -> None:
 
 
 @pytest.mark.usefixtures("earlier")
-async def test_a_planted_fault_is_seen() -> None:
+async def test_sending_digests_to_an_older_peer_would_be_detected() -> None:
     with planted(PeerTransport.send, "if type(message) is StateDigest and not path.takes_digests:", "if False:"):
         assert await exchange() != {"n2": [AFTER], "n3": [DIGEST, AFTER]}

@@ -26,7 +26,7 @@ from ..samples import BODIES, ENTRIES, SNAPSHOT
 
 encode = msgspec.msgpack.encode
 LABEL: list[Any] = [9, 2, 1, [["n1"]], 3, 100, 7]
-"""A snapshot label in its wire form."""
+"""The metadata of a snapshot (last index, term, members and so on) in its wire form."""
 
 
 def body_of(frame: bytes) -> tuple[int, bytes]:
@@ -76,7 +76,7 @@ def test_entries_keep_their_types_and_bytes() -> None:
         b"\x93\x01\xa1m" + b"\x81\xa1k" * 100_000,
     ],
 )
-def test_bodies_of_another_shape_are_refused(frame_type: FrameType, body: bytes) -> None:
+def test_bodies_with_the_wrong_structure_are_refused(frame_type: FrameType, body: bytes) -> None:
     with pytest.raises(FrameInvalid):
         decode_body(frame_type, body)
 
@@ -110,7 +110,7 @@ def test_one_wrong_field_is_refused(frame_type: FrameType, good: list[Any], at: 
 
 
 @pytest.mark.parametrize(("frame_type", "value", "frame"), BODIES)
-def test_a_damaged_body_is_refused_or_has_its_shape(frame_type: FrameType, value: Any, frame: bytes) -> None:
+def test_damaged_body_is_refused_or_decodes_to_the_right_type(frame_type: FrameType, value: Any, frame: bytes) -> None:
     """A damaged body either decodes to a value of its type or raises FrameInvalid."""
     random = Random(f"{frame_type.name} {len(frame)}")
     _, body = body_of(frame)

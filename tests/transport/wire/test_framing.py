@@ -25,13 +25,13 @@ def decode(chunks: list[bytes], limit: int = HANDSHAKE_BODY_BYTES_MAX) -> tuple[
     return frames, decoder.failure
 
 
-def test_every_cut_in_three_gives_the_same_frames() -> None:
+def test_any_split_into_three_parts_gives_the_same_frames() -> None:
     for first in range(len(STREAM) + 1):
         for second in range(first, len(STREAM) + 1):
             assert decode([STREAM[:first], STREAM[first:second], STREAM[second:]]) == (FRAMES, None)
 
 
-def test_a_byte_at_a_time() -> None:
+def test_frames_decode_when_fed_one_byte_at_a_time() -> None:
     decoder = FrameDecoder()
     frames = [frame for at in range(len(STREAM)) for frame in decoder.feed(STREAM[at : at + 1])]
     assert frames == FRAMES
@@ -39,7 +39,7 @@ def test_a_byte_at_a_time() -> None:
     assert decoder.frames == len(FRAMES)
 
 
-def test_random_cuts_of_real_frames() -> None:
+def test_real_frames_decode_after_random_splits() -> None:
     random = Random(20)
     stream = b"".join(frame for _, _, frame in BODIES) * 3
     whole, failure = decode([stream])
@@ -95,7 +95,7 @@ def test_garbage_after_valid_prefix_is_refused() -> None:
 
 
 @pytest.mark.scenario("S37")
-def test_a_length_bomb_is_refused_before_its_body_arrives() -> None:
+def test_huge_declared_length_is_refused_before_the_body_arrives() -> None:
     head = b"FP\x01\x01" + pack(">III", 0, 0xFFFFFFFF, 0)
     decoder = FrameDecoder()
     assert decoder.feed(head) == []

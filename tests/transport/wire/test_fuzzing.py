@@ -44,7 +44,7 @@ def pieces(rng, data):
 
 
 def odd_frame(rng):
-    """Mostly with a valid checksum, so that the damage reaches the body's decoder."""
+    """Return a damaged frame. Most have a valid checksum, so that the damage reaches the body's decoder."""
     frame_type, _, frame = rng.choice(BODIES)
     return rng.choice([frame, mutated(rng, frame), *[encode_frame(frame_type, mutated(rng, frame[HEADER_BYTES:]))] * 4])
 

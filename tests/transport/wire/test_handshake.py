@@ -87,7 +87,7 @@ def test_refusals_of_a_peer_that_answers(changes: dict[str, Any], says: str) -> 
 
 
 def test_unlisted_member_is_admitted() -> None:
-    """Membership is in the log, which this node may first have to receive from the unknown member."""
+    """An unknown node may be a new member, and this node may learn that only from the log entries that it sends."""
     hello = hello_to_peer(local_node("n9"), "n1")
     check_peer_hello(N1, hello, peers=(), known_instances={})
     check_peer_hello(N1, hello, peers=("n2",), known_instances={"n9": "instance-of-n9"})
@@ -138,7 +138,7 @@ def test_different_initial_voters_are_refused(voters: tuple[str, ...]) -> None:
     ("one", "other"),
     [
         (("n1", "n2", "n3"), ("n3", "n1", "n2")),  # Order does not matter.
-        (("n1", "n2", "n3"), ()),  # The other one joined.
+        (("n1", "n2", "n3"), ()),  # The second node joined later, so it has no initial voters.
         ((), ("n2", "n3", "n4")),
         ((), ()),
     ],
@@ -150,7 +150,7 @@ def test_same_voters_and_joined_nodes_are_admitted(one: tuple[str, ...], other: 
 
 
 def test_missing_bootstrap_digest_means_joined_node() -> None:
-    """Older versions omit the field, and must be able to read a handshake that has it."""
+    """Older versions omit the digest of the initial voters, and must be able to read a handshake that has it."""
     for sent in (hello_to_peer(FIRST, "n2"), welcome_to_peer(FIRST)):
         fields = msgspec.msgpack.decode(msgspec.msgpack.encode(sent))
         assert len(bytes.fromhex(fields.pop("bootstrap_digest"))) == 16

@@ -32,7 +32,7 @@ def _text(x, y, text, colour):
 
 
 def _arrow(start, end, y, text, colour):
-    """The label stands between the sender and its neighbour, so that it crosses no lifeline."""
+    """Draw an arrow. Its text is placed between the sender's vertical line and the next, so that it crosses neither."""
     back = -9 if end > start else 9
     neighbour = min((x for x in COLUMNS.values() if (x - start) * back < 0), key=lambda x: abs(x - start))
     path = f'<path d="M{start} {y + 6}H{end}l{back} -4v8l{-back} -4" stroke="{colour}" fill="{colour}"/>'

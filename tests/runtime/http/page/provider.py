@@ -10,7 +10,7 @@ ERRORS = {401: "API key revoked", 404: "no such route", 503: "try again later"}
 
 
 class Provider(KeyedApi):
-    """Answers with ``status``, or with the entry of ``statuses`` for the command's id. ``calls`` lists the ids."""
+    """Answers each request with ``statuses[operation id]``, or else ``status``. ``calls`` lists the ids received."""
 
     def __init__(self, log):
         super().__init__(log)

@@ -1,4 +1,4 @@
-"""A TLS cluster with something of everything that operators watch, and a browser."""
+"""A browser, and a TLS cluster that has an example of everything that the status page shows."""
 
 import json
 import shutil

@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.endure, pytest.mark.asyncio(loop_scope="module")]
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def site(tmp_path_factory):
-    """Its backoff is so long that a command is tried again only on request."""
+    """A cluster whose retry backoff is so long that a command is retried only when an operator asks."""
     async with running_site(tmp_path_factory.mktemp("incident"), backoff="20h") as running:
         yield running
 
@@ -31,7 +31,7 @@ async def command(site, name):
     return await site.client.call("command.get", {"id": name}, leader=True)
 
 
-async def test_an_old_reading_is_marked_stale(page, site):
+async def test_outdated_status_is_marked_stale(page, site):
     async def aged(route):
         cluster = await (await route.fetch()).json()
         for node in cluster["nodes"]:
@@ -47,7 +47,7 @@ async def test_an_old_reading_is_marked_stale(page, site):
     await page.unroute_all(behavior="ignoreErrors")
 
 
-async def test_a_pause_warns_and_is_never_healthy(page, site):
+async def test_pausing_warns_about_deadlines_and_the_page_stops_showing_healthy(page, site):
     later_ns = time.time_ns() + 3600 * 10**9
     await site.charge("scheduled", not_before_ns=later_ns, deadline_ns=later_ns + 10**9)
     await visit(page, site, "cluster")
@@ -142,7 +142,7 @@ async def test_a_failed_command_is_sent_again(page, site):
     await site.reaches("lost-route", "succeeded")
 
 
-async def test_a_follower_explains_the_wait_and_retry_ends_it(page, site):
+async def test_follower_page_explains_why_a_command_waits_and_can_retry_it(page, site):
     site.provider.statuses["unlucky"] = 503
     await site.charge("unlucky")
     await visit(page, site, "command", (await site.cluster.roles())[1], id="unlucky")

@@ -52,7 +52,7 @@ async def test_a_client_certificate_needs_no_sign_in(browser, site):
         await shows(page, "admin", "#session")
 
 
-async def test_text_stays_text_numbers_keep_their_digits_and_all_fits_a_phone(page, site):
+async def test_page_escapes_markup_shows_exact_numbers_and_fits_a_phone(page, site):
     name = MARKUP + "x" * 150
     payload = r'{"a":[12345678901234567890123,0.1000000000000000000001,{}],"b":"\\\"},<img>"}'
     await site.mail(name, "succeeded", payload, lane=MARKUP)
@@ -185,7 +185,7 @@ async def test_the_page_follows_a_transfer_a_lost_quorum_and_a_lost_connection(p
 
 
 async def test_the_demo_stays_on_the_page_while_the_node_that_served_it_is_frozen(page, tmp_path):
-    # The page is served by the first leader, and each pause lasts until this test sends a line.
+    # The first leader serves the page. The demo waits at each step until this test sends it a line.
     prelude = """
 import asyncio
 from fencepost.cli.demo import stage, viewer
