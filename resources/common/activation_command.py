@@ -20,7 +20,7 @@ from .environment import inherited_environment
 
 POLL_S = 0.02
 OUTPUT_BYTES = 500
-"""How much of a failed command's output is reported."""
+"""How much of a failed program's output is reported."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -184,14 +184,14 @@ class BoundedLedger:
         self.changed = True
 
     def _forget(self) -> None:
-        """Drop the oldest records and raise the floor past them."""
+        """Drop the oldest records, and raise the floor: the log position up to which records are forgotten."""
         surplus = len(self._known) - self._kept
         if surplus <= 0:
             return
         for record in sorted(self._known.values(), key=_position_of)[:surplus]:
             del self._known[record.operation_id]
             self._floor = max(self._floor, _position_of(record))
-        # The floor already covers lane positions at or below it.
+        # Lanes whose last command is at or below the floor need no entry, because the floor applies to every lane.
         self._lanes = {lane: place for lane, place in self._lanes.items() if place > self._floor}
 
     # -- reading -------------------------------------------------------------------------------------

@@ -26,7 +26,7 @@ class Claim:
         self.token: FencingToken | None = None
         self.newest = 0
         self.pruned = 0
-        """The sequence number up to which nothing is left to prune."""
+        """The sequence number up to which the ledger's records have already been pruned."""
 
     def made(self, token: FencingToken, holder: str, newest: int = 0) -> None:
         self.token, self._holder, self.newest = token, holder, newest

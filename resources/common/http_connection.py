@@ -166,7 +166,7 @@ class _Response:
             return
         self._status, self._keep_alive = status, self._parser.should_keep_alive()
         if self._method in ("HEAD", "CONNECT"):
-            # The parser does not know that these have no body.
+            # The parser would wait for a body, but this response has none.
             self._finish()
             self.reusable = self._method == "CONNECT" and status < 300
 

@@ -16,7 +16,7 @@ URL_CHARACTERS_MAX = 65_536
 HEADER_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
 HEADER_VALUE = re.compile(r"[\t\x20-\x7e\x80-\xff]*")
 
-# A compressed answer could grow without bound while it is unpacked, and carries a weak ETag.
+# Ask for uncompressed responses. A compressed one could grow without bound when unpacked, and has a weak ETag.
 _DEFAULT_HEADERS = {"Accept": "*/*", "Accept-Encoding": "identity", "User-Agent": "fencepost"}
 _URL = re.compile(r"https?://[^/?#]+([^?#]*)(\?[^#]*)?(?:#.*)?", re.IGNORECASE)
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")

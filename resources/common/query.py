@@ -1,7 +1,7 @@
 """Answers a query: was this command applied?
 
-A missing record proves that it was not only after this process has claimed the fence, because until then an attempt of
-a deposed leader could still arrive.
+A missing record proves that the command was not applied only after this process has claimed the fence. Until then, an
+attempt of a deposed leader could still arrive.
 """
 
 from __future__ import annotations

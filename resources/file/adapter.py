@@ -88,7 +88,7 @@ class FileResource(BoundedAdapter):
                 self._store.forget_refusals()
             return released
 
-        # Check before the commit too, so that no epoch is revoked for a release that will not happen.
+        # Check before the commit too, so that a refused release does not remove the current leader's staging folder.
         wanted = check_release(self.name, await self._read_fence(), self._cluster_id, owner)
         return wanted and await self._call(self._store.change, token, holder, decide, owner)
 

@@ -57,7 +57,7 @@ class Epoch(NamedTuple):
 
 
 class Revoked(Exception):
-    """The epoch was removed, by a newer leader or by hand."""
+    """This leader's staging folder (its epoch) was removed, by a newer leader or by hand."""
 
 
 class FileStore:

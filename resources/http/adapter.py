@@ -192,7 +192,7 @@ class HttpResource(LocalFenceAdapter):
             **request.headers,
             self._key_header: key,
             "Content-Type": template.content_type,
-            # These are for APIs that check tokens themselves.
+            # The fencing headers are for APIs that check tokens themselves.
             **fence_headers(self._cluster_id, token, holder),
         }
         if self._send_trace and attempt.metadata and not any(name.lower() in TRACE_KEYS for name in headers):

@@ -41,7 +41,7 @@ def outcome_of(
     if is_busy(reply) or (meaning == "retry" and not replayed):
         return AttemptOutcome(AttemptStatus.RETRY, b"", why, False, pause_ns)
     if status in (401, 407):
-        # This affects every command, so they wait until the credentials are corrected.
+        # Refused credentials affect every command, so commands wait instead of failing.
         return waits(f"the credentials are refused: {why}")
     if meaning == "in-progress":
         why = f"in progress with the same key (set conflict if this API means something else): {why}"

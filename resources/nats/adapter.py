@@ -130,7 +130,8 @@ class NatsResource(LocalFenceAdapter):
                 return doubt(why)
             if not self._covers(subject):
                 why = f"stream {self._stream} does not include the subject {subject!r}"
-                # If no value could match, the configuration is at fault rather than the command.
+                # If the stream accepts no subject that this template can produce, the configuration is at fault, so the
+                # command waits instead of failing.
                 return failed(why) if self._covers(template.pattern) else waits(why)
             try:
                 ack = await connection.request(subject, body, headers)

@@ -105,7 +105,8 @@ class Connection:
                     name="fencepost",
                     connect_timeout=timeout_s,
                     allow_reconnect=False,
-                    max_reconnect_attempts=1,  # These two also apply to the first connection, and 0 means no limit.
+                    # The reconnect options also apply to the first connection, and 0 means no limit.
+                    max_reconnect_attempts=1,
                     reconnect_time_wait=0,
                     error_cb=self._events.put,
                     closed_cb=self._closed,

@@ -214,7 +214,8 @@ class PostgresResource(LedgerAdapter):
     ) -> list[AttemptOutcome]:
         """One transaction over the batch. Raises :class:`RetryWithSavepoints` or :class:`Migrated` to repeat it."""
         batch = Decisions(attempts, token.incarnation)
-        # Lane positions have to be read, and the lookup shares that round trip.
+        # Commands with a lane need a round trip to read the lane's position, so looking up their ids costs nothing
+        # extra.
         look_up = self._lookups.needed(token, attempts) or any(attempt.lane for attempt in attempts)
         lock = tables.LOCK_FENCE if look_up else tables.LOCK_FENCE_WITHOUT_LOOKUP
         try:
@@ -315,7 +316,7 @@ class PostgresResource(LedgerAdapter):
         return newest
 
     async def _forget(self, connection: Session, batch: Decisions) -> None:
-        """Prune each lane to its latest results once it has grown by half. Doing so per batch would double the cost."""
+        """Prune a lane's results once they exceed the limit by half. Pruning in every batch would double the cost."""
         grown = self._grown
         grown.update(attempt.lane for attempt, _ in batch.applied if attempt.lane)
         due = [lane for lane in batch.moved if grown[lane] * 2 >= self._lane_results]

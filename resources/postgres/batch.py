@@ -57,7 +57,8 @@ class Batch:
                 statement = statements.get(attempt.effect)
                 outcome = await self._queue(statement, position, attempt) if statement else unknown_effect(attempt)
                 if outcome is not None:
-                    await self._send()  # An earlier attempt of its lane may still fail and block it.
+                    # Send the queued attempts first: one in the same lane may fail and block this attempt.
+                    await self._send()
                     decisions.decide(position, outcome)
         await self._send()
 
@@ -120,7 +121,8 @@ class Batch:
             self._failures += 1
             self._decisions.decide(positions[0], outcome)
             return
-        # Each contended exchange waits for the lock, so bisecting would wait several times for one attempt.
+        # Splitting the attempts in halves does not help with a lock conflict: each half that has the blocked attempt
+        # would wait for the lock again.
         many = self._failures * FAILURES_SHARE > len(attempts)
         singly = many or outcome.status is AttemptStatus.RETRY or run.statement.runs.length_max == 1
         half = len(positions) // 2

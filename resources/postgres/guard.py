@@ -39,7 +39,7 @@ from .guard_tables import (
 from .tables import SCHEMA_LOCK
 
 FOLD_AT = 1_000
-"""A batch aggregates the counted statements once there are this many. A claim always does."""
+"""A batch folds the rows that record unfenced writes into totals once there are this many. A claim always does."""
 _NAME_BYTES_MAX = 63
 
 _log = get_logger(__name__)

@@ -53,9 +53,9 @@ class LedgerConnection(PostgresConnection):
         hidden = not misplaced and await hide_ledger(connection)
         if self._schema:
             await self._run_schema(connection)
-            # The schema may have SET these, and effects depend on them.
+            # The user's schema SQL may have SET the time zone or date formats, and effects depend on those settings.
             self._begin = self._begin_with(**dict(await connection.fetch(_READ_TIME_FORMATS)))
-            # It may also have SET search_path.
+            # The schema SQL may also have SET search_path.
             if await uses_misplaced_tables(connection, self._name, self._user_sql, warn=False) and not misplaced:
                 why = "its schema sets a search_path that puts its tables into the ledger's schema"
                 raise misconfigured(self._name, why, 'remove fencepost and "$user" from that search_path')

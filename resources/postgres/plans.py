@@ -70,7 +70,7 @@ class ScaleProbe(NamedTuple):
             if scale is not None:
                 scales.append(scale)
             elif not shown or (not computed and _ASSIGNMENT.search(before)):
-                return None  # This use may store the value exactly.
+                return None  # At this place in the statement, the value may be stored without rounding.
         if '"Operation": "Merge"' in plan and "matched" not in pieces[0].lower():
             # A value in the source can reach several columns, and the error describes only one.
             scales += [await self.session.fetchval(_READ_WIDEST, *table) or 0 for table in targets_of(plan)]

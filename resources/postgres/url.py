@@ -32,7 +32,7 @@ _SUPPORTED = {
     "gsslib": "gssapi|sspi",
     "target_session_attrs": "any|primary|read-write|prefer-standby",
     "load_balance_hosts": "disable|random",
-    # The rest need no action with these values. The last one is SQLAlchemy's.
+    # The following parameters need no action if they have one of these values. The last parameter is SQLAlchemy's.
     "channel_binding": "disable|prefer",
     "gssencmode": "disable|prefer",
     "gssdelegation": "0",

@@ -38,11 +38,11 @@ async def await_within(hooks: Sequence[AroundHook], context: Any, work: Awaitabl
         raise RuntimeError(_SUPPRESSED)
     finally:
         if inspect.iscoroutine(work):
-            work.close()  # It has not started if a hook raised.
+            work.close()  # If a hook raised, the coroutine was never started.
 
 
 def _enter(stack: ExitStack, hooks: Sequence[AroundHook], context: Any) -> None:
-    if metadata := getattr(context, "metadata", None):  # A claim has none.
+    if metadata := getattr(context, "metadata", None):  # A claim hook's context has no metadata.
         stack.enter_context(continuing(metadata))
     for hook in hooks:
         made: Any = hook(context)

@@ -62,7 +62,7 @@ class HandlerCall:
                 self.thread.cancel()
 
     def revoke(self) -> None:
-        """Cancel it, unless it is running on a thread: that cannot be stopped, and its success still counts."""
+        """Cancel the call, unless it runs on a thread. A thread cannot be stopped, and its result is still used."""
         thread = self.thread
         if thread is not None and (thread.running() or thread.done()):
             returned = thread.done() and not thread.cancelled() and thread.exception() is None

@@ -116,7 +116,7 @@ class HandlerRunner:
             threads.shutdown(wait=False, cancel_futures=True)
 
     def take_over(self, previous: HandlerRunner) -> None:
-        """Handlers that have outlived their attempt keep running through a reload, and their retries must know."""
+        """Inherit the handlers that still run after their attempt timed out, so that retries wait for them."""
         self._on_threads, self._overruns = previous._on_threads, previous._overruns
 
     def open_threads(self) -> ThreadPoolExecutor:

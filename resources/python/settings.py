@@ -35,7 +35,9 @@ class Settings(HandlerSettings):
     around: str = setting("around", TEXT, "module:function of a context manager to enter for each call", default="")
 
     def __post_init__(self) -> None:
-        """Effects inherit the resource's handler and timeout. Without any, one is named after the handler."""
+        """Effects inherit the resource's handler and timeout. If no effect is defined, one is named after the
+        handler.
+        """
         implied = {self.handler.rpartition(":")[2]: EffectSettings()} if self.handler else {}
         effects = {
             name: EffectSettings(each.handler or self.handler, each.timeout_ns or self.timeout_ns, each.query)

@@ -45,7 +45,7 @@ class RedisConnection:
         """The server has replicas, or has had one lately."""
 
     async def open(self, *, examine: bool = False) -> None:
-        """Connect if necessary. The server's settings are read then, or with ``examine``."""
+        """Connect if necessary. The server's settings are read on a new connection, or if ``examine`` is set."""
         try:
             if self._connection is None:
                 self._connection, examine = await self._make(), True

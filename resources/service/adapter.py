@@ -92,7 +92,7 @@ class ServiceResource(HandlerAdapter):
             tls=tls,
         )
         self._answering = True
-        """False from a call that no worker answered until the next one that a worker does."""
+        """False after a call that no worker answered, until a worker answers again."""
         self._watcher: asyncio.Task[None] | None = None
         self.missing_effects: frozenset[str] = frozenset()
         """The effects that the last worker to be asked did not have. Readable from any thread."""

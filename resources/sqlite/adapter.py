@@ -228,7 +228,9 @@ class SqliteResource(LedgerAdapter):
             self._pause(pause_ns / 1e9)
 
     def _settle(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
-        """Repeat the transaction until it commits. This ends, since each aborted careful round decides an attempt."""
+        """Repeat the transaction until it commits. The loop ends, because each abort with savepoints fails an
+        attempt.
+        """
         batch = Batch(attempts, self._statements, self._statement_ns)
         while True:
             try:

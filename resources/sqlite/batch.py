@@ -132,7 +132,8 @@ class Batch:
         if not isinstance(error, _DEFINITE) and primary_code(error) not in (0, sqlite3.SQLITE_ERROR):
             raise error  # The file is locked, full or damaged.
         if not connection.in_transaction:
-            # INSERT OR ROLLBACK, or a trigger, rolled back the whole transaction. Skip it in the next round.
+            # INSERT OR ROLLBACK, or a trigger, rolled back the whole transaction. Skip this attempt when the batch is
+            # repeated.
             self._decided[position] = failed(error)
             raise RetryWithSavepoints from error
         connection.execute("ROLLBACK TO attempt")

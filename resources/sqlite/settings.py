@@ -53,7 +53,7 @@ class Settings(ResourceSettings):
         with closing(sqlite3.connect(":memory:")) as database:
             database.execute(f"PRAGMA foreign_keys={self.foreign_keys}")
             try:
-                for _ in range(2):  # It must be repeatable.
+                for _ in range(2):  # The schema runs at every open, so it must work twice.
                     database.executescript(self.schema)
             except sqlite3.Error as error:
                 yield Finding("schema", f"{error} (it is run at every start: use IF NOT EXISTS)")

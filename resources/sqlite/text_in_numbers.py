@@ -31,7 +31,7 @@ class TextInNumbers:
         self._table = ""
         self._columns: set[str] = set()
         self._untraced: set[str] = set()
-        """Parameters for which it is not yet known where their text goes."""
+        """Parameters for which it is not yet known which column stores their text."""
 
     def watch(self, connection: sqlite3.Connection, table: str, parameters: Iterable[str]) -> None:
         """``table`` is the one that the statement writes to, or empty if its rows cannot be read back."""

@@ -85,7 +85,7 @@ class LoadedLog(NamedTuple):
     size: int
     """The size of the last segment's file."""
     sealed: bool
-    """The last record is a seal, or the log is empty."""
+    """True if the log is empty or ends with a seal, the record that is appended on open, on close and when idle."""
     raised: bool
     """``recovered.hard_state`` was raised because the entries have a higher term."""
     manifest: Manifest

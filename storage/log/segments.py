@@ -76,7 +76,7 @@ def zeros_ahead(most: int) -> bytes:
 
 
 def end_mark(end: int, size: int) -> bytes:
-    """The end mark for a record that ends at ``end``; empty unless old records, up to ``size``, follow it."""
+    """The bytes that mark the end of the log at ``end``. Empty unless a recycled file has old records after ``end``."""
     return _END_MARK if end < size else b""
 
 

@@ -66,7 +66,8 @@ class Spare:
         if not self.allowed or self._old_seed is not None or self._size >= limit:
             return
         piece = zeros_ahead(limit - self._size)
-        # Write two bytes for each byte in the active segment's second half, so that the spare is ready in time.
+        # Once the active segment is half full, grow the spare twice as fast as the segment, so that the spare is ready
+        # when the segment is full.
         if self._size + len(piece) > 2 * end - limit + len(piece):
             return
         try:

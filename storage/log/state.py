@@ -127,8 +127,8 @@ class LogStateTracker:
         self.last_index = last_index
         self.commit_index = max(self.commit_index, last_index)
         self._terms.clear()
-        # The reset deletes everything before it, so earlier segments are not needed and no truncation can invalidate
-        # this one.
+        # A reset deletes all earlier entries. So recovery needs no earlier segment, and no later truncation can stop
+        # recovery from starting at the active segment.
         here = self._starts[-1:]
         self._starts = [Start(self.number, 0)] if here and here[0].number == self.number else []
         self.compact(last_index)

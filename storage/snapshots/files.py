@@ -203,7 +203,7 @@ class Draft:
         self.checksum = int(google_crc32c.extend(self.checksum, data))
 
     def refer_to(self, volumes: list[VolumeName]) -> None:
-        """Count the volumes of the catalog that was appended. They must be durable before :meth:`publish`."""
+        """Add the volumes that this snapshot refers to. The volumes must be durable before :meth:`publish`."""
         self.volumes = tuple(volumes)
         self.size_bytes += sum(name.size for name in volumes)
 

@@ -250,7 +250,7 @@ class FileSnapshotStore:
         kept = set(filter(parse_snapshot_name, names_in(self._disk, self._folder)))
         referenced = {name for file in self._files.values() for name in file.volumes}
         for name in sorted(kept - {file.path.name for file in self._files.values()}):
-            # An older snapshot from before this start is never read, so errors do not matter.
+            # An older snapshot that predates this process is never read, so errors in it do not matter.
             with suppress(StorageError, FileNotFoundError):
                 referenced.update(read_header(self._disk, self._folder / name, self._owner).volumes)
         if self._receiving is not None:

@@ -36,13 +36,17 @@ class VolumeFiles:
         self._unsynced: set[VolumeName] = set()
         """Volumes whose last write failed. Their names may not be durable, so no new snapshot may rely on them."""
         self._in_use: WeakSet[Volume] = WeakSet()
-        """The state, or a backup in progress, may still read volumes that no kept snapshot refers to."""
+        """Volumes that the state machine or a running backup may still read, even if no kept snapshot refers to
+        them.
+        """
 
     def path(self, name: VolumeName) -> Path:
         return self._folder / _file_name(name)
 
     def read(self, name: VolumeName, offset: int, length: int) -> bytes:
-        """Reading a whole volume verifies it. Parts are verified by their reader."""
+        """Read from a volume. The checksum is verified only for a whole volume; the caller must verify a partial
+        read.
+        """
         path, whole = self.path(name), length == name.size
         try:
             data = self._disk.read_at(path, offset, length + whole)
@@ -76,7 +80,7 @@ class VolumeFiles:
             with closing(create_anew(self._disk, temporary)) as file:
                 write_fully(file, 0, [data])
                 file.sync()
-                file.drop_cache()  # It is rarely read, and the next volume can reuse the pages.
+                file.drop_cache()  # A volume is rarely read, so free its cached pages for the next volume.
             self._disk.rename(temporary, self.path(name))
             self._disk.sync_directory(self._folder)
         except OSError as error:

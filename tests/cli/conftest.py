@@ -1,4 +1,4 @@
-"""Fixtures of the command's tests. Starting a node costs more than most tests, so a module shares its clusters."""
+"""Fixtures for the CLI tests. Starting a node takes longer than most tests, so a module shares its clusters."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .nodes import THREE, Cluster
 
 
 def _shared(name: str, *voters: tuple[str, ...], **options: object) -> tuple[object, object]:
-    """A cluster that runs once per module, and the fixture ``name`` that hands it to a test with a clean tap."""
+    """Make two fixtures. One runs a cluster per module. The other, ``name``, resets that cluster for each test."""
 
     @pytest.fixture(scope="module", name=f"running_{name}")
     def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
@@ -31,7 +31,7 @@ def _shared(name: str, *voters: tuple[str, ...], **options: object) -> tuple[obj
 running_cluster, cluster = _shared("cluster", handlers=True)
 # Three nodes with a ledger, led by n2. Tests must not change the members or the leader.
 running_trio, trio = _shared("trio", THREE)
-# The same, but n3 has never started.
+# Three nodes with a ledger, led by n2. n3 has never started.
 running_degraded, degraded = _shared("degraded", THREE, down=("n3",))
 # Only n1 of three nodes runs.
 running_minority, minority = _shared("minority", THREE, leader="", down=("n2", "n3"))
@@ -47,5 +47,5 @@ def fresh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 def pytest_asyncio_loop_factories(item):
-    """Nodes composed in the test process run on the loop that ships."""
+    """Nodes in the test process run on the same event loop implementation as in production."""
     return {"uvloop": uvloop.new_event_loop}

@@ -19,11 +19,11 @@ from fencepost.storage.log.store import FileLogStore
 START_NS = 1_760_000_000_000_000_000
 TOKEN = FencingToken(1, 3)
 COMMITTED = 5
-"""Of :func:`outbox_entries`; the last one is not known to be committed."""
+"""How many of :func:`outbox_entries` are committed. The last entry is not known to be committed."""
 
 
 def outbox_entries() -> list[Entry]:
-    """A leader begins, claims the ledger, and executes one of two commands."""
+    """The log of a new leader that claims the ledger and executes one of two submitted commands."""
     rows = [
         (EntryKind.NO_OP, b""),
         (EntryKind.OUTBOX, encode(Activation("ledger", TOKEN, "n1/a/1", "fenced"))),

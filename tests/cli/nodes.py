@@ -1,4 +1,4 @@
-"""Real nodes on a thread of the test process, with a tap on their client ports."""
+"""Real nodes on a thread of the test process. A :class:`Tap` records and alters their client traffic."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class Cluster:
         self.nodes: dict[str, Server] = {}
         self.tap = Tap()
         self.held: set[str] = set()
-        """Ids whose effect at the bank does not return while they are listed here."""
+        """Operation ids whose handler on the resource ``bank`` blocks for as long as the id is in this set."""
         self._leader = voters[len(voters) // 2] if leader is None else leader
         self._up = [name for name in voters if name not in down]
         self._handlers = handlers
@@ -211,7 +211,8 @@ class Cluster:
     def add(self, state: str, *ids: str, payload: Any = None) -> None:
         """Submit commands and wait until they are in ``state``. The lane of each is the first letter of its id."""
         not_before_ns = 50_000 * _DAY_NS if state == "committed" else 0
-        # Many failures in a row would make the resource back off, so most dead letters are made by a past deadline.
+        # Make most dead letters with an expired deadline, because many failed attempts in a row would make the leader
+        # back off from the resource.
         deadline_ns = 1 if state == "dead" and payload is None else 0
         self.held.update(ids if state == "dispatched" else ())
         for each in ids:
@@ -226,34 +227,34 @@ class Cluster:
 
 
 class Tap:
-    """What clients sent to the nodes, and the faults between them."""
+    """Records what clients send to the nodes, and injects faults between clients and nodes."""
 
     def __init__(self) -> None:
         self.submissions: list[tuple[str, int]] = []
-        """The id and the :class:`Wait` of each."""
+        """The operation id and :class:`Wait` of each submission."""
         self.calls: list[tuple[str, str, dict[str, Any]]] = []
-        """The node, method and parameters of each."""
+        """The node, method and parameters of each call."""
         self.turned_away: dict[str, list[tuple[AnswerStatus, str]]] = {}
-        """By id, the status and code with which its next submissions are answered."""
+        """For each operation id, the statuses and error codes with which its next submissions are refused."""
         self.unanswered: set[str] = set()
-        """Ids that reach the node, whose answers are lost."""
+        """Operation ids whose submissions reach the node, but whose answers are dropped."""
         self.frozen: set[str] = set()
         """Nodes that answer no call."""
         self.refused: dict[str, FencepostError] = {}
-        """By method, an error that a node would give only after a long wait."""
+        """For each method, an error to return at once. A real node would return it only after a long wait."""
         self.node_timeouts_s: dict[str, float] = {}
-        """By method, how long the node waits, so that it gives up long before the client does."""
+        """For each method, a short timeout for the node, so that the node gives up long before the client does."""
         self.ignored: set[str] = set()
-        """Parameters that the nodes do not see, as if they were of an older version."""
+        """Request parameters to drop, to simulate nodes of an older version that do not know them."""
         self.rewrite: dict[str, Callable[[Any], Any]] = {}
-        """By method, an edit of the reply, for states that last only a moment on a real node."""
+        """For each method, a function that edits the reply, to simulate states that are too brief to catch."""
 
     def sent(self, *methods: str) -> list[dict[str, Any]]:
         return [parameters for _, method, parameters in self.calls if method in methods]
 
 
 class _Tapped:
-    """A ``RequestHandler`` in front of a node's own."""
+    """Wraps a node's ``RequestHandler`` to record requests and inject the faults of a :class:`Tap`."""
 
     def __init__(self, tap: Tap, node: str, handler: Any) -> None:
         self._tap, self._node, self._handler = tap, node, handler

@@ -1,4 +1,4 @@
-"""Running the command, in this process and in one of its own."""
+"""Helpers that run the CLI, in the test process or in a subprocess."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PROGRAM = [sys.executable, "-c", "from fencepost.cli.main import main; main()"]
 
 
 def run(*arguments: str, input: str | bytes | None = None, **environment: str) -> Result:
-    """The command in this process, with stdout a pipe."""
+    """Run the CLI in this process, with stdout captured and not a terminal."""
     clean = {name: None for name in os.environ if name.startswith("FENCEPOST_")}
     return CliRunner().invoke(fencepost, list(arguments), input=input, env={**clean, **environment})
 
@@ -38,13 +38,13 @@ def error_of(result: Result) -> dict[str, Any]:
 
 
 def environment(**more: str) -> dict[str, str]:
-    """For a process of its own: finds the package, and nothing of the user's settings."""
+    """The environment for a CLI subprocess. It can import the package, and has none of the user's settings."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("FENCEPOST_")}
     return {**kept, "PYTHONPATH": str(SOURCES), "PYTHONUNBUFFERED": "1", **more}
 
 
 def fork(*arguments: str) -> multiprocessing.Process:
-    """The command in a process forked from a server that has imported the proxy, which saves half a second."""
+    """Run the CLI in a forked process. The fork server has already imported the proxy, which saves half a second."""
     context = multiprocessing.get_context("forkserver")
     context.set_forkserver_preload(["pytest", "httpcore", "fencepost.cli.main", "fencepost.runtime.proxy.serving"])
     process = context.Process(target=exec, args=(f"import sys; sys.argv[1:] = {arguments!r}; {PROGRAM[-1]}", {}))
@@ -53,7 +53,7 @@ def fork(*arguments: str) -> multiprocessing.Process:
 
 
 def start(*arguments: str, cwd: Path | None = None, **environment_more: str) -> subprocess.Popen[bytes]:
-    """The command as a process, all streams pipes."""
+    """Start the CLI as a subprocess, with pipes for stdin, stdout and stderr."""
     return subprocess.Popen(
         [*PROGRAM, *arguments],
         cwd=cwd,

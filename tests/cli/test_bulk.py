@@ -52,7 +52,7 @@ def test_real_webhooks_are_applied_once_and_then_replayed(cluster: Cluster, data
     distinct = dict.fromkeys(row["delivery"] for row in rows)
 
     code, body = bulk(cluster, source, *fields)
-    # Five deliveries appear twice in the file, byte for byte: the second is the same operation.
+    # Five deliveries appear twice in the file, byte for byte. Each second copy is a replay.
     assert (code, counts(body)) == (0, {"done": len(distinct), "replayed": len(rows) - len(distinct)})
     assert body["lines"] == body["submitted"] == len(rows) == 329
 
@@ -150,7 +150,8 @@ def test_stop_on_error(cluster: Cluster, tmp_path: Path) -> None:
 def test_an_unanswered_command_blocks_its_lane(cluster: Cluster, tmp_path: Path) -> None:
     cluster.tap.unanswered.add("u1")
     rows = [{"id": f"u{number}", "lane": "u"} for number in range(4)]
-    bulk(cluster, write(tmp_path / "rows", rows[:1]), "--lane-field", "lane")  # Without the short timeout.
+    # The first row is submitted without the short timeout.
+    bulk(cluster, write(tmp_path / "rows", rows[:1]), "--lane-field", "lane")
     code, body = bulk(cluster, write(tmp_path / "rows", rows), "--lane-field", "lane", "--timeout", "500ms")
     assert (code, counts(body)) == (5, {"replayed": 1, "unknown": 1, "not_submitted": 2})
     assert {identity for identity, _ in cluster.tap.submissions} == {"u0", "u1"}
@@ -166,7 +167,7 @@ def test_the_run_stops_when_the_cluster_is_unreachable(leaderless: Cluster, tmp_
     source = write(tmp_path / "rows", rows)
     code, body = bulk(leaderless, source, "--window", "4", "--timeout", "300ms")
     assert code == 4
-    # The commands in the window have timed out. The rest do not each get a timeout of their own.
+    # The run stops once the commands in flight have timed out, instead of trying every remaining line.
     assert counts(body)["not_submitted"] == body["lines"] < 20
     assert "NO_LEADER" in body["stopped"]
     result = run(
@@ -190,7 +191,7 @@ def test_the_run_stops_when_the_cluster_is_unreachable(leaderless: Cluster, tmp_
 def test_a_refused_client_is_not_reported_as_refused_commands(cluster: Cluster, tmp_path: Path) -> None:
     source = write(tmp_path / "rows", [{"id": f"{number}"} for number in range(20)])
     submit = ("submit", "ledger", "credit", "--bulk", source, "--endpoints", cluster.endpoints, "--window", "4")
-    # In a separate process, because the nodes in this one log the refusal.
+    # Run the client in a subprocess, so that the nodes' log of the refusal does not mix with its output.
     process = start(*submit, "-o", "json", FENCEPOST_CLUSTER_ID="other")
     body = json.loads(process.communicate(timeout=20)[0])
     assert (process.returncode, cluster.ids()) == (3, [])
@@ -203,19 +204,19 @@ def test_a_resume_file_skips_finished_commands(cluster: Cluster, tmp_path: Path)
     journal = tmp_path / "journal"
     bulk(cluster, write(tmp_path / "first", [{"id": "r1"}, {"id": "r2"}]), "--resume-file", str(journal))
     with journal.open("ab") as file:
-        file.write(b'{"line": 3, "id": "r3", "dig')  # killed in the middle of a line
+        file.write(b'{"line": 3, "id": "r3", "dig')  # As if the writer was killed in the middle of a line.
     cluster.tap.submissions.clear()
     code, body = bulk(cluster, source, "--resume-file", str(journal))
     assert (code, counts(body), body["resumed"], body["submitted"]) == (0, {"done": 3}, 2, 1)
     assert {identity for identity, _ in cluster.tap.submissions} == {"r3"}
     assert [json.loads(line)["fate"] for line in journal.read_text().splitlines()[1:]] == ["done"] * 3
-    # A line that has changed since is another command: it is sent, and its conflict is seen.
+    # An input line that was edited after the first run is not skipped. It is sent, and reported as a conflict.
     code, body = bulk(cluster, write(tmp_path / "rows", [{"id": "r1", "v": 2}]), "--resume-file", str(journal))
     assert (code, body["conflicts"]) == (6, 1)
 
 
 def test_a_resume_file_records_only_final_outcomes(cluster: Cluster, tmp_path: Path) -> None:
-    """Committed is not finished: a later run that waits for the outcome must ask for it."""
+    """A command that is only committed is not recorded as done, so a later run still waits for its outcome."""
     source, journal = write(tmp_path / "rows", [{"id": "o1"}, {"id": "o2"}]), tmp_path / "journal"
     code, _ = bulk(cluster, source, "--resume-file", str(journal), "--wait", "committed")
     assert (code, len(journal.read_text().splitlines())) == (0, 1)
@@ -276,9 +277,9 @@ def test_an_interrupted_run_still_prints_its_summary(cluster: Cluster, tmp_path:
     assert process.stdin is not None
     process.stdin.write(b'{"id": "quick%d"}\n{"id": "slow%d"}\n' % (code, code))
     process.stdin.flush()
-    cluster.wait_for(f"slow{code}", "dispatched")  # With a window of one, the first line has its answer by now.
+    cluster.wait_for(f"slow{code}", "dispatched")  # With --window=1, the first line has been answered by now.
     process.send_signal(number)
-    # stdin stays open: a reader blocked there must not keep the process.
+    # Leave stdin open: a thread that is blocked reading it must not keep the process alive.
     process.wait(timeout=20)
     assert process.returncode == code
     assert process.stdout is not None

@@ -34,7 +34,7 @@ def test_renewal_keeps_roles_hosts_and_file_mode_and_replaces_the_key():
     assert run("node", "check-config", "n1.toml").exit_code == 9
 
 
-def test_an_old_authority_stays_while_a_certificate_needs_it():
+def test_an_old_ca_is_kept_while_a_certificate_needs_it():
     new, _ = certificates("renew ca")
     certificates("renew n1")
     assert "old authority: admin;" in run("cert", "renew", "ca", "--finish").stderr
@@ -76,7 +76,7 @@ def test_plain_connections_beyond_loopback_warn_until_accepted(nodes, warns):
     assert "missing: cert, key" in run("node", "check-config", "plain/n1.toml", "--set", "tls.ca=ca.crt").stderr
 
 
-def test_an_identity_comes_from_one_source_and_paths_start_at_their_file(tmp_path):
+def test_credentials_come_from_one_source_and_paths_are_relative_to_their_file(tmp_path):
     with_token = resolve({}, {"FENCEPOST_ACCESS_TOKEN": "secret"})
     assert (with_token.ca, with_token.cert, with_token.access_token) == (Path("tls/ca.crt"), "", "secret")
     assert "secret" not in repr(with_token)

@@ -97,7 +97,7 @@ def test_a_node_can_be_spared_only_if_a_majority_remains(trio: Cluster, degraded
     assert (code, found["leader"][0]) == (0, True), "leading is no reason, and is said"
     code, found = rows(degraded, "quorum-critical", "n1")
     assert (code, found["voters"]) == (8, (False, "1 of 3 without it, 2 needed"))
-    # A node that is already down is not needed.
+    # n3 is already down, so stopping it cannot cost the majority.
     assert rows(degraded, "quorum-critical", "n3")[0] == 0
     result = run("check", "quorum-critical", "n9", "--endpoints", trio.endpoints)
     assert (result.exit_code, "n9 is not a member" in result.stderr) == (7, True)

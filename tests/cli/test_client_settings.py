@@ -26,7 +26,7 @@ def test_precedence_is_flag_environment_context_file_default(tmp_path: Path) -> 
     assert resolve({"endpoints": "a:1, b:2,a:1"}, home, tmp_path).endpoints == ("a:1", "b:2")
 
 
-def test_a_context_may_be_a_file_and_the_user_has_one(tmp_path: Path) -> None:
+def test_a_context_is_read_from_a_path_or_from_the_users_client_file(tmp_path: Path) -> None:
     (tmp_path / "x").mkdir()
     (tmp_path / "x" / "fencepost.toml").write_text('[client]\nendpoints = ["x:1"]\n')
     assert resolve({"context": "x/fencepost.toml"}, {"HOME": "/none"}, tmp_path).endpoints == ("x:1",)

@@ -92,7 +92,7 @@ def test_cluster_init_writes_what_node_start_reads(tmp_path: Path, monkeypatch: 
     ],
 )
 def test_cluster_init_accepts_only_resource_definitions(tmp_path: Path, text: str, says: str) -> None:
-    """Regression: a node's own file was accepted, and produced files that no node could read."""
+    """A node's own configuration file must be refused, because it would produce files that no node can read."""
     (tmp_path / "resources.toml").write_text(text)
     init = ("cluster", "init", "--nodes", "n1=127.0.0.1:7001", "--out", str(tmp_path / "out"))
     result = run(*init, "--resources", str(tmp_path / "resources.toml"))
@@ -134,7 +134,7 @@ def test_cluster_init_names_each_bad_node(tmp_path: Path) -> None:
 
 @pytest.mark.scenario("S57")
 def test_check_config_notices_another_nodes_data_directory(tmp_path: Path) -> None:
-    """This is reported before anything is started."""
+    """The mismatch is reported without starting a node."""
     path = tmp_path / "n1.toml"
     path.write_text(GOOD)
     mine = tomllib.loads(GOOD)

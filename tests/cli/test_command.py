@@ -15,7 +15,10 @@ from .running import error_of, run, run_json
 
 @pytest.fixture(scope="module")
 def filled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Five finished commands, of which op-3 failed. A page of the list looks at two, so it may be short or empty."""
+    """A cluster with five finished commands, of which op-3 failed.
+
+    Each page of a listing scans only two commands, so a filtered page may be short or empty.
+    """
     with Cluster(tmp_path_factory.mktemp("filled")) as cluster, pytest.MonkeyPatch.context() as patch:
         patch.setattr("fencepost.raft.node.admin.queries.LIST_SCAN_MAX", 2)
         for number in range(5):
@@ -76,7 +79,7 @@ def test_list_reports_when_it_is_truncated(filled: Cluster) -> None:
     assert result.stdout.splitlines()[-1] == f"more: --after-index {third}"
     _, body = run_json("command", "list", "--limit", "3", "--endpoints", filled.endpoints)
     assert body["next_after_index"] == third
-    # A format with only rows cannot show that.
+    # TSV and JSONL output holds only rows, and has no field that says that the list was truncated.
     for format, lines in (("tsv", 4), ("jsonl", 3)):
         result = run("command", "list", "--limit", "3", "--endpoints", filled.endpoints, "-o", format)
         assert len(result.stdout.splitlines()) == lines
@@ -88,7 +91,7 @@ def test_times_in_tsv_are_machine_readable(filled: Cluster) -> None:
     assert f"\t{submitted(filled, 'op-0')}\t" in result.stdout
 
 
-def test_a_cell_has_no_newlines_or_terminal_escapes(cluster: Cluster) -> None:
+def test_a_table_cell_has_no_newlines_or_terminal_escapes(cluster: Cluster) -> None:
     cluster.add("dead", "op-3", payload={"error": "first\nsecond \x1b[2J"})
     result = run("command", "show", "op-3", "--endpoints", cluster.endpoints)
     assert r"error first\nsecond \x1b[2J" in re.sub(" +", " ", result.stdout)

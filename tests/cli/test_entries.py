@@ -1,4 +1,4 @@
-"""Every kind of entry as people and programs read it."""
+"""How each kind of log entry is displayed, as a summary line and in full."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Configuration as editors, platforms and other users provide it."""
+"""Configuration files and variables with unusual encodings, names and permissions."""
 
 import os
 import shutil

@@ -75,7 +75,7 @@ def test_an_election_appears_once_with_its_latest_stages() -> None:
         (2, 5, "elect 1.000 s, first-effect 1.000 s"),
         (4, 9, "elect 1.000 s"),
     ]
-    # A new stage makes it a new row, which --follow prints.
+    # An election that has progressed further counts as a new row, so --follow prints it again.
     assert set(found) & set(merged({"a": behind})) == set()
 
 

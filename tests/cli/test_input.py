@@ -1,4 +1,4 @@
-"""Files, pipes and names as submitters have them."""
+"""Input to ``submit``: file formats, encodings, pipes and non-ASCII names."""
 
 import gzip
 import io
@@ -49,7 +49,7 @@ def test_every_format_in_every_encoding(tmp_path, name):
         assert read_payload(f"@{tmp_path}/input") == FORMATS[name]
 
 
-def test_lines_that_are_arrays_stay_lines(tmp_path):
+def test_json_lines_that_hold_arrays_are_read_line_by_line(tmp_path):
     assert read(tmp_path, b'[{"id": 1}]\n[{"id": 2}]', "0.id") == [[{"id": 1}], [{"id": 2}]]
 
 
@@ -88,7 +88,7 @@ def test_a_huge_line_is_refused_in_bounded_memory(tmp_path):
 
 
 @pytest.mark.parametrize(("name", "hint"), [("lines", "JSON lines: add --bulk"), ("csv", "CSV: add --bulk")])
-def test_a_bulk_file_as_one_payload_is_named(cluster, name, hint):
+def test_a_bulk_file_given_as_one_payload_gets_a_hint(cluster, name, hint):
     assert hint in run("submit", "ledger", "credit", "-", "--endpoints", cluster.endpoints, input=FORMATS[name]).stderr
 
 
@@ -133,7 +133,7 @@ def test_no_warning_without_input(monkeypatch):
         assert not stdin_has_input()
 
 
-def test_a_full_resume_file_does_not_stop_the_run(cluster, tmp_path):
+def test_a_resume_file_that_cannot_grow_does_not_stop_the_run(cluster, tmp_path):
     lines = "".join(f'{{"id": {number}}}\n' for number in range(50))
     words = [
         "submit",

@@ -82,7 +82,7 @@ def scope(name):
 
 
 @pytest.mark.requirement(111)
-def test_lock_passes_streams_token_and_exit_code_and_ends_what_is_left(launch, node):
+def test_lock_passes_streams_token_and_exit_code_and_ends_leftover_processes(launch, node):
     show = "from fencepost.guards import *; t = environment_token(); print(t.cluster, t.scope, t)"
     process = launch("lock a/é --linger 100ms", f"{FOREVER} & {sys.executable} -c '{show}'; cat; exit 42")
     assert words(process) == [node.cluster_id, "a/é", scope("a/é")["token"]]
@@ -187,12 +187,12 @@ def test_a_forwarded_signal_leaves_no_orphan_in_another_group(launch):
     until_gone(pid)
 
 
-def test_a_command_that_waits_for_its_own_scope_is_warned(launch):
+def test_a_child_process_that_waits_for_its_own_scope_is_warned(launch):
     outer = launch("lock h", shlex.join([*PROGRAM, "lock", "h", "--", "true"]))
     read_until(outer.stderr.fileno(), "not reentrant")
 
 
-def test_the_command_ends_if_the_wrapper_is_stopped_or_killed(launch):
+def test_the_child_process_ends_if_the_wrapper_is_stopped_or_killed(launch):
     wrapper, indexes = launch("lead e --ttl 3s", STUBBORN), []
     for number in (signal.SIGSTOP, signal.SIGKILL):
         pid, token = words(wrapper)
@@ -204,7 +204,7 @@ def test_the_command_ends_if_the_wrapper_is_stopped_or_killed(launch):
     assert indexes[0] < indexes[1]
 
 
-def test_the_command_ends_if_the_watchdog_is_killed(launch):
+def test_the_child_process_ends_if_the_watchdog_is_killed(launch):
     wrapper = launch("lock f", STUBBORN)
     pid, _ = words(wrapper)
     watchdog = subprocess.check_output(["pgrep", "-P", str(wrapper.pid), "-f", "watchdog.py"])
@@ -214,7 +214,7 @@ def test_the_command_ends_if_the_watchdog_is_killed(launch):
 
 
 @pytest.mark.parametrize("pipe", ["", "| cat"])
-def test_a_command_reads_the_terminal_and_obeys_job_control(pipe):
+def test_the_child_process_reads_the_terminal_and_obeys_job_control(pipe):
     lock = shlex.join([*PROGRAM, "lock", "g", "--ttl=60s", "--", "sed", "-u", "s/^/got /"])
     script = f"set -mo pipefail; {REPORT_STEP}; {lock} {pipe}; echo suspended; step=1; fg; step=2"
     converse(script, ("a\n", "got a"), ("\x1a", "suspended"), ("b\n", "got b"), ("\x03", "ended in step 1"))

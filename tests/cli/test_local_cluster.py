@@ -1,4 +1,4 @@
-"""Ports of clusters on this machine: two that are made at the same time never get the same one."""
+"""Two local clusters that are created at the same time never get the same port."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from fencepost.runtime.cluster_files import CLIENT_PORT_OFFSET
 
 
 def unused_below_ephemeral() -> int:
-    """A port that is free with its neighbour, and so are their client ports."""
+    """Find a free port such that the next port, and the client ports derived from both, are free too."""
     for port in range(31_000, 32_000, 2):
         with contextlib.ExitStack() as held:
             try:

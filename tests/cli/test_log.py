@@ -51,7 +51,7 @@ def test_an_intact_directory_is_described(folder: Path) -> None:
 def test_damage_is_named_by_file_offset_and_index(folder: Path) -> None:
     path = folder / "n1" / FIRST
     data = bytearray(path.read_bytes())
-    data[600] ^= 1  # In the record of the entries, with a seal behind it.
+    data[600] ^= 1  # Damage the record with the entries. Another record follows, so this is not a torn write.
     path.write_bytes(bytes(data))
     result = run("log", "verify", "n1", "-o", "json")
     error = error_of(result)

@@ -1,4 +1,4 @@
-"""The frame of the command: help, settings, errors, output, start-up."""
+"""What all CLI commands share: help, settings, errors, output and start-up."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def test_the_expected_commands_exist() -> None:
 
 @pytest.fixture
 def scratch(path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A folder in which the examples find what they name."""
+    """A working folder with the files that the help examples refer to."""
     (tmp_path / "n1.toml").write_text(GOOD + LEDGER)
     if "source" in path:
         (tmp_path / "n1.toml").write_text(f'{GOOD}{LEDGER}\n[sources.shop]\nkind = "sqlite"\npath = "shop.db"\n')
@@ -118,12 +118,12 @@ ORDER_STATES = {
     "resolve": "in-doubt",
     "discard": "dead",
 }
-"""The state of order-1001 that the examples of a request need."""
+"""For each operator request, the state that the command order-1001 must be in for the help examples to work."""
 
 
 @pytest.fixture(scope="module")
 def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """The cluster of the examples that change neither the members nor the state of order-1001."""
+    """A cluster shared by the help examples that change neither the members nor the state of order-1001."""
     with Cluster(tmp_path_factory.mktemp("shop"), THREE, definitions=nodes.LEDGER + DELIVERIES) as cluster:
         cluster.client.submit(Command("order-1001", "ledger", "credit", "alice", {"account": "alice", "cents": 250}))
         yield cluster
@@ -233,7 +233,7 @@ def test_a_group_without_a_command_shows_its_help(path: tuple[str, ...]) -> None
 
 
 def test_commands_reach_the_nodes_only_through_typed_requests() -> None:
-    """The type checker then refuses a reply that is indexed by string, or a field that does not exist."""
+    """Typed requests let the type checker catch a command that reads a nonexistent field of a reply."""
     untyped = re.compile(r"(?<!subprocess)\.call(_all)?\(|idempotent=")
     sources = list((SOURCES / "fencepost" / "cli").resolve().rglob("*.py"))
     assert len(sources) > 50
@@ -299,7 +299,7 @@ def test_a_missing_majority_names_the_node_to_start(
         assert result.stderr.splitlines()[-1] == (
             "  2 of 3 endpoints do not answer and a majority needs 2. Start one:  fencepost node start --config n2.toml"
         )
-    # With a majority running, the cause is something else.
+    # A majority is running here, so the error must not blame a missing majority.
     result = run("submit", "ledger", "credit", "--endpoints", leaderless.endpoints, "--timeout", "300ms")
     assert "Start one" not in result.stderr
 
@@ -407,7 +407,7 @@ def test_a_command_loads_only_what_it_needs() -> None:
 
 
 def test_submit_starts_without_the_slow_imports(shop: Cluster) -> None:
-    """Each of these would add several milliseconds to every submission."""
+    """Each of these imports would add several milliseconds to every submission."""
     program = [sys.executable, "-X", "importtime", *PROGRAM[1:]]
     words = ("submit", "ledger", "credit", "{}", "--wait", "committed", "--endpoints", shop.endpoints)
     done = subprocess.run([*program, *words], env=environment(), capture_output=True, check=True, text=True, timeout=60)
@@ -418,7 +418,7 @@ def test_submit_starts_without_the_slow_imports(shop: Cluster) -> None:
     assert [name for name in loaded if re.match(rf"({libraries}|fencepost\.({parts}))\b", name)] == []
 
 
-def test_only_the_demo_imports_the_proof() -> None:
+def test_showing_help_does_not_import_the_jepsen_package() -> None:
     script = (
         "import sys; from fencepost.cli.main import fencepost; "
         "[fencepost.main([*words.split(), '--help'], standalone_mode=False) for words in sys.argv[1:]]; "

@@ -93,7 +93,7 @@ def test_nothing_is_overwritten_and_no_node_gets_a_second_file(trio: Cluster, tm
 
 
 def test_a_relative_path_that_changes_meaning_is_reported(trio: Cluster, tmp_path: Path) -> None:
-    """Every node must reach the same database, and a relative path starts at the file."""
+    """A relative database path is resolved from the configuration file, so a file elsewhere names another database."""
     like(tmp_path)
     result = run(*config(trio, tmp_path, "--out", str(tmp_path / "elsewhere" / "n4.toml")))
     assert result.exit_code == 0

@@ -242,7 +242,7 @@ def test_remove_reports_its_effect_on_the_majority() -> None:
     )
     # The unreachable node is the one being removed, so the other two still form a majority.
     assert "NOTHING" not in said_of("n3", *three, quiet="n3")
-    # It is connected but has been silent for a while, like a frozen process.
+    # n2 is connected but has been silent for a minute, like a frozen process.
     frozen = [member("n1", leader=True), member("n2", heard=60.0), member("n3")]
     assert "n2 does not answer" in said_of("n3", *frozen)
     four = [*[member(f"n{number}") for number in (2, 3, 4)], member("n1", leader=True)]
@@ -261,7 +261,7 @@ def test_transfer_leader(own: Cluster) -> None:
     own.settle()
     leader, *rest = run(*at(own, "cluster", "transfer-leader")).stdout.splitlines()[:3]
     assert (leader in ("leader   n1", "leader   n2"), rest) == (True, ["term     3", "before   n3"])
-    # It is already the leader, so there is nothing to do and a script does not fail.
+    # The target is already the leader. The transfer succeeds without doing anything, so that scripts do not fail.
     assert run(*at(own, "cluster", "transfer-leader", leader[-2:])).exit_code == 0
     assert own.call("status")["term"] == 3
 

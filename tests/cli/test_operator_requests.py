@@ -1,4 +1,4 @@
-"""``command cancel|redrive|resolve|discard``, ``resource list|claim``, and times of ``submit``."""
+"""``command cancel|redrive|resolve|discard``, ``resource list|claim``, and the time options of ``submit``."""
 
 from __future__ import annotations
 

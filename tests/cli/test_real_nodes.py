@@ -34,7 +34,7 @@ async def test_a_real_leader_without_descriptors_is_reported_as_busy(tmp_path):
 
 
 async def test_resolve_selects_commands_that_wait_for_a_retry(tmp_path):
-    (tmp_path / "mailer.py").write_text(HANDLER)  # It raises, so the outcome is unknown.
+    (tmp_path / "mailer.py").write_text(HANDLER)  # The handler raises, so the attempt's outcome is unknown.
     mail = '[resources.mail]\nkind = "python"\nhandler = "mailer:send"\nguarantee = "keyed"\n'
     mail += 'backoff = "24h"\nbackoff_max = "24h"\n'
     async with (

@@ -108,7 +108,7 @@ def test_the_incarnation_may_be_given_but_never_decreases(folder: Path) -> None:
         (b"voters n2 n3\nlearners n1", "n1 was not a voter: prefer a node that was one"),
     ],
 )
-def test_it_warns_when_there_is_a_safer_way(folder: Path, configuration: bytes, says: str) -> None:
+def test_recover_warns_when_there_is_a_safer_way(folder: Path, configuration: bytes, says: str) -> None:
     rows = [*outbox_entries()[:2], Entry(3, 3, int(EntryKind.CONFIGURATION), START_NS + 3, configuration)]
     make_directory(folder / "other", rows, commit_index=3)
     result = run("cluster", "recover", "--unsafe", "--data-dir", "other", "--dry-run")

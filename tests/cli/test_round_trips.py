@@ -79,7 +79,7 @@ def test_long_numbers_in_every_output(endpoint):
     assert f'"payload": {LONG}' in cli(endpoint, "log", "tail", "-o", "jsonl").stdout
 
 
-def test_a_command_stored_rounded_replays_and_a_different_one_does_not(endpoint):
+def test_a_payload_stored_with_rounded_numbers_still_matches_its_resubmission(endpoint):
     def submit(name, payload):
         return cli(endpoint, "submit", "mirror", "echo", payload, "--id", name, "-o", "json")
 

@@ -28,7 +28,7 @@ def sent(cluster):
 
 def test_a_refused_redrive_stops_its_lane_and_no_other(fresh, monkeypatch):
     fresh.add("dead", "a1", "b1", "a2", "b2", "a3", "b3")
-    # While the question is open, another operator discards a2.
+    # While the confirmation prompt is open, another operator discards a2.
     monkeypatch.setattr(operator_requests, "confirm", lambda _: fresh.call("command.discard", id="a2"))
     result = command(fresh, "redrive", "--all", "-o", "json")
     assert sorted(sent(fresh)[1:], key=lambda each: each[0]) == ["a1", "a2", "b1", "b2", "b3"]
@@ -47,13 +47,13 @@ def test_redrive_selects_failed_commands_only_by_state(fresh):
     assert [fresh.get(each)["attempt"] for each in ("a1", "b1")] == [2, 1]
 
 
-def test_cancel_goes_backwards_and_filters_what_an_older_node_does_not(fresh):
+def test_cancel_starts_at_the_end_of_a_lane_and_filters_locally_for_older_nodes(fresh):
     fresh.add("succeeded", "a0")
     fresh.add("dead", "a1")
     fresh.add("dispatched", "a2")
     for each in ("a3", "a4"):
         fresh.client.submit(Command(each, "bank", "decline", "a", {}), wait=Wait.COMMITTED)
-    fresh.call("command.redrive", id="a1")  # It moves to the end of the lane.
+    fresh.call("command.redrive", id="a1")  # The redrive moves a1 to the end of its lane.
     fresh.tap.calls.clear()
     fresh.tap.ignored |= {"states", "effect"}
     assert command(fresh, "cancel", "--effect", "decline", "--yes").exit_code == 0

@@ -40,7 +40,7 @@ def contents(path: Path) -> bytes:
 
 
 def test_save_fetches_all_parts_from_the_leader(folder: Path, trio: Cluster) -> None:
-    for _ in range(3):  # They stay in the state with their payloads, which makes it larger than one part.
+    for _ in range(3):  # These commands keep their payloads in the state, so the snapshot is fetched in several parts.
         run("submit", "ledger", "undefined", f'"{"x" * 500_000}"', "--wait", "committed", "--endpoints", trio.endpoints)
     last = trio.settle()
     code, body = run_json("snapshot", "save", "a.snapshot", "--endpoints", trio.endpoints)
@@ -153,7 +153,7 @@ def test_a_missing_file_is_reported(folder: Path) -> None:
 
 
 def test_undecodable_contents_are_refused(backup: Path) -> None:
-    """The checksum is valid, so only decoding can find this."""
+    """The checksum is valid, so the damage is found only by decoding the contents."""
     label = read_backup(RealDisk(), backup).label
     snapshot = label.snapshot._replace(size_bytes=5, checksum=google_crc32c.value(b"12345"))
     backup.write_bytes(encode_backup_header(label._replace(snapshot=snapshot)) + b"12345")
@@ -210,7 +210,7 @@ def test_restore_refuses_a_node_that_is_not_a_member(backup: Path, folder: Path)
 
 
 def test_a_snapshot_of_an_entry_that_this_version_cannot_apply_is_not_saved(folder: Path) -> None:
-    """Skipping the entry would save a different state."""
+    """Skipping the unknown entry would save a state that differs from the cluster's."""
     rows = [*outbox_entries()[:2], Entry(3, 3, int(EntryKind.OUTBOX), START_NS + 3, b"\x09\x09")]
     make_directory(folder / "n1", rows, commit_index=3)
     result = run("snapshot", "save", "a.snapshot", "--data-dir", "n1", "-o", "json")

@@ -83,7 +83,7 @@ MakeStatus = Callable[..., Status]
 
 @pytest.fixture(scope="module")
 def node(running_trio: Cluster) -> MakeStatus:
-    """Makes variations of a real status. A dict updates the dict that it replaces."""
+    """Returns a function that copies a real status with changes. A dict argument is merged into the existing dict."""
     real = running_trio.call("status") | {"confirmed": False, "peers": {}}
 
     def merged(old: Any, new: Any) -> Any:
@@ -113,7 +113,7 @@ def test_a_leader_is_confirmed_by_a_majority_or_its_lease(node: MakeStatus) -> N
     away = NoEndpoint("connection refused")
     leads = node("n1", "leader", 5, "n1")
     assert leader(n1=leads, n2=node("n2", "follower", 5, "n1")) == ("n1", 5, True, False)
-    # Its own word counts only if it has heard from a quorum within its lease.
+    # A node's own claim to be leader is confirmed only if it has heard from a quorum within its lease.
     assert leader(n1=leads, n2=away) == ("n1", 5, False, False)
     assert leader(n1=node("n1", "leader", 5, "n1", confirmed=True), n2=away) == ("n1", 5, True, False)
     # Followers may go on naming a leader that has died.
@@ -152,7 +152,7 @@ def test_the_role_shows_a_nodes_membership(node: MakeStatus) -> None:
         {
             "n1:1": node("n1", "leader", 5, "n1", **more),
             "n2:1": node("n2", "follower", 5, "n1", **more),
-            "n3:1": node("n3", "follower", 4, ""),  # Removed, and does not know it.
+            "n3:1": node("n3", "follower", 4, ""),  # n3 was removed, and does not know it.
             "n4:1": node("n4", "follower", 5, "n1", **more),
             "n5:1": node("n5", "follower", 0, "", voters=[]),
         }
@@ -255,7 +255,7 @@ def test_differing_timeouts_are_a_warning(node: MakeStatus) -> None:
 
 @pytest.mark.scenario("S30")
 def test_an_unconfirmed_leader_is_labelled(trio: Cluster) -> None:
-    """Its followers are cut off and its lease has run out, but it has not stepped down yet."""
+    """The leader is cut off from its followers and its lease has run out, but it has not stepped down yet."""
     trio.tap.frozen |= {"n1", "n3"}
     trio.tap.rewrite["status"] = lambda status: status | {"confirmed": False}
     result = run("status", "--endpoints", trio.endpoints, "--timeout", "500ms")

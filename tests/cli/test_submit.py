@@ -45,7 +45,7 @@ def test_the_same_id_is_replayed_and_another_payload_is_a_conflict(cluster: Clus
 
 def test_payload_from_file_and_stdin(cluster: Cluster, tmp_path: Path) -> None:
     (tmp_path / "p.json").write_text('{"from": "file", "a": 2}')
-    # The payload of a finished command is not kept.
+    # Delay the commands, because the payload of a finished command is not kept and could not be checked.
     common = ("--endpoints", cluster.endpoints, "-q", "--not-before", "+1h", "--wait", "committed")
     assert run("submit", "ledger", "credit", f"@{tmp_path}/p.json", "--id", "f", *common).exit_code == 0
     assert run("submit", "ledger", "credit", "-", "--id", "s", *common, input='{"from": "stdin"}').exit_code == 0
@@ -126,7 +126,7 @@ def test_another_clusters_endpoint(cluster: Cluster) -> None:
     assert cluster.ids() == []
 
 
-def test_no_answer_is_unknown_and_names_the_follow_up(cluster: Cluster) -> None:
+def test_no_answer_is_an_unknown_outcome_and_suggests_a_next_step(cluster: Cluster) -> None:
     cluster.tap.unanswered.add("op-9")
     result = run("submit", "ledger", "credit", "--id", "op-9", "--endpoints", cluster.endpoints, "--timeout", "300ms")
     assert result.exit_code == 5

@@ -1,4 +1,4 @@
-"""Sum rows in CSV exports."""
+"""Rows of totals in CSV exports are not submitted as commands."""
 
 import io
 import json
@@ -38,7 +38,7 @@ def refused_lines(text):
         "id,who,amount\nann,A,5.00\nbob,B,(2.00)\nbalance,,3\n",
     ],
 )
-def test_a_closing_sum_is_refused(text):
+def test_a_final_row_of_totals_is_refused(text):
     assert refused_lines(text) == [4]
 
 
@@ -63,7 +63,7 @@ def test_subtotals_that_add_up_are_refused_anywhere():
     assert refused_lines("id,n\na1,1\na2,2\nA Total,3\nb1,4\nB Total,4\nGrand Total,7\n") == [4, 6, 7]
 
 
-def test_only_a_bounded_number_of_suspicious_rows_waits_for_the_next_one():
+def test_only_a_bounded_number_of_possible_total_rows_is_held_back():
     def rows():
         yield 1, {"id": "o-1"}
         assert passed == [1]

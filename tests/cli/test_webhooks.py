@@ -81,7 +81,7 @@ async def test_deliveries_once_and_lanes_in_order_while_nodes_are_killed(tmp_pat
             await kill_and_restart(cluster, after, leader=leader)
         first = await submission
         assert (first["lines"], first["done"] + first["replayed"]) == (len(many), len(many))
-        # A killed leader's client asks again under the same id, which may find its command committed.
+        # When the leader is killed, the client resubmits under the same id. That can add to the count of replays.
         assert first["replayed"] >= len(many) - len(distinct)
 
         again = await submit(cluster, source)

@@ -52,7 +52,7 @@ def attempt_at(index: int) -> Attempt:
 
 @contextlib.contextmanager
 def room_for(path: str, more_bytes: int) -> Iterator[None]:
-    """Let no file grow beyond what the write-ahead log has now and ``more_bytes``."""
+    """Limit every file to the current size of the write-ahead log plus ``more_bytes``, to simulate a full disk."""
     soft, hard = getrlimit(RLIMIT_FSIZE)
     setrlimit(RLIMIT_FSIZE, (os.path.getsize(f"{path}-wal") + more_bytes, hard))
     try:

@@ -26,7 +26,7 @@ class FencedContract(QueryContract):
 
     @pytest_asyncio.fixture
     async def nodes(self, subject: Subject) -> AsyncIterator[Nodes]:
-        """Opens a node. At the end each is closed, and the ledger must pass the audit."""
+        """Yields a function that opens a node. After the test, all nodes are closed and the ledger is audited."""
         opened: list[Resource] = []
 
         async def make(name: str = "ledger", cluster_id: str = "cluster") -> Resource:
@@ -87,8 +87,8 @@ class FencedContract(QueryContract):
 
     @pytest.mark.scenario("S48")
     @pytest.mark.requirement(8, 12, 25, 28, 32, 49, 50, 71)
-    async def test_stale_after_newer(self, subject: Subject, nodes: Nodes) -> None:
-        """34 writes, 33 is refused, 35 is accepted."""
+    async def test_a_lower_token_is_refused_after_a_higher_one_wrote(self, subject: Subject, nodes: Nodes) -> None:
+        """A write with token 34 is accepted. Token 33 is then refused, and token 35 is accepted."""
         old, new = await nodes(), await nodes()
         await new.execute(token(34), "n2", [attempt("a", 1)])
         with pytest.raises(StaleLeader):
@@ -99,7 +99,7 @@ class FencedContract(QueryContract):
         assert (refusal.operations, refusal.token, refusal.stored) == (["b", "c"], token(33), token(34))
 
     @pytest.mark.requirement(25)
-    async def test_stale_after_a_claim_alone(self, subject: Subject, nodes: Nodes) -> None:
+    async def test_a_claim_without_writes_makes_lower_tokens_stale(self, subject: Subject, nodes: Nodes) -> None:
         """The old leader is refused even before the new leader's first effect."""
         old, new = await nodes(), await nodes()
         await old.claim(token(1), "n1")
@@ -122,7 +122,7 @@ class FencedContract(QueryContract):
         with pytest.raises(StaleLeader):
             await resource.execute(token(1), "n1", [attempt("a", effect="unheard-of")])
 
-    async def test_an_empty_batch_passes_the_fence_too(self, nodes: Nodes) -> None:
+    async def test_the_token_is_checked_even_for_an_empty_batch(self, nodes: Nodes) -> None:
         resource = await nodes()
         await resource.claim(token(2), "n2")
         assert await resource.execute(token(2), "n2", []) == []
@@ -151,7 +151,7 @@ class FencedContract(QueryContract):
         assert [refusal.reason for refusal in subject.ledger().refusals] == ["DUPLICATE_GENERATION"] * 2
 
     @pytest.mark.requirement(16)
-    async def test_incarnation_comes_before_term(self, nodes: Nodes) -> None:
+    async def test_tokens_are_compared_by_incarnation_before_term(self, nodes: Nodes) -> None:
         resource = await nodes()
         await resource.claim(token(9), "n1")
         await resource.claim(token(1, incarnation=2), "n1")
@@ -237,7 +237,7 @@ class FencedContract(QueryContract):
 
     @pytest.mark.scenario("S51")
     async def test_one_failure_stops_its_lane_and_nothing_else(self, subject: Subject, nodes: Nodes) -> None:
-        """Later commands of that lane are not attempted, and other lanes are unaffected."""
+        """Later commands in the failed command's lane are not attempted. Other lanes are unaffected."""
         resource = await nodes()
         outcomes = await resource.execute(
             token(1),
@@ -262,7 +262,7 @@ class FencedContract(QueryContract):
         assert outcomes[1].error
         assert subject.world() == ["k1", "j1", "x"]
 
-    async def test_a_failed_attempt_leaves_the_id_free(self, subject: Subject, nodes: Nodes) -> None:
+    async def test_an_id_can_be_used_again_after_a_failed_attempt(self, subject: Subject, nodes: Nodes) -> None:
         """The log records failures. The resource records only what it applied."""
         resource = await nodes()
         (failed,) = await resource.execute(token(1), "n1", [attempt("a", 1, cents=-1)])
@@ -271,7 +271,9 @@ class FencedContract(QueryContract):
         assert subject.world() == ["a"]
 
     @pytest.mark.scenario("S52")
-    async def test_a_lane_never_goes_back(self, subject: Subject, nodes: Nodes) -> None:
+    async def test_a_late_attempt_is_not_applied_after_a_later_command_of_its_lane(
+        self, subject: Subject, nodes: Nodes
+    ) -> None:
         """The hung attempt of an abandoned command resumes after its lane has moved on."""
         resource = await nodes()
         await resource.execute(token(1), "n1", [attempt("later", 7, lane="k")])
@@ -319,7 +321,7 @@ class FencedContract(QueryContract):
     @pytest.mark.requirement(2, 24, 51)
     @pytest.mark.parametrize("order", ["old first", "new first"])
     async def test_old_and_new_leader_at_once(self, subject: Subject, nodes: Nodes, order: str) -> None:
-        """Either order, and any interleaving."""
+        """The two leaders call in either order, or concurrently."""
         old, new = await nodes(), await nodes()
         batch = [attempt(f"a{index}", index) for index in range(1, 20)]
         calls = [old.execute(token(1), "n1", batch), new.execute(token(2), "n2", batch)]

@@ -13,7 +13,8 @@ from fencepost.resources.file.adapter import FileEffect, FileResource
 class FileSubject:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        # A folder is in the place of a negative number's file, so the effect fails after the line was appended.
+        # The effect appends a line and then writes a file named after the amount. A folder named -1 makes that write
+        # fail for the amount -1.
         for name in ("ledger", "mail"):
             (folder / f"seen-{name}" / "-1").mkdir(parents=True)
 

@@ -131,7 +131,7 @@ class KeyedContract:
             try:
                 outcome = await one(handles[node], token(term * 3 + node), each)
             except FenceError:
-                continue  # A fake may compare what this resource need not.
+                continue  # A keyed resource need not check tokens, but may do so and refuse this one.
             assert (outcome.status is SUCCEEDED) == (index % 7 != 0)
             if outcome.status is SUCCEEDED:
                 assert results.setdefault(each.operation_id, outcome.result) == outcome.result

@@ -17,7 +17,7 @@ KEPT = 4
 
 @asynccontextmanager
 async def after_ten(resource: object) -> AsyncIterator[QueryableResource]:
-    """A leader that has claimed, and ten commands of one lane at every tenth index."""
+    """Open and claim the resource, then apply ten commands of one lane at the log indexes 10, 20, ..., 100."""
     async with AsyncExitStack() as closing:
         opened = cast(QueryableResource, resource)
         await opened.open()
@@ -40,7 +40,8 @@ async def forgets(subject: Subject, resource: object) -> None:
         assert await opened.query(attempt("never", 110, lane="k")) == NOT_APPLIED
         (again,) = await opened.execute(token(2), "n2", [attempt("k2", 20, cents=2, lane="k", number=2)])
         assert again.status is AttemptStatus.DOUBT
-        # At a new position it is a new command. That is why one that may have been applied must not be redriven.
+        # At a new log index, the resource takes a forgotten command for a new one. So a command that may have been
+        # applied must not be redriven.
         (moved,) = await opened.execute(token(2), "n2", [attempt("k2", 120, cents=2, lane="k", number=3)])
         assert (moved.status, moved.replayed) == (AttemptStatus.SUCCEEDED, False)
         assert subject.world().count("k2") == 2

@@ -42,7 +42,7 @@ async def claimed(*resources: Resource, term: int = 1) -> AsyncIterator[list[Pru
 
 
 async def all_forgotten(resource: PrunableResource, below: int, limit: int, term: int = 1) -> int:
-    """How many rounds it took."""
+    """Prune until nothing is left to prune below the index ``below``, and return the number of rounds."""
     rounds = 1
     while await resource.forget(token(term), "n1", below, limit):
         rounds += 1
@@ -86,7 +86,7 @@ async def check_fence_and_incarnation(subject: Subject) -> None:
             await old.forget(token(1), "n1", 100, 256)
         assert kept(subject) == ["a", "b"]
         assert [each.token for each in subject.ledger().refusals] == [token(1)]
-        # Restored from a backup: its log has lost the earlier operations, and its indexes restart.
+        # The cluster was restored from a backup, so it has lost the earlier operations and reuses their log indexes.
         restored = token(1, incarnation=2)
         await new.claim(restored, "n2")
         await new.execute(restored, "n2", [attempt("c", 1), attempt("d", 2), attempt("e", 3)])

@@ -22,7 +22,7 @@ async def ask(resource: Resource, each: Attempt) -> Answered:
 
 
 class QueryContract:
-    """A fenced resource knows what was applied. It reports an absence only to the holder of its fence."""
+    """A fenced resource knows which commands it applied. It answers "not applied" only to the holder of its fence."""
 
     async def test_a_query_needs_a_claim(self, nodes: Nodes) -> None:
         old, new = await nodes(), await nodes()

@@ -30,7 +30,7 @@ class S3Subject:
         effects: dict[str, list[list[str]]] | None = None,
         **options: Any,
     ) -> S3Resource:
-        # A negative number is refused after the entry was appended: the entry must not stay.
+        # A negative amount fails a later step of the effect, so the entry that was appended first must be rolled back.
         credit = [
             ["append", "entries", "{operation_id}"],
             ["set", "last", "{cents}"],

@@ -64,7 +64,7 @@ class RedisSubject:
         effects: dict[str, list[list[str]]] | None = None,
         **options: Any,
     ) -> RedisResource:
-        # A negative offset is refused, after the entry was pushed: the entry must not stay.
+        # A negative amount makes SETBIT fail, so the entry that RPUSH added must be rolled back.
         credit = [["RPUSH", f"entries:{name}", "{operation_id}"], ["SETBIT", f"seen:{name}", "{cents}", "1"]]
         given = {"credit": credit} if effects is None else effects
         return RedisResource(

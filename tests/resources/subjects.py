@@ -83,7 +83,7 @@ class SqliteSubject:
         return SqliteResource(name, self.path, effects, cluster_id=cluster_id, schema=SCHEMA)
 
     def guarded(self, mode: FenceMode) -> SqliteSubject:
-        """The same, with the guard on from the start."""
+        """This subject with the fence mode set to ``mode`` from the start."""
         with closing(sqlite3.connect(self.path, isolation_level=None)) as connection:
             for statement in (SCHEMA, *TABLES, *GUARD_TABLES):
                 connection.execute(statement)

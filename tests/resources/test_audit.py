@@ -93,7 +93,7 @@ async def test_a_second_effect_past_a_missing_dedupe_is_found(path: Path) -> Non
 
 
 async def test_the_index_alone_keeps_an_operation_from_being_accepted_twice(path: Path) -> None:
-    """The unique index is the second line of defence. Here the first is removed."""
+    """With the lookup of earlier operations disabled, the unique index on operation ids still rejects a repeat."""
 
     class WithoutLookUp(SqliteResource):
         def _known(self, connection: sqlite3.Connection, attempts: Sequence[Attempt]) -> dict[str, Known]:

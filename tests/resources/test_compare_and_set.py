@@ -144,7 +144,7 @@ async def test_a_refusal_is_based_on_the_current_document() -> None:
         await document.change(refuse, "it")
 
 
-async def test_it_gives_up_eventually_and_reports_what_is_known() -> None:
+async def test_retries_end_eventually_and_report_what_is_known() -> None:
     for mishap, outcome in (("overtaken", Outcome.RETRY), ("lost", Outcome.UNKNOWN)):
         store = Store((mishap,) * TRIES_MAX)
         store.other()

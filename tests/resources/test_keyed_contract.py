@@ -36,7 +36,7 @@ class KeyedMemorySubject:
 
 
 class KeyedPythonSubject:
-    """A function that passes the operation id on, to something that recognises it."""
+    """A Python handler that passes the operation id to a target that deduplicates by id."""
 
     def __init__(self) -> None:
         self.known: dict[str, tuple[Any, Any]] = {}

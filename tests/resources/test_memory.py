@@ -1,4 +1,4 @@
-"""The in-memory resource's extras: other guarantees, a gate and an outage."""
+"""Test features of the in-memory resource: selectable guarantees, a gate that pauses batches, and outages."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ async def test_an_outage_applies_nothing() -> None:
     assert store.effects == []
 
 
-async def test_effects_may_fail_in_both_ways() -> None:
+async def test_effects_may_fail_permanently_or_transiently() -> None:
     def effect(attempt: Attempt) -> bytes:
         raise Permanent("400") if attempt.operation_id == "a" else Retryable("503")
 

@@ -32,12 +32,12 @@ def test_each_name_has_one_number(sql: str, numbered: str, names: tuple[str, ...
     assert (found.sql, found.names) == (numbered, names)
 
 
-def test_numbers_are_refused() -> None:
+def test_numbered_parameters_are_refused() -> None:
     with pytest.raises(ValueError, match="must have names"):
         number_parameters("SELECT $1")
 
 
-def test_words_are_those_outside_strings_and_comments() -> None:
+def test_the_word_list_skips_strings_and_comments() -> None:
     found = number_parameters(
         """INSERT /* fencepost */ INTO "FencePost".x VALUES ('fencepost', :fencepost) -- fencepost"""
     )

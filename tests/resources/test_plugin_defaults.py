@@ -1,4 +1,4 @@
-"""What a kind from another package may leave out."""
+"""The defaults for attributes that a third-party resource plugin does not define."""
 
 from dataclasses import dataclass
 from types import SimpleNamespace

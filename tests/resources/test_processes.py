@@ -1,4 +1,4 @@
-"""Leaders as processes: killed inside a transaction, frozen before one, two at once."""
+"""Leaders in separate processes that are killed, are frozen, or run concurrently."""
 
 from __future__ import annotations
 
@@ -155,7 +155,7 @@ async def test_a_holder_frozen_inside_its_transaction_is_reported_and_harmless(l
 
 @pytest.mark.requirement(71)
 async def test_a_leader_frozen_in_its_effect_is_refused_by_the_ledger(leaders: Leaders) -> None:
-    """With a real SIGSTOP."""
+    """The leader is frozen with a real SIGSTOP."""
     old = leaders.start(1, "think")
     assert [old.hears(), old.hears()] == ["claimed", "thinking"]
     old.signal(signal.SIGSTOP)
@@ -174,7 +174,7 @@ async def test_a_leader_frozen_in_its_effect_is_refused_by_the_ledger(leaders: L
 
 
 async def test_a_leader_that_commits_first_is_recognised(leaders: Leaders) -> None:
-    """The other order: the old leader's effect was in time, and the new one repeats none of it."""
+    """The old leader commits its effect before the new leader claims. The new leader does not repeat the effect."""
     old = leaders.start(1, "think")
     assert [old.hears(), old.hears()] == ["claimed", "thinking"]
     old.go_on()

@@ -45,7 +45,7 @@ def test_every_secret_can_come_from_a_file(tmp_path, table, secrets):
 
 
 @pytest.mark.parametrize(("other", "says"), [("url", "url or url_file"), ("url_env", "url_env or url_file")])
-def test_a_secret_has_one_origin(tmp_path, other, says):
+def test_a_secret_cannot_be_given_in_two_ways(tmp_path, other, says):
     with pytest.raises(ConfigurationError) as caught:
         read(tmp_path, HTTP + f'url_file = "f"\n{other} = "{"https://h" if other == "url" else "X"}"\n')
     assert [line.rpartition(": ")[2] for line in caught.value.tried] == [f"set either {says}, not both"]

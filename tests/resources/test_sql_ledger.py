@@ -43,7 +43,7 @@ def back_up(db):
 
 @pytest.mark.parametrize("term", [1, 2])
 @pytest.mark.parametrize("first", ["execute", "set_mode", "query", "claim"])
-def test_a_restore_is_reported_whatever_comes_first(db, term, first):
+def test_a_restore_is_reported_by_whichever_call_comes_first(db, term, first):
     resource = db.effect("SELECT 1")
     db.send(1)
     restore = back_up(db)

@@ -1,4 +1,4 @@
-"""What Redis, S3, files and HTTP have in common: exact values, failures that stay alone, and release."""
+"""Tests shared by Redis, S3, file and HTTP resources: exact values, isolated failures, and releasing a ledger."""
 
 import asyncio
 import itertools
@@ -31,7 +31,7 @@ DOCUMENT = '{{"v": {v:json}, "s": "{s}"}}'
 
 
 def round_trips(resource, arrived):
-    """``arrived`` takes a result, and returns every copy of the payload that is found at the far end."""
+    """``arrived`` takes a command's result, and returns every copy of the payload that reached the target."""
     indexes = itertools.count(1)
 
     @settings(max_examples=30)

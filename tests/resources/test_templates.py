@@ -55,7 +55,7 @@ def column(text, delimiter=","):
 @settings(max_examples=20)
 @given(st.text("\"'\\<>&=%+;,]{} \r\n\t1ü😀"))
 @example('27" ]]> a&b=c+%20,;\r\nD:\\new')
-def test_text_survives_its_place(kind, body, read, text):
+def test_escaped_text_is_parsed_back_unchanged(kind, body, read, text):
     assert read(bind({"v": text}, body=body, kind=kind).body.decode()) == text
 
 
@@ -102,7 +102,7 @@ def test_a_body_is_encoded_in_its_declared_charset():
         ("€", {"body": "={v}", "kind": "text/plain; charset=latin-1"}, "'€' cannot be written"),
     ],
 )
-def test_a_value_that_cannot_go_there_is_named(value, place, says):
+def test_a_value_that_cannot_be_escaped_is_named_in_the_error(value, place, says):
     with pytest.raises(NotBindable, match=says):
         bind({"v": value}, **place)
 

@@ -71,7 +71,7 @@ def test_reading_back_does_not_trip_over_invalid_text_in_the_row(lite, warned):
     assert lite.states('"$1"') == "failed"
 
 
-def test_inserts_are_merged_again_once_a_string_is_traced(lite):
+def test_inserts_are_merged_again_once_a_strings_column_is_known(lite):
     resource = lite.effect(PUT, schema="CREATE TABLE t (id TEXT, v REAL)")
     lite.send('"$1"')
     seen = []

@@ -77,7 +77,8 @@ async def test_nats(files, tmp_path):
         url = f"nats://127.0.0.1:{server.port}"
         with pytest.raises(ResourceUnavailable, match="certificate verify failed"):
             await claim(NatsSettings(name="r", url=url, stream="S"))
-        with pytest.raises(ResourceUnavailable, match="stream not found"):  # Only the server can have said that.
+        # This error comes from the server, so TLS worked.
+        with pytest.raises(ResourceUnavailable, match="stream not found"):
             await claim(NatsSettings(name="r", url=url, stream="S", **settings_of(files)))
 
 

@@ -22,7 +22,10 @@ class HttpApi(ApiServer):
         self.log_path.unlink(missing_ok=True)
 
     def rows(self, name: str) -> list[Any]:
-        """``effects``: operation ids in the order in which they were applied. ``requests``: path and headers."""
+        """Read one of the API's records. ``effects`` lists the applied operation ids in order.
+
+        ``requests`` lists the path and headers of each request.
+        """
         path = self.folder / name
         return [json.loads(line) for line in path.read_text().splitlines()] if path.exists() else []
 

@@ -28,7 +28,7 @@ class PostgresServer(servers.PostgresServer):
         return super().command()
 
     def restart(self, **options):
-        """After a clean shutdown."""
+        """Shut the server down cleanly and start it again."""
         self.end(signal.SIGINT)
         self.start_blocking(**options)
 
@@ -43,7 +43,9 @@ class PostgresServer(servers.PostgresServer):
         self.restart()
 
     def query(self, sql: str, *parameters: Any) -> list[Any]:
-        """Rows, read at once on a connection and a loop of its own, so that a test on a loop may ask too."""
+        """Execute SQL and return its rows. It uses its own connection and event loop, so async tests can call it
+        too.
+        """
         rows: list[Any] = run_aside(_query(self.url, sql, parameters))
         return rows
 
@@ -52,7 +54,7 @@ async def _query(url: str, sql: str, parameters: tuple[Any, ...]) -> list[Any]:
     connection = await asyncpg.connect(url, timeout=10)
     try:
         if not parameters and ";" in sql:
-            await connection.execute(sql)  # Several statements in one text, and then no rows.
+            await connection.execute(sql)  # SQL with several statements is executed without returning rows.
             return []
         return list(await connection.fetch(sql, *parameters))
     finally:
@@ -77,7 +79,7 @@ def login_role(server: PostgresServer, name: str, attributes: str = "") -> Itera
 
 @contextmanager
 def read_only(server: PostgresServer, target: str) -> Iterator[None]:
-    """Make ``target``, such as ``SYSTEM`` or ``ROLE owner``, read-only by default. Nothing, if it is empty."""
+    """Make ``target``, such as ``SYSTEM`` or ``ROLE owner``, read-only by default. An empty target changes nothing."""
     url = f"{server.url}?default_transaction_read_only=off"
 
     def alter(action: str) -> None:
@@ -85,7 +87,8 @@ def read_only(server: PostgresServer, target: str) -> Iterator[None]:
             return
         run_aside(_query(url, f"ALTER {target} {action}", ()))
         if target == "SYSTEM":
-            # The postmaster signals every session before it starts another one with the new configuration.
+            # Wait for the reload. Once a new session has the new configuration, all existing sessions have been
+            # signalled.
             [(loaded, _)] = server.query("SELECT pg_conf_load_time(), pg_reload_conf()")
             eventually(lambda: server.query("SELECT pg_conf_load_time()")[0][0] > loaded, within_s=60, what="a reload")
 

@@ -1,4 +1,4 @@
-"""Servers on the test's own loop that work with bytes: one that answers as scripted, and a forward proxy."""
+"""Two byte-level servers that run on the test's event loop: a scripted HTTP server and a forward proxy."""
 
 import asyncio
 import re
@@ -32,7 +32,10 @@ async def _serving(handle, tls=None):
 
 
 def raw_server(answer=b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}", *, close=False, tls=None):
-    """Records whole requests. ``answer`` is bytes, or an async function that returns them, or None to hang up."""
+    """A server that records whole requests.
+
+    ``answer`` is the response as bytes, or an async function that returns the bytes, or None to hang up.
+    """
 
     async def handle(seen, reader, writer):
         while True:
@@ -48,7 +51,10 @@ def raw_server(answer=b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}", *, clos
 
 
 def forward_proxy(port, *, login, tls=None):
-    """Leads only to ``port`` on loopback, whatever host is asked for, and records the first head of each connection."""
+    """A proxy that forwards to ``port`` on loopback, whatever host is asked for.
+
+    It records the headers of the first request on each connection.
+    """
 
     async def copy(reader, writer):
         with suppress(OSError):

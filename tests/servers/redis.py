@@ -13,7 +13,7 @@ from .program import require, shared
 
 
 class RedisServer(Server):
-    """Without a password, its data in a folder, every write synced unless told otherwise."""
+    """A server without a password that keeps its data in a folder. By default it syncs every write."""
 
     @property
     def url(self) -> str:
@@ -39,7 +39,7 @@ class RedisServer(Server):
             return False
 
     def call(self, *words: Any) -> Any:
-        """One command, on a connection of its own."""
+        """Execute one Redis command on a new connection."""
         with Redis.from_url(self.url, decode_responses=True, socket_timeout=10) as server:
             return server.execute_command(*words)
 

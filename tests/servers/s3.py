@@ -16,7 +16,7 @@ PROGRAM = Path(__file__).with_name("s3_program.py")
 
 
 class S3Server(Server):
-    """One bucket, ``bucket``. It checks no signature."""
+    """A server with a single bucket, named ``bucket``. It does not check request signatures."""
 
     @property
     def endpoint(self) -> str:

@@ -35,7 +35,7 @@ async def play(folder: Path, scenario: str, prelude: str) -> Run:
 
 
 async def run_command(folder: Path, *arguments: str) -> Run:
-    """The command as a user types it."""
+    """Run the demo through the command line, as a user would."""
     process = await asyncio.create_subprocess_exec(
         *node_command(), *arguments, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT, env=environment()
     )

@@ -248,7 +248,7 @@ def _log(terms: list[int], commit_index: int = 0) -> Recovered:
 @pytest.mark.parametrize(
     ("logs", "index"),
     [
-        # Only entries of the highest term that a majority holds.
+        # The commit index is the last entry of the highest term that is stored on a majority.
         (([1, 1, 2, 2], [1, 1, 2], [1, 1]), 3),
         (([1, 1, 2], [1, 1, 2], [1, 1, 1, 1, 1]), 3),
         # An entry of an older term on a majority may still be overwritten (Raft thesis figure 3.7).
@@ -288,7 +288,7 @@ def test_compacted_entries_are_taken_from_the_most_up_to_date_log_that_has_them(
     assert committed_entries({"n1": _log([1, 1], 1), "n2": _compacted(whole, 2), "n3": whole}) == (whole.entries, [])
 
 
-def test_a_recorded_commit_index_counts() -> None:
+def test_a_commit_index_recorded_in_a_log_is_used() -> None:
     logs = {"n1": _log([1, 2], 1), "n2": _log([1, 2]), "n3": _log([1, 3])}
     assert committed_index(logs) == 1
 

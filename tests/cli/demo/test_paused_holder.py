@@ -16,7 +16,7 @@ pytestmark = pytest.mark.endure
 
 @pytest.mark.requirement(78)
 async def test_a_paused_holders_late_write_is_refused_and_without_the_guard_every_check_fails(tmp_path, monkeypatch):
-    # Affects only the run in this process. The two mostly wait, so they run side by side.
+    # Disabling the guard affects only the demo in this process. Both demos mostly wait, so they run concurrently.
     no_guard = "from fencepost.cli.demo import worker; worker.guard = lambda *_: None; "
     monkeypatch.setattr(paused_holder, "WORKER", no_guard + paused_holder.WORKER)
     lines = []

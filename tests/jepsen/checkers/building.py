@@ -53,7 +53,7 @@ def done(operation: Operation) -> Operation:
 
 
 def judge(model: Model, *history: Operation) -> Judgement:
-    """Check the history, and assert that every key has either an order or an explanation."""
+    """Check the history, and assert that each key gets either a linearization or an explanation of why none exists."""
     judgement = check(history, model)
     keys = {operation.key for operation in history}
     told = {explanation.key for explanation in judgement.explanations}

@@ -50,7 +50,7 @@ def test_long_order_shows_only_its_end() -> None:
         (Append(str), (write(1, "x", 1, 2), append(1, "a", 3, 4), read(1, "xa", 5, 6), read(1, "ya", 7, 8)), 3),
         # The first operation to return is blamed, not the first one invoked.
         (Register(), (read(1, 5, 1, 9), read(2, 6, 2, 8), read(3, 7, 3, 7)), 2),
-        # A settled operation has no recorded result, so it may have been refused as stale.
+        # The second operation is in the log but its result was not recorded, so it may have been refused as stale.
         (KINDS["fenced"][1], (apply(1, 5, "a", "accepted", 1, 2), done(apply(1, 4, "a", None, 3, 4))), None),
     ],
 )
@@ -68,7 +68,7 @@ def test_only_illegal_keys_are_explained() -> None:
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_blocked_operation_ends_shortest_illegal_prefix(kind: str) -> None:
-    """The oracle checks the history up to the blocked operation's return, with and without that return."""
+    """The brute-force oracle checks the history up to the blamed operation's return, with and without that return."""
     make, model = KINDS[kind]
     told = 0
     for seed in range(400):
@@ -125,7 +125,7 @@ def test_unknown_verdict_names_key_and_steps() -> None:
     assert list(lines(explanation, history, range(6))) == [f'key "x": unknown after {explanation.steps} steps']
 
 
-def test_illegal_outweighs_unknown() -> None:
+def test_an_illegal_key_decides_the_verdict_even_if_another_is_unknown() -> None:
     history = [write(number, number, 1, 100) for number in range(6)]
     judgement = bounded([*history, read(1, 7, 1, 2, "y")], 3)
     assert judgement.verdict is Verdict.ILLEGAL

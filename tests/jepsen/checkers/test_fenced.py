@@ -106,7 +106,8 @@ ILLEGAL: dict[str, tuple[set[FenceProperty], tuple[Operation, ...]]] = {
         {FenceProperty.STALE_FOR_NOTHING},
         (apply(1, 5, "b", "stale", 1, 2), apply(2, 6, "c", "accepted", 3, 4)),
     ),
-    # Only the search finds these, because no pair of their operations is contradictory.
+    # Only the linearizability search finds the following histories illegal, because no two operations in them
+    # contradict each other.
     "an unknown one that fenced and cannot have": (
         set(),
         (
@@ -149,7 +150,7 @@ def test_a_violation_names_both_operations() -> None:
 
 @pytest.mark.parametrize("broken", FenceProperty)
 def test_random_histories_violate_every_property(broken: FenceProperty) -> None:
-    """test_oracle.py shows the converse: legal histories violate no property."""
+    """Random histories can violate each fence property. test_oracle.py checks that legal histories violate none."""
     assert any(broken in {violation.broken for violation in violations(small(seed, "fenced"))} for seed in range(200))
 
 

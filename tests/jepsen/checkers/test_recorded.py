@@ -88,7 +88,7 @@ class Mutation(NamedTuple):
     kinds: tuple[str, ...]
     change: Callable[[History, Random], History]
     settled: bool = False
-    """Whether the change is certain to be illegal only after unknown outcomes are settled."""
+    """Whether the mutated history is certainly illegal only once the log has resolved its unknown outcomes."""
 
 
 def end(history: History) -> int:
@@ -194,7 +194,7 @@ def test_a_wrong_answer_is_found(mutation: Mutation, kind: str) -> None:
             assert judgement.explanations[0].blocked is not None
 
 
-def test_settling_exposes_stale_read_hidden_by_unknown_write() -> None:
+def test_the_log_exposes_a_stale_read_hidden_by_a_write_with_unknown_outcome() -> None:
     hidden = 0
     for seed in range(20):
         recording = record(seed, "register", operations=200, unknown=0.1)

@@ -1,4 +1,4 @@
-"""Settling unknown outcomes from the log, and finding where the log contradicts the clients."""
+"""Resolving ("settling") unknown outcomes from the log, and finding where the log contradicts the clients."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ def test_unknown_outcomes_become_done_failed_or_stay_unknown() -> None:
     assert settled[2:] == history[2:]
 
 
-def test_known_outcomes_only_gain_a_position() -> None:
+def test_operations_with_known_outcomes_only_gain_a_log_position() -> None:
     history = [write(1, 1, 1, 2), fail(write(2, 2, 1, 2)), read(3, 1, 3, 4)]
     assert settle(history, {(1, "x", 1): 3}) == [history[0]._replace(position=3), *history[1:]]
 
 
-def test_log_neighbours_bound_settled_operation_time() -> None:
+def test_neighbouring_log_entries_bound_when_an_unanswered_operation_took_effect() -> None:
     """Position 5 took effect after position 3 was invoked (time 11) and before position 6 returned (time 20)."""
     history = [
         *(write(1, 1, 11, 12, "a"), info(write(2, 2, 1, None, "b")), write(3, 3, 13, 20, "c")),
@@ -50,7 +50,7 @@ def test_log_neighbours_bound_settled_operation_time() -> None:
 
 
 def test_a_dirty_read_is_found() -> None:
-    """The value was read before the entry that precedes it in the log was even submitted."""
+    """A value is read too early: the log entry just before the value's write had not even been submitted yet."""
     history = [info(write(1, 1, 1, None)), read(2, 1, 3, 4), write(3, 3, 5, 6, "y")]
     assert check(history, Register()).verdict is Verdict.OK
     assert check(settle(history, {(1, "x", 1): 9, (3, "y", 5): 8}), Register()).verdict is Verdict.ILLEGAL
@@ -69,7 +69,7 @@ def test_read_of_uncommitted_write_is_found() -> None:
     assert check(settle(history, {(1, "x", 1): None}), Register()).verdict is Verdict.ILLEGAL
 
 
-def test_settled_cas_may_have_failed() -> None:
+def test_an_unanswered_cas_in_the_log_may_have_failed_its_comparison() -> None:
     for first, last in ((1, 2), (3, 3)):
         history = [
             write(1, first, 1, 2),
@@ -104,7 +104,7 @@ def test_duplicate_position_is_refused() -> None:
 
 
 def test_settled_write_may_overlap_its_own_process() -> None:
-    """The settled write's time interval overlaps a later operation of the same process, which is allowed."""
+    """An unanswered write that is found in the log may take effect during a later operation of the same process."""
     history = [info(write(1, 1, 1, None)), write(1, 2, 3, 9), write(2, 3, 4, 5, "y"), read(3, 1, 10, 11)]
     settled = settle(history, {(1, "x", 1): 3, (1, "x", 3): 2, (2, "y", 4): 1})
     assert (settled[0].invoke, settled[0].return_) == (4, None)

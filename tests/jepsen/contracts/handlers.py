@@ -48,7 +48,7 @@ class Ledger:
 
 
 class LedgerWorld(World):
-    """A node's handler is ``handler(ledger, context, payload)``."""
+    """A test environment in which each node calls ``handler(ledger, context, payload)`` on one shared ledger."""
 
     refused_payload = b'{"cents":-1}'
 

@@ -1,4 +1,4 @@
-"""The additional cells for handlers with a claim hook, on correct and faulty hooks."""
+"""The additional contract checks (cells) for handlers with a claim hook, run on correct and faulty hooks."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Ledger:
     def __init__(self) -> None:
         self.lock = threading.RLock()
         self.fence: tuple[tuple[int, ...], str, str] = ((0, 0), "", "")
-        """Token, holder, cluster."""
+        """The fence's token, its holder and its cluster id."""
         self.effects: list[str] = []
         self.known: dict[str, tuple[Any, int]] = {}
 
@@ -103,7 +103,7 @@ def found(make: Callable[[], World], **options: Any) -> Report:
     return effect_contract(make, "fenced", queryable=True, **options)
 
 
-def test_correct_claim_hook_passes_claim_cells() -> None:
+def test_correct_claim_hook_passes_the_claim_checks() -> None:
     report = found(Claimed, steps_max=2)
     report.check(complete=True)
     assert report.shown == "fenced"
@@ -128,7 +128,7 @@ def test_faulty_claim_hook_is_found(claims: Pass, passes: Pass, cell: str) -> No
     assert claims is nothing or violated == {cell}
 
 
-def test_world_without_foreign_is_not_shown() -> None:
+def test_foreign_cluster_check_is_not_shown_without_support_from_the_world() -> None:
     class Alone(Claimed):
         foreign = World.foreign
 
@@ -138,4 +138,4 @@ def test_world_without_foreign_is_not_shown() -> None:
 @pytest.mark.endure
 def test_handler_is_crashed_while_it_holds_a_lock() -> None:
     (cell,) = found(Claimed, only="crash-before", steps_max=3).cells
-    assert (cell.verdict, cell.note) == ("held", "at 2 of its steps")  # The last step comes after the effect.
+    assert (cell.verdict, cell.note) == ("held", "at 2 of its steps")  # The handler's last step comes after its effect.

@@ -1,4 +1,4 @@
-"""Handlers with one bug each. The contract must find the bug and name the right cells."""
+"""Handlers with one bug each. The contract test must find the bug and name the checks (cells) that it violates."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ WRONG = [
 
 
 @pytest.mark.parametrize(("handler", "declared", "shown", "cells"), WRONG)
-def test_each_bug_violates_exactly_its_cells(
+def test_each_bug_violates_exactly_the_expected_checks(
     handler: Written, declared: str, shown: str | None, cells: set[str]
 ) -> None:
     report = report_on(handler, declared)
@@ -108,7 +108,7 @@ def test_each_bug_violates_exactly_its_cells(
         (handlers.refused_too_late, "naked", "refused"),
     ],
 )
-def test_bug_is_found_by_running_one_cell(handler: Written, declared: str, cell: str) -> None:
+def test_bug_is_found_by_running_one_check(handler: Written, declared: str, cell: str) -> None:
     (found,) = report_on(handler, declared, only=[cell]).violated
     assert found.cell == cell
     assert f'only=["{cell}' in found.reproduce
@@ -129,7 +129,7 @@ def test_lane_order_is_checked_only_if_declared(cell: str, ordered: bool) -> Non
 
 
 class Asked(LedgerWorld):
-    """A naked effect whose query checks the list named by ``where``."""
+    """A naked effect whose query looks for the operation id in the list that ``where`` selects."""
 
     def __init__(self, where: str) -> None:
         super().__init__(self.intended)

@@ -70,7 +70,7 @@ def test_fixture_fails_on_violation_and_prints_summary(tmp_path: Path) -> None:
     assert "Notes: keyed declared, naked shown;" in printed
 
 
-def test_marker_makes_one_test_per_cell(tmp_path: Path) -> None:
+def test_marker_makes_one_test_per_contract_check(tmp_path: Path) -> None:
     printed = run_pytest(
         tmp_path,
         """

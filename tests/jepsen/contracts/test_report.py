@@ -1,4 +1,4 @@
-"""Contract reports. A cell that could not be tested is never reported as held."""
+"""Contract reports. A check (cell) that could not be run is never reported as passed."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from .handlers import LedgerWorld
 
 
 class Opaque(World):
-    """A world whose handler has no traceable lines, and which implements no optional methods."""
+    """A test environment whose handler cannot be interrupted line by line, and which has no optional methods."""
 
     def __init__(self) -> None:
         self.done: list[str] = []
@@ -37,7 +37,7 @@ class Opaque(World):
 
 
 def compiled(source: str, **names: Any) -> Any:
-    """Simulates a native function: code without a source file has no steps."""
+    """Simulates a native function. Code without a source file cannot be interrupted line by line."""
     exec(compile(source, "<compiled>", "exec"), names)
     return names["handler"]
 
@@ -45,7 +45,7 @@ def compiled(source: str, **names: Any) -> Any:
 NEEDY = {"refused", "lost-answer", "crash-before", "crash-after", "frozen", "hung-attempt"}
 
 
-def test_cell_without_world_support_is_not_shown() -> None:
+def test_check_that_the_world_does_not_support_is_reported_as_not_shown() -> None:
     report = effect_contract(Opaque, "keyed", only=sorted(NEEDY))
     assert {cell.cell for cell in report.not_shown} == NEEDY
     assert all(cell.note for cell in report.not_shown)
@@ -56,7 +56,7 @@ def test_cell_without_world_support_is_not_shown() -> None:
 
 
 class WithOwnFaults(Opaque):
-    """A world that implements its own crashes and freezes, through hooks around the handler."""
+    """A test environment that implements its own crashes and freezes, through hooks around the handler."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -113,7 +113,7 @@ def test_world_may_implement_crashes_and_freezes() -> None:
     assert {cell.verdict for cell in report.cells} == {Verdict.HELD}
 
 
-def test_violated_cell_has_findings_and_reproduction() -> None:
+def test_violated_check_has_findings_and_reproduction() -> None:
     def ledger_world() -> LedgerWorld:
         return LedgerWorld(handlers.fence_that_does_not_rise)
 
@@ -157,12 +157,12 @@ def _raise(context: EffectContext, payload: Any) -> None:
     ("guarantee", "only"),
     [("safe", None), ("fenced", ["nothing"]), ("fenced", ["one-effect@1"]), ("fenced", ["frozen@"])],
 )
-def test_unknown_guarantee_or_cell_is_refused(guarantee: str, only: list[str] | None) -> None:
+def test_unknown_guarantee_or_check_is_refused(guarantee: str, only: list[str] | None) -> None:
     with pytest.raises(ConfigurationError):
         effect_contract(Opaque, guarantee, only=only)
 
 
-def test_guarantee_is_shown_only_if_all_its_cells_held() -> None:
+def test_guarantee_is_shown_only_if_all_its_checks_held() -> None:
     def cell(name: str, **by: Verdict) -> CellReport:
         verdicts = tuple((each, by[each.value]) for each in Guarantee)
         return CellReport(name, f"the {name} cell", by["fenced"], verdicts=verdicts)

@@ -1,4 +1,4 @@
-"""Contract worlds for the built-in resources, on real files and servers."""
+"""Test environments (``World``) for running the contract checks on the built-in resources."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from ...servers.s3 import S3Server
 
 
 class Resources(World):
-    """The base class of these worlds."""
+    """The base class of the test environments for built-in resources."""
 
     effect = "credit"
     refused_payload = b'{"cents":-1}'
@@ -118,7 +118,7 @@ class CuttingProxy:
 
 
 class ServerWorld(Resources):
-    """A world whose nodes reach their server through a proxy that can drop responses."""
+    """A test environment whose nodes reach their server through a proxy that can drop responses."""
 
     word: bytes
 

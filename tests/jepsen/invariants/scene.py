@@ -1,4 +1,4 @@
-"""A small running cluster with all properties attached, and helpers for showing them false events."""
+"""A small simulated cluster with all property checkers attached, and helpers that feed the checkers fake events."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class Scene:
 
     @contextmanager
     def breaks(self, kind: type[Property], says: str) -> Iterator[None]:
-        """Expect the block to violate this property, with a message that matches ``says``."""
+        """Expect the ``with`` block to violate the property ``kind``, with a message that matches ``says``."""
         with pytest.raises(PropertyViolated, match=says) as caught:
             yield
         assert caught.value.property_name == kind.name

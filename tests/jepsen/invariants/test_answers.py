@@ -1,4 +1,4 @@
-"""Answers that contradict the resource are found, and true ones pass."""
+"""The checker detects answers to clients that contradict what the resource did, and accepts true answers."""
 
 from __future__ import annotations
 

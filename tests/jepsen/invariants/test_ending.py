@@ -1,4 +1,4 @@
-"""The final scan passes on a healthy cluster, and finds leaks and inconsistencies."""
+"""The checks at the end of a simulated run pass on a healthy cluster, and find leaks and inconsistencies."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def do_it_twice(it: Scene) -> None:
     place = next(place for place, other in enumerate(it.ledger.committed) if b"first at naked" in other.data)
     for log in (it.ledger.committed, *(node.raft.log._entries for node in it.ledger.nodes.values())):
         log[place] = entry._replace(index=log[place].index)
-    # Disable the properties, which would report this before the history check does.
+    # Disable the property checkers, which would otherwise report the violation before the history check does.
     it.properties._hooks["finished"].clear()
 
 

@@ -60,7 +60,7 @@ def says_too_much(it: Scene, what: str) -> Message:
         ("snapshot", "sends n9 a snapshot of 5; its disk has None"),
     ],
 )
-def test_message_ahead_of_disk_is_found(what: str, says: str) -> None:
+def test_message_sent_before_its_state_is_durable_is_found(what: str, says: str) -> None:
     with scene() as it, it.breaks(DurableBeforeSaid, f"{it.follower} {says}"):
         it.properties.on_sent(it.follower.name, "n9", says_too_much(it, what))
 
@@ -144,7 +144,7 @@ def test_a_snapshot_has_the_time_of_its_last_entry() -> None:
         it.of(SnapshotEqualsReplay)._check_label(it.leader, Snapshot(1, it.term, 5, it.leader.configuration, 0))
 
 
-def test_a_tick_advances_the_deadline() -> None:
+def test_a_tick_that_leaves_the_timer_overdue_is_reported_as_a_busy_loop() -> None:
     with scene() as it:
         it.follower.raft.now = it.follower.raft.deadline()
         with it.breaks(Core, "busy loop"):

@@ -67,7 +67,7 @@ class Feed:
 
 @contextmanager
 def begun(**options: Any) -> Iterator[Feed]:
-    """One command is submitted and the leader of term 2 is active."""
+    """Yields a feed in which one command has been submitted and the leader of term 2 is active."""
     with scene(**options) as it:
         feed = Feed(it)
         feed.submit()
@@ -78,14 +78,14 @@ def begun(**options: Any) -> Iterator[Feed]:
 def exercise_rules(feed: Feed) -> None:
     """Exercise each rule with entries that it must accept and entries that it must ignore."""
     feed.dispatch(OLD, 2)  # Ignored: attempt 1 was skipped.
-    feed.dispatch(OLD, term=3)  # Ignored: the token is not of the entry's term.
+    feed.dispatch(OLD, term=3)  # Ignored: the token's term differs from the entry's term.
     feed.end(OLD, AttemptVerdict.FAILED)  # Ignored: no attempt is in progress.
     feed.dispatch(OLD)
     feed.end(OLD, AttemptVerdict.NOT_ATTEMPTED)
     feed.dispatch(OLD, 2)
     feed.end(OLD, AttemptVerdict.NOT_ATTEMPTED, 2, next_ns=9)
     feed.dispatch(OLD, 3)
-    feed.end(OLD, AttemptVerdict.RETRY, 2)  # Ignored: it names an earlier attempt.
+    feed.end(OLD, AttemptVerdict.RETRY, 2)  # Ignored: the outcome is for an earlier attempt.
     feed.end(OLD, AttemptVerdict.RETRY, 3, next_ns=9)
     feed.dispatch(OLD, 4)
     feed.activate(OLD, term=3)

@@ -111,7 +111,7 @@ def test_leader_append_only(what: str, says: str) -> None:
             "reset": persist(reset=snapshot),
             "entry": persist([it.leader.asked.entries[1]]),
         }[what]
-        own.wrote(it.follower, write, it.before(it.follower))  # A follower is allowed to do this.
+        own.wrote(it.follower, write, it.before(it.follower))  # Only leaders are append-only, not followers.
         with it.breaks(LeaderAppendOnly, f"{it.leader}, leader of term 1, {says}"):
             own.wrote(it.leader, write, it.before())
 

@@ -232,7 +232,7 @@ def test_fence_must_be_durable() -> None:
             own.finished()
 
 
-def test_stale_refusal_needs_higher_token() -> None:
+def test_refusal_as_stale_requires_a_higher_token_at_the_resource() -> None:
     with scene() as it:
         refused = it.call()._replace(decision="STALE_LEADER", token=LOWER)
         it.tell(StaleMeansHigher, refused)

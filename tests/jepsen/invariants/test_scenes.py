@@ -88,7 +88,7 @@ def test_a_node_does_not_hear_its_leader() -> None:
         it.world.run_for(3 * SECOND)
 
 
-def test_a_leader_hands_over_and_does_not_hear_of_it() -> None:
+def test_a_leader_is_isolated_during_its_leadership_transfer() -> None:
     with scene() as it:
         world, old, new = it.world, it.leader.name, it.follower
         world.transfer(new.name)
@@ -100,7 +100,7 @@ def test_a_leader_hands_over_and_does_not_hear_of_it() -> None:
         assert job.tries[0].node == old
 
 
-def test_a_call_arrives_when_another_leads() -> None:
+def test_an_old_leaders_resource_call_arrives_after_a_new_election() -> None:
     with scene() as it:
         world, resource = it.world, it.world.resources["ledger"]
         usual, resource.settings = resource.settings, SLOW._replace(latency_min_ns=5 * SECOND)

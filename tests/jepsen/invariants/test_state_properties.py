@@ -55,7 +55,7 @@ def test_one_change_in_flight() -> None:
             OneChangeInFlight, f"appends a configuration at {second.index} before it has committed in its term"
         ):
             own.wrote(it.leader, persist([second]), it.before())
-        own.wrote(it.follower, persist([second]), it.before())  # The rule does not apply to followers.
+        own.wrote(it.follower, persist([second]), it.before())  # Followers may append a second uncommitted change.
 
 
 def test_configuration_in_force_is_the_newest_in_the_log() -> None:
@@ -159,7 +159,7 @@ def test_equal_state() -> None:
             own.look(it.leader, index)
 
 
-def test_reference_replay_serves_earlier_indexes() -> None:
+def test_reference_state_machine_gives_the_state_at_earlier_indexes() -> None:
     with scene() as it:
         forward, back = Reference(it.ledger), Reference(it.ledger)
         last = it.ledger.last_index
@@ -252,7 +252,7 @@ def test_acknowledged_entry_must_reach_later_leaders_and_all_nodes() -> None:
         image.entries[index - 1] = image.entries[index - 1]._replace(data=b"")
         with it.breaks(Acknowledged, f"{it.follower} leads term 2 without index {index}: n./1 told c"):
             own.elected(it.follower, later)
-        # A leader need not hold entries that were committed in its own term.
+        # A newly elected leader must hold only the entries that were committed in terms before its own.
         own.elected(it.follower, later._replace(term=1))
         with it.breaks(Acknowledged, f"{it.follower} does not have index {index} in the end"):
             own.finished()

@@ -1,4 +1,4 @@
-"""The fast path accepts only steps that change nothing and send routine messages."""
+"""The property checker skips its full check only for core steps that change no state and send routine messages."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_cached_core_summary_stays_current() -> None:
 
 
 class StepProbe:
-    """Fakes one step of ``node`` with the given effects, and returns whether it needed the full check."""
+    """Fakes one step of ``node``'s Raft core with the given outputs, and returns whether it needed the full check."""
 
     def __init__(self, node: ObservedNode) -> None:
         self.node = node
@@ -115,7 +115,7 @@ def test_only_routine_heartbeats_take_fast_path() -> None:
         for other in (answer(it), Send("n9", PreVote(2, 1, 1, 1), 0)):
             assert out.step(Tick(0), Effects(sends=[other]))
         it.leader.raft.quorum_contact -= it.world.options.election_timeout
-        assert out.step(Tick(0), Effects())  # The deadline has passed and the tick did nothing.
+        assert out.step(Tick(0), Effects())  # A tick that ignores an expired timer needs the full check.
         received = Receive(0, "n9", heartbeat(it).message)
         assert not out.step(received, Effects())
         assert out.step(received, Effects(sends=[heartbeat(it)]))
@@ -136,7 +136,7 @@ def test_only_routine_acknowledgements_take_fast_path() -> None:
         assert out.step(received, Effects(sends=[heartbeat(it)]))
 
 
-def test_other_effects_get_full_check() -> None:
+def test_other_core_outputs_get_full_check() -> None:
     with scene() as it:
         out = StepProbe(it.leader)
         for effects in (
@@ -187,7 +187,8 @@ def test_any_state_change_gets_full_check(role: str) -> None:
         raft, out = node.raft, StepProbe(node)
         for name, value in CHANGES:
             if role == "leader" and name in ("progress", "uncommitted"):
-                # On a leader, other tests cover ``progress``, and ``uncommitted_bytes`` covers ``uncommitted``.
+                # Skip these two fields on a leader. Other tests change ``progress``, and a change to ``uncommitted`` is
+                # noticed through ``uncommitted_bytes``.
                 continue
             kept = getattr(raft, name)
             assert out.step(Tick(0), Effects(), set_to(raft, name, value)), name

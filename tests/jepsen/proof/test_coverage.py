@@ -1,4 +1,4 @@
-"""A proof fails, and says why, unless its runs covered every fault and initial state."""
+"""A simulation campaign (``proof``) fails, and says why, unless its runs covered every fault and initial state."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_each_missing_fault_and_initial_state_is_reported() -> None:
         assert coverage.missing(KINDS, INITIAL_STATES) == [f"no seed began with {name}"]
 
 
-def test_low_zombie_and_partition_shares_are_reported() -> None:
+def test_too_few_runs_with_late_calls_or_partitions_are_reported() -> None:
     coverage = full()
     coverage.zombie_seeds = int(0.29 * coverage.seeds)
     coverage.membership_partition_seeds = int(0.19 * coverage.seeds)

@@ -1,4 +1,4 @@
-"""Coverage does not depend on what the ordinary seeds happen to draw."""
+"""If the random seeds miss a fault or an initial state, extra seeds are run to cover what is missing."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whether a run is endless is decided by counting, not by the machine's speed."""
+"""A run is declared endless by its number of events, so the verdict does not depend on the machine's speed."""
 
 import pytest
 

@@ -53,7 +53,7 @@ def test_each_line_is_found_replaced_and_restored(group: str) -> None:
 
 
 def test_each_named_test_exists() -> None:
-    """Only the files are read here. The long test below also collects the tests."""
+    """This test only searches the source files. ``test_named_tests_catch_their_mutants`` runs the named tests."""
     for test in {test for group in GROUPS.values() for mutant in group for test in mutant.tests}:
         path, *names = test.split("::")
         defines = "class" if len(names) > 1 else "def"
@@ -102,7 +102,7 @@ def test_planting_needs_function_and_existing_line() -> None:
     assert Configuration.quorum.fget.__code__ is before  # type: ignore[attr-defined]
 
 
-def test_every_focus_names_a_mutant_and_shapes_its_plan() -> None:
+def test_each_plan_override_belongs_to_a_mutant_and_takes_effect() -> None:
     assert set(RARE) <= set(MUTANTS)
     for focus in RARE.values():
         plan = plan_of(1, focus=focus)

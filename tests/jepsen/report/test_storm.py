@@ -80,7 +80,7 @@ def without_a_bound_on_calls(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def without_slow_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Batches never grow beyond one command."""
+    """Plant a bug: batches never grow beyond one command."""
     monkeypatch.setattr(
         queue.DispatchQueue,
         "take",
@@ -89,7 +89,7 @@ def without_slow_start(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def without_a_suspension(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The leader keeps sending commands to an endpoint that refuses connections."""
+    """Plant a bug: the leader keeps sending commands to an endpoint that refuses connections."""
     monkeypatch.setattr(dispatcher.Dispatcher, "suspend", lambda self: None)
 
 
@@ -121,7 +121,7 @@ def test_leader_that_forgets_backoffs_is_found(monkeypatch: pytest.MonkeyPatch) 
 
     def forgetful(self: queue.DispatchQueue, operation: CommandRecord) -> None:
         if all(each is not self for each in queues):
-            queues.append(self)  # Keep it alive, so that its id() is not reused.
+            queues.append(self)  # Keep the queue alive, so that its id() is not reused.
         if (id(self), operation.index) in known:
             offer(self, operation)
         elif self.startable(operation):
@@ -151,7 +151,7 @@ def test_chart_shows_values_and_labels() -> None:
 
 
 def test_committed_chart_is_within_current_bounds() -> None:
-    """Regenerate it with `python -m fencepost.jepsen.report storm --out jepsen/report/retry-storm.svg`."""
+    """Regenerate the chart with `python -m fencepost.jepsen.report storm --out jepsen/report/retry-storm.svg`."""
     text = PICTURE.read_text(encoding="utf-8")
     limits = bounds(10_000)
     rows = [text.index(f">{name}: ") for name in SHARES]

@@ -19,7 +19,7 @@ RESOURCES = (ResourceSpec("ledger", batch_limit=8), ResourceSpec("keyed", guaran
 class RunResult(NamedTuple):
     digest: str
     done: int
-    """The number of jobs that completed."""
+    """The number of client requests that completed."""
     hashes: dict[str, str]
     """The final state hash of each node."""
     counts: dict[str, int]

@@ -50,7 +50,7 @@ def test_node_that_hangs_up_replies_on_incoming_connection() -> None:
         assert {node.raft.current_term for node in world.up()} == {term}
 
 
-def test_borrowed_connection_breaks_and_returns_with_original() -> None:
+def test_reply_link_breaks_and_recovers_with_the_incoming_connection_it_uses() -> None:
     watcher = Watcher()
     with running_world(observers=[watcher], network=CALM, options=Options(check_quorum=False)) as world:
         leader, follower = pair(world)
@@ -158,7 +158,7 @@ def test_half_open_link_to_live_process_resumes_when_mended() -> None:
         assert watcher.between(leader, follower)
 
 
-def test_broken_connection_is_borrowed_only_after_reconnect() -> None:
+def test_broken_incoming_connection_carries_replies_only_after_reconnect() -> None:
     with running_world(network=CALM, options=Options(check_quorum=False)) as world:
         leader, follower = pair(world)
         own, came = world.network.link(leader, follower), world.network.link(follower, leader)

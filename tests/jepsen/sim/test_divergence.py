@@ -45,7 +45,7 @@ def work(world: World, entries: int) -> None:
     client = world.client()
     for number in range(entries):
         job = client.propose(f"w{number}", b'["write","key",%d]' % number)
-        while job.fate is Fate.OPEN:  # If the leader exits, the job ends as unknown.
+        while job.fate is Fate.OPEN:  # If the leader exits, the proposal's outcome becomes unknown.
             world.run_for(10 * MILLISECOND)
 
 
@@ -82,7 +82,7 @@ def test_diverged_node_stops_and_others_continue(ends: list[tuple[str, BaseExcep
         assert f"after entry {POINT_ENTRIES}" in error.message
         assert not stray.leads
         assert stray.process.dead
-        # Its last digest may have been lost when it exited.
+        # The diverged node may have exited before its last digest reached the other nodes.
         assert {point_of(node)["differences"] for node in world.up()} <= {0, 1}
         assert all(point_of(node)["agreed"] >= 2 * POINT_ENTRIES for node in world.up())
 

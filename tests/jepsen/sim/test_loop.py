@@ -171,7 +171,7 @@ def test_paused_process_catches_up_in_order() -> None:
     assert bench.seen[1:] == [(1000, "arrived first"), (1000, "late timer"), (1100, "after")]
 
 
-def test_pause_stops_all_threads_but_block_only_one() -> None:
+def test_pausing_stops_all_threads_but_blocking_stops_only_one() -> None:
     bench = Bench()
     other = bench.process.thread()
     bench.loop.block(50 * MS)
@@ -185,7 +185,7 @@ def test_pause_stops_all_threads_but_block_only_one() -> None:
     assert len(bench.seen) == 2
 
 
-def test_blocks_add_up_and_outlast_a_pause() -> None:
+def test_thread_blocking_times_add_up_and_outlast_a_pause() -> None:
     bench = Bench()
     bench.loop.block(50 * MS)
     bench.loop.block(50 * MS)
@@ -243,7 +243,7 @@ def test_timers_follow_the_clock_of_their_node() -> None:
     for bench in (fast, slow):
         bench.loop.call_later(1000, bench.see, "due")
         bench.agenda.run_to(2000 * SECOND)
-    # A clock that runs 500 ppm fast shows 1000 s after 999.5002 true ones.
+    # A clock that runs 500 ppm fast shows 1000 s after 999.5002 s of true time.
     assert fast.seen[0][0] == pytest.approx(1000 * 1000 / 1.0005, rel=1e-9)
     assert slow.seen[0][0] == pytest.approx(1000 * 1000 / 0.9995, rel=1e-9)
 

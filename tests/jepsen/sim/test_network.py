@@ -246,7 +246,7 @@ def test_some_messages_pass_through_real_codec() -> None:
 
 @pytest.mark.scenario("S21")
 def test_peers_reject_node_with_wiped_disk() -> None:
-    """Peers know the name under another instance id. The node has forgotten its votes, so it must not take part."""
+    """Peers remember the node's old instance id and reject the new one, because the node has forgotten its votes."""
     with running_world() as world:
         name = others(world, world.elect().name)[0]
         world.kill(name)

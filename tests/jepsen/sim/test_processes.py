@@ -224,7 +224,7 @@ def test_a_short_pause_changes_nothing() -> None:
         assert leader.raft.current_term == 1
 
 
-def test_leader_survives_short_block_but_not_long_one() -> None:
+def test_leader_survives_a_briefly_blocked_loop_but_not_a_long_stall() -> None:
     with running_world() as world:
         leader = world.elect()
         world.block(leader.name, 400 * MILLISECOND)
@@ -264,7 +264,7 @@ def test_slow_loop_delays_commands() -> None:
         assert slow_ns > job.ended_ns - job.begun_ns + 4 * MILLISECOND
 
 
-def test_paused_leaders_call_arrives_as_zombie_and_applies_once() -> None:
+def test_paused_leaders_call_arrives_late_and_applies_once() -> None:
     with running_world() as world:
         old = world.elect()
         ledger = world.resources["ledger"]

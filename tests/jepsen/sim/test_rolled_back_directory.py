@@ -73,7 +73,8 @@ def test_node_rejoins_with_its_original_directory() -> None:
         world.hosts[name].disk.restore(right)
         world.start(name)
         submit(world, "c")
-        # The old copy has used this boot number, so peers admit the right directory only at its next start.
+        # Starting the old copy has already used this boot count. So peers reject the original directory until another
+        # restart raises its count.
         assert "copies of one data directory" in leader.transport.links()[name].last_error
         world.kill(name)
         world.start(name)

@@ -1,4 +1,4 @@
-"""What a file resource writes, and where it refuses to."""
+"""What a file resource writes, and the paths that it refuses to write to."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def folder(tmp_path: Path) -> Path:
 
 @pytest_asyncio.fixture
 async def run(folder: Path) -> AsyncIterator[Run]:
-    """Executes one attempt of one effect that has these steps."""
+    """Yields a function that defines an effect from the given steps and executes one attempt of the effect."""
     opened: list[FileResource] = []
     index = 0
 
@@ -99,7 +99,7 @@ async def test_no_link_is_followed(folder: Path, run: Run, operation: str, path:
 
 
 async def test_a_link_that_appears_after_the_commit_is_not_followed_either(folder: Path, run: Run) -> None:
-    """Nothing is written through it, and the resource waits until it is removed."""
+    """Nothing is written through the symbolic link, and the resource is unavailable until the link is removed."""
     from fencepost.resources.file.calls import Calls
 
     outside = folder.parent / "outside"

@@ -32,7 +32,7 @@ BATCH = [attempt(name, index, lane="k") for index, name in enumerate("abc", 1)]
 LATER = [*BATCH, attempt("d", 4, lane="k")]
 
 PARTS = 4
-"""The quadratic tests are split, so that workers share them and none reaches the hang timeout."""
+"""Tests that try every pair of system calls are split into this many parts, to run in parallel and not time out."""
 
 CALLS = [name for name in vars(Calls) if not name.startswith("_")]
 
@@ -66,7 +66,7 @@ class Stops(Calls):
 
 
 def die(plain: Calls, name: str, arguments: tuple[Any, ...]) -> None:
-    """A write in progress is left half done."""
+    """Simulate the leader's death at a system call. If the call is a write, only part of the data is written."""
     if name == "write":
         path, data = arguments
         Path(path).write_bytes(data[: len(data) // 2])
@@ -107,7 +107,7 @@ def subject_in(folder: Path) -> FileSubject:
 
 
 def look(subject: FileSubject, names: str) -> None:
-    """Exactly these operations, each once and in order, and nothing left over."""
+    """Assert that exactly the named operations were applied, once each and in order, and no temporary file remains."""
     deep = subject.folder / "deep"
     assert (deep / "ledger.lines").read_text().split() == list(names)
     assert (subject.folder / "latest").read_text() == names[-1]
@@ -130,7 +130,7 @@ def test_leader_dies_before_each_call(tmp_path: Path) -> None:
         outcomes = asyncio.run(work(subject, 2, LATER))
         assert [outcome.status for outcome in outcomes] == [AttemptStatus.SUCCEEDED] * 4, at
         replayed = [outcome.replayed for outcome in outcomes]
-        # The batch has one commit, so all of it is recorded or none.
+        # The batch is committed atomically, so either all or none of its commands are recorded.
         assert replayed in ([True, True, True, False], [False] * 4), at
         look(subject, "abcd")
 
@@ -190,7 +190,7 @@ def test_nothing_is_put_in_place_before_it_is_committed_and_synced(tmp_path: Pat
     trace = calls_of(tmp_path / "measured")
     names = [name for name, *_ in trace]
     commits = [at for at, (name, *rest) in enumerate(trace) if name == "rename" and rest[1].endswith("/ledger/state")]
-    assert len(commits) == 2  # The claim, and the batch.
+    assert len(commits) == 2  # One commit for the claim, and one for the batch.
     commit = commits[-1]
     staged = [at for at, (name, *rest) in enumerate(trace) if name == "write" and "/staged/" in rest[0]]
     assert len(staged) == 4
@@ -208,7 +208,7 @@ def test_nothing_is_put_in_place_before_it_is_committed_and_synced(tmp_path: Pat
 
 
 async def test_two_leaders_claim_at_once(tmp_path: Path) -> None:
-    """Each stops before each call of its claim and lets the other claim. The higher token always wins."""
+    """One leader pauses before each system call of its claim while the other claims. The higher token always wins."""
     for at in range(1, 20):
         folder = tmp_path / f"{at}"
         folder.mkdir()
@@ -293,7 +293,7 @@ async def test_a_full_disk_does_not_fail_a_command(tmp_path: Path) -> None:
 @pytest.mark.endure
 @pytest.mark.parametrize("part", range(PARTS))
 def test_two_leaders_interleaved_at_every_pair_of_calls(tmp_path: Path, part: int) -> None:
-    """Each leader stops before one of its calls, and then the old one runs to completion."""
+    """Each leader pauses before one of its system calls, and then the old leader runs to completion."""
     trace = calls_of(tmp_path / "measured")
     for at in range(1 + part, len(trace) + 1, PARTS):
         for then in range(1, 2 * len(trace)):

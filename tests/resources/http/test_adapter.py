@@ -201,7 +201,7 @@ async def test_a_query_settles_a_stored_error(
     resource = await open_http(ASKING)
     await run(resource, {"do": do, "cents": 1})
     again = await run(resource, {"do": do, "cents": 1}, age_ns=SECOND)
-    # Either way, the first attempt's outcome is the operation's.
+    # Whether the query finds success or failure, the retry reports the outcome of the first attempt.
     assert (again.status, again.replayed) == (expected, True)
 
 
@@ -209,7 +209,7 @@ async def test_repeated_equal_errors_count_as_stored(open_http: Open) -> None:
     resource = await open_http(stored_errors=3)
     found = [(await run(resource, {"do": 500, "cents": 1})).status for _ in range(3)]
     assert found == [UNKNOWN, UNKNOWN, DOUBT]
-    # A gateway's error for an unreachable server is not stored.
+    # A repeated 503 may come from a gateway, so it never counts as a response that the API has stored.
     assert {(await run(resource, {"do": 503, "cents": 1}, "b")).status for _ in range(6)} == {UNKNOWN}
 
 
@@ -257,7 +257,8 @@ async def test_the_connection_is_cut_during_a_request(http_api: HttpApi, open_ht
 
 async def test_a_frozen_server_times_out_and_its_late_effect_is_recognised(http_api: HttpApi, open_http: Open) -> None:
     resource = await open_http(answer_ns=SECOND // 5)
-    await run(resource, name="first")  # So that there is a connection, and the request goes out.
+    # Opens a connection, so that the next request is sent although the server is frozen.
+    await run(resource, name="first")
     assert http_api.process is not None
     http_api.process.send_signal(signal.SIGSTOP)
     try:
@@ -278,8 +279,8 @@ async def test_a_frozen_server_times_out_and_its_late_effect_is_recognised(http_
 
 
 @pytest.mark.scenario("S50")
-async def test_past_the_horizon_nothing_is_sent_again(http_api: HttpApi, open_http: Open) -> None:
-    """The API has forgotten the key by then: a repeat would be a second effect."""
+async def test_nothing_is_resent_once_the_idempotency_key_may_have_expired(http_api: HttpApi, open_http: Open) -> None:
+    """After the horizon the API may have forgotten the key, so a retry could apply the effect twice."""
     resource = await open_http()
     assert (await run(resource)).status is SUCCEEDED
     http_api.forget()

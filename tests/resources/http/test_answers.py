@@ -70,7 +70,7 @@ async def test_a_compressed_answer_is_inflated_up_to_the_limit(scripted, size, k
         (308, {"Location": "http://["}, {}, "UNKNOWN"),
     ],
 )
-async def test_status_and_headers_decide(scripted, status, headers, options, expected):
+async def test_status_and_headers_decide_the_outcome(scripted, status, headers, options, expected):
     scripted.answer = lambda _: (status, headers, b"")
     assert (await send(scripted.url, **options)).status.name == expected
 

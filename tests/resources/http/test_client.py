@@ -127,7 +127,8 @@ async def test_a_request_on_a_reused_connection_that_is_lost_is_not_repeated(met
 async def test_a_connection_that_was_closed_or_has_expired_is_not_used(monkeypatch):
     async with raw_server() as server, client_of(server.url) as send:
         await send()
-        server.writers[0].get_extra_info("socket").shutdown(socket.SHUT_WR)  # The loop has not seen this yet.
+        # The client's event loop has not noticed the close yet.
+        server.writers[0].get_extra_info("socket").shutdown(socket.SHUT_WR)
         await send()
         monkeypatch.setattr(http_pool, "IDLE_S", -1)
         await send()
@@ -163,7 +164,7 @@ async def test_connections_are_limited_and_reused():
     assert (len(server.requests), len(server.writers)) == (100, 20)
 
 
-async def test_few_connections_are_opened_at_once_and_those_who_wait_share_a_failure(monkeypatch):
+async def test_concurrent_connects_are_limited_and_waiting_requests_share_a_failure(monkeypatch):
     async def silent(_):
         attempts.append(1)
         await asyncio.Event().wait()

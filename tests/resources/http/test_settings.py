@@ -102,7 +102,7 @@ async def test_credentials_in_the_address_are_in_no_error(api, scripted, login):
 
 
 @pytest.mark.parametrize("setting", ['authorization_env = "Bearer hunter2"', 'url_env = "https://me:hunter2@a.test"'])
-async def test_a_secret_in_place_of_its_variable_is_not_quoted(api, setting):
+async def test_a_secret_given_instead_of_a_variable_name_is_not_shown(api, setting):
     with pytest.raises(ConfigurationError) as caught:
         await api(setting).__aenter__()
     assert "not the name of an environment variable" in str(caught.value.as_dict())
@@ -128,7 +128,7 @@ async def test_the_trace_context_can_be_kept_from_the_api(api, scripted):
         (503, "provider"),
     ],
 )
-async def test_the_remedy_follows_the_status_and_not_the_body(api, scripted, status, remedy):
+async def test_error_advice_depends_on_the_status_and_not_the_body(api, scripted, status, remedy):
     scripted.answer = lambda _: (status, {}, b"HTTP 401: the forward proxy cannot be reached")
     async with api(f'url = "{scripted.url}"') as resource:
         assert remedy in resource.remedy((await call(resource)).error)
@@ -145,7 +145,7 @@ async def test_headers_of_resource_and_effect_go_with_the_request_and_its_query(
     assert sent == [[["1"], ["shop"], ["acct é€".encode().decode("latin-1")]]] * 2
 
 
-async def test_a_private_authority_is_trusted_only_if_set_and_the_host_is_checked(api, pki):
+async def test_a_private_ca_is_trusted_only_if_configured_and_the_host_is_checked(api, pki):
     async with raw_server(tls=serving(pki)) as server, raw_server(tls=serving(pki, "other.test")) as other:
         async with api(f'url = "{server.url}"') as resource:
             await not_sent(resource, "certificate is not accepted", "ca_file")
@@ -178,7 +178,7 @@ async def test_a_client_certificate_is_presented_and_can_be_replaced(api, pki, t
 
 async def test_a_rejected_client_certificate_means_not_sent(api, pki):
     def reject():
-        # The socket stays open until the client has left, because a reset could overtake the alert.
+        # Keep the socket open until the client disconnects. Otherwise a TCP reset could arrive before the TLS alert.
         with listener.accept()[0] as accepted:
             with pytest.raises(ssl.SSLError):
                 context.wrap_socket(accepted.dup(), server_side=True)

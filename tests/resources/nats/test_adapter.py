@@ -1,4 +1,4 @@
-"""The kind nats against a real server."""
+"""The ``nats`` resource, tested against a real server."""
 
 import asyncio
 import base64
@@ -71,11 +71,12 @@ async def unavailable(work, says):
 class TestNats(KeyedContract):
     @pytest.fixture
     def subject(self, nats, connect):
-        nats.stream(subjects=[f"credits.{cents}" for cents in range(20)])  # So negative amounts are refused.
+        # The stream has no subject for negative amounts, so they are refused.
+        nats.stream(subjects=[f"credits.{cents}" for cents in range(20)])
         return SimpleNamespace(node=connect, world=nats.ids)
 
 
-async def test_values_arrive_exactly_and_stay_in_their_token(nats, connect):
+async def test_values_arrive_exactly_and_fill_only_one_subject_token(nats, connect):
     resource = connect(subject="credits.{v}.end", body='{{"v": "{v}"}}')
     values = ["a.b", "a%2Eb", "*", ">", "a b\t", "x\r\ny", '"\\', "\0", "é😀\u2028"]
     for index, value in enumerate(values):
@@ -121,7 +122,7 @@ async def test_a_trace_context_becomes_headers(nats, connect):
     assert "user" not in headers
 
 
-async def test_the_horizon_follows_the_current_window(nats, connect):
+async def test_the_retry_horizon_follows_the_streams_duplicate_window(nats, connect):
     resource = connect()
     nats.stream(duplicate_window=1000 * SECOND)
     assert await status(resource, attempt("a")._replace(age_ns=400 * SECOND)) is AttemptStatus.SUCCEEDED
@@ -217,7 +218,8 @@ async def test_credentials_and_permissions(connect):
     found = await asyncio.gather(status(resource, attempt("a", cents=7)), status(resource, attempt("b")))
     assert found == [AttemptStatus.NOT_ATTEMPTED, AttemptStatus.SUCCEEDED]
     await unavailable(status(connect("nats://app:hunter3@"), attempt("c")), "Authorization")
-    await unavailable(status(connect("tls://app:hunter%2F2@"), attempt("c")), "cannot connect")  # No plaintext.
+    # A tls:// URL must not fall back to plaintext.
+    await unavailable(status(connect("tls://app:hunter%2F2@"), attempt("c")), "cannot connect")
 
 
 def test_a_misplaced_token_is_not_shown(tmp_path):

@@ -303,7 +303,8 @@ async def test_a_lane_keeps_its_latest_results_and_no_more(postgres: PostgresSer
     await resource.execute(token(1), "n1", [attempt("free1", 1), attempt("free2", 2), attempt("j", 3, lane="j")])
     kept = [each.operation_id for each in subject.ledger().operations]
     assert kept == ["k18", "k19", "k20", "free1", "free2", "j"]
-    # A kept operation returns its first result, one between two kept ones was skipped, and an older one is unknown.
+    # A retry of a remembered operation returns its first result. An unrecorded index between two remembered operations
+    # was skipped. The outcome of an older operation is unknown.
     (again,) = await resource.execute(token(2), "n2", [lane[17]])
     assert (again.replayed, again.result) == (True, results[17][0].result)
     (between,) = await resource.execute(token(2), "n2", [attempt("never", 185, lane="k")])
@@ -318,7 +319,7 @@ async def test_a_lane_keeps_its_latest_results_and_no_more(postgres: PostgresSer
     await resource.close()
 
 
-async def test_a_table_keeps_everything(postgres: PostgresServer) -> None:
+async def test_table_deduplication_remembers_every_operation(postgres: PostgresServer) -> None:
     subject = PostgresSubject(postgres)
     resource = subject.node(lane_results=3)
     await resource.open()

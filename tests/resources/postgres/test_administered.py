@@ -55,7 +55,7 @@ def test_an_explicit_search_path_does_not_expose_the_ledger(pg, postgres, query,
 
 
 @endure
-def test_a_schema_cannot_create_tables_among_the_ledgers(pg):
+def test_the_schema_setting_cannot_create_tables_in_the_ledgers_schema(pg):
     with pytest.raises(ConfigurationError, match="search_path"):
         pg.effect(PUT, schema=f"SET search_path = fencepost; {SCHEMA}")
     assert pg.sql("SELECT to_regclass('fencepost.t')") == [(None,)]
@@ -82,7 +82,7 @@ def test_commands_wait_while_a_misplaced_table_hides_the_applications(pg, namesa
 
 
 @endure
-def test_a_foreign_table_with_a_name_of_the_ledgers_is_named(pg):
+def test_an_application_table_with_a_ledger_tables_name_is_reported(pg):
     pg.sql("CREATE SCHEMA fencepost; CREATE TABLE fencepost.claims (v int)")
     with pytest.raises(ResourceUnavailable, match='"claims" already exists') as caught:
         pg.effect(PUT)
@@ -164,7 +164,7 @@ def test_commands_wait_while_the_server_or_database_is_read_only(pg, postgres, r
         resource = pg.effect(PUT, schema=SCHEMA)
         assert pg.states(1) == "succeeded"
         with read_only(postgres, target):
-            if scope == "database":  # Such a setting affects only new sessions.
+            if scope == "database":  # ALTER DATABASE ... SET affects only new sessions.
                 pg.run(resource.close())
             refusal(pg)
             assert refusal(pg).endswith(f"default_transaction_read_only is on for the {scope}")

@@ -23,7 +23,7 @@ class TestTable(FencedContract):
 
     @pytest.mark.parametrize("seed", range(2))
     async def test_random_leaders(self, subject: PostgresSubject, nodes: Nodes, seed: int) -> None:  # type: ignore[override]
-        """Only two seeds, since the other kind of deduplication runs them all."""
+        """Runs only two seeds, because the tests of the other ``dedupe`` setting already run all seeds."""
         await super().test_random_leaders(subject, nodes, seed)
 
 

@@ -143,7 +143,7 @@ def test_no_session_state_is_needed_or_left_behind_a_pooler(pg, postgres, reset)
 
 
 async def test_a_batch_leaves_no_request_open(postgres):
-    """After a Flush message no server timeout runs, so a leader frozen there would keep the fence."""
+    """No server timeout applies after a protocol Flush message. A leader frozen then would keep the fence locked."""
     async with relay_to(postgres.port) as relay:
         resource = PostgresSubject(postgres).node(url=postgres.url.replace(str(postgres.port), str(relay.port)))
         await resource.execute(token(1), "n1", [attempt("a"), attempt("b")])

@@ -118,7 +118,10 @@ async def test_a_holder_frozen_in_its_transaction_blocks_only_until_its_idle_tim
 
 
 async def test_a_leader_that_stalls_after_preparing_a_statement_is_disconnected(postgres: PostgresServer) -> None:
-    """The server counts it as active, so none of its timeouts applies. Other programs in that state are spared."""
+    """The server counts the stalled session as active and never times it out, so the successor must end it.
+
+    Other programs' sessions in the same state are left alone.
+    """
     subject = PostgresSubject(postgres)
     stalled, successor = subject.node(), subject.node(bounds=PostgresBounds(lock_ns=200 * MS, idle_ns=100 * MS))
     await stalled.open()
@@ -128,7 +131,7 @@ async def test_a_leader_that_stalls_after_preparing_a_statement_is_disconnected(
         await bystander.prepare("SELECT 1")
         await session.execute(f"{stalled._connection._begin}; SELECT 1 FROM fencepost.fence FOR UPDATE")
         await session.prepare("SELECT 1")
-        for _ in range(75):  # Lock waits that together outlast the stalled session's timeouts.
+        for _ in range(75):  # The lock waits of all these tries add up to more than the stalled session's timeouts.
             with contextlib.suppress(ResourceUnavailable):
                 previous = await successor.claim(token(2), "n2")
                 break
@@ -142,7 +145,7 @@ async def test_a_leader_that_stalls_after_preparing_a_statement_is_disconnected(
 
 
 async def test_a_wait_for_the_fence_times_out_and_is_reported(postgres: PostgresServer) -> None:
-    """Another program's session has none of our timeouts, and may hold the row indefinitely."""
+    """Another program's session has none of fencepost's timeouts, and may lock the fence row indefinitely."""
     subject = PostgresSubject(postgres)
     resource = subject.node(bounds=PostgresBounds(lock_ns=200 * MS, idle_ns=100 * MS))
     await resource.open()
@@ -226,7 +229,9 @@ async def test_a_frozen_server_times_out_and_is_used_again_when_it_wakes(postgre
     "number",
     [pytest.param(signal.SIGINT, id="fast", marks=pytest.mark.endure), pytest.param(signal.SIGQUIT, id="crash")],
 )
-async def test_it_recovers_from_restarts_under_load(restartable: PostgresServer, number: signal.Signals) -> None:
+async def test_the_resource_recovers_from_server_restarts_under_load(
+    restartable: PostgresServer, number: signal.Signals
+) -> None:
     subject = PostgresSubject(restartable)
     resource = subject.node(bounds=PostgresBounds(connect_ns=1000 * MS))
     await resource.open()
@@ -287,7 +292,7 @@ async def test_the_guarantee_follows_the_servers_durability(restartable: Postgre
     assert resource.guarantee is Guarantee.KEYED
     assert resource.guarantee_reason == "the server runs with fsync off: a machine crash may lose committed writes"
     restartable.restart()
-    # This is checked again on every new connection.
+    # The server's durability settings are checked again on every new connection.
     with pytest.raises(ResourceUnavailable):
         await resource.fence()
     await resource.open()

@@ -314,8 +314,8 @@ async def test_only_the_fence_holder_changes_the_mode(ledger: Ledger) -> None:
 
 @pytest.mark.requirement(112, 114)
 @pytest.mark.parametrize("isolation", [pytest.param("read committed", marks=endure), "repeatable read"])
-async def test_a_write_that_began_before_the_mode_change_counts_against_it(ledger: Ledger, isolation: str) -> None:
-    """No write slips in between reading the counts and enforcing, whatever the writer's snapshot."""
+async def test_a_write_in_progress_during_the_mode_change_is_counted(ledger: Ledger, isolation: str) -> None:
+    """At any isolation level, a write without a token is either counted before the change or refused after it."""
     await ledger.to(FenceMode.OBSERVE)
     ledger.now_ns += 2 * DAY
     waiting = "SELECT 1 FROM pg_locks JOIN pg_class ON oid = relation WHERE NOT granted AND relname = 'entries'"
@@ -325,7 +325,8 @@ async def test_a_write_that_began_before_the_mode_change_counts_against_it(ledge
     await early.execute("INSERT INTO entries VALUES ('early', 1)")
     step = asyncio.create_task(ledger.to(FenceMode.ENFORCE, quiet_ns=DAY))
     await asyncio.to_thread(eventually, lambda: ledger.as_other_program(waiting), within_s=10, what="the step waits")
-    ledger.now_ns = 1 << 62  # Far from the write's time, which comes from the server's clock.
+    # Far in the future, so that the write, which the server's clock stamps, does not count as recent.
+    ledger.now_ns = 1 << 62
     await early.execute("COMMIT")
     assert (await step).mode is FenceMode.ENFORCE
     assert ledger.resource.mode_seen.unfenced == 1
@@ -431,7 +432,7 @@ async def test_guards_rolled_back_with_a_batch_are_installed_by_the_next(ledger:
 
 @endure
 async def test_two_resources_of_one_database_may_write_to_the_same_table(ledger: Ledger) -> None:
-    """A resource in mode off has passed its own fence, although it is unaware of the other's mode."""
+    """The guard of one resource admits another resource's writes, even if the other resource is in mode off."""
     second = ledger.node("second")
     await second.open()
     await second.claim(token(1), "n1")
@@ -440,7 +441,7 @@ async def test_two_resources_of_one_database_may_write_to_the_same_table(ledger:
     assert await ledger.credit(resource=second) is AttemptStatus.SUCCEEDED
     first = ledger.node("third")
     await first.open()
-    # The very first time, there is no fence row to lock.
+    # The write is admitted even in a resource's first transaction, when there is no fence row to lock yet.
     assert await ledger.credit(resource=first) is AttemptStatus.SUCCEEDED
     assert second.mode_seen.mode is FenceMode.OFF
 

@@ -74,7 +74,7 @@ async def rows_read(server: PostgresServer, dedupe: Dedupe, lanes: int, number: 
 
 
 BOUND = ROWS
-"""The cost of one full scan. The batches need half of that with ordered lanes, and about a hundred rows without."""
+"""The rows that one full scan reads. The batches should read half as many with ordered lanes, else about 100."""
 
 FREE, LANE_EACH, FEW_LANES = 0, BATCH, 4
 WAYS = [(dedupe, lanes) for dedupe in Dedupe for lanes in (FREE, LANE_EACH, FEW_LANES)]

@@ -50,7 +50,7 @@ TOGETHER = {
     "gone": "DELETE FROM things WHERE cents < :cents RETURNING *;",
     "numbered": "INSERT INTO things VALUES (:operation_id, :account, :cents) RETURNING 7 AS fencepost_attempt",
 }
-"""Each is sent in runs."""
+"""Statements for which several attempts can be sent in one round trip."""
 ALONE = {
     "instead": "INSERT INTO moved VALUES (:account)",
     "ended": "INSERT INTO choosy VALUES (:cents); -- and that is all",
@@ -60,7 +60,7 @@ ALONE = {
     "merge": "MERGE INTO balances AS b USING (SELECT :account AS account) AS a ON a.account = b.account "
     "WHEN MATCHED THEN UPDATE SET cents = b.cents + :cents",
 }
-"""Each is sent alone, because its rows cannot be attributed to an attempt."""
+"""Statements that need one round trip per attempt, because returned rows could not be matched to their attempts."""
 TABLES = "things", "balances", "choosy", "ruled"
 
 
@@ -92,7 +92,8 @@ async def test_every_kind_of_statement_has_the_same_result_in_a_run(postgres: Po
             index = len(attempts) + 1
             payload = {"account": f"a{number}", "cents": number}
             attempts.append(attempt_of(payload, f"op{index}", index, effect=effect))
-    # A statement whose rows cannot be attributed is discovered by trying it once, and the batch is then repeated.
+    # If a statement turns out not to work for several attempts at once, the batch is repeated with that statement sent
+    # once per attempt.
     together = await outcomes_of(postgres, attempts, at_once=8)
     alone = await outcomes_of(postgres, attempts, at_once=1)
     assert together == alone
@@ -102,7 +103,8 @@ async def test_every_kind_of_statement_has_the_same_result_in_a_run(postgres: Po
     assert seen["several"] == {"rows": 2}
     assert (seen["some"], seen["once"]) == ({"rows": 0}, {"rows": 0})
     assert seen["add"] == {"cents": 6, "cents_of": "a2"}
-    assert len(seen["each"]) == 10  # All of a2 so far: 2 of row, comment and also, 4 of several.
+    # Account a2 has 2 rows each from the effects "row", "comment" and "also", and 4 from "several".
+    assert len(seen["each"]) == 10
     assert seen["numbered"] == {"fencepost_attempt": 7}
 
 
@@ -209,7 +211,7 @@ class Prepared:
 
 
 async def test_the_length_of_a_run_adapts_to_its_speed() -> None:
-    """A run has a single timeout, and slow statements must not be mistaken for a dead server."""
+    """Attempts that are sent together share one timeout, so fewer are sent together if they are slow."""
     server = Prepared()
     runs = Runs(number_parameters("DELETE FROM things WHERE account = :account"), lambda: server.now_s)
     await runs.prepare(server)
@@ -220,7 +222,8 @@ async def test_the_length_of_a_run_adapts_to_its_speed() -> None:
         return runs.length_max
 
     assert runs.length_max == RUN_LENGTH_FIRST
-    assert await length_after(QUICK_S / 2, count=3) == RUN_LENGTH_FIRST  # A short one proves nothing.
+    # A quick run of only 3 attempts does not raise the limit.
+    assert await length_after(QUICK_S / 2, count=3) == RUN_LENGTH_FIRST
     assert await length_after(QUICK_S / 2) == 2 * RUN_LENGTH_FIRST
     assert await length_after(QUICK_S * 2) == RUN_LENGTH_FIRST
     for _ in range(9):
@@ -234,7 +237,7 @@ async def test_the_length_of_a_run_adapts_to_its_speed() -> None:
 
 
 async def test_a_run_fits_in_one_write() -> None:
-    """A holder could freeze between two writes, where no server timeout applies."""
+    """If a run took two socket writes, a leader frozen between them would keep the fence locked with no timeout."""
     server = Prepared()
     statement = Statement("ledger", "credit", "INSERT INTO things VALUES (:account)")
     await statement._prepare(server)
@@ -247,5 +250,5 @@ async def test_a_run_fits_in_one_write() -> None:
 
 @pytest.mark.parametrize("value", ["x" * 5000, "ä" * 2500, b"x" * 5000])
 def test_the_size_of_a_value_is_never_underestimated(value: Any) -> None:
-    """A run must fit in one write."""
+    """The estimate is used to keep the attempts of one round trip within one socket write."""
     assert 5000 <= size_of([value]) <= RUN_BYTES_MAX

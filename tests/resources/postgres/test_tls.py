@@ -125,7 +125,7 @@ async def test_a_unix_socket_needs_no_tls(server):
     assert not await is_encrypted(server, f"host={server.data}&sslmode=verify-full")
 
 
-async def test_the_systems_authorities(server, monkeypatch):
+async def test_the_systems_certificate_authorities_can_be_trusted(server, monkeypatch):
     monkeypatch.setenv("SSL_CERT_FILE", "ca.crt")
     assert await is_encrypted(server, "sslrootcert=system")
 

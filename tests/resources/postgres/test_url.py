@@ -77,7 +77,7 @@ def test_a_parameter_that_cannot_be_honoured_is_refused_by_name(query):
     assert (key, name in problem) == ("url", True)
 
 
-def test_the_url_precedes_its_service_and_that_the_environment(tmp_path, monkeypatch):
+def test_precedence_is_url_then_service_file_then_environment(tmp_path, monkeypatch):
     (tmp_path / "services").write_text("[shop]\nhost=a\nport=2\nsslmode=verify-full\n[bound]\nchannel_binding=require")
     for name, value in {"PGSERVICEFILE": tmp_path / "services", "PGSSLMODE": "disable", "PGSSLCERT": "c"}.items():
         monkeypatch.setenv(name, str(value))
@@ -139,7 +139,7 @@ async def test_the_error_names_each_host_with_its_cause(silent):
 
 @pytest.mark.servers
 def test_a_setting_that_the_servers_platform_refuses_is_left_out(pg, monkeypatch):
-    """Windows refuses any check interval but 0, with the error that every platform gives for a negative one."""
+    """Windows refuses a nonzero ``client_connection_check_interval``. A negative value gives that error anywhere."""
     settings = {"client_connection_check_interval": -1, "of_a_later_version": 1, "tcp_keepalives_count": 3}
     monkeypatch.setattr(PostgresConnection, "_optional_settings", lambda self: settings)
     pg.effect("SELECT current_setting('tcp_keepalives_count') AS count")

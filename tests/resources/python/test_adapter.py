@@ -72,7 +72,9 @@ HANDLERS = [_async, _plain, _Callable(), functools.partial(_twice, "x")]
 
 @pytest.mark.parametrize("handler", HANDLERS, ids=["async", "plain", "object", "partial"])
 @pytest.mark.parametrize("payload", [{"b": [1, None], "a": "ü"}, [], "text", 5, None])
-async def test_payload_in_result_out(open_python: Open, handler: Any, payload: Any) -> None:
+async def test_a_handler_receives_the_payload_and_returns_the_result(
+    open_python: Open, handler: Any, payload: Any
+) -> None:
     outcome = await run(await open_python(handler), payload)
     assert (outcome.status, outcome.error, outcome.replayed) == (AttemptStatus.SUCCEEDED, "", False)
     assert json.loads(outcome.result) == payload
@@ -137,7 +139,7 @@ async def test_exceptions(open_python: Open, plain: bool, error: Exception, stat
 
 
 async def test_stale_leader_passes_through(open_python: Open) -> None:
-    """The target compared the token. That concerns this leader and not the operation."""
+    """A handler's ``StaleLeader`` is about the leader, so it is raised instead of becoming the command's outcome."""
     resource = await open_python(_raising(StaleLeader("412"), plain=True), guarantee=Guarantee.FENCED)
     with pytest.raises(StaleLeader):
         await run(resource)
@@ -158,7 +160,7 @@ async def test_no_answer_in_time_is_unknown(open_python: Open) -> None:
 
 
 async def test_an_attempt_that_found_no_free_thread_was_not_attempted(open_python: Open) -> None:
-    """It was certainly not applied, so it is not in doubt and costs no attempt."""
+    """The handler never ran, so the command is not in doubt and the attempt does not count towards its limit."""
     entered, go_on = threading.Event(), threading.Event()
 
     def hold(context: EffectContext, payload: Any) -> None:
@@ -181,7 +183,7 @@ async def test_an_attempt_that_found_no_free_thread_was_not_attempted(open_pytho
     )
 
 
-async def test_losing_authority_cancels_the_handler(open_python: Open) -> None:
+async def test_losing_leadership_cancels_the_handler(open_python: Open) -> None:
     entered, cancelled = asyncio.Event(), asyncio.Event()
 
     async def hang(context: EffectContext, payload: Any) -> None:
@@ -199,7 +201,7 @@ async def test_losing_authority_cancels_the_handler(open_python: Open) -> None:
     assert cancelled.is_set()
 
 
-async def test_a_plain_handler_blocks_no_other(open_python: Open) -> None:
+async def test_a_synchronous_handler_does_not_block_other_handlers(open_python: Open) -> None:
     both = threading.Barrier(2, timeout=30)
 
     def meet(context: EffectContext, payload: Any) -> str:
@@ -321,7 +323,7 @@ async def test_numbers_pass_through_a_handler_exactly_or_fail_the_command(open_p
 
 
 @pytest.mark.parametrize("failures", [0, 1])
-async def test_a_plain_handler_never_runs_beside_its_own_next_attempt(open_python, failures):
+async def test_a_retry_never_overlaps_a_still_running_synchronous_handler(open_python, failures):
     gate, events = threading.Event(), []
 
     def handler(context, payload):
@@ -353,7 +355,9 @@ async def test_a_plain_handler_never_runs_beside_its_own_next_attempt(open_pytho
         (Guarantee.NAKED, False, 1, AttemptStatus.SUCCEEDED),
     ],
 )
-async def test_revoking_a_token_cancels_or_drains_by_guarantee(open_python, guarantee, plain, term, status):
+async def test_the_guarantee_decides_whether_a_deposed_leaders_handler_is_cancelled(
+    open_python, guarantee, plain, term, status
+):
     entered, gate = threading.Event(), threading.Event()
 
     def blocking(context, payload):

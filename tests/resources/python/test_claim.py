@@ -132,7 +132,7 @@ async def test_a_lower_token_of_this_process_does_not_reach_the_hook(make: Make)
 
 
 @pytest.mark.parametrize("hook", [True, False])
-async def test_absence_is_final_only_with_a_claim_hook(make: Make, hook: bool) -> None:
+async def test_a_querys_not_applied_is_final_only_with_a_claim_hook(make: Make, hook: bool) -> None:
     resource = await make((lambda context: None) if hook else "", query=lambda context, payload: False)
     await resource.claim(token(1), "n1")
     assert resource.absence_is_final is hook
@@ -160,7 +160,9 @@ async def test_a_hook_that_cannot_be_imported_is_named(make: Make) -> None:
 
 
 async def test_a_refused_query_leaves_a_naked_attempt_unknown(make: Make) -> None:
-    """The refusal would mean "not attempted", and the next leader would repeat the effect."""
+    """If the query's fence error were raised, the attempt would count as not made and the next leader would repeat
+    it.
+    """
 
     def handler(context: EffectContext, payload: Any) -> Any:
         raise ConnectionResetError

@@ -102,7 +102,9 @@ async def test_past_the_horizon_the_query_is_used(says: Any, expected: AttemptSt
 async def test_an_unanswered_naked_attempt_is_queried_and_only_yes_is_believed(
     says: Any, expected: AttemptStatus
 ) -> None:
-    """A no is not final: the request may still arrive, and the target would not recognise a repeat."""
+    """The answer "not applied" is not final: the first request may still arrive, and a retry would then duplicate
+    it.
+    """
     mail = Mail(says=says, fails=True)
     outcome = await run(mail, Guarantee.NAKED)
     assert (outcome.status, mail.sent, mail.asked) == (expected, 1, ["a"])

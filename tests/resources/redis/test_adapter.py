@@ -160,7 +160,7 @@ async def test_a_command_waits_for_a_missing_permission(own_server):
     effects = {"credit": [["INCR", "total"], ["SADD", "set", "m"]]}
     own_server.call("ACL", "SETUSER", "default", "-sadd")
     assert (await run(own_server, effects, attempt("a")))[0].status is AttemptStatus.NOT_ATTEMPTED
-    own_server.call("ACL", "SETUSER", "default", "+sadd", "-hset")  # The ledger needs HSET.
+    own_server.call("ACL", "SETUSER", "default", "+sadd", "-hset")  # Recording the command in the ledger needs HSET.
     with pytest.raises(ResourceUnavailable):
         await run(own_server, effects, attempt("a"))
     own_server.call("ACL", "SETUSER", "default", "+hset")
@@ -181,7 +181,7 @@ async def test_a_replica_that_joins_after_the_claim_lowers_the_guarantee(own_ser
         for resource in (busy, idle):
             await resource.claim(token(1), "n1")
             assert resource.guarantee is Guarantee.FENCED
-        # This is how a replica introduces itself. That it then loses its connection must change nothing.
+        # Pose as a replica by sending PSYNC. The server must still count as replicated after this replica disconnects.
         with socket.create_connection(("127.0.0.1", own_server.port), 30) as replica:
             own_server.call("CONFIG", "SET", "repl-diskless-sync-delay", "0")
             replica.sendall(b"PSYNC ? -1\r\n")
@@ -287,7 +287,7 @@ async def test_an_effect_whose_last_command_fails_leaves_nothing(redis: RedisSer
     for words in PREPARED:
         redis.call(*words)
     before = everything(redis)
-    # A set is not a list: the last command is refused, after the first took effect, twice.
+    # LPUSH on a set fails, after the command ``first`` has already been executed twice.
     effects = {"bad": [first, first, ["LPUSH", "set", "x"]], "credit": [first]}
     bad, good = await run(redis, effects, attempt("bad", 1, effect="bad"), attempt("good", 2))
     assert (bad.status, good.status) == (FAILED, SUCCEEDED)
@@ -405,7 +405,7 @@ async def test_an_operation_whose_record_may_have_expired_is_not_repeated(redis:
 
 
 async def test_a_command_with_too_few_arguments_undoes_the_earlier_ones(redis: RedisServer) -> None:
-    """It has no key to back up, and the script must not abort between an effect and its record."""
+    """The malformed Redis command must not abort the Lua script, which would leave the earlier commands applied."""
     redis.call("HSET", "hash", "f", "1")
     commands = [["INCR", "count"], ["HSET", "hash"], ["INCR", "other"]]
     (outcome,) = await run(redis, {"credit": commands}, attempt("a"))
@@ -413,7 +413,7 @@ async def test_a_command_with_too_few_arguments_undoes_the_earlier_ones(redis: R
 
 
 async def test_a_server_out_of_memory_refuses_before_anything_is_applied(redis: RedisServer) -> None:
-    """DEL needs no memory but its record does. A later check would leave the effect without its record."""
+    """DEL works without free memory, but recording it in the ledger does not. So memory must be checked before DEL."""
     subject = RedisSubject(redis)
     resource = subject.node(effects={"credit": [["DEL", "victim"]]})
     await resource.claim(token(1), "n1")

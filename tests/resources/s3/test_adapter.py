@@ -163,7 +163,7 @@ async def claim_at(server):
 
 
 def empty_store(request, accepts=('"1"',)):
-    """It holds only the probe object, whose ETag is "1"."""
+    """Answer as a store that holds only the object used to test conditional writes. That object's ETag is "1"."""
     if request.method == "GET":
         status = 200 if request.path.endswith(".probe") else 404
     else:

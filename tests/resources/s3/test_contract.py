@@ -27,5 +27,5 @@ class TestS3(FencedContract):
 
     @pytest.mark.parametrize("seed", SEEDS)
     async def test_random_leaders(self, subject: Subject, nodes: Callable[..., Awaitable[Resource]], seed: int) -> None:
-        """The server answers one request at a time, and takes milliseconds for each: most seeds are for longer runs."""
+        """Most seeds run only in the long tests, because the server is slow and answers one request at a time."""
         await super().test_random_leaders(subject, nodes, seed)

@@ -265,7 +265,7 @@ async def test_many_nodes_open_a_new_file_at_once(open_ledger: Open) -> None:
     assert [await resource.fence() for resource in resources] == [None] * 5
 
 
-async def test_it_is_durable_and_readable_beside_the_writer(open_ledger: Open, path: Path) -> None:
+async def test_the_database_is_durable_and_readable_during_writes(open_ledger: Open, path: Path) -> None:
     resource = await open_ledger("SELECT (SELECT synchronous FROM pragma_synchronous) AS s")
     (outcome,) = await run(resource, {})
     assert outcome.result == b'{"s":2}', "an acknowledged effect must survive a power cut"
@@ -315,7 +315,7 @@ async def test_a_statement_that_fails_on_its_data_does_not_wait(open_ledger: Ope
 async def test_each_attempt_fails_alone_whatever_it_does_to_the_transaction(
     open_ledger: Open, path: Path, conflict: str
 ) -> None:
-    """FAIL leaves half a statement behind. ROLLBACK also undoes the fence and the other attempts."""
+    """ON CONFLICT FAIL keeps a statement's earlier rows. ON CONFLICT ROLLBACK undoes the whole batch's transaction."""
     sql = f"INSERT OR {conflict} INTO entries (account, cents) SELECT value, 1 FROM json_each(:accounts)"
     resource = await open_ledger(sql)
     batches = [["a"], ["b", "a", "c"], ["d"], ["a"], ["e"]]
@@ -480,7 +480,7 @@ async def test_a_batch_beyond_the_limit_is_a_bug_of_the_caller(open_ledger: Open
 @pytest.mark.scenario("S47")
 @pytest.mark.requirement(78, 121)
 async def test_a_leader_that_sleeps_in_its_effect_is_refused_when_it_wakes(open_ledger: Open, path: Path) -> None:
-    """As in the demo: the pause holds no lock, so a newer leader can claim during it."""
+    """The effect's ``think`` delay holds no lock, so a newer leader can claim during the delay, as in the demo."""
     newer = await open_ledger()
     loop = asyncio.get_running_loop()
 
@@ -538,7 +538,7 @@ async def test_each_resource_blocks_only_its_own_thread(open_ledger: Open, tmp_p
 
 
 async def test_a_cancelled_wait_leaves_no_half_effect(open_ledger: Open, path: Path) -> None:
-    """Authority is lost during an effect. The effect completes, and the ledger records it."""
+    """The caller is cancelled during an effect, as when leadership is lost. The effect completes and is recorded."""
     entered, go_on = threading.Event(), threading.Event()
 
     def block(_: float) -> None:

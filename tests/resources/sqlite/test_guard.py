@@ -126,7 +126,7 @@ async def test_enforce_refuses_only_writes_without_a_token(ledger: Ledger) -> No
         await ledger.credit(term=1)
 
 
-async def test_the_pass_is_invisible_to_others_and_never_committed(ledger: Ledger) -> None:
+async def test_the_leaders_guard_exemption_is_invisible_to_others_and_never_committed(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
     guard = Guard("ledger")
     with closing(sqlite3.connect(ledger.path, isolation_level=None)) as inside:
@@ -209,8 +209,8 @@ async def test_a_restored_file_must_be_claimed_before_its_mode_changes(ledger: L
         old.backup(new)
     (tmp_path / "copy").rename(ledger.path)
     with pytest.raises(ResourceUnavailable):
-        await ledger.to(FenceMode.OBSERVE)  # Finds that it is another file,
+        await ledger.to(FenceMode.OBSERVE)  # The first call detects that the file was replaced.
     with pytest.raises(ResourceUnavailable, match="not been claimed since"):
-        await ledger.to(FenceMode.OBSERVE)  # and then that nobody has claimed it.
+        await ledger.to(FenceMode.OBSERVE)  # The second call finds that the new file is unclaimed.
     await ledger.resource.claim(token(2), "n2")
     assert (await ledger.to(FenceMode.OBSERVE, term=2)).mode is FenceMode.OBSERVE

@@ -55,7 +55,7 @@ MUTANTS = (
         Constant(postgres_guard, "SCHEMA"),
         "IF TG_ARGV[1] = 'observe' THEN",
         "IF 'observe' = (SELECT mode FROM fencepost.modes WHERE modes.resource = TG_ARGV[0]) THEN",
-        "test_guard.py::test_a_write_that_began_before_the_mode_change_counts_against_it",
+        "test_guard.py::test_a_write_in_progress_during_the_mode_change_is_counted",
         copy=Constant(postgres_connection, "GUARD_SCHEMA"),
     ),
     _mutant(

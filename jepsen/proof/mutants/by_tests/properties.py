@@ -71,7 +71,7 @@ MUTANTS = (
         read_index.confirm_reads,
         "while pending and pending[0].begun_at <= contact:",
         "while pending:",
-        "test_scenes.py::test_a_leader_hands_over_and_does_not_hear_of_it",
+        "test_scenes.py::test_a_leader_is_isolated_during_its_leadership_transfer",
         violates="reads",
     ),
     _mutant(
@@ -119,7 +119,7 @@ MUTANTS = (
         ledger.check_fence,
         "if token < stored.token:",
         "if token < stored.token:\n        return False\n    if False:",
-        "test_scenes.py::test_a_call_arrives_when_another_leads",
+        "test_scenes.py::test_an_old_leaders_resource_call_arrives_after_a_new_election",
         violates="F1 token order",
     ),
     _mutant(
