@@ -10,18 +10,18 @@ from .operation import Operation, Status, as_text, describe
 from .search import Verdict, search
 
 ORDER_SHOWN = 12
-"""How many of an order's last operations are printed."""
+"""The number of operations to print from the end of a linearization."""
 
 
 class Explanation(NamedTuple):
-    """Why one key is not OK. Operations are identified by their index in the history."""
+    """Why the verdict on one key is not OK. Operations are identified by their index in the history."""
 
     key: int | str
     verdict: Verdict
     order: tuple[int, ...]
     """If ILLEGAL: a linearization of everything that returned before ``blocked``."""
     state: object
-    """The object after ``order``, as a JSON value."""
+    """The model's state after the operations in ``order``, as a JSON value."""
     blocked: int | None
     """If ILLEGAL: the first operation that cannot be linearized. None if the step limit was reached first."""
     remarks: tuple[str, ...]
@@ -61,8 +61,9 @@ def explain(
 
 
 def until(operations: Sequence[Operation], returns: Sequence[int], count: int) -> list[Operation]:
-    """The history as of the first ``count`` returns. Pending operations become unknown, and later ones are marked as
-    failed so that indexes do not change."""
+    """The history as it stood after the first ``count`` returns. Operations still pending get an unknown outcome.
+    Operations not yet invoked get the status FAIL instead of being removed, so that indexes do not change.
+    """
     returned = frozenset(returns[:count])
     last = operations[returns[count - 1]].return_ if count else None
     seen = []

@@ -14,7 +14,7 @@ from .operation import Answer, ApplyValue, Operation, Status, describe
 
 
 class FenceProperty(StrEnum):
-    """The properties, by what they forbid."""
+    """The properties of a fence. Each is named after the behaviour that it forbids."""
 
     LOWER_AFTER_HIGHER = "a lower token was accepted after a higher one"
     ACCEPTED_TWICE = "one operation id was accepted twice"
@@ -30,7 +30,7 @@ class Violation(NamedTuple):
     operation: Operation
     """The operation with the wrong result, assuming that the others are right."""
     other: Operation | None
-    """The operation that it contradicts, if any."""
+    """The earlier or later operation that ``operation`` contradicts, if any."""
 
     def __str__(self) -> str:
         beside = f"; before: {describe(self.other)}" if self.other is not None else ""
@@ -71,7 +71,7 @@ def _violations(applies: list[_Apply]) -> Iterator[Violation]:
 
 
 def _lower_after_higher(answered: list[_Apply]) -> Iterator[Violation]:
-    """Both accepted and duplicate results count as having passed the fence."""
+    """Find tokens that passed the fence after a higher token had. Both "accepted" and "duplicate" count as passing."""
     passed = [each for each in answered if each.answer != Answer.STALE]
     highest: _Apply | None = None
     returned = 0

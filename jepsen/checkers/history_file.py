@@ -169,7 +169,7 @@ def _operation(fields: Mapping[str, Any]) -> Operation:
         raise _Malformed(f"unknown op {op!r}; expected one of {', '.join(sorted(_KNOWN))}")
     status = _status(fields)
     answers = status is Status.OK and op in ("read", "cas", "apply")
-    # A missing ``return`` on an ok is reported here; a null one is reported by validation.
+    # If an "ok" line has no ``return`` field, this function reports it. Validation reports a null ``return``.
     heard = status is Status.OK if "return" not in fields else fields["return"] is not None
     return Operation(
         process=_field(fields, "process", int, str),

@@ -22,11 +22,13 @@ class Judgement(NamedTuple):
     """The verdict on a history, with evidence."""
 
     verdict: Verdict
-    """ILLEGAL if any key is; else UNKNOWN if any key is; else OK."""
+    """ILLEGAL if any key is illegal. Otherwise UNKNOWN if any key is unknown, and OK if none is."""
     orders: Mapping[int | str, tuple[int, ...]]
-    """A linearization of each OK key, as history indexes. Omits failed operations and unneeded unknown ones."""
+    """A linearization of each OK key, as history indexes. It omits failed operations, and operations with an unknown
+    outcome that the order does not need.
+    """
     explanations: tuple[Explanation, ...]
-    """One for each key that is not ok."""
+    """An explanation for each key whose verdict is not OK."""
     steps: int
     """Total search steps."""
 

@@ -14,14 +14,15 @@ class Status(StrEnum):
     """What the client knows about the outcome of its operation."""
 
     OK = "ok"
-    """It took effect once, between ``invoke`` and ``return_``, and answered ``out``."""
+    """The operation took effect once, between ``invoke`` and ``return_``, and returned ``out``."""
     FAIL = "fail"
-    """It certainly did not take effect."""
+    """The operation certainly did not take effect."""
     INFO = "info"
-    """It may have taken effect, once, at any time after ``invoke``, or may still do so."""
+    """The outcome is unknown. The operation may take effect once, at any time after ``invoke``, or never."""
     DONE = "done"
-    """It took effect once, between ``invoke`` and ``return_`` (or the end of the history), with an unknown result. Only
-    ``settle`` produces this status, from INFO."""
+    """The operation took effect once, between ``invoke`` and ``return_`` (or the end of the history), with an unknown
+    result. ``settle`` gives this status to INFO operations that it finds in the log.
+    """
 
 
 class CasValue(NamedTuple):
@@ -72,20 +73,23 @@ class Operation(NamedTuple):
     """None if there was no response. Ignored for INFO."""
     status: Status = Status.OK
     position: int | None = None
-    """The log position, if known (``settle``), which orders the operations on a key. Ignored for INFO and FAIL."""
+    """The operation's position in the log, if ``settle`` found it there. Positions fix the order of the operations on a
+    key. Ignored for INFO and FAIL.
+    """
 
 
 Identity = tuple[int | str, int | str, int]
 
 
 def identity_of(operation: Operation) -> Identity:
-    """``(process, key, invoke)``: a process has at most one operation in flight per key."""
+    """Identify an operation by ``(process, key, invoke)``. A process has at most one operation in flight per key."""
     return operation.process, operation.key, operation.invoke
 
 
 def own_order(operation: Operation) -> tuple[int, float]:
-    """Sort key for one process's operations. One without a response precedes another invoked at the same time, and
-    instantaneous ones keep their recorded order."""
+    """Sort key for the operations of one process. If two were invoked at the same time, an operation without a response
+    comes first. Operations that took no time keep their recorded order.
+    """
     if operation.return_ is None or operation.status is Status.INFO:
         return operation.invoke, -inf
     return operation.invoke, operation.return_

@@ -33,7 +33,7 @@ class Verdict(StrEnum):
     OK = "ok"
     """Some order that respects real time produces the recorded results."""
     ILLEGAL = "illegal"
-    """No such order exists."""
+    """No order that respects real time produces the recorded results."""
     UNKNOWN = "unknown"
     """The search reached its step limit."""
 
@@ -43,17 +43,17 @@ class Found(NamedTuple):
 
     verdict: Verdict
     order: tuple[int, ...]
-    """If OK: the indexes of the placed operations, in order."""
+    """If the verdict is OK, the linearization, as indexes of operations."""
     steps: int
 
 
 class _Placed(NamedTuple):
-    """A placed operation, with the state to restore when backtracking."""
+    """An operation that the search has added to the order, with the state to restore when backtracking."""
 
     operation: int
     state: Hashable
     forced: bool
-    """True if there is no alternative to try."""
+    """True if the search had no choice here, so backtracking has no alternative to try."""
 
 
 def search(operations: Sequence[Operation], model: Model, steps_max: int) -> Found:
@@ -65,7 +65,9 @@ def search(operations: Sequence[Operation], model: Model, steps_max: int) -> Fou
 
 
 class _Search:
-    """List node ``i`` is the call of operation i, ``n + i`` is its return, and ``2n`` is the sentinel."""
+    """One search, over a linked list of calls and returns. With ``n`` operations, list node ``i`` is the call of
+    operation ``i``, node ``n + i`` is its return, and node ``2n`` is the sentinel.
+    """
 
     def __init__(self, model: Model, operations: Sequence[Operation], steps_max: int) -> None:
         self._operations = operations
@@ -83,24 +85,24 @@ class _Search:
             self._after[i] |= 1 << before
         self._twin = _twins(operations, self._after)
         self._left = 0
-        """The number of required operations still to place."""
+        """The number of operations that certainly took effect and are not in the order yet."""
         self._link()
         self._state = model.initial
         self._done = 0
-        """Bit set of the required operations placed."""
+        """Bit set of the operations in the order that certainly took effect."""
         self._used = 0
-        """Bit set of the optional operations placed."""
+        """Bit set of the operations in the order whose outcome is unknown."""
         self._placed: list[_Placed] = []
         self._visited: dict[tuple[int, Hashable], list[int]] = {}
         """The ``_used`` sets visited for each ``(_done, _state)``."""
 
     def _counts(self, i: int) -> bool:
-        """False for failed operations, and for read-only ones without a result."""
+        """Whether the search must consider operation ``i``. It skips failed operations, and reads without a result."""
         status = self._operations[i].status
         return status is Status.OK or (status is not Status.FAIL and not self._observes[i])
 
     def _in_log(self) -> list[int]:
-        """The required operations that have a log position, in log order."""
+        """The operations that certainly took effect and have a log position, in log order."""
         known = [
             (operation.position, i)
             for i, operation in enumerate(self._operations)
@@ -136,7 +138,8 @@ class _Search:
                 else:
                     node = self._next[node]
                 continue
-            # A return: every operation that could precede it has been tried.
+            # This is the return of an operation that is not in the order yet. Every candidate before the return has
+            # been tried, so backtrack.
             changed = self._backtrack()
             if changed is None:
                 return self._found(Verdict.ILLEGAL)
@@ -150,7 +153,7 @@ class _Search:
     # -- placing -----------------------------------------------------------------------------------
 
     def _place(self, i: int) -> bool:
-        """Place operation ``i`` next, if that is legal and leads to an unvisited configuration."""
+        """Append operation ``i`` to the order, if that is legal and leads to a search state not visited before."""
         if self._after[i] & ~self._done or self._twin[i] & ~self._used:
             return False
         self._steps += 1
@@ -170,7 +173,7 @@ class _Search:
         return True
 
     def _place_observers(self) -> None:
-        """Place every read-only operation that is legal in the current state."""
+        """Append to the order every read-only operation that is legal in the current state."""
         node = self._next[self._end]
         while node < self._n:
             if self._observes[node] and not self._after[node] & ~self._done:
@@ -195,7 +198,9 @@ class _Search:
         self._unlink(i)
 
     def _backtrack(self) -> int | None:
-        """Undo the last choice and the forced moves after it. Returns its operation, or None if there is none."""
+        """Undo the last choice and the forced moves after it. Returns the operation that had been chosen, or None if no
+        choice is left to undo.
+        """
         while self._placed:
             i, self._state, forced = self._placed.pop()
             self._relink(i)
@@ -221,13 +226,14 @@ class _Search:
 
 
 def _own_order(operations: Sequence[Operation]) -> list[int]:
-    """For each operation, the bit of its process's previous one if that returned exactly when this one was invoked.
-    Timestamps alone would make the two concurrent."""
+    """For each operation, a bit mask of the operation that must precede it although their timestamps touch. That is the
+    same process's previous operation, if it returned exactly when the next was invoked.
+    """
     after = [0] * len(operations)
     latest: dict[int | str, int] = {}
     for i in sorted(range(len(operations)), key=lambda i: own_order(operations[i])):
         operation = operations[i]
-        # The times of a DONE operation were derived from the log, so they say nothing about its process.
+        # The times of a DONE operation were derived from the log, so they do not show the order within its process.
         if operation.status in (Status.FAIL, Status.DONE):
             continue
         before = latest.get(operation.process)
@@ -239,12 +245,12 @@ def _own_order(operations: Sequence[Operation]) -> list[int]:
 
 
 def _twins(operations: Sequence[Operation], after: Sequence[int]) -> list[int]:
-    """For each unknown operation, the bit of the previous identical one."""
+    """For each operation with an unknown outcome, a bit mask of its twin: the previous identical such operation."""
     twins = [0] * len(operations)
     latest: dict[tuple[str, object], int] = {}
     for i in sorted(range(len(operations)), key=lambda i: operations[i].invoke):
         operation = operations[i]
-        # An operation that waits for its process's previous one must not block its twin.
+        # An operation that must follow its process's previous operation is not interchangeable, so it has no twin.
         if operation.status is not Status.INFO or after[i]:
             continue
         asked = (operation.op, operation.value)

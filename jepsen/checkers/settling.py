@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from .operation import Operation, Status, describe, identity_of
 
 Committed = Mapping[Any, int | None]
-"""Keyed by any hashable identity."""
+"""The log position, if known, of each committed operation. The key is any hashable value that identifies it."""
 IdentityOf = Callable[[Operation], Hashable]
 
 

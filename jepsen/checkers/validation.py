@@ -54,7 +54,7 @@ def _shared_positions(history: Sequence[Operation]) -> Iterator[Problem]:
 
 
 def _overlaps(history: Sequence[Operation]) -> Iterator[Problem]:
-    """A process's operations on one key must not overlap, except after an unknown outcome."""
+    """Report overlapping operations of one process on one key. Overlap is allowed if the earlier outcome is unknown."""
     recorded = [place for place, operation in enumerate(history) if operation.status is not Status.DONE]
     order = sorted(recorded, key=lambda place: own_order(history[place]))
     latest: dict[tuple[int | str, int | str], Operation] = {}

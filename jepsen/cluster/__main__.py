@@ -1,4 +1,4 @@
-"""``python -m fencepost.jepsen.cluster run``: what ``make outbox`` runs. Exit status 0 if everything held, else 1."""
+"""``python -m fencepost.jepsen.cluster run``, which ``make outbox`` runs. Exits with 0 if all checks pass, else 1."""
 
 from __future__ import annotations
 

@@ -15,14 +15,14 @@ from ...resources.common.ledger import AcceptedOperation, Ledger
 
 
 def audit(commands: Mapping[str, CommandRecord], ledger: Ledger, effects: Iterable[str]) -> Iterator[str]:
-    """Run all three comparisons for a fenced resource."""
+    """Compare the commands with a fenced resource's effects, and with the ids and results in its ledger."""
     yield from compare_effects(commands, effects)
     yield from compare_commands(commands, ledger)
     yield from compare_results(commands, ledger)
 
 
 def compare_effects(commands: Mapping[str, CommandRecord], effects: Iterable[str]) -> Iterator[str]:
-    """Only committed commands took effect: each at most once, and exactly once if it succeeded.
+    """Check that only committed commands took effect, each at most once, and exactly once if it succeeded.
 
     ``effects`` has one operation id for each effect. It comes from the application's records, not from the ledger.
     """
@@ -36,7 +36,7 @@ def compare_effects(commands: Mapping[str, CommandRecord], effects: Iterable[str
 
 
 def compare_commands(commands: Mapping[str, CommandRecord], ledger: Ledger) -> Iterator[str]:
-    """The ledger accepted every command that succeeded, and only commands that are committed."""
+    """Check that the resource's ledger has every command that succeeded, and has only committed commands."""
     for row in ledger.operations:
         name = row.operation_id
         command = commands.get(name)

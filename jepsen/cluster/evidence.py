@@ -34,12 +34,12 @@ class EffectRow(NamedTuple):
     operation_id: str
     lane: str
     place: int
-    """The log index that came with the effect."""
+    """The log index that the leader sent to the resource with the command."""
     payload: bytes
 
 
 class KeyedCall(NamedTuple):
-    """A call from the keyed API's own log."""
+    """One call, as the test HTTP API (``keyed_api``) recorded it in its own log file."""
 
     time_ns: int
     operation_id: str
@@ -51,12 +51,14 @@ class KeyedCall(NamedTuple):
     holder: str
     replayed: bool
     result: bytes
-    """Encoded as in the log's outcome entries."""
+    """The call's result, encoded as in the outcome entries of the Raft log."""
 
 
 @dataclass(frozen=True, slots=True)
 class ResourceRecord:
-    """``effects`` and ``ledger`` of a fenced resource, or ``calls`` of a keyed one, in the resource's order."""
+    """What one resource recorded, in its own order. A fenced resource has ``effects`` and ``ledger``, and a keyed
+    resource has ``calls``.
+    """
 
     name: str
     guarantee: Guarantee
@@ -71,7 +73,7 @@ class FenceSample(NamedTuple):
     resource: str
     token: FencingToken
     at_least: FencingToken
-    """The token that a leader had reported as active before the sample."""
+    """A lower bound for the fence: the token that a leader had reported as active before the sample was taken."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,14 +155,14 @@ async def _database_effects(url: str) -> list[EffectRow]:
 
 
 def file_fence(path: Path) -> FencingToken:
-    """The current fence, or 0.0. Cheaper than reading the whole ledger."""
+    """The current fence of the SQLite file, or token 0.0 if it has none. Cheaper than reading the whole ledger."""
     with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as connection:
         row = connection.execute("SELECT incarnation, term FROM fencepost_fence WHERE resource = ?", (FILE,)).fetchone()
     return FencingToken(*(row or (0, 0)))
 
 
 async def database_fence(url: str) -> FencingToken:
-    """The current fence in PostgreSQL, or 0.0."""
+    """The current fence in PostgreSQL, or token 0.0 if there is none."""
     import asyncpg
 
     connection = await asyncpg.connect(url, timeout=10, command_timeout=60)

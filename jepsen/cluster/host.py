@@ -38,7 +38,7 @@ class Host:
 
     def start_log_reader(self) -> None:
         if self._pipe < 0:
-            # Open it for writing too, so that the reader sees no end of file while the node restarts.
+            # Open the pipe for writing too, so that the reader sees no end of file while the node restarts.
             self._pipe = os.open(self._log.with_suffix(".pipe"), os.O_RDWR | os.O_NONBLOCK)
         asyncio.get_running_loop().add_reader(self._pipe, self._copy_log)
 
@@ -75,6 +75,6 @@ def attach_to_host(log: str) -> None:
 
 
 def _clock_offset(log: Path) -> memoryview:
-    """One integer of nanoseconds, shared between the two processes."""
+    """The offset of the node's wall clock in nanoseconds, in memory that the node shares with the test process."""
     with log.with_suffix(".clock").open("r+b") as file:
         return memoryview(mmap.mmap(file.fileno(), 8)).cast("q")

@@ -30,7 +30,7 @@ LOGS = "logs agree"
 AUDIT = "fence tables"
 F5, F7, F8 = (each.name for each in (TokenElected, FirstResult, MarkDurable))
 MESSAGES_MAX = 20
-"""Messages kept per check; the rest are only counted."""
+"""The number of violation messages kept per check. Further violations are only counted."""
 
 
 @dataclass(slots=True)
@@ -106,7 +106,7 @@ def _check(verdict: CheckResults, look: Callable[..., None], *arguments: object)
 
 
 def _once(verdict: CheckResults, evidence: Evidence, operations: Mapping[str, CommandRecord]) -> None:
-    """Every submitted command was committed unchanged and succeeded, and its client received the result."""
+    """Check that every submitted command was committed unchanged and succeeded, and that its client got the result."""
     for name, command in evidence.commands.items():
         operation = operations.get(name)
         if operation is None:
@@ -151,7 +151,7 @@ def _audit(
 
 
 def _first_answers(commands: Mapping[str, CommandRecord], record: ResourceRecord) -> Iterator[str]:
-    """The result in the log is the first one that a keyed resource returned."""
+    """Check that each command's result in the log is the first result that the keyed resource returned for it."""
     first = {call.operation_id: call.result for call in reversed(record.calls)}
     for name, result in first.items():
         command = commands.get(name)
@@ -160,7 +160,7 @@ def _first_answers(commands: Mapping[str, CommandRecord], record: ResourceRecord
 
 
 def _fence_decreases(evidence: Evidence) -> Iterator[str]:
-    """Sampled fences never decrease, even across server restarts, nor fall below an accepted token."""
+    """Check that the sampled fences never decrease, even across server restarts, nor fall below an accepted token."""
     highest: dict[str, FencingToken] = {}
     for sample in evidence.samples:
         before = max(highest.get(sample.resource, sample.at_least), sample.at_least)

@@ -19,10 +19,10 @@ class Load:
     def __init__(self, client: Client, *, rate: float = 0.0, window: int = 128) -> None:
         self.answers: dict[str, tuple[str, bytes]] = {}
         self.retried = 0
-        """How many commands were resubmitted because they got no answer or were told to retry."""
+        """How many commands were resubmitted, because the client got no answer or was told to retry."""
         self.replayed = 0
         self.longest_gap_s = 0.0
-        """The longest gap between any two responses."""
+        """The longest time between two consecutive responses, from any resource."""
         self.gaps_s: dict[str, float] = {}
         """The longest gap between two responses, by resource."""
         self._heard_of: dict[str, float] = {}
@@ -32,7 +32,7 @@ class Load:
         self._heard = 0.0
 
     async def run(self, commands: Sequence[Command], tell: Callable[[int], None] = lambda done: None) -> None:
-        """Submit until every command has a definite result, for at most ``PASSES_MAX`` passes."""
+        """Submit the commands, and resubmit those without a definite result. Makes at most ``PASSES_MAX`` passes."""
         self._heard = time.monotonic()
         left = list(commands)
         for number in range(PASSES_MAX):
@@ -44,7 +44,7 @@ class Load:
                 return
 
     async def repeat(self, commands: Sequence[Command]) -> list[str]:
-        """Resubmit finished commands. Returns a message for each result that is not an exact replay."""
+        """Resubmit finished commands. Returns a message for each that is not answered with its original outcome."""
         problems = []
         async for command, answer in self._client.submit_many(commands, window=self._window):
             before = self.answers.get(command.operation_id)

@@ -48,11 +48,11 @@ QUESTION_TIMEOUT_S = 0.5
 GRACE_S = 10.0
 """How long to wait for a node to exit after SIGTERM."""
 _PORTS = range(20_000, 29_800)
-"""Below the ephemeral range, so that outgoing connections cannot take them."""
+"""The ports for nodes. They are below the ephemeral range, so that outgoing connections cannot take them."""
 
 
 def node_command(prelude: str = "") -> tuple[str, ...]:
-    """The command line that runs ``fencepost`` in a child process, which dies with this one.
+    """The command line that runs ``fencepost`` in a child process, which dies when the current process does.
 
     ``prelude`` is Python that the child runs first; tests plant faults with it. ``-P`` keeps the working directory off
     the import path.
@@ -120,7 +120,7 @@ def _hold(held: contextlib.ExitStack, port: int) -> bool:
 
 
 async def until(look: Callable[[], Awaitable[T | None]], *, within_s: float, what: str) -> T:
-    """Poll ``look`` until it returns a true value, and return that. Raises CheckFailed on timeout."""
+    """Poll ``look`` until it returns a true value, and return that value. Raises CheckFailed on timeout."""
     deadline = time.monotonic() + within_s
     while True:
         found = await look()
@@ -191,7 +191,7 @@ class LocalCluster:
         return Credentials(ca=folder / "ca.crt", cert=folder / f"{name}.crt", key=folder / f"{name}.key")
 
     def issue(self, name: str, *roles: str) -> Credentials:
-        """Issue or replace a certificate of a cluster with ``tls``."""
+        """Issue or replace the certificate for ``name``. The cluster must have been created with ``tls``."""
         from ...runtime.certificates import Authority, replace_files
 
         replace_files(Authority.open(self.folder / TLS_FOLDER).issue(name, roles, ["127.0.0.1"]))
@@ -260,7 +260,7 @@ class LocalCluster:
         self.signal(signal.SIGSTOP, *nodes)
 
     def thaw(self, *nodes: str) -> None:
-        """SIGCONT."""
+        """Send SIGCONT, which resumes frozen nodes."""
         self.signal(signal.SIGCONT, *nodes)
 
     def kill_all(self) -> None:
@@ -339,7 +339,7 @@ class LocalCluster:
         return await self._wait(look, within_s, "a leader with every resource active")
 
     async def all_ready(self, *, within_s: float = 30.0) -> Status:
-        """Like :meth:`ready`, which needs only a majority, but every node is up and has caught up."""
+        """Like :meth:`ready`, but also wait until every node, not just a majority, is up and has caught up."""
         await self.caught_up((await self.ready(within_s=within_s))["commit_index"], within_s=within_s)
         return await self.ready(within_s=within_s)
 

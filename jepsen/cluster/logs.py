@@ -37,7 +37,8 @@ def committed_entries(logs: Mapping[str, Recovered]) -> tuple[list[Entry], list[
             f"index {index} was committed, and {name}, the most up-to-date log, ends at {reference.last_index}"
         )
     for node, log in ranked:
-        # A node that was down may end in uncommitted entries of an old term. They are harmless if it cannot be elected.
+        # The log of a node that was down may end in uncommitted entries of an old term. Such entries are harmless if
+        # the node cannot be elected.
         voters = sum(_position(other) <= _position(log) for other in logs.values())
         stale = log.last_term < reference.last_term and voters <= len(logs) // 2
         diverged = False

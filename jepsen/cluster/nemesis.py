@@ -30,7 +30,9 @@ ANSWERS_WITHIN_S = 30.0
 ELECTION_TIMEOUT_S = 0.5
 RECOVERS_WITHIN_S = 60.0
 FROZEN_MAX_S = 6.0
-"""A leader frozen inside a SQLite transaction keeps the file's lock, which blocks its successor until it resumes."""
+"""The longest time for which a leader stays frozen. A leader frozen inside a SQLite transaction keeps the file's lock,
+so its successor is blocked until the frozen leader resumes.
+"""
 
 
 @dataclass(slots=True)
@@ -39,7 +41,7 @@ class Faults:
     casualties: list[str] = field(default_factory=list)
     """A message for each node that crashed or hung under a fault that it should have survived."""
     cut_short: int = 0
-    """Freezes ended after ``FROZEN_MAX_S`` because the successor was still blocked."""
+    """How many times a frozen leader was resumed after ``FROZEN_MAX_S`` because its successor was still blocked."""
     recoveries_s: list[float] = field(default_factory=list)
     """Seconds from each kill, freeze or partition until a leader was active at every resource."""
 
@@ -120,7 +122,7 @@ class Nemesis:
         if self._chance.random() < 0.5:
             await self._recovered(began, besides=leader)
             self._cluster.start(leader)
-        else:  # Restart it during the election that its death has caused.
+        else:  # Restart the killed leader during the election that its death has caused.
             await asyncio.sleep(self._chance.uniform(0.0, 1.5))
             self._cluster.start(leader)
             await self._recovered(began)
@@ -130,7 +132,8 @@ class Nemesis:
         self._cluster.freeze(leader)
         try:
             await asyncio.sleep(self._chance.uniform(1.5, 4.0) * ELECTION_TIMEOUT_S)
-            if self._chance.random() < 0.75:  # Otherwise it wakes while its successor is still taking over.
+            if self._chance.random() < 0.75:
+                # In the remaining cases, the frozen leader resumes while its successor is still taking over.
                 async with asyncio.timeout(FROZEN_MAX_S):
                     await self._recovered(began, besides=leader)
         except TimeoutError:
@@ -146,7 +149,9 @@ class Nemesis:
         self._network.heal()
 
     async def _jump_clock(self, leader: str) -> None:
-        """A node is elected with a wrong clock, which then jumps the other way while it leads."""
+        """Get a node elected while its wall clock is wrong, then make the clock jump the other way while the node
+        leads.
+        """
         node = self._chance.choice([each for each in self._cluster.nodes if each != leader])
         for offset_ns in (CLOCK_JUMP_NS, -CLOCK_JUMP_NS):
             self._hosts[node].set_clock(offset_ns)
@@ -165,7 +170,7 @@ class Nemesis:
         await until(leads, within_s=RECOVERS_WITHIN_S, what=f"{node} as leader")
 
     async def _flood(self, leader: str) -> None:
-        """Open more connections than the node has file descriptors, while its log keeps needing new files."""
+        """Open more connections to the leader than it has file descriptors, while its log keeps needing new files."""
         endpoint = self._cluster.endpoints[leader]
         async with AsyncExitStack() as stack:
             clients = [await stack.enter_async_context(Client([endpoint], timeout_s=2)) for _ in range(FLOOD_CLIENTS)]
@@ -185,7 +190,9 @@ class Nemesis:
         self._hosts[leader].start_log_reader()
 
     async def _survives(self, node: str, fault: str) -> None:
-        """Check that the node can still step down, which needs its log and disk. If not, record that and restart it."""
+        """Check that the node can still step down, which needs working logging and a working disk. If the node cannot,
+        record the failure and restart the node.
+        """
 
         async def follows() -> bool:
             with suppress(FencepostError):

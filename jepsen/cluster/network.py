@@ -11,7 +11,8 @@ from pathlib import Path
 
 
 class LocalNetwork:
-    """Enter it with ``async with`` before the nodes start. It points their files in ``folder`` at the relays.
+    """The relays between the nodes. Enter this context with ``async with`` before the nodes start: it rewrites their
+    configuration files in ``folder`` to use the relays.
 
     A cut link is silent, like a real one: nothing is refused or reset, and buffered data arrives once it is healed.
     """

@@ -43,11 +43,16 @@ class RecordedResource:
         self.store.fences = {fence.resource: fence for fence in record.ledger.fences}
         self.inner = SimpleNamespace(effects=frozenset(EFFECTS))
         self.events: list[tuple[int, str]] = []
-        """Empty, because real runs never restore a resource from a backup."""
+        """Restarts and restores, as a simulated resource lists them.
+
+        Always empty: real runs never restore a resource.
+        """
 
 
 class Recorded:
-    """The evidence of one run. Properties are constructed from ``ledger``."""
+    """The records of a real run, in the form that the simulator's properties read. Construct a property from
+    ``ledger``.
+    """
 
     def __init__(self, evidence: Evidence) -> None:
         self.evidence = evidence
@@ -60,12 +65,12 @@ class Recorded:
             name: cast("ObservedNode", _node(number)) for name, number in evidence.incarnations.items()
         }
         self.holders: dict[tuple[str, FencingToken], str] = {}
-        """The holder that the log activated, by resource and token."""
+        """The holder named by each activation entry in the log, by resource and token."""
         self.successes: dict[int, list[tuple[FencingToken, OutcomeRow]]] = defaultdict(list)
         """The token and row of each recorded success, by the command's index."""
         self._read_log()
         for term, nodes in evidence.leaders.items():
-            # :func:`.judge.judge` reports a term with more than one leader.
+            # Take the first leader of the term. If there were several, :func:`.judge.judge` reports the violation.
             start = self.ledger.no_ops.get(term, 0)
             self.ledger.leaderships[term] = Leadership(term, nodes[0], 0, start, ())
 
@@ -84,7 +89,7 @@ class Recorded:
     # -- calls --------------------------------------------------------------------------------------
 
     def calls(self, name: str) -> Iterator[ResourceCall]:
-        """Every call that a resource decided, in its order."""
+        """Every call that the resource accepted or refused, in the order in which the resource handled them."""
         record = self.evidence.resources[name]
         made = self._fenced(record) if record.guarantee is Guarantee.FENCED else self._keyed(record)
         for number, call in enumerate(made, 1):
@@ -102,7 +107,7 @@ class Recorded:
         def claim() -> Iterator[ResourceCall]:
             nonlocal highest
             made = claims.popleft()
-            # First the refusals before this claim, and the duplicates under the previous token.
+            # Before this claim, yield the refusals that preceded it and the repeated commands under the previous token.
             while refusals and _precedes(refusals[0], made):
                 yield _refusal(record.name, refusals.popleft())
             if highest is not None:
@@ -112,7 +117,7 @@ class Recorded:
 
         for effect in record.effects:
             known = noted[effect.operation_id]
-            # A duplicate effect without its own ledger row reuses the previous row.
+            # If an effect was applied twice but has only one ledger row, use that row for both.
             first = (known.popleft() if len(known) > 1 else known[0]) if known else None
             while claims and first and claims[0].accepted_before < first.accepted:
                 yield from claim()
@@ -161,7 +166,7 @@ class Recorded:
 
 
 def _precedes(refusal: Refusal, claim: ClaimRecord) -> bool:
-    """Whether the refusal came before the claim. If a clock jump makes the timestamps useless, compare tokens."""
+    """Whether the refusal came before the claim. If a clock jump has made the timestamps useless, the tokens decide."""
     apart_ns = claim.claimed_ns - refusal.refused_ns
     return apart_ns > 0 if abs(apart_ns) < CLOCK_JUMP_NS // 2 else refusal.stored < claim.token
 

@@ -30,7 +30,7 @@ def reachable(port: int) -> bool:
 
 def find_program(*names: str, package: str) -> str:
     """The first of ``names`` that is installed. Raises ConfigurationError, naming the Debian package."""
-    # Debian keeps PostgreSQL off the path, and /usr/sbin off the path of ordinary users.
+    # Debian leaves PostgreSQL's programs out of PATH, and leaves /usr/sbin out of the PATH of ordinary users.
     versions = sorted(Path("/usr/lib/postgresql").glob("*/bin"), key=lambda path: -float(path.parent.name))
     path = os.pathsep.join([*map(str, versions), *os.get_exec_path(), "/usr/sbin"])
     for name in names:
@@ -120,7 +120,7 @@ class Server:
 
 
 class ApiServer(Server):
-    """The keyed API (``keyed_api``)."""
+    """The test HTTP API in ``keyed_api``, which deduplicates requests by idempotency key."""
 
     name = "api"
     program = Path(__file__).with_name("keyed_api.py")
@@ -138,11 +138,13 @@ class ApiServer(Server):
 
 
 class PostgresServer(Server):
-    """Superuser ``owner``, database ``postgres``, no password. ``user`` must be able to enter the folder."""
+    """A PostgreSQL server with superuser ``owner``, database ``postgres`` and no password. The system account ``user``
+    must be able to enter the server's folder.
+    """
 
     name = "postgres"
     user = "postgres" if os.geteuid() == 0 else None  # PostgreSQL refuses to run as root.
-    crash_signal = signal.SIGQUIT  # Unlike SIGKILL, it also ends the postmaster's children.
+    crash_signal = signal.SIGQUIT  # Unlike SIGKILL, SIGQUIT also ends the postmaster's children.
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)

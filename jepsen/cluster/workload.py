@@ -11,12 +11,12 @@ from ...raft.outbox.codec import Command
 FILE, DATABASE, API = "file", "database", "api"
 RESOURCES = (FILE, DATABASE, API)
 _SHARES = (2, 2, 1)
-"""Each resource's share of the commands. The API gets fewer, because it takes only one per call."""
+"""Each resource's share of the commands. The HTTP API gets fewer, because it takes only one command per call."""
 
 EFFECTS = ("credit", "slow")
 
 SLOW = 0.3
-"""The share of slow commands: enough that a fault nearly always interrupts an effect."""
+"""The share of commands whose effect is slow. It is high enough that a fault nearly always interrupts an effect."""
 
 LANES = 40
 """Lanes per resource. A quarter of the commands have no lane."""

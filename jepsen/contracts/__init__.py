@@ -1,1 +1,3 @@
-"""A fault matrix for users' handlers and resources, published as ``fencepost.testing``."""
+"""Fault scenarios that test users' handlers and resources, published as ``fencepost.testing``. Each scenario is called
+a *cell*, and together they form the *fault matrix*.
+"""

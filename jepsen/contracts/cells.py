@@ -1,4 +1,4 @@
-"""The cells of the fault matrix, and the guarantees that each applies to."""
+"""Lists the fault scenarios (*cells*), and the guarantees to which each scenario applies."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ class Cell:
     play: Play
     promised_by: frozenset[Guarantee]
     needs_claim: str = ""
-    """If the cell needs a claim hook, the reason; otherwise empty."""
+    """Why this scenario needs the handler to have a claim hook; empty if it does not."""
     needs_resource: str = ""
-    """If only a full resource, not a plain handler, can pass the cell, the reason; otherwise empty."""
+    """Why only a full resource, and not a plain handler, can pass this scenario; empty if a handler can."""
     needs_query: bool = False
     needs_lanes: bool = False
     steps: bool = False
-    """The cell runs once per step; ``name@7`` selects one."""
+    """Whether the scenario runs once for each line that the handler executes. ``name@7`` selects the seventh run."""
 
 
 NO_CLAIM = "without a claim hook, the fence rises only with the first write"

@@ -1,4 +1,4 @@
-"""Cells for lost responses and queries."""
+"""Fault scenarios about lost responses, and about queries for a command's outcome."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Cells that check which tokens the fence accepts."""
+"""Fault scenarios that check which tokens the fence accepts."""
 
 from __future__ import annotations
 
@@ -14,14 +14,16 @@ def stale_after_newer(setting: Setting, findings: Findings) -> None:
         late = stage.run(old, 1, "c", 3)
         findings.expect_status(FENCED, late, "token 1.1 after 1.2", Status.STALE)
         stage.done(new, 3, "d", 4)
-        # Catches a fence that stops rising after its first writes.
+        # Token 1.2 must now be stale too. This catches a fence that stops rising after its first writes.
         between = stage.run(old, 2, "e", 5)
         findings.expect_status(FENCED, between, "token 1.2 after 1.3", Status.STALE)
         findings.expect_effects(FENCED, stage.effects(), ["a", "b", "d"])
 
 
 def stale_asks(setting: Setting, findings: Findings) -> None:
-    """The fence is checked before deduplication, because a success would keep a deposed leader working."""
+    """A deposed leader that repeats an applied command must be refused as stale. If it got the stored result instead,
+    it would not learn that it is deposed.
+    """
     with setting.stage() as stage:
         old, new = stage.node(), stage.node()
         stage.done(old, 1, "a")
@@ -42,7 +44,7 @@ def stale_repeats(setting: Setting, findings: Findings) -> None:
 
 
 def incarnation(setting: Setting, findings: Findings) -> None:
-    """A restored cluster restarts its terms."""
+    """Tokens must be compared by incarnation first, because a restored cluster starts again with low terms."""
     with setting.stage() as stage:
         before, after = stage.node(), stage.node()
         stage.done(before, 9, "a")
@@ -92,7 +94,7 @@ def wrong_cluster(setting: Setting, findings: Findings) -> None:
 
 
 def old_copy(setting: Setting, findings: Findings) -> None:
-    """The fence is stored with the data, so restoring a backup lowers it while leaders are running."""
+    """Restoring the resource from a backup lowers its fence. The running leader must claim again before it writes."""
     with setting.stage() as stage:
         old, new = stage.node(), stage.node()
         stage.claim(old, 1)

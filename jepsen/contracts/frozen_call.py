@@ -1,4 +1,4 @@
-"""Runs other nodes while one is frozen, then resumes it."""
+"""Runs other nodes while one node is frozen, then resumes the frozen node."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ T = TypeVar("T")
 
 @dataclass
 class FrozenCall:
-    """A node frozen in ``call``. With ``if_needed`` it is resumed only if it blocks the others."""
+    """A node that is frozen in the middle of ``call``. With ``if_needed``, the node is resumed only if it blocks
+    others.
+    """
 
     resume: Callable[[], object]
     call: PendingCall

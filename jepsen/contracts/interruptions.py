@@ -1,4 +1,4 @@
-"""Cells that freeze or crash a node at each step of its handler.
+"""Fault scenarios that freeze or crash a node before each line (*step*) that its handler executes.
 
 A successor runs meanwhile. If the frozen node's locks block it, the node is resumed or crashed and the successor
 retries.
@@ -36,12 +36,12 @@ def crash(setting: Setting, findings: Findings, *, after: bool) -> None:
 
 
 def _end(setting: Setting, findings: Findings, scene: Scene) -> bool:
-    """Crash the node. Returns False if it blocks the successor and cannot be crashed at this step."""
+    """Crash the frozen node. Returns False if the node blocks its successor but cannot be crashed at this line."""
 
     def end() -> None:
         scene.old.stepper.wake(Ended if scene.old.stepper.may_end else None)
 
-    # Staying frozen is equivalent to a crash, unless its locks block the successor.
+    # To the successor, a node that stays frozen looks like a crashed one, unless the node's locks block it.
     paused = FrozenCall(end, scene.call, scene.patience_s, setting.bound_s, if_needed=True)
     replies, late = paused.while_frozen(lambda: _claim_and_run(scene.stage, scene.other, "a"))
     # PythonResource catches whatever a handler raises, so it reports the crash as an unknown outcome.
@@ -53,7 +53,7 @@ def _end(setting: Setting, findings: Findings, scene: Scene) -> bool:
 
 
 def _took_effect(scene: Scene) -> bool:
-    """Whether the frozen node's effect is visible. A blocked read means that it has not committed."""
+    """Whether the frozen node's effect is visible. If the read blocks, the node's transaction has not committed."""
     seen = Background(scene.stage.effects).wait(scene.patience_s)
     return seen is not None and "a" in seen
 
@@ -149,7 +149,9 @@ Play = Callable[[Stage, Node, FrozenCall], None]
 
 
 def _freeze(setting: Setting, findings: Findings, play: Play, *, lane: str = "") -> None:
-    """Run ``play`` at each step, or once with ``World.frozen`` if the handler has no steps."""
+    """Run ``play`` with the node frozen before each line of its handler in turn. If no line can be traced, run ``play``
+    once, using ``World.frozen``.
+    """
     steps = steps_of(setting)
     if steps.number:
         for scene in each_step(setting, findings, lane=lane):

@@ -66,7 +66,7 @@ def _drop(*_: Any) -> Any:
 
 
 _SILENCE = structlog.wrap_logger(None, processors=[_drop])
-"""Drops the handler's logs, which would repeat the injected faults at every step."""
+"""A logger that drops the handler's messages. They would report the injected fault again for every line tested."""
 
 
 class PendingCall:
@@ -75,7 +75,7 @@ class PendingCall:
     def __init__(self) -> None:
         self._said: Future[Reply] = Future()
         self.settled = threading.Event()
-        """Set when the call finishes or the node freezes in it."""
+        """Set when the call finishes, or when the node freezes during the call."""
 
     def end(self, reply: Reply) -> None:
         self._said.set_result(reply)
@@ -89,7 +89,7 @@ class PendingCall:
 
 
 class Node:
-    """Opens and uses the handle from ``make`` on a dedicated thread."""
+    """Creates a handler or resource with ``make``, and opens and calls it on a dedicated thread."""
 
     def __init__(
         self, make: Callable[[], NodeHandle], effect: str, guarantee: Guarantee, stepper: Stepper, bound_s: float
@@ -99,7 +99,7 @@ class Node:
         self.forwards_claims = True
         """Whether claims reach the external system."""
         self.not_shown: NotShown | None = None
-        """Set if the world raised NotShown instead of creating this node."""
+        """The ``NotShown`` error that the user's ``World`` raised instead of creating this node, if any."""
         self._make = make
         self._effect = effect
         self._guarantee = guarantee
@@ -127,11 +127,11 @@ class Node:
         return self._start(lambda: self._execute(token, holder, attempt), threads_too=True)
 
     def query(self, attempt: Attempt) -> Reply:
-        """DONE with the result if the command was applied, FAILED if it was not."""
+        """Ask whether the command was applied. Replies DONE, with the result, if it was, and FAILED if it was not."""
         return self._start(lambda: self._query(attempt)).wait(self._bound_s)
 
     def close(self) -> None:
-        """Crash a frozen call and close the handle. A call that hangs is left on its daemon thread."""
+        """Crash any frozen call and close the handler or resource. A call that hangs is left on its daemon thread."""
         self.stepper.wake(Ended)
         self._start(self._close).wait(self._bound_s)
         self._jobs.put(None)
@@ -154,8 +154,8 @@ class Node:
         if not threads_too:
             self._jobs.put(job)
             return call
-        # Trace threads that the handle starts. The hook is process-wide, so it is installed only until the call
-        # finishes or freezes; no other node runs meanwhile.
+        # Also trace the threads that the handler starts. The trace hook is process-wide, so it is installed only until
+        # the call finishes or freezes. No other node runs meanwhile.
         before = threading.gettrace()
         threading.settrace(self.stepper.trace)
         try:
@@ -215,7 +215,9 @@ class Node:
 
 
 def _release(error: BaseException) -> None:
-    """Free the frames' connections and locks, as a crash would. sqlite3 connections need the cycle collector."""
+    """Release the connections and locks held by the traceback's frames, as a crash would. Only the cycle collector
+    frees sqlite3 connections.
+    """
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", ResourceWarning)
         traceback.clear_frames(error.__traceback__)

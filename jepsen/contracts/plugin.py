@@ -25,8 +25,9 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture
 def effect_contract(request: pytest.FixtureRequest) -> Callable[..., Report]:
-    """Run ``fencepost.testing.effect_contract`` and fail the test on a violation, or with ``complete=True`` on a cell
-    that was not shown. Each report adds a line to the terminal summary."""
+    """Run ``fencepost.testing.effect_contract`` and fail the test on a violation. With ``complete=True``, also fail if
+    a fault scenario could not be tested. Each report adds a line to the terminal summary.
+    """
 
     def run_and_check(make: Any, guarantee: Any, *, complete: bool = False, **options: Any) -> Report:
         from .run import effect_contract as run
@@ -56,7 +57,9 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 @pytest.fixture
 def contract_cell(request: pytest.FixtureRequest) -> CellReport:
-    """One cell of the marker's matrix. Fails if it is violated; skips if it is not shown or not promised."""
+    """Run one fault scenario for a test with the ``effect_contract`` marker. The test fails on a violation. It is
+    skipped if the scenario cannot be tested or the guarantee does not cover it.
+    """
     from .report import Verdict
     from .run import effect_contract as run
 
@@ -79,7 +82,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 
 def _summaries(stats: dict[str, list[Any]]) -> Iterator[str]:
-    # Read from the test reports, so that this also works with pytest-xdist.
+    # Read the summaries from pytest's test reports, so that they are also collected under pytest-xdist.
     for report in (each for kind in ("passed", "failed") for each in stats.get(kind, [])):
         if getattr(report, "when", "") == "call":
             yield from (f"{text}" for name, text in report.user_properties if name == _NAME)

@@ -1,4 +1,4 @@
-"""Cells for repeated commands."""
+"""Fault scenarios in which a command is sent more than once."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ def one_effect(setting: Setting, findings: Findings) -> None:
     with setting.stage() as stage:
         node = stage.node()
         stage.done(node, 1, "a")
-        # A fence that lets only greater tokens pass would stop every leader after its first write.
+        # An equal token must pass. A fence that required a greater token would stop every leader after its first write.
         stage.done(node, 1, "b", 2)
         findings.expect_effects(ALL, stage.effects(), ["a", "b"])
 

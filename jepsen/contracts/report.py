@@ -1,4 +1,4 @@
-"""The result of a contract run: a verdict per cell, and the strongest guarantee shown."""
+"""The result of a contract run: a verdict for each fault scenario (*cell*), and the strongest guarantee shown."""
 
 from __future__ import annotations
 
@@ -11,42 +11,42 @@ STRONGEST_FIRST = (Guarantee.FENCED, Guarantee.KEYED, Guarantee.NAKED)
 
 
 class Verdict(StrEnum):
-    """The result of one cell for one guarantee."""
+    """The result of one fault scenario for one guarantee."""
 
     HELD = "held"
     VIOLATED = "violated"
     NOT_SHOWN = "not shown"
-    """The world lacks something that the cell needs. This is not a pass."""
+    """The scenario could not be tested, because the ``World`` lacks something that it needs. This is not a pass."""
     NOT_PROMISED = "not promised"
-    """The guarantee does not cover the cell."""
+    """The guarantee promises nothing in this scenario."""
 
 
 class ContractViolated(AssertionError):
-    """A declared guarantee does not hold. The text is the report."""
+    """A declared guarantee does not hold. The exception's message is the full report."""
 
 
 @dataclass(frozen=True, slots=True)
 class CellReport:
-    """The result of one cell."""
+    """The result of one fault scenario (*cell*)."""
 
     cell: str
-    """The cell's name: ``"stale-after-newer"``."""
+    """The scenario's name, such as ``"stale-after-newer"``."""
     title: str
     verdict: Verdict
-    """For the declared guarantee."""
+    """The verdict for the guarantee that the user declared."""
     seen: tuple[str, ...] = ()
     """One sentence per violation."""
     reproduce: str = ""
-    """The call that runs only this cell; empty unless violated."""
+    """Python code that runs only this scenario; empty unless the guarantee was violated."""
     rather: Guarantee | None = None
-    """If the declared guarantee is violated, the strongest one that this cell allows."""
+    """If the declared guarantee is violated, the strongest guarantee that this scenario does not violate."""
     note: str = ""
-    """Why the cell was not shown or not promised, or how many steps were tested."""
+    """Why the scenario was not tested or is not covered, or at how many lines of the handler it was tested."""
     verdicts: tuple[tuple[Guarantee, Verdict], ...] = ()
     """The verdict for every guarantee."""
 
     def verdict_for(self, guarantee: Guarantee) -> Verdict:
-        """This cell's verdict if ``guarantee`` had been declared."""
+        """The verdict that this scenario would have if ``guarantee`` had been declared."""
         return dict(self.verdicts)[guarantee]
 
     by = verdict_for
@@ -54,11 +54,11 @@ class CellReport:
 
     @property
     def fallback(self) -> Guarantee | None:
-        """Another name for ``rather``."""
+        """The strongest guarantee that still holds if the declared one is violated. Another name for ``rather``."""
         return self.rather
 
     def lines(self) -> list[str]:
-        """The cell as text."""
+        """Format this scenario's result as lines of text."""
         found = [f"{self.verdict:<12}  {self.title}" + (f"  ({self.note})" if self.note else "")]
         found += [f"{'':14}seen: {sentence}" for sentence in self.seen]
         if self.reproduce:
@@ -69,32 +69,32 @@ class CellReport:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The results of all cells. ``str()`` formats them for reading."""
+    """The results of all fault scenarios (*cells*). ``str()`` formats them for reading."""
 
     subject: str
     declared: Guarantee
     cells: tuple[CellReport, ...]
     cells_of_all: int = 0
-    """The size of the full matrix if ``only`` was given, otherwise 0."""
+    """The total number of scenarios if ``only`` selected some of them, otherwise 0."""
 
     @property
     def violated(self) -> tuple[CellReport, ...]:
-        """The cells that violate the declared guarantee."""
+        """The scenarios in which the declared guarantee was violated."""
         return tuple(cell for cell in self.cells if cell.verdict is Verdict.VIOLATED)
 
     @property
     def not_shown(self) -> tuple[CellReport, ...]:
-        """The cells that could not be tested in this world."""
+        """The scenarios that could not be tested with the given ``World``."""
         return tuple(cell for cell in self.cells if cell.verdict is Verdict.NOT_SHOWN)
 
     @property
     def shown(self) -> Guarantee | None:
-        """The strongest guarantee whose cells all held, or None."""
+        """The strongest guarantee that passed all of its scenarios, or None."""
         return self._strongest(Verdict.VIOLATED, Verdict.NOT_SHOWN)
 
     @property
     def not_refuted(self) -> Guarantee | None:
-        """The strongest guarantee that no cell violates, whether or not all of it was shown."""
+        """The strongest guarantee that no scenario violated, even if some of its scenarios could not be tested."""
         return self._strongest(Verdict.VIOLATED)
 
     standing = not_refuted
@@ -106,15 +106,16 @@ class Report:
         return self.cells_of_all
 
     def cell(self, name: str) -> CellReport:
-        """Raises :class:`KeyError` if that cell was not run."""
+        """The result of the scenario with this name. Raises :class:`KeyError` if that scenario was not run."""
         for cell in self.cells:
             if cell.cell == name:
                 return cell
         raise KeyError(name)
 
     def check(self, *, complete: bool = False) -> None:
-        """Raises :class:`ContractViolated` if a cell of the declared guarantee is violated; with ``complete``, also if
-        one was not shown."""
+        """Raise :class:`ContractViolated` if a scenario violated the declared guarantee. With ``complete``, also raise
+        it if a scenario could not be tested.
+        """
         if self.violated or (complete and self.not_shown):
             raise ContractViolated(str(self))
 

@@ -1,4 +1,4 @@
-"""Runs the matrix."""
+"""Runs all fault scenarios against a user's handler or resource."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def _chosen(only: Iterable[str] | None) -> list[tuple[Cell, int]]:
 
 
 def _limit(cell: Cell, node: Node) -> str:
-    """Why this kind of node cannot pass the cell, for example because it has no claim hook; empty if it can."""
+    """Why this node's handler cannot pass the scenario, for example because it has no claim hook; empty if it can."""
     if node.is_handler and cell.needs_resource:
         return cell.needs_resource
     return "" if node.forwards_claims else cell.needs_claim

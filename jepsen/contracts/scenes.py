@@ -1,4 +1,4 @@
-"""Freezes a node before each step of its handler in turn."""
+"""Freezes a node before each line (*step*) that its handler executes, one line per run."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from .world import NotShown
 
 
 class Scene(NamedTuple):
-    """A fresh world in which the leader of term 1 is frozen while executing ``a``."""
+    """A fresh ``World`` in which the leader of term 1 is frozen while it executes the command with id ``a``."""
 
     stage: Stage
     old: Node
     other: Node
-    """A second node, opened first because the frozen node's locks might block its opening."""
+    """A second node. It is opened before the first node freezes, because the frozen node's locks might block that."""
     call: PendingCall
     patience_s: float
     """How long another node may take before it counts as blocked."""
@@ -25,12 +25,12 @@ class Scene(NamedTuple):
 
 class Steps(NamedTuple):
     number: int
-    """Steps in one attempt; 0 if it runs no traced code."""
+    """The number of lines that the handler executes in one attempt; 0 if it runs no traced code."""
     patience_s: float
 
 
 def steps_of(setting: Setting) -> Steps:
-    """Measure one attempt in a fresh world. Raises :class:`Broken`."""
+    """Count and time the lines of one attempt in a fresh ``World``. Raises :class:`Broken` if the attempt fails."""
     with setting.stage() as stage:
         node = stage.node()
         stage.claim(node, 1)
@@ -43,7 +43,7 @@ def steps_of(setting: Setting) -> Steps:
 
 
 def each_step(setting: Setting, findings: Findings, *, lane: str = "", ending: bool = False) -> Iterator[Scene]:
-    """Yield a scene per step, and label the caller's findings with that step.
+    """Yield a node frozen before each line of its handler in turn. Violations found meanwhile name that line.
 
     ``ending`` skips steps at which no error can be raised. Raises :class:`NotShown` if no step is reached.
     """
@@ -55,7 +55,7 @@ def each_step(setting: Setting, findings: Findings, *, lane: str = "", ending: b
             old, other = stage.node(), stage.node()
             stage.claim(old, 1)
             call = old.start_and_stop(token(1), "n1", stage.attempt("a", lane=lane), step)
-            # The number of steps may vary between runs.
+            # The handler may execute fewer lines in this run than were counted, and so never freeze.
             if old.stepper.stopped and (old.stepper.may_end or not ending):
                 played += 1
                 known = len(findings.wrong)

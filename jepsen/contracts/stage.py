@@ -1,4 +1,4 @@
-"""The fixtures of a cell: fresh worlds, their nodes, and the findings."""
+"""The fixtures of a fault scenario: fresh worlds, their nodes, and the violations found."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ LANE = "lane"
 
 
 class Broken(Exception):
-    """A call failed without an injected fault, so the cell cannot run."""
+    """A call failed without an injected fault, so the scenario cannot run."""
 
 
 class Findings:
@@ -82,7 +82,7 @@ class Setting:
 
     @contextmanager
     def stage(self) -> Iterator[Stage]:
-        """A fresh world, closed with its nodes on exit."""
+        """Create a fresh ``World``. On exit, close it and its nodes."""
         with ExitStack() as after:
             world = self.make()
             after.callback(world.close)
@@ -90,7 +90,9 @@ class Setting:
 
 
 class Stage:
-    """One world. Operation ids are ``a``, ``b``, ``c``; the leader of term 1 is ``n1``, of term 2 ``n2``."""
+    """One ``World`` and its nodes. Scenarios use the operation ids ``a``, ``b`` and ``c``. Node ``n1`` leads term 1,
+    and ``n2`` leads term 2.
+    """
 
     def __init__(self, setting: Setting, world: World, after: ExitStack) -> None:
         self.world = world
@@ -117,7 +119,8 @@ class Stage:
     def effects(self) -> list[str]:
         found: Any = self.world.effects()
         if inspect.isawaitable(found):
-            with ThreadPoolExecutor(1) as thread:  # The caller may be inside an event loop.
+            # Use another thread, because the calling thread may already be running an event loop.
+            with ThreadPoolExecutor(1) as thread:
                 found = thread.submit(asyncio.run, _awaited(found)).result()
         return list(found)
 

@@ -19,7 +19,8 @@ from typing import Any
 _INSTALLED = tuple(
     {os.path.realpath(sysconfig.get_path(name)) for name in ("stdlib", "platstdlib", "purelib", "platlib")}
 )
-# Resolved one by one, because in a source checkout the subpackages are symbolic links.
+# The paths of fencepost's own code. Each is resolved separately, because in a source checkout the subpackages are
+# symbolic links.
 _OURS = tuple(os.path.realpath(each) + os.sep for each in Path(__file__).parents[2].iterdir())
 
 
@@ -28,7 +29,7 @@ class Ended(BaseException):
 
 
 class Files:
-    """The files whose lines count as steps: the user's code and ``besides``."""
+    """The files in which a node can be frozen between lines: the user's code, and the extra paths in ``besides``."""
 
     def __init__(self, besides: Iterable[Path | str]) -> None:
         self._besides = tuple(os.path.realpath(each) for each in besides)
@@ -51,13 +52,15 @@ def _exits(code: CodeType) -> frozenset[int]:
     for place in range(len(steps) - 3):
         nones, call = steps[place : place + 3], steps[place + 3]
         if call.opname == "CALL" and all(each.opname == "LOAD_CONST" and each.argval is None for each in nones):
-            # With a ``return``, the line starts earlier, where the value is saved.
+            # Include the two preceding instructions: if the block ends in ``return``, they save the returned value.
             found |= {each.offset for each in (steps[max(0, place - 2) : place + 1])}
     return frozenset(found)
 
 
 class Stepper:
-    """Counts the steps of one node's threads while it is armed, and stops it before one of them."""
+    """Counts the lines (*steps*) that one node's threads execute after ``arm``, and freezes the node before a chosen
+    line.
+    """
 
     def __init__(self, files: Files) -> None:
         self._files = files
@@ -71,8 +74,8 @@ class Stepper:
         self.place = ""
         """Where the node is frozen, as ``file:line``."""
         self.may_end = True
-        """False while a ``with`` block exits. An error there would skip ``__exit__`` and leak locks, unlike a real
-        fault.
+        """Whether a crash may be injected here. False while a ``with`` block exits, because an error there would skip
+        ``__exit__`` and leak locks, which a real fault would not do.
         """
         self.halted = threading.Event()
         """Set when the node freezes. A waiter may substitute its own event."""
@@ -94,7 +97,7 @@ class Stepper:
         self._go.set()
 
     def trace(self, frame: FrameType, event: str, argument: Any) -> Any:
-        """For ``sys.settrace`` of each thread of the node."""
+        """The trace function that each of the node's threads passes to ``sys.settrace``."""
         return self._trace_lines if self._files.hold(frame.f_code.co_filename) else None
 
     def _trace_lines(self, frame: FrameType, event: str, argument: Any) -> Any:

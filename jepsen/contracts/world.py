@@ -27,11 +27,11 @@ NodeHandle = Resource | ClaimedEffect | PythonEffect | Handler
 
 
 class NotShown(Exception):
-    """A cell cannot be tested, for the reason in the message. Methods of a :class:`World` may raise it."""
+    """A fault scenario cannot be tested, for the reason in the message. Methods of a :class:`World` may raise this."""
 
 
 class World(ABC):
-    """The external system under test. Each cell gets a new, empty one.
+    """The external system under test. Each fault scenario (*cell*) gets a new, empty instance.
 
     :meth:`node` and :meth:`effects` are required. Cells that need a missing optional method are reported as not shown.
     """
@@ -45,7 +45,9 @@ class World(ABC):
     effect: str = "effect"
     """The effect name, if :meth:`node` returns a resource."""
     steps_in: Sequence[Path | str] = ()
-    """Extra paths whose lines count as steps. The default excludes Python, installed packages and fencepost."""
+    """Extra paths in whose code a node may be frozen or crashed. By default, the standard library, installed packages
+    and fencepost are excluded.
+    """
 
     @abstractmethod
     def node(self) -> NodeHandle:
@@ -60,7 +62,7 @@ class World(ABC):
         """Return the operation id of each effect, in order. Read the real effects, not the deduplication records."""
 
     def close(self) -> None:  # noqa: B027 - most worlds have nothing to close
-        """Release the world's resources."""
+        """Release whatever this object holds, such as connections and files."""
 
     def foreign(self) -> NodeHandle:
         """Return a node of another cluster that uses the same resource."""
@@ -79,11 +81,15 @@ class World(ABC):
         raise NotShown("the world has no lost_answer(), which applies an effect and drops the response")
 
     def crash_before(self) -> AbstractContextManager[None]:
-        """A context in which the executor crashes just before the effect. It must be running again on exit."""
+        """A context in which the process that executes effects crashes just before an effect. That process must be
+        running again when the context exits.
+        """
         raise NotShown("the world has no crash_before(), and the handler has no steps of its own")
 
     def crash_after(self) -> AbstractContextManager[None]:
-        """A context in which the executor crashes just after the effect. It must be running again on exit."""
+        """A context in which the process that executes effects crashes just after an effect. That process must be
+        running again when the context exits.
+        """
         raise NotShown("the world has no crash_after(), and the handler has no steps of its own")
 
     def frozen(self) -> AbstractContextManager[Callable[[], None]]:

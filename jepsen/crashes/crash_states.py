@@ -25,7 +25,7 @@ MIXED = 2
 def crash_states(
     disk: SimDisk, place: str, *, mixed: int = MIXED, systematic: bool = True
 ) -> Iterator[tuple[str, Image]]:
-    """Each disk state that a crash could leave now, with a label. ``place`` seeds the ``mixed`` random ones.
+    """Yield each disk state that a crash could leave now, with its name. ``place`` seeds the random ``mixed`` states.
 
     Without ``systematic``, the torn, drop and names states are left out, which makes a search several times faster.
     """
@@ -78,7 +78,9 @@ def _torn(disk: SimDisk) -> Iterator[tuple[str, Image]]:
 
 
 def _without(directory: Directory, missing: int) -> Names | None:
-    """The directory's entries if one pending change is lost; None if a later change depends on that one."""
+    """The directory's entries if the unsynced change ``missing`` is lost. None if a later change depends on the lost
+    one.
+    """
     names = dict(directory.synced)
     for change in directory.pending[:missing] + directory.pending[missing + 1 :]:
         needed = change.gone or (change.name if change.node is None else "")

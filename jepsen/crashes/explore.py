@@ -38,7 +38,7 @@ class Explorer:
     """Explores workloads deterministically."""
 
     def __init__(self, *, every: int = 1, again_every: int = 1, problems_max: int = PROBLEMS_KEPT) -> None:
-        """Check one in ``every`` crash states, and crash the recovery of one in ``again_every`` (0: never).
+        """Check every ``every``-th crash state. For every ``again_every``-th state, also crash its recovery (0: never).
 
         Stops after ``problems_max`` problems.
         """
@@ -128,7 +128,8 @@ class Explorer:
                 self._tell(place, problems)
                 if problems:
                     return
-                # The process acts on the recovered state, so the next recovery must not lose it.
+                # A node would act on what it has just recovered, so a recovery after a second crash must find that
+                # state too.
                 state = known.possible[number]._replace(opened=found.directory.boot)
                 after = probed(state)
                 expect((state, after), "probing")

@@ -39,15 +39,18 @@ class Known(NamedTuple):
     """What to expect from an interrupted run."""
 
     possible: tuple[State, ...]
-    """The states that may be found, the earliest first."""
+    """The states that recovery may legally find, the earliest first."""
     instance_id: str = ""
-    """Empty until the first open is acknowledged."""
+    """The data directory's instance id.
+
+    Empty until the workload has acknowledged its first opening of the directory.
+    """
     more_openings: int = 0
-    """How many interrupted opens may have happened since."""
+    """How many more times the directory may have been opened by a process that crashed before acknowledging that."""
 
 
 def known_after(plan: Plan, acknowledged: int, instance_id: str = "") -> Known:
-    """The expectation after ``acknowledged`` acknowledgements."""
+    """What recovery may find if the workload crashed after acknowledging ``acknowledged`` durable steps."""
     return Known(plan.states[acknowledged : plan.reach[acknowledged] + 1], instance_id)
 
 
@@ -82,7 +85,7 @@ def refusal(error: FencepostError) -> str:
 
 
 def match(found: Opened, known: Known) -> tuple[int, list[str]]:
-    """The index of the matching state, or the problems if none matches.
+    """The index of the expected state that the recovered stores match, or the problems if they match none.
 
     Prefers the latest match, because a compaction is invisible until its entries are deleted.
     """

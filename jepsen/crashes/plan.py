@@ -28,14 +28,19 @@ CHUNK_BYTES = 700
 
 
 class State(NamedTuple):
-    """The expected state after an acknowledgement. Compacted entries are kept; only a reset drops them."""
+    """The expected state of the stores after an acknowledged step. This model keeps compacted entries, and drops
+    entries from the front only when the log is reset to a snapshot.
+    """
 
     opened: int = 0
     hard_state: HardState = HardState(0, "")
     base_index: int = 0
     base_term: int = 0
     entries: tuple[Entry, ...] = ()
-    """The entries after ``base_index``, which only a reset moves."""
+    """The entries after ``base_index``.
+
+    Compaction does not move that index; only resetting the log to a snapshot does.
+    """
     commit_index: int = 0
     compact_to: int = 0
     snapshot: Snapshot | None = None
@@ -69,11 +74,11 @@ class Open(NamedTuple):
 
 
 class Close(NamedTuple):
-    """Close the stores cleanly. Acknowledges nothing."""
+    """Close the stores cleanly. The workload reports no acknowledgement for this step."""
 
 
 class Seal(NamedTuple):
-    """Seal the log, as after an idle second. Acknowledges nothing."""
+    """Call the log store's ``seal``, as a node does after an idle second. The workload reports no acknowledgement."""
 
 
 class Writes(NamedTuple):
@@ -95,7 +100,7 @@ class Receive(NamedTuple):
 
 
 class BreakOff(NamedTuple):
-    """Receive only the first chunk of a snapshot. Acknowledges nothing."""
+    """Receive only the first chunk of a snapshot. The workload reports no acknowledgement for this step."""
 
     label: Snapshot
 
@@ -125,7 +130,7 @@ class Plan(NamedTuple):
     states: tuple[State, ...]
     """``states[n]`` is the expected state after n acknowledgements."""
     reach: tuple[int, ...]
-    """After n acknowledgements, ``reach[n]`` is how many there will be once the step in progress completes."""
+    """``reach[n]`` is the acknowledgement count at the end of the step that is running after n acknowledgements."""
 
 
 def contents(label: Snapshot) -> bytes:
@@ -196,7 +201,7 @@ class _Planner:
         return tuple(self.entry(index, term) for index in range(last + 1, last + 1 + count))
 
     def entry(self, index: int, term: int) -> Entry:
-        """The contents are unique, so that a replaced entry is detected."""
+        """Make an entry with unique contents, so that the check notices if it is replaced by another."""
         payload = b"%d" % len(self.steps) + b"x" * self.chance.choice((10, 200, 700))
         command = Command(f"op-{index}-{term}", RESOURCE, EFFECT, "", payload)
         return Entry(index, term, EntryKind.OUTBOX, FIRST_TIME_NS + index, encode(command))
@@ -252,7 +257,7 @@ class _Planner:
         return Attempt(name, entry.index, entry.term, EFFECT, "", b"{}", digest, 1)
 
     def take(self) -> None:
-        """Snapshot the committed state, and compact the log up to it or slightly less."""
+        """Snapshot the committed state, and compact the log up to the snapshot's index or slightly before it."""
         now = self.now
         if now.commit_index > (now.snapshot.last_index if now.snapshot else 0):
             label = labelled(now.commit_index, now.term_at(now.commit_index))
@@ -297,7 +302,7 @@ _LATER = (
 
 
 def written(state: State, write: Write) -> State:
-    """The state after a write: truncation, reset, hard state, entries."""
+    """The state after a write, whose parts apply in this order: truncation, reset, hard state, entries."""
     base_index, base_term, entries = state.base_index, state.base_term, state.entries
     commit_index, compact_to = state.commit_index, max(state.compact_to, write.compact_to)
     if write.truncate_from:

@@ -59,7 +59,7 @@ def live_on(folder: Path, seed: int, steps: int, say: Callable[[str], None], *, 
 
 def read_acks(text: str) -> Acks | None:
     """Parse the workload's output; None if it has no complete line. Raises AcksInvalid."""
-    # A crash may truncate the last line, which then does not count.
+    # Ignore an unterminated last line, which the crash may have cut short.
     lines = text.split("\n")[:-1]
     if not lines:
         return None
@@ -81,7 +81,9 @@ class Judgement(NamedTuple):
 
 
 def judge_folder(folder: Path, acks: Acks | None) -> Judgement:
-    """Recover a copy of ``folder``: in memory with a crash at every step, then twice on the real disk."""
+    """Check the recovery of a copy of ``folder``. It is recovered in memory with a crash at every disk operation, and
+    then twice on the real disk.
+    """
     known = Known(make_plan(0, 1).states[:1]) if acks is None else _known(acks)
     with logging_to(lambda level, event: None), small_preallocation():
         explorer = Explorer()
@@ -125,7 +127,8 @@ def _recover(folder: Path, known: Known) -> list[str]:
         problems += _recover_resource(folder / LEDGER, known, entries)
         if problems:
             return problems
-        # Reopen after a process that acknowledged nothing, then write and reopen again.
+        # Nothing was written since the first recovery, so a second must find the same state. Then write and check
+        # again.
         state = known.possible[number]._replace(opened=boot)
         with opened(disk, root) as again:
             _, problems = match(again, Known((state,), again.directory.instance_id))

@@ -43,12 +43,12 @@ from .plan import (
 )
 
 SEGMENT_BYTES = 2500
-"""Three or four records, so that short runs roll segments."""
+"""A segment holds only three or four records, so that even short runs start new segments."""
 
 NEVER_S = 1e6
 
 AHEAD_BYTES = 1024
-"""Preallocation is small because every crash state copies it."""
+"""How many bytes a segment preallocates. This is small because every crash state copies them."""
 
 RESERVE_BYTES = 1024
 
@@ -65,7 +65,7 @@ def small_preallocation() -> Iterator[None]:
 
 
 Acknowledge = Callable[[int, str], None]
-"""Called with the number of acknowledgements and a description of the last."""
+"""Called with the number of acknowledgements so far and a description of the latest acknowledged step."""
 
 
 class Workload:

@@ -26,10 +26,13 @@ from .machine_state import Flat, difference, flatten
 M = TypeVar("M", bound=StateMachine[Any, Any])
 
 POINTS_MAX = 32
-"""States are compared and snapshots taken at about this many points. Every result is compared."""
+"""States are compared, and snapshots taken, at about this many points in the list of commands. Results are compared
+after every command.
+"""
 
 _IN_CHILD = "FENCEPOST_CHECKING_MACHINE"
-# The clock is moved before anything is imported, so that `from time import time` gets the moved one too.
+# The child process shifts the clock before any other import, so that `from time import time` gets the shifted clock
+# too.
 _CHILD = """
 import pickle, sys, time
 from multiprocessing.spawn import prepare
@@ -83,7 +86,7 @@ def check_state_machine(
 
 
 _Trace = dict[int, Flat]
-"""By number of commands applied: the last result and, at some points, the state."""
+"""Maps a number of applied commands to the last command's result and, for some numbers, the machine's state."""
 
 
 @dataclass(frozen=True)
@@ -146,7 +149,9 @@ def _compare(expected: _Trace, found: _Trace, what: str) -> None:
 
 
 def _check_snapshots(script: _Script, expected: _Trace) -> None:
-    """The simplest case comes first, so that the error names the most basic fault."""
+    """Check that snapshots restore the state. The simplest case runs first, so that the error names the most basic
+    fault.
+    """
     points = script.points
     for point in points:
         _check_restore(script, expected, point, "the snapshot does not restore the state")
@@ -159,7 +164,9 @@ def _check_snapshots(script: _Script, expected: _Trace) -> None:
 def _check_restore(
     script: _Script, expected: _Trace, point: int, fault: str, *, target_at: int = 0, late: bool = False
 ) -> None:
-    """Take a snapshot at ``point``, restore it into a machine that has applied ``target_at`` commands, and go on."""
+    """Take a snapshot after ``point`` commands and restore it into a machine that has applied ``target_at`` commands.
+    Then apply the remaining commands.
+    """
     source, target, end = _Run(script, point), _Run(script, target_at), len(script.encoded)
     try:
         chunks = source.adapter.snapshot()

@@ -15,12 +15,14 @@ _STANDARD_LIBRARY = sys.stdlib_module_names - {"types", "__main__"}
 
 
 def flatten(value: object, path: str) -> Flat:
-    """The order of dicts and sets is ignored, and so is the content of opaque objects such as locks."""
+    """Map each path inside ``value`` to the ``repr`` found there. The order of dicts and sets is ignored, and so is the
+    content of opaque objects such as locks.
+    """
     return dict(_leaves(value, path, frozenset()))
 
 
 def difference(first: Flat, second: Flat) -> str:
-    """The first path at which the two differ; empty if they are equal."""
+    """The first path at which ``first`` and ``second`` differ; empty if they are equal."""
     for path in (*first, *second):
         if first.get(path) != second.get(path):
             return f"{path} is {second.get(path, 'missing')[:200]} instead of {first.get(path, 'missing')[:200]}"

@@ -44,7 +44,7 @@ class Network:
         if not self.connected(source, target):
             raise OSError(errno.EHOSTUNREACH, f"{source} is partitioned from {target}")
         if target in self.down:
-            # A relay would accept the connection, but nodes start an election sooner if it is refused.
+            # Refuse here, because a relay would accept the connection. A refusal makes nodes start an election sooner.
             raise ConnectionRefusedError(errno.ECONNREFUSED, f"{target} is stopped")
         if (source, port) not in self._relays:
             loop = asyncio.get_running_loop()
@@ -102,7 +102,7 @@ class _End(asyncio.Protocol):
 
 
 class _Accepted(_End):
-    """The end that faces the dialling node. It holds back what it receives until the other end is connected."""
+    """The end of a relay that faces the dialling node. It buffers incoming data until the other end is connected."""
 
     def __init__(self, network: Network, route: tuple[str, str], port: int) -> None:
         super().__init__(network, route)

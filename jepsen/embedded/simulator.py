@@ -69,7 +69,7 @@ class Simulator(SimLoop):
         """Returns an unused peer port whose client port is unused too."""
 
     def between(self, low: int, high: int) -> int:
-        """``ports.Randomness``."""
+        """A random integer from ``low`` to ``high``. Implements ``ports.Randomness``."""
         return self._chance.randint(low, high)
 
     def platform(self, data_dir: Path) -> Platform:
@@ -123,7 +123,7 @@ class Simulator(SimLoop):
         await asyncio.sleep(self.between(*_LATENCY_NS) / SECOND)
         if port not in self._servers:
             raise ConnectionRefusedError(errno.ECONNREFUSED, f"nothing listens on {host}:{port}")
-        # Each end has its own random stream, so that the order in which a node closes connections does not matter.
+        # Each end has its own random stream, so that delays do not depend on the order in which connections are closed.
         near = _Socket(self, Random(self._chance.random()), make(), (host, 0), (host, port))
         far = _Socket(self, Random(self._chance.random()), self._servers[port].make(), (host, port), (host, 0))
         near.other, far.other = far, near

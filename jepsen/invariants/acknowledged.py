@@ -1,5 +1,6 @@
-"""An acknowledged entry is in every later leader's log and finally on every node, and a reported outcome never changes
-unless a failed command is redriven (docs/lifecycle.md)."""
+"""An acknowledged entry is in every later leader's log, and eventually on every node. A reported outcome never changes,
+unless a failed command is redriven (docs/lifecycle.md).
+"""
 
 from __future__ import annotations
 
@@ -52,7 +53,8 @@ class Acknowledged(Property):
             if job.name in self.ledger.redriven and self._is_failure(self._outcomes.get(job.name)):
                 del self._outcomes[job.name]
             if job.name in self.ledger.redriven and self._is_failure(promise):
-                return  # ``TrueAnswers`` checks that it was true when it was asked for.
+                # A redrive may have undone this failure. ``TrueAnswers`` checks that the answer was true at the time.
+                return
             before = self._outcomes.setdefault(job.name, promise)
             if (before.answer.state, before.answer.result) != (answer.state, answer.result):
                 raise self.broken(f"{_text(promise)}, and before that {_text(before)}")
@@ -76,14 +78,15 @@ class Acknowledged(Property):
         if ledger.quorum_lost:
             return
         for index, promise in self.promises.items():
-            # Late votes can elect a leader of a past term, which need not hold later commits.
+            # Delayed votes can elect a leader for a past term. That leader need not have entries committed in later
+            # terms.
             if self._lacks(node, promise) and ledger.committed_in[index - ledger.base - 1] < leadership.term:
                 raise self.broken(f"{node} leads term {leadership.term} without index {index}: {_text(promise)}")
 
     def _lacks(self, node: ObservedNode, promise: Promise) -> bool:
         index = promise.answer.index
         if index <= max(node.asked.previous_index, self.ledger.base):
-            return False  # Covered by a snapshot, whose state is compared as a whole.
+            return False  # A snapshot covers the entry. Another property checks the snapshot's state.
         held = node.asked.slice(index, index)
         return not held or held[0].data != promise.data
 
@@ -97,7 +100,7 @@ class Acknowledged(Property):
         for operation_id, promise in self._outcomes.items():
             operation = replay.machine.commands.get(operation_id)
             if operation is None and replay.machine.forgotten:
-                continue  # Another property checks retention.
+                continue  # The cluster has forgotten the command. Another property checks that retention allowed this.
             if operation_id in self.ledger.redriven and self._is_failure(promise):
                 continue
             if operation is None or (operation.state, operation.result) != (
@@ -108,7 +111,9 @@ class Acknowledged(Property):
 
 
 def _claims_committed(invocation: Invocation, answer: Answer) -> bool:
-    """Whether the answer says that the job is committed. An id conflict carries the other command's index."""
+    """Whether the answer says that the client's entry is committed. An answer that reports an id conflict does not: its
+    index belongs to the other command with that id.
+    """
     if not answer.index:
         if answer.status == AnswerStatus.DONE:
             raise AssertionError(f"{invocation} is answered as done, without an index: {answer}")

@@ -14,7 +14,7 @@ from .ledger import Ledger
 from .property import Property
 
 _NOT_APPLIED = (CommandState.FAILED, CommandState.CANCELLED, CommandState.DEAD)
-"""Only a cancelled command never will be: the others may still be redriven."""
+"""The states that mean "not applied". Only CANCELLED is final: failed and dead commands may still be redriven."""
 
 
 class _Statement(NamedTuple):
@@ -39,7 +39,9 @@ class _Denial(NamedTuple):
 
 
 class TrueAnswers(Property):
-    """Commands reported as succeeded took effect. Those reported as not applied never do, unless they are redriven."""
+    """A command reported as succeeded took effect. A command reported as not applied never takes effect, unless it is
+    redriven.
+    """
 
     name = "true answers"
     spans_incarnations = True
@@ -52,7 +54,9 @@ class TrueAnswers(Property):
         self._denials: dict[str, _Denial] = {}
         self._asked_at: dict[int, int] = {}
         self._rolled_back: set[str] = set()
-        """Restored resources. Their fences were rolled back, so "not applied" cannot be guaranteed there."""
+        """The resources that were restored from a backup. Their fences were rolled back, so an old call can still apply
+        a command that was reported as not applied.
+        """
 
     def resource_restored(self, resource: OutsideResource) -> None:
         if resource.calls:
@@ -74,7 +78,9 @@ class TrueAnswers(Property):
                 raise self.broken(f"{denial.told}, and then it took effect in {text(call)}")
 
     def incarnation_began(self, kept_index: int) -> None:
-        """Forget the "not applied" answers that rested on entries after the backup, since those entries are lost."""
+        """Forget the "not applied" answers that depended on entries after the backup, because those entries are
+        lost.
+        """
         self._denials = {
             name: denial
             for name, denial in self._denials.items()
@@ -125,8 +131,8 @@ class TrueAnswers(Property):
             raise self.broken(f"{denial.told}, and it took effect in {text(call)}")
 
     def _check_not_inherited(self, told: str, operation_id: str, asked_at: int) -> None:
-        """If a previous leader applied the command, the answer must not rule that out. The current leader is exempt,
-        because its call may still be in flight.
+        """If a previous leader applied the command, the answer must not say that it cannot have been applied. The
+        current leader's calls are exempt, because they may have been in flight when the answer was given.
         """
         call, _ = self._effects.get(operation_id, (None, []))
         if call is None or call.resource in self._rolled_back:

@@ -14,12 +14,14 @@ _ALWAYS = 1 << 62
 
 
 class Authority(Property):
-    """``watch`` maintains ``node.contacts``, from which ``node.renews_until`` is derived."""
+    """Checks each heartbeat against the leader's last contact with a quorum. The module ``watch`` keeps
+    ``node.contacts`` up to date, and ``node.renews_until`` is derived from those times.
+    """
 
     name = "authority"
 
     def elected(self, node: ObservedNode, leadership: Leadership) -> None:
-        # The votes count as contact with every peer.
+        # Winning the election counts as contact with every peer.
         node.contacts = dict.fromkeys(node.raft.progress, node.raft.now)
         node.renews_until = 0
 
@@ -31,7 +33,7 @@ class Authority(Property):
             return
         contacts = node.contacts
         for member in node.configuration.members:
-            contacts.setdefault(member, raft.now)  # A new member counts as just contacted.
+            contacts.setdefault(member, raft.now)  # Treat a new member as if it had just answered the leader.
         contacts[node.name] = _ALWAYS
         contact = quorum_value(node.configuration, contacts)
         node.renews_until = contact + raft.options.election_timeout

@@ -26,7 +26,7 @@ class CommittedByQuorum(Property):
             )
         if last.term != before.current_term:
             raise self.broken(f"{node} commits {last} by counting, in term {before.current_term}")
-        # This commit may already have caused the leader to leave a joint configuration.
+        # Use the configuration from before this step: the commit may have made the leader leave a joint configuration.
         configuration = before.configuration
         holders = self.ledger.holders(configuration, last.index, last.term)
         lacks = lacking(configuration, holders)

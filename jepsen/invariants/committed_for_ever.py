@@ -16,7 +16,7 @@ class CommittedForEver(Property):
     name = "committed for ever"
 
     def syncing(self, node: ObservedNode, write: Persist) -> None:
-        """Truncations and resets keep committed entries, unless a snapshot covers them."""
+        """Check that a write which truncates or resets the log keeps all committed entries that no snapshot covers."""
         if write.truncate_from:
             self._check_gone(node, write.truncate_from, "deletes")
         if write.reset is not None:
@@ -44,7 +44,8 @@ class CommittedForEver(Property):
         changed = [name for name, other in self.ledger.nodes.items() if other.lost is not None or other is node]
         whole = [name for name in all_voters(commit.configuration) if name not in changed]
         if lacking(commit.configuration, whole):
-            # The intact disks are not a quorum, so a quorum may form without the entry.
+            # The nodes with intact disks are no longer a quorum, so a leader that lacks a committed entry could be
+            # elected.
             self.ledger.quorum_lost = True
 
     def _check_gone(self, node: ObservedNode, first: int, does: str) -> None:
@@ -59,7 +60,9 @@ class CommittedForEver(Property):
                 )
 
     def _count(self, name: str) -> None:
-        """The newest commit is still on a quorum; by log matching, so are all earlier ones."""
+        """Check that a quorum still holds the newest committed entry. By log matching, it then holds all earlier
+        entries.
+        """
         commit = self.ledger.commit
         if commit is None or self.ledger.quorum_lost:
             return

@@ -1,5 +1,6 @@
-"""The active configuration is the newest in the log or snapshot, successive configurations have overlapping majorities,
-and removed ids never return (thesis chapter 4)."""
+"""A node's active configuration is the newest one in its log or snapshot. Successive configurations have overlapping
+majorities, and removed ids never return (thesis chapter 4).
+"""
 
 from __future__ import annotations
 
@@ -42,7 +43,7 @@ class ConfigurationInForce(Property):
             )
 
     def _check_label(self, node: ObservedNode, label: Snapshot) -> None:
-        """A snapshot carries the configuration at its index, not a later one."""
+        """Check that a snapshot carries the configuration in force at its last index, and not a later configuration."""
         known = [each for each in node.asked.configurations if each[0] <= label.last_index]
         if known and (label.configuration_index, label.configuration) != known[-1]:
             raise self.broken(
@@ -52,7 +53,9 @@ class ConfigurationInForce(Property):
 
     def _check_follows(self, node: ObservedNode, one: Configuration, other: Configuration, index: int) -> None:
         if not one.members or index <= self.ledger.forced_index:
-            return  # A joining node starts with no members, and a forced recovery replaces the voters at will.
+            # Majorities need not overlap here: a joining node starts with no members, and a forced recovery replaces
+            # the voters.
+            return
         wrong = ""
         lost = [name for name in one.retired if name not in other.retired]
         again = [name for name in other.members if name in one.retired and name not in one.members]

@@ -9,7 +9,7 @@ from .property import Property
 
 
 class Core(Property):
-    """Steps that change nothing are checked by ``watch``."""
+    """Checks the steps that change the core's state. The module ``watch`` checks the steps that change nothing."""
 
     name = "core"
 

@@ -1,4 +1,4 @@
-"""A message claims nothing that a crash would undo, judging by the sender's disk alone."""
+"""A node sends a term, vote or acknowledgement only after it is durable. Checked against the sender's disk alone."""
 
 from __future__ import annotations
 
@@ -44,11 +44,13 @@ class DurableBeforeSaid(Property):
         """The node's disk must match the log of that term's leader up to ``index``."""
         disk = node.disk
         leadership = self.ledger.leaderships.get(term)
-        # A later leader may have replaced the entries.
+        # Compare only while the node is still in that term. In a later term, a new leader may have replaced the
+        # entries.
         if disk.hard_state.term == term:
             wanted = leadership.term_at(index) if leadership is not None else disk.term_at(index)
             if wanted == -1 and leadership is not None:
-                wanted = disk.term_at(index)  # The leader had compacted this entry, so it is committed.
+                # The leader had compacted this entry, so its term is unknown here. Accept the term on the node's disk.
+                wanted = disk.term_at(index)
             held = disk.term_at(index)
             covered = disk.snapshot is not None and index <= disk.snapshot.last_index
             if not covered and (held == -1 or held != wanted):

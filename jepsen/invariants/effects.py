@@ -16,7 +16,9 @@ from .property import Property
 
 
 class EffectOnce(Property):
-    """A command takes effect at most once. At a naked resource no attempt runs twice, or after a success."""
+    """A command takes effect at most once. At a naked resource the rule is weaker: no attempt runs twice, and no
+    attempt runs after a success.
+    """
 
     name = "F2 effect once"
     spans_incarnations = True
@@ -65,7 +67,7 @@ class EffectOnce(Property):
             )
 
     def resource_restored(self, resource: OutsideResource) -> None:
-        """A restore undoes the effects since the backup."""
+        """Forget the effects applied since the backup, because restoring the resource has undone them."""
         left = {done.operation_id: None for done in resource.store.operations if done.resource == resource.name}
         for name in [name for name in self._effects if name[0] == resource.name and name[1] not in left]:
             del self._effects[name]
@@ -119,11 +121,11 @@ class EffectCommitted(Property):
 
 
 _ENDED = (*TERMINAL, CommandState.IN_DOUBT)
-"""IN_DOUBT counts as a recorded outcome. It blocks its lane until an operator resolves it."""
+"""The states that count as a recorded outcome. A command in doubt blocks its lane until an operator resolves it."""
 
 
 def _in_its_lane(operation: CommandRecord) -> tuple[bool, int]:
-    """Sort dead letters first, because one can block its lane from any position."""
+    """Sort key that puts dead letters first, because a dead letter can block its lane from any position."""
     return operation.state is not CommandState.DEAD, operation.lane_position
 
 
@@ -155,7 +157,7 @@ class OutcomeRecorded(Property):
         for operation in operations:
             resource, lane = resources.get(operation.resource), (operation.resource, operation.lane)
             if resource is None or operation.effect not in resource.inner.effects:
-                continue  # No node can execute it, which ``waiting_reason`` reports.
+                continue  # No node can execute this command. The cluster reports that in its ``waiting_reason``.
             blocks = resource.spec.dispatch.on_dead is OnDead.BLOCK and operation.state is CommandState.DEAD
             if operation.lane and (operation.state is CommandState.IN_DOUBT or blocks):
                 blocked_lanes[lane] = None
@@ -223,7 +225,10 @@ class LaneOrder(Property):
 
 
 class FirstResult(Property):
-    """A repeat gets the first result, and only a command that was applied counts as a repeat."""
+    """A repeated command gets its first result.
+
+    A resource treats a command as a repeat only if it was applied before.
+    """
 
     name = "F7 first result"
     spans_incarnations = True

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from ..sim.world import World
 
 SEARCHED_MAX = 2000
-"""Longer resource histories get only the checks that need no search."""
+"""The longest resource history that is searched for a linearization. Longer histories get only the cheaper checks."""
 
 
 def final_scan(world: World) -> None:
@@ -121,7 +121,7 @@ def _check_logs(properties: Properties, nodes: list[SimNode]) -> None:
 
 
 def _check_waiters(node: SimNode) -> None:
-    """No waiter is leaked."""
+    """Check that the idle node has no request left waiting for a commit, read, transfer or outcome."""
     loop, service = node.loop, node.service
     waiting = {
         "proposals": len(loop.waiters),
@@ -135,7 +135,7 @@ def _check_waiters(node: SimNode) -> None:
 
 
 def _check_disk(node: ObservedNode) -> None:
-    """Real recovery after a power loss must match the model of the disk."""
+    """Check that the real recovery code, run after a power loss, finds what the checker's model says is durable."""
     disk = node.node.host.disk.copy()
     disk.lose_power(None)
     directory = DataDirectory.open(
@@ -169,7 +169,8 @@ def _check_disk(node: ObservedNode) -> None:
 
 def _check_clients(properties: Properties) -> None:
     ledger, jobs = properties.ledger, list(properties.jobs)
-    # The jobs are those of this incarnation. Clients of an earlier one may have proposed the same bytes.
+    # Only this incarnation's client requests are known. Skip older entries, whose clients may have proposed the same
+    # bytes.
     inherited_to = max(ledger.adopted_to, ledger.forced_index)
     twice = repeated(jobs, [entry for entry in ledger.committed if entry.index > inherited_to])
     if twice:
@@ -211,7 +212,7 @@ def _judge(operations: list[Operation], model: Model) -> None:
 
 
 def _check_fence(resource: OutsideResource, known_before: MemoryStore | None) -> None:
-    """The resource's history is linearizable as a fence."""
+    """Check that the resource's history is linearizable under the model of a fenced resource."""
     if resource.spec.guarantee is not Guarantee.FENCED or any(
         what.startswith("restored") for _, what in resource.events
     ):

@@ -18,11 +18,11 @@ EVERY_LEAST = 64
 """The interval between checks is this many entries or 1/PART of the log, whichever is larger."""
 PART = 4
 BEHIND_MAX = 8
-"""How many batches the check of a lagging node may be postponed."""
+"""For how many applied batches the check of a lagging node may be postponed."""
 
 
 class EqualState(Property):
-    """Compares each node with the reference replay."""
+    """Compares each node's state with reference state machines that replay the committed log."""
 
     name = "equal state"
 
@@ -31,7 +31,7 @@ class EqualState(Property):
         self._due: dict[str, int] = {}
         self._passed: dict[str, int] = {}
         self._held: dict[int, tuple[bytes, str]] = {}
-        """By index: recent state hashes and their nodes."""
+        """Recent state hashes, each with the node that it came from, by log index."""
 
     def started(self, node: ObservedNode) -> None:
         self._due[node.name] = node.applied + 1
@@ -43,7 +43,8 @@ class EqualState(Property):
         behind = index < self.ledger.reference.applied and index not in self._held
         passed = self._passed.get(node.name, 0)
         if behind and passed < BEHIND_MAX:
-            # Avoid a replay from the start: the next batch may catch up with the reference.
+            # The reference replay is past this index. Postpone the check instead of replaying from the start, because
+            # the node may catch up with its next batch.
             self._passed[node.name] = passed + 1
             return
         self._passed[node.name] = 0

@@ -83,7 +83,7 @@ class TokenElected(Property):
 
 
 class MarkDurable(_FenceProperty):
-    """The highest token is durable before the response, and survives restarts."""
+    """A resource makes its fence durable before it responds, and the fence survives restarts."""
 
     name = "F8 mark durable"
 
@@ -105,7 +105,9 @@ class MarkDurable(_FenceProperty):
 
 
 class StaleMeansHigher(_FenceProperty):
-    """A token is called stale only after a higher one was accepted, and a duplicate only if another holder has it."""
+    """A resource refuses a token as stale only after it has accepted a higher token. It refuses a token as a duplicate
+    only if another holder has presented the same token.
+    """
 
     name = "F9 stale means higher"
 

@@ -1,4 +1,4 @@
-"""Each ending of a command has exactly one follow-up (docs/follow-ups.md).
+"""Each time a command ends in a way that calls for a follow-up, exactly one is created (docs/follow-ups.md).
 
 The expected follow-ups come from the definitions of the simulated resources, not from those in the log, so a leader
 that fails to record them is caught too. The properties of effects then hold for follow-ups as for any other command.

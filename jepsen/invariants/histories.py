@@ -24,7 +24,7 @@ _STRICT = ("linearizable", "lease")
 
 
 class History(NamedTuple):
-    """Operations, and their log indexes by ``identity_of``."""
+    """A history's operations, and the log index of each committed operation, keyed by ``identity_of``."""
 
     operations: list[Operation]
     committed: dict[tuple[int | str, int | str, int], int | None]
@@ -52,7 +52,9 @@ NO_PAST = Past()
 def of_registers(
     jobs: Iterable[Job], committed: Iterable[Entry], values: Mapping[str, Any], now_ns: int, past: Past = NO_PAST
 ) -> History:
-    """The history of registers and lists, with a final read of each that returns ``values``."""
+    """The history of the registers and lists. It ends with one added read of each key, which returns its entry in
+    ``values``.
+    """
     jobs, committed = list(jobs), [entry for entry in committed if entry.index > past.adopted_to]
     positions = _positions(committed, EntryKind.EMBEDDED)
     history = History([], {})
@@ -90,7 +92,9 @@ def _is_clients(entry: Entry) -> bool:
 
 
 def repeated(jobs: Iterable[Job], committed: Iterable[Entry]) -> dict[str, tuple[int, ...]]:
-    """Proposals committed more often than requested. Clients retry only after a definite refusal."""
+    """Proposals that were committed more often than clients requested them. Retries cannot explain this, because
+    clients retry a proposal only after a definite refusal.
+    """
     positions = _positions(committed, EntryKind.EMBEDDED)
     asked: dict[bytes, list[str]] = {}
     for job in jobs:
@@ -156,7 +160,9 @@ def of_log(
     names: dict[bytes, None] = {}
     for job in jobs:
         if job.kind not in (Kind.SUBMIT, Kind.PROPOSE) or job.data in names or job.once:
-            continue  # ``once`` marks a repeat, whose original may have been sent to an earlier incarnation.
+            # Jobs with ``once`` are skipped too: they resubmit a command that may have been first sent to an earlier
+            # incarnation.
+            continue
         names[job.data] = None
         index: int | None = None
         if job.kind is Kind.PROPOSE:

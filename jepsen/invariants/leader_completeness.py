@@ -16,7 +16,7 @@ class LeaderCompleteness(Property):
     def elected(self, node: ObservedNode, leadership: Leadership) -> None:
         """A new leader has every entry committed in earlier terms."""
         ledger, image = self.ledger, node.asked
-        # Late votes can elect a leader of a past term, which need not hold later commits.
+        # Delayed votes can elect a leader for a past term. That leader need not have entries committed in later terms.
         owed = len(ledger.committed)
         while owed and ledger.committed_in[owed - 1] >= leadership.term:
             owed -= 1
@@ -36,7 +36,9 @@ class LeaderCompleteness(Property):
         )
 
     def first_committed(self, node: ObservedNode, entries: Sequence[Entry], before: Summary) -> None:
-        """Leaders already elected in later terms must have the last entry, and by log matching all the others."""
+        """Check that leaders already elected in later terms have the last of these entries. By log matching, they then
+        have the earlier entries too.
+        """
         last, term = entries[-1], node.raft.current_term
         for later in self.ledger.leaderships.values():
             if later.term > term and later.term_at(last.index) not in (last.term, -1):

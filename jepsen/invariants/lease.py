@@ -33,7 +33,7 @@ class Lease(Property):
         options = node.raft.options
         self._timeout_ns = max(self._timeout_ns, options.election_timeout)
         if not options.lease_reads:
-            self._exempt()  # With lease reads, a restarted node withholds its vote for an election timeout.
+            self._exempt()  # Without lease reads, a restarted node may vote at once, although it had promised to wait.
 
     def disk_changed(self, node: ObservedNode, fate: DiskFate) -> None:
         self._exempt()
@@ -47,7 +47,9 @@ class Lease(Property):
             self._told[message.term] = to
 
     def _exempt(self) -> None:
-        """A voter may have forgotten its promise not to vote. Twice the timeout allows for slow clocks."""
+        """Suspend the check, because a voter may break its promise not to vote while it has a leader. The suspension
+        lasts two election timeouts, to allow for slow clocks.
+        """
         self._exempt_until_ns = self.ledger.now_ns + 2 * self._timeout_ns
 
     def elected(self, node: ObservedNode, leadership: Leadership) -> None:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class Commit(NamedTuple):
-    """The newest commit: everything up to ``index`` was on a quorum of this configuration."""
+    """The newest commit. A quorum of ``configuration`` held every entry up to ``index``."""
 
     index: int  # type: ignore[assignment]  # the thesis's word; tuple.index is not used
     term: int
@@ -26,7 +26,10 @@ class Commit(NamedTuple):
 
 
 class Ledger:
-    """Shared by all properties, which only read it."""
+    """The checker's record of the cluster's leaders and committed entries.
+
+    All properties share it, and only read it.
+    """
 
     def __init__(self, world: World, incarnation: int = 1) -> None:
         self.world = world
@@ -34,11 +37,13 @@ class Ledger:
         self.forced_index = 0
         """The index of the configuration that a forced recovery appended, if any."""
         self.lost_commands: list[Command] = []
-        """Commands that the previous incarnation committed after the state from which this one continues."""
+        """Commands that the previous incarnation committed, but that the restore or forced recovery lost."""
         self.redriven: set[str] = set()
         """Ids for which a redrive was committed."""
         self.unknowable: set[str] = set()
-        """Ids of commands whose state may be wrong through no fault of this incarnation (docs/backup.md)."""
+        """Ids of commands whose state may be wrong because a restore or forced recovery lost entries
+        (docs/backup.md).
+        """
         self.nodes: dict[str, ObservedNode] = {}
         self.base = 0
         """Entries up to this index are committed, but their contents are unknown."""
@@ -60,7 +65,7 @@ class Ledger:
         """The index at which each operation id was first committed."""
         self.reference = Reference(self)
         self.quorum_lost = False
-        """A majority's disks were lost or altered, so committed entries may be gone."""
+        """Whether the disks of a majority were lost or altered, in which case committed entries may be gone."""
 
     @property
     def now_ns(self) -> int:
@@ -102,7 +107,7 @@ class Ledger:
                 self.first_index.setdefault(command.operation_id, entry.index)
 
     def begin_at(self, index: int, term: int) -> None:
-        """Treat entries up to ``index`` as committed and unknown."""
+        """Treat the entries up to ``index`` as committed, with unknown contents."""
         self.base, self.base_term = index, term
         self.committed.clear()
         self.committed_in.clear()
@@ -125,7 +130,7 @@ class Ledger:
         return [self.nodes[node.name] for node in self.world.members()]
 
     def holders(self, configuration: Configuration, index: int, term: int) -> list[str]:
-        """The voters whose disks hold this entry durably, or did until they were declared lost."""
+        """The voters whose disks hold this entry durably, or held it until the test declared the disk lost."""
         voters = all_voters(configuration)
         return [name for name in voters if name in self.nodes and self.nodes[name].holds(index, term)]
 

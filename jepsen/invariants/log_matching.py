@@ -1,4 +1,4 @@
-"""Log matching: index and term name one entry, and everything before it (thesis figure 3.2)."""
+"""Log matching: logs that share an entry's index and term are identical up to that entry (thesis figure 3.2)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from .observed import ObservedNode, runs_of
 from .property import Property
 
 WHOLE_EVERY = 256
-"""Writes between full comparisons of a log with its model."""
+"""After this many writes, a node's whole log is compared with the checker's model of it."""
 
 
 class LogMatching(Property):
@@ -70,7 +70,9 @@ class LogMatching(Property):
             self._compare_terms(node)
 
     def _compare_terms(self, node: ObservedNode) -> None:
-        """Check the terms of entries that are only on disk. Terms never decrease, so each run's ends suffice."""
+        """Check the terms of entries that are only on disk. Terms never decrease, so it is enough to check the first
+        and last entry of each term.
+        """
         log = node.raft.log
         runs = [run for run in runs_of(node.asked) if run[0] < log.window_start]
         ends = [first - 1 for first, _ in runs[1:]] + [log.window_start - 1]

@@ -1,4 +1,6 @@
-"""A leader's timestamps are not ahead of what a majority's clocks have shown, nor behind every clock."""
+"""A leader's timestamps are never ahead of the time that a majority's clocks have reached, and never behind all
+clocks.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,9 @@ class MajorityTime(Property):
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._allowed_ns = -WALL_CLOCK_NS
-        """How far cluster time may be ahead of true time. It never shrinks, because cluster time cannot go back."""
+        """How far cluster time may be ahead of true time. This allowance never shrinks, because cluster time cannot go
+        back.
+        """
 
     def started(self, node: ObservedNode) -> None:
         if node.disk_before is None:  # The log may predate this run, so accept its last timestamp.
@@ -34,7 +38,7 @@ class MajorityTime(Property):
         self._allowed_ns = max(self._allowed_ns, quorum_value(before.configuration, highest))
         entry = write.entries[-1]
         if entry.kind in (EntryKind.NO_OP, EntryKind.CONFIGURATION):
-            return  # These entries copy the timestamp of the previous entry.
+            return  # No-op and configuration entries copy the timestamp of the previous entry.
         lead_ns = entry.time_ns - WALL_CLOCK_NS - self.ledger.now_ns
         # Allow for the longest round trip of a clock reading, and for drift.
         slack_ns = 2 * node.raft.options.election_timeout + self.ledger.now_ns // 100

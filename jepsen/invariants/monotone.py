@@ -89,7 +89,7 @@ class Monotone(Property):
             image.take(write)
             differs.append(_difference(held, image))
         if all(differs):
-            # A difference in content is more informative than one in length.
+            # Prefer to report a difference in content, which is more informative than a difference in length.
             told = next((each for each in differs if not each.startswith(_LENGTH)), differs[-1])
             raise self.broken(
                 f"{node} did not recover its durable state plus a prefix of the "

@@ -29,13 +29,15 @@ class Leadership(NamedTuple):
     """(first index, term) of each run of equal terms in its log, starting at the compaction point."""
 
     def term_at(self, index: int) -> int:
-        """The term at ``index``, or -1 if compacted. Stays valid because a leader appends only in its own term."""
+        """The term of this leader's entry at ``index``, or -1 if it was compacted. The answer stays valid after the
+        election, because a leader appends only entries of its own term.
+        """
         place = bisect_right(self.runs, index, key=lambda run: run[0]) - 1
         return self.runs[place][1] if place >= 0 else -1
 
 
 def runs_of(image: LogImage) -> tuple[tuple[int, int], ...]:
-    """Terms never decrease along a log, so runs are found by bisection."""
+    """The first index of each term in the log, with that term. Terms never decrease, so bisection finds them."""
     runs = [(image.previous_index, image.previous_term)]
     entries: list[Entry] = image.entries
     place = 0
@@ -70,7 +72,7 @@ class ObservedNode:
         self.lost: LogImage | None = None
         """What the disk held when it was declared lost, restored or damaged."""
         self.fate: str = ""
-        """The disk fault declared since the last start."""
+        """How the test has changed this node's disk since the last start (see ``DiskFate``); empty if it has not."""
         self.restoring: Snapshot | None = None
         """A snapshot being restored, to be checked at the next event."""
         self.summary: Summary
@@ -81,16 +83,16 @@ class ObservedNode:
         """The core's configuration at the last check."""
         self.newest: tuple[int, Configuration]
         """The newest configuration in the log at the last check, with its index."""
-        # Bounds that were already checked, so that routine messages can be skipped.
+        # The following fields record what has already been checked, so that routine messages need no further check.
         self.spoken_term = 0
-        """The term on disk. Heartbeats up to this term need no further check."""
+        """The term on disk. A heartbeat with this term or an earlier one needs no further check of durability."""
         self.vouched_term = 0
         self.vouched_index = 0
-        """Acknowledgements in ``vouched_term`` up to this index are durable."""
+        """This node may acknowledge entries up to this index in ``vouched_term``: they are known to be durable."""
         self.renews_until = 0
-        """Heartbeats sent before this time on the leader's clock are backed by quorum contact."""
+        """Until this time on its own clock, the leader may send heartbeats without hearing from a quorum again."""
         self.contacts: dict[str, int] = {}
-        """By peer: the send time of the newest message that it answered in this term."""
+        """For each peer, when the leader sent the newest message that the peer has answered in this term."""
 
     def begin(self, node: SimNode) -> None:
         """Reset to the state that a new process recovered."""
@@ -119,7 +121,9 @@ class ObservedNode:
         self.state = state
 
     def before(self) -> Summary:
-        """The core's state before this step. Quorum contact is tracked separately: every heartbeat changes it."""
+        """The core's state before this step. It omits quorum contact, which is tracked separately because every
+        heartbeat changes it.
+        """
         summary, contact = self.summary, self.quorum_contact
         return summary if summary.quorum_contact == contact else summary._replace(quorum_contact=contact)
 
@@ -141,7 +145,7 @@ class ObservedNode:
         return self.asked.configurations[-1][1]
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether its disk holds this entry durably, or held it until it was declared lost."""
+        """Whether the node's disk holds this entry durably, or held it until the test declared the disk lost."""
         return self.disk.holds(index, term) or (self.lost is not None and self.lost.holds(index, term))
 
     def __repr__(self) -> str:
@@ -163,7 +167,7 @@ def _entries_of(node: SimNode) -> list[Entry]:
 def image_of(node: SimNode) -> LogImage:
     """The log that the node recovered."""
     raft, log = node.raft, node.raft.log
-    # A start may raise the hard state's term to the log's, and that write is not durable yet.
+    # At startup a node may raise its current term to the last term in its log. That write is not durable yet.
     saved = raft.hard_state_sequence == 0
     return LogImage(
         Configuration(tuple(sorted(node.directory.voters))),

@@ -1,5 +1,6 @@
-"""A membership change waits for the previous one and for a commit in the leader's term (thesis section 4.1 and its 2015
-correction)."""
+"""A leader starts a membership change only after the previous change is committed, and after it has committed an entry
+of its own term (thesis section 4.1 and its 2015 correction).
+"""
 
 from __future__ import annotations
 

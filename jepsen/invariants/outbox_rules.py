@@ -67,8 +67,9 @@ class RuleState(NamedTuple):
     """Cancellation was requested."""
 
     def all_attempts_settled(self, entry: Entry, *, fenced: bool) -> bool:
-        """Whether every attempt has a definite outcome. At a fenced resource, the current leader's outcome also settles
-        earlier lost attempts."""
+        """Whether every attempt has a definite outcome. At a fenced resource, an outcome from the current leader is
+        enough, because the fence stops the unanswered attempts of earlier leaders.
+        """
         settled = fenced and self.token is not None and self.token.term == entry.term
         return not self.maybe_applied and (settled or not self.lost)
 
@@ -170,7 +171,10 @@ class OutboxRules(Property):
     def _succeeded(
         self, entry: Entry, operation: CommandRecord, was: RuleState, row: OutcomeRow, token: FencingToken
     ) -> None:
-        """A success counts whichever leader reports it, and however late."""
+        """Check an entry that reports a success.
+
+        A success is recorded whichever leader reports it, and however late.
+        """
         higher = token if was.token is None else max(token, was.token)
         then = was._replace(
             state=CommandState.SUCCEEDED, attempt=max(was.attempt, row.attempt), token=higher, result=row.result
@@ -180,7 +184,9 @@ class OutboxRules(Property):
     def _failed(
         self, entry: Entry, operation: CommandRecord, was: RuleState, row: OutcomeRow, *, counts: bool, fenced: bool
     ) -> None:
-        """A failure counts only from the active leader, for the current attempt."""
+        """Check an entry that reports a failure. It is recorded only if it is from the active leader and the current
+        attempt.
+        """
         verdict = AttemptVerdict(row.verdict)
         was_unsure = was.maybe_applied or (counts and verdict in _UNSURE)
         allowed_states: tuple[CommandState, ...] = _AFTER[verdict]
@@ -204,7 +210,8 @@ class OutboxRules(Property):
         current = _is_current(entry, made.token, highest)
         for operation, was in touched.values():
             left = was.state is CommandState.DISPATCHED and was.token is not None and was.token < made.token
-            # Below level 3, a cancelled command that may have been applied went in doubt at a fenced resource too.
+            # Below feature level 3, a command that may have been applied and was then cancelled goes in doubt even at a
+            # fenced resource.
             not_repeated = made.guarantee == "keyed" or (was.maybe_applied and replay.applier.cluster.level < 3)
             doubtful = made.guarantee == "naked" or (was.unwanted and not_repeated)
             after = CommandState.IN_DOUBT if doubtful else CommandState.COMMITTED
@@ -217,7 +224,9 @@ class OutboxRules(Property):
             raise self.broken(f"{_text(entry)} activates {made.token} at {made.resource}, and {stands} is active there")
 
     def _retried(self, entry: Entry, made: Retry, touched: Touched, due: dict[int, int]) -> None:
-        """A retry ends the backoff after the attempt that it names, and changes nothing else."""
+        """Check an operator's retry request. It ends the backoff after the attempt that it names, and changes nothing
+        else.
+        """
         for index, (operation, was) in touched.items():
             self._expect(entry, operation, was, was)
             named = was.state is CommandState.RETRY_WAIT and was.attempt == made.attempt
@@ -232,11 +241,14 @@ class OutboxRules(Property):
             then = was._replace(
                 state=CommandState.COMMITTED, failures=0, lost=0, place=entry.index, maybe_applied=False, unwanted=False
             )
-            operation = replay.machine.commands.get(known.operation_id) or known  # An archived one is a copy.
+            # An archived command is read as a copy, so look up its current record.
+            operation = replay.machine.commands.get(known.operation_id) or known
             self._expect(entry, operation, was, then if revived or was.state is CommandState.DEAD else was)
 
     def _operator_request(self, entry: Entry, made: object, touched: Touched, replay: Replay) -> None:
-        """Check a cancel, discard, resolve or expiry, or the mark after a restore."""
+        """Check an entry that cancels, discards, resolves or expires commands, or that flags them as possibly applied
+        after a restore.
+        """
         for operation, was in touched.values():
             token = getattr(made, "token", None)
             current = token is None or _is_current(entry, token, _active_token(replay, operation.resource))
@@ -288,7 +300,9 @@ def _is_fenced(replay: Replay, operation: CommandRecord) -> bool:
 
 
 def _may_be_sent_again(operation: CommandRecord, replay: Replay) -> bool:
-    """A failed command may, if every attempt was answered and the last answer did not come from a record."""
+    """Whether a command may be redriven from the failed state. Every attempt must have been answered, the failure must
+    not have come from the resource's stored records, and no operator may have discarded the command.
+    """
     if operation.state is not CommandState.FAILED or replay.applier.cluster.level < 3:
         return False
     recorded = any(each in operation.error for each in ("stored answer", "OPERATION_ID_REUSED", "LANE_SUPERSEDED"))
@@ -301,14 +315,17 @@ def _is_over(entry: Entry, operation: CommandRecord) -> bool:
 
 
 def _after_cancel(entry: Entry, made: Cancel, operation: CommandRecord, was: RuleState, *, fenced: bool) -> RuleState:
-    """A command is cancelled only if no unrecorded attempt has applied it or still can."""
+    """The expected state after a cancel request. The command becomes cancelled only if no attempt with an unrecorded
+    outcome has applied it or still can.
+    """
     if was.state is CommandState.DISPATCHED:
         return was._replace(unwanted=True)
     if was.state not in _FREE:
         return was
     cancelled, unwanted = was._replace(state=CommandState.CANCELLED, unwanted=True), was._replace(unwanted=True)
     heard = was.all_attempts_settled(entry, fenced=fenced)
-    if not fenced:  # A simulated resource never stops being fenced.
+    if not fenced:
+        # This case is simple because a simulated resource keeps its guarantee: it cannot have been fenced earlier.
         return cancelled if heard else unwanted._replace(state=CommandState.IN_DOUBT)
     timed = operation.not_before_ns > 0 or operation.deadline_ns > 0
     of_this_leader = operation.term == entry.term or (was.token is not None and was.token.term == entry.term)
@@ -319,7 +336,9 @@ def _after_cancel(entry: Entry, made: Cancel, operation: CommandRecord, was: Rul
 
 
 def _is_open_to(made: Resolve, was: RuleState) -> bool:
-    """A dead letter can only be resolved as applied, since it already counts as not applied."""
+    """Whether this resolution is allowed in the command's state. A dead letter can only be resolved as applied, because
+    it already counts as not applied.
+    """
     mistaken = was.state is CommandState.DEAD and made.finding == Finding.DONE
     return mistaken or was.state is CommandState.IN_DOUBT
 

@@ -97,7 +97,7 @@ RESOURCE_PROPERTIES: tuple[type[Property], ...] = (
     MarkDurable,
     StaleMeansHigher,
 )
-"""Also checked on the records of real clusters."""
+"""The properties that are also checked on the records of real clusters."""
 
 _ROUTINE = (Receive, Tick, Durable, Propose)
 
@@ -113,7 +113,9 @@ class Properties(Observer):
         self.jobs: dict[Job, None] = {}
         """All client jobs, in order."""
         self.steps_fully_checked = 0
-        """Steps that the fast path in ``watch`` could not accept."""
+        """The number of core steps that all properties checked, because the fast path in ``watch`` could not accept
+        them.
+        """
         self._hooks: dict[str, list[Callable[..., None]]] = {hook: [] for hook in HOOKS}
         for kind in (*NODE_PROPERTIES, *RESOURCE_PROPERTIES):
             self.add(kind(ledger))
@@ -162,12 +164,13 @@ class Properties(Observer):
         node.raft.step = watched(seen, self._check_step)  # type: ignore[method-assign, assignment]
 
     def _adopt(self, seen: ObservedNode) -> None:
-        """Accept as committed what a pre-populated disk says is committed."""
+        """Record as committed the entries that a disk written before the run says are committed."""
         raft, ledger, image = seen.raft, self.ledger, seen.asked
         if raft.commit_index <= ledger.last_index:
             return
         if image.previous_index > ledger.last_index:
-            # The entries in the gap are unknown, so restart from this node's snapshot.
+            # This node has compacted entries that the checker never saw, so restart the committed log at the node's
+            # snapshot.
             ledger.begin_at(image.previous_index, image.previous_term)
             self.reference.begin_at(seen.applied, seen.node.applier)
         elif seen.applied > self.reference.start_index and seen.applied > ledger.base and not self.reference.applied:
@@ -200,7 +203,7 @@ class Properties(Observer):
         try:
             self._judge(node, event, effects)
         except Exception as error:
-            # Raising would stop the node, but not always the run.
+            # Report the error to the world. An error raised here would stop the node, but not always the run.
             self.world.hooks.failed(error)
             raise
         raft = node.raft
@@ -272,7 +275,7 @@ class Properties(Observer):
             if message.term <= node.spoken_term and message.sent_at < node.renews_until:  # type: ignore[union-attr]
                 return
         elif kind in (StateDigest, ClockQuery, ClockReading):
-            return  # These make no claim about the sender's term or log.
+            return  # These messages say nothing about the sender's term or log.
         elif (
             kind is AppendEntriesResponse
             and message.term == node.vouched_term
@@ -292,7 +295,8 @@ class Properties(Observer):
         try:
             self._notify("leaving", self._nodes[node], resource, token)
         except Exception as error:
-            # The dispatcher would treat the exception as a resource failure.
+            # Report the error to the world. If it were raised, the dispatcher would treat it as a failure of the
+            # resource.
             self.world.hooks.failed(error)
             raise
 

@@ -45,8 +45,8 @@ class Property:
 
     name: ClassVar[str]
     spans_incarnations: ClassVar[bool] = False
-    """If True, the property keeps its state across a restore and sees late calls from the old cluster. Otherwise it is
-    recreated.
+    """If True, the property keeps its state across a restore and sees late calls from the old cluster. If False, a new
+    instance of the property is created after a restore.
     """
 
     def __init__(self, ledger: Ledger) -> None:
@@ -58,15 +58,20 @@ class Property:
     # -- nodes --------------------------------------------------------------------------------------
 
     def started(self, node: ObservedNode) -> None:
-        """A process started. ``node.disk`` is what it recovered, ``node.disk_before`` what was durable."""
+        """A process started.
+
+        ``node.disk`` is what it recovered, and ``node.disk_before`` is what was durable before.
+        """
 
     def ended(self, node: ObservedNode, why: str) -> None: ...
 
     def stepped(self, node: ObservedNode, before: Summary, event: Event, effects: Effects) -> None:
-        """The core handled an event that changed its state or had unusual effects."""
+        """The core handled an event that changed its state or produced more than routine messages."""
 
     def special(self, node: ObservedNode, before: Summary, event: Event, effects: Effects) -> None:
-        """Like ``stepped``, but only for rare events, read results and snapshot requests."""
+        """Like ``stepped``, but called only if the event is of a rare type or produced a read result or snapshot
+        request.
+        """
 
     def configured(self, node: ObservedNode) -> None:
         """The active configuration, or the newest one in the log, has changed."""
@@ -88,7 +93,7 @@ class Property:
         """A write has become durable; ``node.disk`` does not include it yet."""
 
     def said(self, node: ObservedNode, to: str, message: Message) -> None:
-        """A message was sent that earlier checks do not already cover."""
+        """A node sent a message. Not called for routine messages that earlier checks already cover."""
 
     def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None: ...
 
@@ -96,7 +101,7 @@ class Property:
         """The node's state machines have been restored from ``snapshot``."""
 
     def disk_changed(self, node: ObservedNode, fate: DiskFate) -> None:
-        """A disk fault was declared; ``node.disk`` is not updated yet."""
+        """The test is losing, restoring or damaging this node's disk. ``node.disk`` is not updated yet."""
 
     # -- resources and clients ----------------------------------------------------------------------
 
@@ -113,7 +118,10 @@ class Property:
     def answered(self, invocation: Invocation, answer: Answer | Reply | None) -> None: ...
 
     def incarnation_began(self, kept_index: int) -> None:
-        """The cluster was lost, and continues with the entries up to ``kept_index``. ``self.ledger`` is new."""
+        """The cluster was lost and recovered with the entries up to ``kept_index``.
+
+        ``self.ledger`` has been replaced.
+        """
 
     # -- the end ------------------------------------------------------------------------------------
 

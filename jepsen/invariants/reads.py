@@ -1,5 +1,6 @@
-"""A linearizable read sees everything committed before it began, and so everything acknowledged (thesis section
-6.4)."""
+"""A linearizable read sees every entry that was committed before the read began, which includes every acknowledged
+write (thesis section 6.4).
+"""
 
 from __future__ import annotations
 

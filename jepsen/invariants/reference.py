@@ -43,7 +43,7 @@ class Reference:
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger
         self.start_index = 0
-        """Earlier indexes cannot be replayed."""
+        """The log index at which replays start. The state at an earlier index cannot be computed."""
         self._start: list[bytes] = []
         """The snapshot from which replays start, if the beginning of the log is unknown."""
         self._front = self.fresh()
@@ -69,7 +69,10 @@ class Reference:
         return made
 
     def caught_up(self, replay: Replay | None, index: int) -> Replay:
-        """Advance ``replay`` to at least ``index``. It is replaced by a new one if it is None or out of date."""
+        """Advance ``replay`` to at least ``index``.
+
+        If ``replay`` is None or out of date, start a new replay instead.
+        """
         if replay is None or replay.applier.last_applied < self.start_index:
             replay = self.fresh()
         return self._advance(replay, index)

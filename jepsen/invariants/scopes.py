@@ -1,4 +1,6 @@
-"""The properties of scopes, checked in true time against the log, the leaders' replies and what holders do."""
+"""The safety properties of scopes. They are checked in true (simulator) time against the log, the leaders' replies and
+the holders' actions.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +34,7 @@ class ScopeProperties(Observer):
     def __init__(self, world: World) -> None:
         self._world = world
         self._ranks: dict[ScopeToken, int] = {}
-        """Acquisitions in the order in which they happened."""
+        """The sequence number of each acquisition of a lease, by its token."""
         self._newest: dict[str, ScopeToken] = {}
         self._accepted: dict[str, ScopeToken] = {}
         self._saved: dict[str, bytes] = {}
@@ -96,7 +98,7 @@ class ScopeProperties(Observer):
     # -- holders ------------------------------------------------------------------------------------
 
     def began(self, leader: Leader) -> int:
-        """Returns the rank of this acquisition."""
+        """Record that a holder has acquired a lease, and return the sequence number of that acquisition."""
         token, scope = leader.token, leader.scope
         if token in self._ranks:
             raise PropertyViolated(ONE_HOLDER, f"{token!r} was acquired twice")
@@ -118,7 +120,10 @@ class ScopeProperties(Observer):
                 raise PropertyViolated(EXCLUSIVE, f"{leader} counts on {excess_ns / 1e9:g} s that nobody confirmed")
 
     def saved(self, scope: str, checkpoint: bytes) -> None:
-        """Checkpoints must sort in the order in which they were written."""
+        """Record a saved checkpoint.
+
+        The caller must choose values that sort in the order in which they were written.
+        """
         self._saved[scope] = max(checkpoint, self._saved.get(scope, b""))
 
     def stopped(self, leader: Leader) -> None:

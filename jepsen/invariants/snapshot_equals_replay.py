@@ -12,7 +12,7 @@ from .reference import state_hash
 
 
 class SnapshotEqualsReplay(Property):
-    """Checks the state after each restore, and compares snapshot labels across nodes."""
+    """Checks a node's state after it restores a snapshot, and compares snapshots of the same index across nodes."""
 
     name = "snapshot equals replay"
 
@@ -40,7 +40,7 @@ class SnapshotEqualsReplay(Property):
             self._check_label(node, event.snapshot)
 
     def _check_label(self, node: ObservedNode, snapshot: Snapshot) -> None:
-        """Every node encodes the same state as the same bytes."""
+        """Check that all nodes encode the snapshot at one index as the same bytes."""
         known = self._labels.setdefault(snapshot.last_index, snapshot)
         if known != snapshot:
             raise self.broken(f"{node} has {snapshot}, and elsewhere the snapshot of {known.last_index} is {known}")

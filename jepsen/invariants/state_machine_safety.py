@@ -14,7 +14,7 @@ class StateMachineSafety(Property):
     name = "state machine safety"
 
     def started(self, node: ObservedNode) -> None:
-        """The recovered snapshot and committed prefix match the ledger."""
+        """Check that the recovered snapshot and committed entries match the cluster's committed log."""
         snapshot = node.raft.snapshot
         if snapshot is not None:
             self._check_label(node, snapshot)

@@ -14,7 +14,7 @@ from .property import Property
 
 
 class PauseHolds(Property):
-    """Once a node has applied a pause, it sends only what it had already handed to its effects thread."""
+    """Once a node has applied the pause of a resource, it sends only the calls already handed to its effects thread."""
 
     name = "pause"
 

@@ -46,7 +46,7 @@ def state_of(raft: SimRaft) -> tuple[object, ...]:
 
 
 def is_settled(raft: SimRaft) -> bool:
-    """Whether the fast path applies while the state is unchanged."""
+    """Whether the core is idle enough for the fast path to check its steps, for as long as its state is unchanged."""
     return (
         not raft.failed
         and raft.hard_state_sequence <= raft.durable_sequence
@@ -56,7 +56,7 @@ def is_settled(raft: SimRaft) -> bool:
 
 
 def watched(node: ObservedNode, full_check: FullCheck) -> Callable[[Event], Effects]:
-    """Wrap ``node.raft.step``, calling ``full_check`` for each step that fails the fast path."""
+    """Wrap ``node.raft.step``. The wrapper calls ``full_check`` for each step that the fast path cannot accept."""
     raft = node.raft
     step, log = raft.step, raft.log
     entries = log._entries
@@ -129,7 +129,7 @@ def _leader_is_idle(raft: SimRaft, effects: Effects) -> bool:
 
 
 def note_contact(node: ObservedNode, event: Receive) -> None:
-    """Record the send time of the newest message that this peer has answered. ``authority`` checks it."""
+    """Record when the leader sent the newest message that this peer has answered. ``Authority`` uses these times."""
     _, source, message = event
     if type(message) in _ANSWERS and message.term == node.raft.current_term:
         contacts = node.contacts

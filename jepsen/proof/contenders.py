@@ -54,7 +54,7 @@ class Contenders:
         return [holder for holder in self.holders if not holder.process.dead]
 
     def pick(self, number: int) -> HolderProcess | None:
-        """A process for a fault, usually one that holds a scope."""
+        """Choose the process that a fault will hit, usually a process that holds a scope."""
         holders = 3 * self.working + self.alive()
         return holders[number % len(holders)] if holders else None
 
@@ -86,7 +86,9 @@ class Contenders:
                     self._world.fail(error)
         except LeaseLost:
             self._world.note(holder.name, "lost", scope)
-        except LevelTooLow:  # The starting states have level 1, so these runs also upgrade under faults.
+        except LevelTooLow:
+            # The initial states have feature level 1, which is too low for scopes. Upgrade the cluster, even during
+            # faults.
             with suppress(FencepostError):
                 await holder.session.ask(UpgradeCluster())
             await asyncio.sleep(0.5)
@@ -99,7 +101,8 @@ class Contenders:
             for step in range(steps):
                 await leader.ready()
                 properties.works(leader)
-                # Like a blocking call, the write happens even if the process pauses first and is then cancelled.
+                # Model a blocking call: the write happens even if the process is paused and this task is cancelled
+                # meanwhile.
                 holder.process.loop.call_after_ns(self.ttl_ns // 12, self._write, leader.token)
                 if holder.random.random() < 0.3:
                     await leader.save(checkpoint := b"%06d %02d" % (rank, step))
@@ -124,13 +127,15 @@ class Contenders:
             self._properties.accepted(token)
 
     def heal(self) -> None:
-        """Stop starting new campaigns. Contenders that are already queued keep waiting."""
+        """Stop competing for scopes anew. Processes that are already queued for a scope keep waiting."""
         self._repeat = False
         for holder in self.holders:
             holder.heal()
 
     def serve_all(self) -> None:
-        """Every live contender must get its turn, and the leases of dead ones must expire."""
+        """Check that every live process that waits for a scope gets it, and that the leases of dead processes
+        expire.
+        """
         world, waiting = self._world, []
         for _ in range(SERVED_WITHIN_TTLS):
             world.run_for(self.ttl_ns)
@@ -157,7 +162,7 @@ class Contenders:
         host.disk.restore(backup)
         alone = recovered_configuration(host.name, {}, ())
         force_recovery(DATA_DIRECTORY, lambda _: alone, disk=host.disk, entropy=host.chance.randbytes)
-        world.hooks.clear()  # The other properties assume one incarnation.
+        world.hooks.clear()  # Stop checking the other properties, which assume that the cluster is never restored.
         self._properties.restored()
         world.start(host.name)
         world.run_for(4 * self.ttl_ns)

@@ -1,4 +1,4 @@
-"""Injects bit rot where recovery can distinguish it from a torn write."""
+"""Injects bit rot into a node's files, but only at places where recovery can tell it from a torn write."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def rot_somewhere(disk: SimDisk, place: int, mask: int) -> bool:
     files = [(path, size) for path in disk.files() if (size := _rottable_bytes(disk, path)) > 0]
     if not files:
         return False
-    # Favor log segments, which the other files outnumber.
+    # Make log segments more likely to be chosen, because there are few of them compared with the other files.
     files += 5 * [(path, size) for path, size in files if path.suffix == ".log"]
     path, size = files[place % len(files)]
     # Skip zeros, which are mostly padding.

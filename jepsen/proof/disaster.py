@@ -41,7 +41,7 @@ class Disaster(NamedTuple):
     down_ns: int
     """How long the operator takes to recover the cluster."""
     recover: Callable[[World], Recovery]
-    """Prepares the disks of the new cluster. All nodes are down, and all disks are empty."""
+    """A function that prepares the disks of the new cluster. It is called with all nodes down and all disks empty."""
 
 
 def save_backup(stage: Stage, name: str, saved: Callable[[Callable[[World], Recovery]], None]) -> None:

@@ -25,7 +25,9 @@ class FaultChecks(Observer):
         self._held: dict[str, LogImage] = {}
 
     def on_answered(self, invocation: Invocation, answer: Answer | Reply | None) -> None:
-        """A client that waits for completion gets DONE only once the command has finished. Garbage is refused."""
+        """Check that a client waiting for completion gets DONE only for a finished command, and that garbage is
+        refused.
+        """
         job = invocation.job
         if job.kind is Kind.GARBAGE and isinstance(answer, Answer) and answer.status != AnswerStatus.REFUSED:
             raise PropertyViolated("garbage is refused", f"{job.name} was answered with {answer}")
@@ -55,7 +57,9 @@ class FaultChecks(Observer):
             )
 
     def node_ended(self, node: SimNode, why: str) -> None:
-        """A node is stopped for losing acknowledged entries only if its directory was restored from an old copy."""
+        """Check that a node is stopped for losing acknowledged entries only if its directory was restored from an old
+        copy.
+        """
         if AcknowledgedLost.code in why and node.name not in self._stage.rolled_back:
             raise PropertyViolated("nothing lost", f"{node.name}, whose directory was not put back: {why}")
 

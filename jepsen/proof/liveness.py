@@ -23,7 +23,9 @@ if TYPE_CHECKING:
     from .stage import Stage
 
 LEADER_WITHIN_NS = 40 * SECOND
-"""Allows for claim retries (2 s), slow calls (5 s) and graceful shutdowns (3 s)."""
+"""The time allowed for a leader to become active. It covers claim retries (2 s), slow calls (5 s) and graceful
+shutdowns (3 s).
+"""
 ALIVE_WITHIN_NS = 120 * SECOND
 POLL_NS = 100 * MILLISECOND
 
@@ -114,7 +116,7 @@ class Liveness:
         return ""
 
     def _open_commands(self, leader: SimNode) -> str:
-        """Describe an unfinished command, ignoring those in doubt or in a blocked lane."""
+        """Describe one unfinished command, if any. Commands in doubt or in a blocked lane are ignored."""
         if leader.machine.follow_ups:
             return "follow-ups wait for their index"
         for resource, pending in leader.machine.pending.items():
@@ -132,7 +134,7 @@ class Liveness:
     # -- stability ----------------------------------------------------------------------------------
 
     def check_stability(self, duration_ns: int) -> None:
-        """Without faults the leader must not change. Returns once the cluster is idle."""
+        """Check that the leader does not change while there are no faults. Returns once the cluster is idle."""
         world = self._world
         leader = world.leader()
         assert leader is not None

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 ANSWER_WITHIN_NS = 3 * SECOND
 PATIENCE_NS = 20 * SECOND
-"""A procedure is abandoned after this long."""
+"""The operator abandons a sequence of membership changes after this long."""
 REPAIR_PATIENCE_NS = 60 * SECOND
 AGAIN_NS = 300 * MILLISECOND
 NODES_MAX = 10
@@ -26,7 +26,7 @@ VOTERS_MIN = 3
 
 
 class Step(NamedTuple):
-    """A change that is requested until the configuration has ``reached`` it, or time is up."""
+    """One membership change. It is requested repeatedly until ``reached`` accepts the configuration, or time is up."""
 
     changes: Sequence[Change]
     reached: Callable[[Configuration], bool]
@@ -78,7 +78,9 @@ class Operator:
         self._repaired: dict[str, None] = {}
 
     def add(self, *, absent: bool = False) -> bool:
-        """Add a learner and promote it; False if that cannot start. An ``absent`` node is never started."""
+        """Add a learner and promote it. Returns False if the change cannot begin. With ``absent``, the node never
+        starts.
+        """
         names = self._new_nodes(1, absent=absent)
         return bool(names) and self._begin([_learning(names), _promotion(names)])
 
@@ -90,7 +92,7 @@ class Operator:
         """Remove a member, or replace it if too few voters would remain."""
         configuration = self._configuration()
         if configuration is None or name not in configuration.members or self._stage.damaged:
-            return False  # With damaged disks, every intact member is needed.
+            return False  # While some disks are damaged, a quorum may need every intact member.
         if name in configuration.voters and len(configuration.voters) <= VOTERS_MIN:
             return self._replace([name])
         return self._begin([_removal([name])])

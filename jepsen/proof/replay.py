@@ -14,12 +14,12 @@ from .shrink import Failure, Shrinker, Shrunk
 from .watchdog import watchdog
 
 EVENTS_MAX = 2_000_000
-"""A run with more events fails as endless. A usual one has about 20,000."""
+"""A run with more events fails as endless. A typical run has about 20,000 events."""
 
 
 def run_plan(plan: Plan, *, mutant: str = "", events_max: int = EVENTS_MAX) -> tuple[Result, Run]:
     """Run a plan, optionally with a mutant. Also returns the ``Run`` for inspection."""
-    # A world is one large reference cycle: free the previous one now, and skip collections during the run.
+    # A simulated world is one large reference cycle. Free the previous world now, and skip collections during the run.
     gc.collect()
     gc.disable()
     try:

@@ -74,7 +74,7 @@ class Report:
     # -- verdict ------------------------------------------------------------------------------------
 
     def caught(self, name: str) -> bool:
-        """Whether at least one trial, and at least half of them, caught the mutant."""
+        """Whether the mutant was caught in at least half of its trials. False if it had no trials."""
         trials = self.trials.get(name, [])
         return bool(trials) and 2 * sum(trial.caught for trial in trials) >= len(trials)
 

@@ -29,7 +29,7 @@ from .world_setup import world_of
 QUIET_THINK_NS = 25 * SECOND
 """Mean time between a client's requests after healing."""
 RECOVERY_NS = 6 * SECOND
-"""The duration of the second fault phase, which follows a disaster."""
+"""The duration of the second fault phase, which follows the loss and recovery of the whole cluster."""
 RESUBMITTED_MAX = 20
 
 LOAD = LoadSettings(proposals=0.25, reads=0.2, consistencies=("linearizable", "linearizable", "lease", "stale"))
@@ -68,7 +68,8 @@ class Run:
             if plan.hard_state:
                 with self.world:
                     begin(self.world, plan.hard_state, stream(plan.seed, "hard state"))
-        except Exception as error:  # The real stores write the starting state, so a bug can show this early.
+        except Exception as error:
+            # The real stores write the initial state, so a storage bug can raise an error before the run begins.
             self._failure = failure_of(error, 0)
         self.stage = Stage(self.world)
         think_ns = int(plan.settings["think_ms"]) * MILLISECOND
@@ -88,7 +89,7 @@ class Run:
         self.operations = 0
 
     def run(self) -> Result:
-        """Returns violations in the result. Raises only for a bug in the harness."""
+        """Run the plan. A violation is returned in the result; only a bug in the test harness raises an exception."""
         began = time.process_time()
         failure = self._failure
         with self.world:
@@ -134,7 +135,8 @@ class Run:
         stage.supervise()
         self.load.start()
         ask_about_commands(stage, RECOVERY_NS)
-        # Clients resubmit the lost commands, but only to fenced resources, which are certain to deduplicate them.
+        # Resubmit the commands that the recovery lost. Only commands for fenced resources are resubmitted, because only
+        # those resources are certain to deduplicate them.
         for command in stage.properties.ledger.lost_commands[:RESUBMITTED_MAX]:
             if world.resources[command.resource].spec.guarantee is Guarantee.FENCED and not any(command[5:7]):
                 name, resource, effect, lane, payload, *_ = command

@@ -1,4 +1,4 @@
-"""Runs seeds and mutant trials in parallel. The verdict depends only on counts."""
+"""Runs seeds and mutant trials in parallel. The verdict depends only on counts, and not on the machine's speed."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from .shrink import Failure
 
 SEEDS_MIN = 1000
 HOURS_PER_SEED = 0.1
-"""Virtual hours that the seeds must cover on average."""
+"""The simulated time, in hours, that a seed must cover on average."""
 TRIALS = 3
 """Trials per mutant, each starting from a different seed."""
 TRIAL_SEEDS_MAX = 200
@@ -46,7 +46,9 @@ def work(task: Task) -> Result | Trial:
 
 
 def hunt(task: Task) -> Trial:
-    """Try seeds until one exposes the mutant. For a rare one, the first half of them are focused on it."""
+    """Try seeds until a run catches the mutant. If the mutant is listed in ``RARE``, the first half of the seeds use
+    the conditions listed there.
+    """
     mutant = MUTANTS[task.mutant]
     if mutant.sees is not None:
         return Trial(task.mutant, 1, _seen(mutant, mutant.sees))
@@ -76,7 +78,9 @@ def _exposed(mutant: Mutant, plan: Plan) -> str:
 
 
 def _seen(mutant: Mutant, sees: Check) -> str:
-    """How the check fails under the mutant; empty if it does not, or fails without it too."""
+    """How the check ``sees`` fails with the mutant planted. Empty if the check passes, or also fails without the
+    mutant.
+    """
     try:
         sees()
     except AssertionError:
@@ -102,7 +106,7 @@ def workers(count: int) -> Iterator[Callable[[Iterator[Task]], Iterator[Result |
 
 def _start_worker() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches every process; the parent ends the workers.
-    gc.freeze()  # The collection before each run need not scan the imported modules.
+    gc.freeze()  # Spare the garbage collection before each run from scanning the imported modules.
 
 
 class Prover:
@@ -129,7 +133,7 @@ class Prover:
         return self._conclude(problems)
 
     def cover(self, names: list[str]) -> None:
-        """Run directed seeds for the faults and starting states that have not occurred, so coverage needs no luck."""
+        """For each fault or initial state that has not occurred yet, run the seeds that are reserved to produce it."""
         coverage = self.report.coverage
         for name in names:
             for seed in directed_seeds(name):
@@ -152,7 +156,7 @@ class Prover:
     # -- tasks --------------------------------------------------------------------------------------
 
     def _tasks(self, seeds: int, trials: int) -> Iterator[Task]:
-        # Trials vary most in duration, so start one per mutant first to keep the workers balanced.
+        # Mutant trials vary most in duration, so start one trial per mutant first to keep the workers balanced.
         if trials:
             yield from self._hunts(0)
         for seed in range(self._first_seed, self._first_seed + seeds):
@@ -183,7 +187,9 @@ class Prover:
             )
 
     def _violated(self, seed: int, failure: Failure) -> None:
-        """Print the replay command, and a shrunk one for the first violation."""
+        """Print the command line that replays the failure. For the first violation, also shrink the plan and print that
+        replay.
+        """
         plan = plan_of(seed)
         whole = replay_command(plan)
         self._out(f"seed {seed} violated {failure.about}\n  {whole}")

@@ -25,7 +25,9 @@ class Scale(NamedTuple):
     safety_ns: int = 16 * SECOND
     """The mean duration of the fault phase. Actual durations are 0.5 to 1.5 times this."""
     quiet_heartbeats: int = 1000
-    """The mean length of the fault-free phase, in heartbeats because they dominate its cost."""
+    """The mean length of the fault-free phase. It is given in heartbeats, because they dominate the cost of simulating
+    it.
+    """
     pace_ns: int = 1100 * MILLISECOND
     """The mean time between two faults."""
 
@@ -44,7 +46,7 @@ class Focus(NamedTuple):
 NO_FOCUS = Focus(nodes=0)
 USUAL = Scale()
 SHORT = Scale(quiet_heartbeats=12)
-"""For mutants, which show up during faults or recovery if at all."""
+"""Runs with a short fault-free phase. They suit mutants, which show up during faults or recovery if at all."""
 
 OFTEN = {"resource.zombie": 0.65, "membership.in-partition": 0.3}
 """The minimum share of runs that include these kinds of fault."""
@@ -52,12 +54,12 @@ INITIAL_STATE_SHARE = 0.4
 FIVE_SHARE = 0.35
 CLIENTS_MAX = 4
 TIMES_MS = ((100, 1000), (330, 1000), (500, 1500), (500, 1500), (660, 2000), (800, 2400))
-"""Heartbeat and election timeout."""
+"""The (heartbeat interval, election timeout) pairs from which a plan chooses."""
 HOLDERS = 3
 HOLDERS_EVERY = 16
-"""Every sixteenth seed has holders of scopes, and their faults in addition to the others."""
+"""Every sixteenth seed also runs client processes that hold scopes, and injects faults into those processes too."""
 ON_END_EVERY = 4
-"""Every fourth seed has follow-ups, if its cluster starts empty and at a level that allows them."""
+"""Every fourth seed uses follow-ups, if its cluster starts empty and at a feature level that supports them."""
 HOLDER_KINDS = [name for name in KINDS if name.startswith("holder.")]
 DISASTERS = ("cluster.restore", "cluster.force")
 EXTRAS = {
@@ -84,7 +86,7 @@ DIRECTED = {
     "observed.upgrade": Focus("cluster.upgrade", {"level": 1}),
 }
 DIRECTED_SEEDS = range(900_000_000, 900_000_000 + 20 * len(DIRECTED))
-"""Reserved seeds. Each has only one kind of fault or a fixed initial state, and can be replayed like any other."""
+"""Seeds reserved for coverage. Each forces one kind of fault or one initial state, and replays like any other seed."""
 
 
 def directed_seeds(name: str) -> range:
@@ -115,10 +117,11 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
         faults += _extras(stream(seed, "extra faults"), safety_ns, disasters=not holders)
         faults = tuple(sorted(faults, key=lambda fault: fault.at_ns))
     if settings["skew_s"] or any(fault.kind.startswith("clock.") for fault in faults):
-        # Horizons and rate limits use cluster time, but their checks use true time, so wrong clocks disable them.
+        # Horizons and rate limits use cluster time, but are checked in true time. Turn them off if clocks will be
+        # wrong.
         settings |= {"horizon_s": 0, "rate": 0}
     if holders:
-        # Spread out, because at the usual pace the cluster is seldom available long enough for a lease to expire.
+        # Spread the faults out. At the usual pace, the cluster is seldom available long enough for a lease to expire.
         faults, safety_ns = tuple(fault._replace(at_ns=3 * fault.at_ns) for fault in faults), 3 * safety_ns
         settings["think_ms"] *= 3
         random = stream(seed, "holder faults")
@@ -143,13 +146,17 @@ def _faults(random: Random, chosen: list[str], safety_ns: int, pace_ns: int) -> 
 
 
 def _extras(random: Random, safety_ns: int, *, disasters: bool) -> tuple[Fault, ...]:
-    """Draw the faults in ``EXTRAS``. Runs with holders have their own restore, so they exclude ``disasters``."""
+    """Draw the faults in ``EXTRAS``. ``disasters`` allows those that lose the whole cluster. Runs with scope holders
+    pass False, because they have a restore of their own.
+    """
     names = [name for name, share in EXTRAS.items() if random.random() < share and (disasters or name not in DISASTERS)]
     return tuple(Fault(random.randint(0, 3 * safety_ns // 4), name, KINDS[name].draw(random)) for name in names)
 
 
 def _subset(random: Random) -> list[str]:
-    """Choose three to eight kinds by weight, including those in ``OFTEN`` with their probability."""
+    """Choose three to eight kinds of fault at random, by ``Kind.weight``. Each kind in ``OFTEN`` is included with the
+    probability given there.
+    """
     names = [name for name in KINDS if name not in HOLDER_KINDS and name not in EXTRAS]
     wanted = random.randint(3, 8)
     chosen = [name for name, share in OFTEN.items() if random.random() < share]

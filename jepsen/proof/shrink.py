@@ -26,7 +26,7 @@ class Failure(NamedTuple):
 
 
 Try = Callable[[Plan], Failure | None]
-"""Runs a plan from its beginning."""
+"""A function that runs a plan from its beginning and returns the failure, if any."""
 
 
 class Shrunk(NamedTuple):
@@ -54,7 +54,9 @@ class Shrinker:
                 return best._replace(tries=self.tries)
 
     def _try(self, best: Shrunk, plan: Plan) -> Shrunk | None:
-        """Run ``plan`` if it differs from ``best``, and return it if it fails the same way."""
+        """Run ``plan`` if it differs from ``best``. Return it as the new best if it fails in the same way, otherwise
+        None.
+        """
         if self.tries >= self._tries_max or plan == best.plan:
             return None
         self.tries += 1
@@ -118,6 +120,6 @@ def _split(places: Sequence[int], parts: int) -> list[Sequence[int]]:
 
 
 def _halved(duration_ns: int) -> int:
-    """Rounded up to 0.1 s to keep the replay command readable."""
+    """Half the duration, rounded up to 0.1 s to keep the replay's command line readable."""
     tenth = SECOND // 10
     return min(duration_ns, max(SAFETY_MIN_NS, -(-(duration_ns // 2) // tenth) * tenth))

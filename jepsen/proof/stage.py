@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 Links = list[tuple[str, str]]
 SUPERVISOR_EVERY_NS = 700 * MILLISECOND
 REFUSALS_MAX = 3
-"""After this many failed starts a node is left to the operator."""
+"""After this many failed starts, a node is no longer restarted, and the simulated operator has to replace it."""
 IN_FLIGHT_WITHIN_NS = 5 * SECOND
 
 
@@ -40,19 +40,23 @@ def between(one: list[str], other: list[str]) -> Links:
 
 
 class Stage:
-    """``happened`` counts faults by kind. Actions are immediate unless they take a delay."""
+    """The interface through which faults act on a simulated world. ``happened`` counts the faults by kind. Methods act
+    at once unless they take a delay.
+    """
 
     def __init__(self, world: World, previous: Stage | None = None) -> None:
-        """After a disaster, ``previous`` is the old incarnation's stage, whose counts and properties carry over."""
+        """If the cluster was lost and recovered, ``previous`` is the old cluster's stage. Its counts and properties
+        carry over.
+        """
         self.world = world
         self.happened: Counter[str] = previous.happened if previous else Counter()
         self.operator = Operator(self)
         self.contenders = Contenders(world, self.happened)
         self.fault_checks = FaultChecks(self)
         self.over = False
-        """True after the fault phase, which cancels delayed actions."""
+        """True once the fault phase has ended. Actions scheduled with ``later`` are then skipped."""
         self.damaged: dict[str, None] = {}
-        """Nodes with permanently damaged disks. The others always form a quorum."""
+        """Nodes with permanently damaged disks. The undamaged nodes always form a quorum."""
         self.properties: Properties = previous.properties if previous else all_properties(world)
         self.tally: Tally = previous.tally if previous else Tally(self.properties.ledger)
         if previous is None:
@@ -65,10 +69,11 @@ class Stage:
         self.sleepers: list[Client] = []
         """Clients that missed an answer, and retry only at the end of the run."""
         self.rolled_back: dict[str, None] = {}
-        """Nodes restored from an old copy. The leader detects the lost entries and stops them on every start, so the
-        operator must replace them."""
+        """Nodes whose directory was replaced by an old copy. The leader detects the lost entries and stops such a node
+        each time it starts, so the operator must replace the node.
+        """
         self.wiped: dict[str, tuple[str, ...]] = {}
-        """Nodes whose directories were wiped, with the peers that knew them."""
+        """For each node whose directory was wiped, the peers that knew its previous identity."""
         self._base = world.network.settings
         self._network_faults: dict[object, dict[str, Any]] = {}
         self._held: dict[str, None] = {}
@@ -110,8 +115,9 @@ class Stage:
         return names[:size], names[size:]
 
     def old_and_new(self) -> tuple[list[str], list[str]]:
-        """A majority of the old voters, and the rest. In a joint configuration each could mistake itself for a
-        quorum."""
+        """Split the members into a majority of the old voters and the rest. In a joint configuration, a buggy
+        implementation could take either group for a quorum.
+        """
         leader = self.world.leader()
         configuration = leader.raft.configuration if leader is not None else self.world.configuration()
         old = configuration.outgoing or configuration.voters
@@ -137,8 +143,9 @@ class Stage:
     def when_effect_in_flight(
         self, kind: str, act: Callable[[str], object], *, within_ns: int = IN_FLIGHT_WITHIN_NS
     ) -> bool:
-        """Call ``act`` on the leader when it next has an effect in flight. The fault is counted then, so this always
-        returns False."""
+        """Call ``act`` on the leader when the leader next has an effect in flight. The fault is counted at that moment,
+        so this method always returns False ("not counted yet").
+        """
         leader = self.world.leader()
         if leader is None:
             return False
@@ -212,7 +219,7 @@ class Stage:
         return bool(links)
 
     def degrade_network(self, for_ns: int, **settings: Any) -> None:
-        """Change network settings for a while. Where two faults overlap, the later one wins."""
+        """Change network settings for a while. If two such faults overlap, the later fault's settings apply."""
         key = object()
         self._set_network_fault(key, settings)
         self.later(for_ns, self._set_network_fault, key, {})
@@ -251,7 +258,9 @@ class Stage:
         return bool(nodes)
 
     def start(self, name: str, cut_at: int = 0, power: bool = False) -> None:
-        """``cut_at`` and ``power`` interrupt the start, as in ``World.start``; the supervisor then tries again."""
+        """Start a node. ``cut_at`` and ``power`` interrupt the start, as in ``World.start``; the node is then restarted
+        later.
+        """
         self._held.pop(name, None)
         if self.world.hosts[name].node is None:
             self.world.start(name, cut_at=cut_at, power=power)
@@ -290,7 +299,7 @@ class Stage:
         return name in self.operator.absent or name in self._destroyed or self.given_up(name)
 
     def retire(self) -> None:
-        """Stop supervising, and kill the nodes that are no longer members."""
+        """Stop restarting nodes that exit, and kill the nodes that are no longer members."""
         self._supervising = False
         members = self.members()
         for node in self.world.up():
@@ -300,7 +309,9 @@ class Stage:
     # -- disks --------------------------------------------------------------------------------------
 
     def may_damage(self, name: str) -> bool:
-        """Whether every node's configuration keeps a quorum of intact disks if this one is damaged too."""
+        """Whether every node's configuration would keep a quorum of intact disks if this node's disk were damaged
+        too.
+        """
         if name in self.damaged or self.operator.busy:
             return False
         configurations = [node.raft.configuration for node in self.world.up()]
@@ -309,7 +320,10 @@ class Stage:
         return all(len(damaged.intersection(part)) <= (len(part) - 1) // 2 for part in parts)
 
     def rot(self, name: str, place: int, mask: int) -> bool:
-        """Damage a synced byte outside the log's last record, where it would look like a torn write."""
+        """Damage one synced byte.
+
+        The log's last record is spared, because damage there would look like a torn write.
+        """
         done = rot_somewhere(self.world.hosts[name].disk, place, mask)
         if done:
             if name in self.properties.ledger.nodes:
@@ -334,7 +348,9 @@ class Stage:
         self.wiped[name] = tuple(other for other in self.members() if other != name)
 
     def is_lost(self, name: str) -> bool:
-        """Whether the node must be removed, because it is wiped, rolled back, corrupt or absent."""
+        """Whether the node must be removed, because its disk is wiped, rolled back or corrupt, or because it never
+        started.
+        """
         gone = (self.wiped, self.rolled_back, self.operator.absent)
         return any(name in names for names in gone) or self.given_up(name)
 
@@ -350,7 +366,7 @@ class Stage:
         self.later(down_ns, self.start, name)
 
     def is_redundant(self, name: str) -> bool:
-        """Whether this node's disk is redundant: all others follow one leader and hold every entry durably."""
+        """Whether this node's disk is redundant: all other nodes follow one leader and hold every entry durably."""
         leader = self.world.leader()
         others = [other for other in self.members() if other != name]
         nodes = [self.world.hosts[other].node for other in others]

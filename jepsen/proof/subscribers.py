@@ -42,7 +42,9 @@ class _Subscriber:
                         raise PropertyViolated(APPLIED_ONLY, f"{node} yields {entry}, and applied {self.expected()}")
                     self.after = entry.index
             except FencepostError as error:
-                if isinstance(error, NotFound):  # After a compaction, a subscriber continues from the state.
+                if isinstance(error, NotFound):
+                    # The next entries have been compacted, so skip to the node's current state, as a real subscriber
+                    # would.
                     self.after = node.applier.last_applied
                 await asyncio.sleep(RETRY_S)
 
@@ -72,7 +74,7 @@ class Subscribers(Observer):
         self._running.pop(node.name, None)
 
     def finish(self) -> None:
-        """In a healthy cluster, every subscriber catches up."""
+        """Check that every subscriber catches up once the cluster is healthy."""
         world, running = self._world, self._running
         world.hooks.remove(self)
         if not running:

@@ -1,4 +1,6 @@
-"""Counts coverage during a run: observed events, zombie calls and membership changes under a partition."""
+"""Counts what a run has covered: notable events, late calls from deposed leaders, and membership changes during a
+partition.
+"""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ from types import FrameType
 from ..sim.agenda import Endless
 
 STUCK_S = 30.0
-"""Processor seconds without a single event. A whole run of many thousand events takes about one."""
+"""After this many CPU seconds without a single event, a run counts as stuck. A whole run takes about one second."""
 
 
 @contextmanager

@@ -24,22 +24,25 @@ POLICY = RetryPolicy(max_attempts=6, backoff_ns=50 * MILLISECOND, backoff_max_ns
 ACTIVATION = ActivationPolicy(required=True, timeout_ns=10 * SECOND)
 LATENCIES = ResourceSettings(tail=0.004, tail_ns=30 * MILLISECOND, tail_max_ns=30 * SECOND)
 KEY_MARGIN_NS = 100 * SECOND
-"""A keyed resource remembers ids for this long beyond the horizon, which is more than any call is delayed."""
+"""A keyed resource remembers ids for this long beyond the horizon. No call is ever delayed for longer than this."""
 BURST = 15
 PERMANENT_SHARE = 0.2
 """The share of failing commands that fail permanently."""
 
 
 def failing(share: float) -> Callable[[Attempt], bytes]:
-    """An effect that fails once, several times or permanently for a share of commands, chosen by operation id."""
+    """Make an effect that fails for a share of the commands, chosen by operation id. Such a command fails once, several
+    times or permanently.
+    """
 
     def credit(attempt: Attempt) -> bytes:
         drawn = int.from_bytes(hashlib.blake2b(attempt.operation_id.encode(), digest_size=4).digest()) / (1 << 32)
         if drawn < share * PERMANENT_SHARE:
-            if attempt.number > (1, 1000)[int(drawn * 1_000_000) % 2]:  # Half of them succeed if they are redriven.
+            if attempt.number > (1, 1000)[int(drawn * 1_000_000) % 2]:
+                # Half of the permanently failing commands succeed if they are redriven.
                 return b'{"rows":1}'
             raise Permanent("400")
-        # With 1000 failures, a command exhausts its attempts.
+        # A command fails 1, 2, 3 or 1000 times. The last case makes it use up all its attempts.
         if drawn < share and attempt.number <= (1, 2, 3, 1000)[int(drawn * 1_000_000) % 4]:
             raise Retryable("503")
         return b'{"rows":1}'

@@ -14,7 +14,7 @@ _INK, _BAR, _BOUND, _MARK = "#24292f", "#3b6ea8", "#b3261e", "#8a8f98"
 class Row(NamedTuple):
     title: str
     values: Sequence[int]
-    """One per bucket."""
+    """The height of the bar for each time bucket."""
     bound: int
     """The upper bound, drawn as a line."""
 

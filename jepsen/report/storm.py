@@ -33,7 +33,7 @@ FAILING_NS = 50 * MILLISECOND
 FRAME = 250
 WITHOUT_NOISE = ResourceSettings(tail=0.0, patience_ns=10 * SECOND)
 OPTIONAL = ActivationPolicy(required=False)
-"""Keeps an unavailable resource from causing unplanned elections."""
+"""The endpoints are not required for activation, so that an unavailable endpoint causes no unplanned elections."""
 
 
 def _refuses(_: Attempt) -> bytes:
@@ -45,7 +45,7 @@ def _fails(_: Attempt) -> bytes:
 
 
 def specs(policy: RetryPolicy) -> list[ResourceSpec]:
-    """The four endpoints. Only the live one takes batches; the others take one command per call, like HTTP."""
+    """The four endpoints. Only the working endpoint takes batches; the others take one command per call, like HTTP."""
 
     def taking(service_ns: int) -> ResourceSettings:
         return WITHOUT_NOISE._replace(service_min_ns=service_ns, service_spread_ns=MILLISECOND)
@@ -106,7 +106,7 @@ def bounds(pending: int) -> dict[str, int]:
     claims, paused_s = 1, 0.0
     while (paused_s := paused_s + min(CLAIM_RETRY_MIN_S * 2 ** (claims - 1), CLAIM_RETRY_MAX_S)) < 1.0:
         claims += 1
-    # Batches double from the slow start on, up to the limit.
+    # The batch size starts at ``slow_start`` and doubles with each batch, up to the batch limit.
     batches, carried, size = 0, 0, DispatchPolicy().slow_start
     while carried < pending * SHARES[LIVE] // sum(SHARES.values()):
         batches, carried, size = batches + 1, carried + size, min(2 * size, by_name[LIVE].batch_limit)
@@ -188,7 +188,7 @@ def _watch(world: World, name: str, seen: Storm, began_ns: int) -> None:
         arrivals.append(Arrival(world.now_ns - began_ns, request.kind, request.node))
         arrive(request)
 
-    # Every call passes through here, whatever its outcome.
+    # Count calls in ``arrive``, which every call passes through whatever its outcome.
     outside.arrive = counted  # type: ignore[method-assign]
 
 

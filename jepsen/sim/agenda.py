@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from .loop import SimLoop
 
 SPINS_MAX = 1_000_000
-"""More callbacks at one instant count as a busy loop."""
+"""If more callbacks than this run at one instant of virtual time, the run fails as a busy loop."""
 
 
 class Handle(asyncio.TimerHandle):
@@ -39,7 +39,7 @@ class Handle(asyncio.TimerHandle):
 
 
 class Agenda:
-    """Events with the same time run in the order they were scheduled."""
+    """The queue of scheduled events. Events with the same time run in the order in which they were scheduled."""
 
     def __init__(self) -> None:
         self.now_ns = 0
@@ -60,14 +60,16 @@ class Agenda:
         heapq.heappush(self.heap, (when_ns, self.last_order, handle))
 
     def run_to(self, end_ns: int, holds: Callable[[], object] | None = None) -> bool:
-        """Run up to and including ``end_ns``, or return True as soon as ``holds()``. Callbacks' errors propagate."""
+        """Run events up to and including ``end_ns``. Stop early and return True as soon as ``holds()`` is true. Errors
+        raised by callbacks propagate.
+        """
         previous = asyncio._get_running_loop()
         try:
             while True:
                 try:
                     return self._run_on(end_ns, holds)
                 except ProcessEnded:
-                    pass  # That process is dead; the others continue.
+                    pass  # The callback's process was killed. The other processes continue.
         finally:
             asyncio._set_running_loop(previous)
 
@@ -107,7 +109,9 @@ class Agenda:
 
 
 class Endless(BaseException):
-    """The run does not end. Not an Exception, because the code under test catches those and continues."""
+    """Raised when a run would never end. It is not an Exception, because the code under test would catch it and
+    continue.
+    """
 
 
 class ProcessEnded(BaseException):

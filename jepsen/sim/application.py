@@ -14,7 +14,7 @@ from ...runtime.embedding.machine import EmbeddedMachine
 from .registers import Registers
 
 IDS_KEPT = 4
-"""Small, so that ids expire during a run."""
+"""How many proposal ids the embedded machine remembers. The number is small, so that ids expire during a run."""
 _FOR_REGISTERS = b'["'
 _TEXT: MsgpackCodec[str] = MsgpackCodec(str)
 

@@ -1,4 +1,4 @@
-"""Corrupted frames, fed to the real decoder. It must reject them and never yield a message that was not sent."""
+"""Feeds corrupted frames to the real decoder, which must reject them and never yield a message that was not sent."""
 
 from __future__ import annotations
 
@@ -50,7 +50,9 @@ class ByteStream:
         """Intact messages not yet decoded, in order."""
 
     def feed(self, data: bytes, message: Message | None) -> list[Message]:
-        """Decode the bytes of ``message`` (None: corrupted bytes). Raises :class:`FrameInvalid` on rejection."""
+        """Decode ``data``, which encodes ``message``, or is corrupted if ``message`` is None. Raises
+        :class:`FrameInvalid` if the decoder rejects the data.
+        """
         if message is not None:
             self._sent.append(message)
         read = []

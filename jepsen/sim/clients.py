@@ -66,7 +66,7 @@ class Client:
         self.job: Job | None = None
         self.leader_hint = ""
         self.random = stream(world.seed, f"client {name}").random
-        """For latency and routing; the workload has its own stream."""
+        """The random stream for latency and routing. The choice of jobs uses a separate stream."""
         self.connection: SimConnection | None = None
         self.asleep = False
         """While this is set, the client sends a job's first request, but hears no answer and does not retry."""
@@ -117,11 +117,11 @@ class Client:
         return self._begin(job, at)
 
     def call(self, method: str, *, at: str = "", once: bool = False, **parameters: Any) -> Job:
-        """Call a node's method. It is retried only after a retryable error, and never if ``once`` is set."""
+        """Call a node's method. The call is retried only after a retryable error, and never if ``once`` is set."""
         return self._begin(Job(self.name, Kind.CALL, method, method=method, parameters=parameters, once=once), at)
 
     def abandon(self) -> None:
-        """Give up the running job, if any, without calling its ``then``."""
+        """Give up the running job, if any, without calling its completion callback ``then``."""
         if self.job is not None:
             self.job.then = self._invocation = None
             self._end(self.job, Fate.UNKNOWN, None)
@@ -239,7 +239,10 @@ class Client:
             self._retry(job)
 
     def _replied(self, invocation: Invocation, reply: Reply) -> None:
-        """Reads have no side effects, so they are retried after any error."""
+        """Handle the reply to a read or method call.
+
+        Reads have no side effects, so they are retried after any error.
+        """
         job, error = invocation.job, reply.error
         self.world.trace.mix(self.world.agenda.now_ns, -5, reply.request_id, error is None)
         if error is None:
@@ -270,7 +273,9 @@ class Client:
 
 
 def _fate_of_refusal(job: Job, answer: Answer) -> Fate:
-    """Classify a refusal as the real clients do: after an earlier unknown outcome, the outcome stays unknown."""
+    """Classify a refusal as the real clients do. If an earlier try had an unknown outcome, the job's outcome stays
+    unknown.
+    """
     earlier = [each.answer for each in job.tries[:-1] if each.boot]
     unknown = any(not isinstance(each, Answer) or each.status == AnswerStatus.UNKNOWN for each in earlier)
     refusal = error_of(ErrorBody(answer.code, answer.detail, OutcomeOf.REFUSED, [], ""))

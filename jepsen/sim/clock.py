@@ -35,7 +35,7 @@ class SimClock:
             return 0
         if not self.rate_ppm:
             return interval_ns
-        # Rounded up: a timer that fires a nanosecond early finds nothing to do and is set again.
+        # Round up, because a timer that fired a nanosecond early would find nothing to do and be set again.
         return interval_ns * _MILLION // (_MILLION + self.rate_ppm) + 1
 
     def set_rate(self, rate_ppm: int) -> None:
@@ -46,5 +46,5 @@ class SimClock:
         self.rate_ppm = rate_ppm
 
     def jump(self, by_ns: int) -> None:
-        """Step the wall clock only."""
+        """Make the wall clock jump. The monotonic clock is not affected."""
         self.skew_ns += by_ns

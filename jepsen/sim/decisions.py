@@ -28,15 +28,16 @@ RESOLVE_AFTER_NS = 60 * SECOND
 """When a command has been in doubt for this long in cluster time, the leader has given up querying its resource."""
 
 Request = tuple[str, dict[str, Any]]
-"""A method, and its parameters besides the id."""
+"""An operator's request: a method name, and its parameters other than the operation id."""
 
 
 def recent_failures(node: SimNode) -> list[CommandRecord]:
-    """The failed ones among its latest commands, resident or archived."""
+    """The node's most recent failed commands, whether they are in memory or in the archive."""
     if not any(counts[CommandState.FAILED] for counts in node.machine.counts.values()):
         return []
     latest = islice(scan(node.machine, Filter(states=(CommandState.FAILED,)), 0, newest_first=True), 60)
-    with suppress(StorageError):  # The node stops at the end of its next turn.
+    # A damaged archive can be ignored here: the node itself stops at the end of its next loop iteration.
+    with suppress(StorageError):
         return [operation for _, operation, _ in latest if operation is not None]
     return []
 
@@ -51,7 +52,8 @@ class Decisions:
         return int(2 * PAUSE_NS * self._random())
 
     def act(self, *, cancels: float = 0.6) -> None:
-        """Decide about one of the most recent commands, which are the ones still changing state.
+        """Send an operator's request about a recent command. Recent commands are the ones that are still changing
+        state.
 
         ``cancels`` is the probability that a command that is still waiting or running is cancelled.
         """
@@ -69,7 +71,7 @@ class Decisions:
         request = self._decide(leader, operation, cancels)
         if request is not None:
             method, parameters = request
-            # "Not applied" is true only now, so it is not sent again later.
+            # A resolution as "not applied" may be false by the time of a retry, so send it only once.
             once = parameters.get("as") == "failed"
             at = leader.name if once else ""
             self.client.call(method, at=at, once=once, id=operation.operation_id, timeout_s=3.0, **parameters)
@@ -82,7 +84,8 @@ class Decisions:
             return "command.resolve", {"as": "done", "note": "looked"}
         if operation.state is CommandState.DEAD:
             if self._world.incarnation > 1 and resource is not None and resource.expects(operation.operation_id):
-                return None  # The lost cluster redrove it, and that call is still in flight.
+                # The cluster had redriven this command before it was lost, and that call is still in flight.
+                return None
             return ("command.discard", {"note": "of no use"}) if drawn < 0.3 else ("command.redrive", {"note": "again"})
         if operation.state is CommandState.IN_DOUBT:
             settled = self._no_attempt_can_arrive(leader, operation)

@@ -34,7 +34,7 @@ class Dialling:
         network.running[transport.name] = transport
         for link in list(network.links.values()):
             if link.to == transport.name and link.up:
-                # The sender missed the restart, so the new process resets the connection.
+                # The sender has not noticed that its peer restarted, so the new process resets the old connection.
                 self._outside.call_after_ns(self.latency_ns(), self._reset, link, link.epoch)
 
     def begin(self, link: Link, transport: SimTransport) -> None:
@@ -48,7 +48,9 @@ class Dialling:
         self._outside.call_after_ns(0, self._dial, link, link.attempt)
 
     def hang_up(self, link: Link, transport: SimTransport) -> None:
-        """Stop dialling a peer. Messages in flight still arrive unless the link moves to the peer's connection."""
+        """Stop dialling a peer. Messages in flight still arrive, unless sending switches to the connection that the
+        peer dialled.
+        """
         if link.up:
             transport.loop.call_soon(transport.handler.unreachable, link.to)
         link.dialled_by = None
@@ -57,7 +59,8 @@ class Dialling:
         self._take_back(link)
         arrived = self._network.links.get((link.to, link.source))
         if arrived is not None and arrived.up and arrived.dialled_by is not None and arrived.reached is transport:
-            # Fall back to the peer's connection, unless it leads to an earlier process of this node.
+            # Send on the connection that the peer dialled instead, unless that connection leads to an earlier process
+            # of this node.
             self._lend(arrived, arrived.dialled_by, transport)
 
     # -- replying on incoming connections -----------------------------------------------------------
@@ -96,7 +99,7 @@ class Dialling:
                     self._suspect_link(link)
 
     def stopped(self, name: str) -> None:
-        """A paused process answers no pings."""
+        """A process was paused. It answers no pings, so its peers' connections to it will time out."""
         for link in self._network.links.values():
             if link.to == name and link.up:
                 self._suspect_link(link)
@@ -104,7 +107,9 @@ class Dialling:
     # -- losing a connection ------------------------------------------------------------------------
 
     def broke(self, link: Link, cause: str) -> None:
-        """Close a connection, notify the sender and redial. A borrowed connection closes for its owner too."""
+        """Close a connection, notify the sender and redial. If the link was replying on a connection that the peer
+        dialled, the peer loses that connection too.
+        """
         if link.lender is not None:
             link = link.lender
         link.up = False
@@ -120,7 +125,9 @@ class Dialling:
         self._redial(link)
 
     def suspect(self, source: str, to: str) -> None:
-        """A cut in one direction affects both connections: one loses its pings, the other its pongs."""
+        """Start the ping timeouts after a cut. A cut in one direction affects both connections between the two nodes:
+        one loses its pings, and the other its pongs.
+        """
         self._suspect_link(self._network.link(source, to))
         self._suspect_link(self._network.link(to, source))
 
@@ -133,7 +140,7 @@ class Dialling:
             self._outside.call_after_ns(after_ns, self._pings_unanswered, link, link.epoch)
 
     def suspect_stuck(self, link: Link) -> None:
-        """Corruption can leave the receiver waiting for bytes that never come."""
+        """Start the ping timeout of a corrupted connection, whose receiver may be waiting for bytes that never come."""
         self._outside.call_after_ns(
             self._network.settings.ping_timeout_ns or 2_000_000_000, self._stuck, link, link.epoch
         )
@@ -147,7 +154,9 @@ class Dialling:
             self.broke(link, "ping timeout")
 
     def heard_again(self, link: Link) -> None:
-        """A half-open link delivers again: reset it if the receiving process has ended."""
+        """Called when a half-open link delivers again. Resets the connection if the receiving process has ended
+        meanwhile.
+        """
         if link.up and link.reached is not self._network.running.get(link.to):
             self._outside.call_after_ns(self.latency_ns(), self._reset, link, link.epoch)
 

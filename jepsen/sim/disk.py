@@ -53,7 +53,7 @@ class SimDisk:
         self.after_step: Callable[[str], None] = lambda operation: None
         """Called after every operation that changes something."""
         self.last_write: LastWrite | None = None
-        """Set if the last change was a write."""
+        """The disk's last change if that was a write, otherwise None."""
         self.locked: set[Path] = set()
         self.process = 0
         """Incremented when a process ends, which invalidates its open files."""
@@ -83,8 +83,8 @@ class SimDisk:
         self._end_in = 0
 
     def kill(self) -> None:
-        """End the process and release its locks. Unsynced writes stay in the cache, and a power loss can still drop
-        them.
+        """End the process and release its locks. Unsynced writes stay in the page cache, so a later power loss can
+        still drop them.
         """
         self.process += 1
         self.locked = set()
@@ -103,13 +103,13 @@ class SimDisk:
         self.restore(SimDisk())
 
     def poke(self, path: Path, content: bytes) -> None:
-        """Damage: replace a file's content in the cache and on the medium."""
+        """Damage a file by replacing its content, both in the page cache and on the durable medium."""
         inode = self._inode(path)
         inode.cache = inode.medium = Content.of(content)
         inode.pending.clear()
 
     def rot(self, path: Path, offset: int, mask: int = 0x40) -> None:
-        """Damage: flip bits of one byte in the cache and on the medium."""
+        """Damage a file by flipping bits of one byte, both in the page cache and on the durable medium."""
         inode = self._inode(path)
         inode.cache, inode.medium = (
             patched(content, Change(offset, bytes([bytes(content)[offset] ^ mask])))
@@ -243,7 +243,9 @@ class SimDisk:
             self._directory(path.parent).change(NameChange(path.name, None))
 
     def lock(self, path: Path, note: str) -> SimLock:
-        """The note is dropped: it names a real process, which would make runs of one seed differ."""
+        """Take a file lock. ``note`` is not stored, because it names a real process and would make runs of one seed
+        differ.
+        """
         with self.step("lock"):
             locked, parent = self.locked, self._directory(path.parent)
             if path in locked:

@@ -88,7 +88,9 @@ class SimRunner(DiskWorker):
 
 
 class LogWriter(DiskWorker):
-    """``raft.ports.LogStore``: the real store, stepped where its thread would run."""
+    """Implements ``raft.ports.LogStore`` with the real store. The simulator calls the store's ``step`` in place of its
+    writer thread.
+    """
 
     def __init__(
         self, store: FileLogStore, thread: SimLoop, duration_ns: Callable[[], int], *, on_sync: Callable[[int], None]
@@ -132,5 +134,5 @@ class LogWriter(DiskWorker):
             self._seal_timer = self.thread.call_after_ns(int(SEAL_AFTER_S * 1e9), self.store.seal)
 
     def _work(self) -> None:
-        while self.store.step():  # A large backlog takes several records.
+        while self.store.step():  # Each step writes one record, and a large backlog needs several.
             pass

@@ -85,7 +85,8 @@ class ResourceClient:
         except ResourceUnavailable as error:
             if self.guarantee is Guarantee.FENCED:
                 raise
-            # Unfenced handlers report a timeout or a refused connection per attempt.
+            # An unfenced handler reports a timeout or refused connection as each attempt's outcome, not as a failure of
+            # the call.
             definite = error.outcome.value != "unknown"
             status = AttemptStatus.RETRY if definite else AttemptStatus.UNKNOWN
             return [AttemptOutcome(status, b"", str(error), False)] * len(attempts)

@@ -61,7 +61,9 @@ class Exchange:
 
 
 class HolderProcess:
-    """A holder process, and the ``LeaderChannel`` of its session. It stays with one node until a call fails there."""
+    """A client process that holds scopes. It is also the ``LeaderChannel`` of its own session, and keeps calling one
+    node until a call to that node fails.
+    """
 
     cluster_id = CLUSTER_ID
 
@@ -90,7 +92,9 @@ class HolderProcess:
         previous = asyncio._get_running_loop()
         asyncio._set_running_loop(self.process.loop)
         try:
-            self.session.close()  # Otherwise the coroutines would await a release while they are being closed.
+            # Close the session first. Otherwise its coroutines would wait to release their leases while they are being
+            # closed.
+            self.session.close()
             self.process.kill()
         finally:
             asyncio._set_running_loop(previous)

@@ -25,7 +25,9 @@ class Loss(Enum):
 
 
 class Host:
-    """``voters`` are the initial members in its configuration. ``chance`` is its own random stream."""
+    """One simulated machine. ``voters`` are the initial members in its configuration, and ``chance`` is its random
+    stream.
+    """
 
     def __init__(
         self, name: str, number: int, voters: tuple[str, ...], agenda: Agenda, chance: Random, settings: DiskSettings

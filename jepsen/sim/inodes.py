@@ -23,7 +23,9 @@ class Change(NamedTuple):
 
 
 class Content(NamedTuple):
-    """``head``, padded with zeros to ``size``. Otherwise each write would copy a segment's preallocated mebibyte."""
+    """A file's bytes: ``head``, padded with zeros to ``size``. The zeros are not stored, because each write would
+    otherwise copy a segment's preallocated mebibyte.
+    """
 
     head: bytes
     size: int
@@ -66,7 +68,8 @@ class Inode:
         return reduce(patched, changes, self.medium)
 
     def sync(self, *, metadata: bool, fails: bool = False) -> None:
-        """A failed sync marks its pages clean without writing them, so the next one succeeds over the hole.
+        """Make pending changes durable. A failed sync marks its pages clean without writing them, so the next sync
+        succeeds although that data is missing.
 
         Without ``metadata`` (fdatasync) a truncation stays pending, but cannot remove data synced after it.
         """
@@ -87,7 +90,9 @@ class Inode:
 
 
 def _tear(change: Change, chance: Random) -> list[Change]:
-    """Nothing of a change, all of it, or some sectors, counted from the start of the file or of the write."""
+    """The parts of an unsynced change that survive a power loss: none, all, or some sectors. Sector boundaries are
+    counted from the start of either the file or the write.
+    """
     offset, data = change
     parts = [change]
     if data is not None and chance.random() < 0.75:
@@ -136,7 +141,9 @@ class Directory:
                 yield from node.walk(f"{above}/{name}")
 
     def after_power_loss(self, chance: Random | None) -> Directory:
-        """What was synced and, with ``chance``, some of the rest. A file left under two names stays one file."""
+        """The tree after a power loss: everything synced and, if ``chance`` is given, a random part of the unsynced
+        changes. If a file ends up with two names, both refer to the same inode.
+        """
         names = dict(self.synced)
         for change in self.pending:
             if chance is not None and chance.random() < 0.5:

@@ -31,9 +31,9 @@ class Fate(StrEnum):
     OPEN = "open"
     DONE = "done"
     REFUSED = "refused"
-    """Not executed, and never will be."""
+    """The request was not executed, and never will be."""
     UNKNOWN = "unknown"
-    """Possibly executed; a retry would not tell."""
+    """The request may have been executed, and a retry would not reveal whether it was."""
 
 
 class Reply(NamedTuple):
@@ -52,10 +52,10 @@ class Invocation:
     request_id: int
     node: str
     boot: int
-    """0 if there was no process and the connection was refused."""
+    """The boot number of the process that was asked; 0 if the node was down and refused the connection."""
     sent_ns: int
     answered_ns: int = 0
-    """When it was answered or abandoned; 0 while pending."""
+    """When the request was answered or abandoned; 0 while it is pending."""
     answer: Answer | Reply | None = None
 
     def __repr__(self) -> str:
@@ -83,10 +83,10 @@ class Job:
     tries: list[Invocation] = field(default_factory=list)
     begun_ns: int = 0
     ended_ns: int = 0
-    """0 while open."""
+    """When the job ended; 0 while it is still running."""
     fate: Fate = Fate.OPEN
     final: Answer | Reply | None = None
-    """The answer that ended it."""
+    """The answer that ended the job."""
     then: Callable[[], None] | None = None
     """Called once, when the job ends."""
 

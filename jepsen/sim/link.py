@@ -26,32 +26,32 @@ class Link:
     up: bool = False
     """The sender believes it is connected."""
     epoch: int = 0
-    """Counts connections; messages sent on an earlier one are dropped."""
+    """The number of the current connection. Messages that were sent on an earlier connection are dropped."""
     attempt: int = 0
-    """Counts connection attempts; answers to an earlier one are ignored."""
+    """The number of the current connection attempt. Answers to an earlier attempt are ignored."""
     dialling: bool = False
     backoff_ns: int = 0
     blocked: bool = False
-    """Drops all messages; pings detect it."""
+    """If True, the link drops all messages, and the sender finds out when its pings time out."""
     half_open: bool = False
-    """Drops all messages, undetected."""
+    """If True, the link drops all messages, and the sender never finds out."""
     dialled_by: SimTransport | None = None
     """The sending process, if it dials this peer."""
     reached: SimTransport | None = None
     """The receiving process."""
     receive: Callable[[str, Message], None] = field(init=False)
     lender: Link | None = None
-    """The incoming connection that this direction replies on, if it has none of its own."""
+    """If the sender has not dialled this peer, the opposite link, on whose connection the sender replies."""
     arrived_at_ns: int = 0
     """When the last message sent on this connection arrives."""
     stream: ByteStream | None = None
-    """Set when the connection carries bytes, because some of them were damaged."""
+    """Set once data on this connection has been damaged. Messages then travel as bytes instead of as objects."""
     dropped: int = 0
     cause: str = ""
     """Why there is no connection."""
 
     def deliver(self, epoch: int, message: Message) -> None:
-        """Runs on the receiving thread."""
+        """Hand a message to the receiving process. Runs on that process's thread."""
         if epoch != self.epoch or self.blocked or self.half_open:
             return
         for hook in self.hooks:

@@ -33,9 +33,9 @@ class LoadSettings(NamedTuple):
     reads: float = 0.1
     """The share of jobs that are reads. The rest are commands."""
     consistencies: Sequence[str] = ("linearizable",)
-    """Each read picks one."""
+    """The consistency levels from which each read picks at random."""
     lanes: int = 3
-    """Lanes per resource. A command picks uniformly among them and no lane."""
+    """Lanes per resource. A command is equally likely to get any one of these lanes or no lane."""
     timed: float = 0.0
     """The share of commands with a not-before time or a deadline."""
     decides: bool = False
@@ -49,7 +49,9 @@ class Load:
         self.clients = [Client(world, f"client{number}") for number in range(1, self.settings.clients + 1)]
         self.jobs: list[Job] = []
         self._choices = {client.name: stream(world.seed, f"wishes of {client.name}").random for client in self.clients}
-        """Separate streams keep a client's jobs independent of their outcomes and of other clients."""
+        """One random stream per client, so that a client's jobs depend neither on earlier outcomes nor on other
+        clients.
+        """
         self._times = {client.name: stream(world.seed, f"times of {client.name}").random for client in self.clients}
         self.decisions = Decisions(world) if self.settings.decides else None
         self._counts = dict.fromkeys(self._choices, 0)
@@ -64,7 +66,7 @@ class Load:
             self.world.later(self.decisions.pause_ns(), self._decide, self.decisions, self._epoch)
 
     def stop(self) -> None:
-        """Start no new jobs; running ones finish."""
+        """Start no new jobs, but let the running jobs finish."""
         self._epoch += 1
 
     def abandon(self) -> None:
@@ -145,8 +147,9 @@ class Load:
         resources = list(world.resources)
         resource = resources[int(random() * len(resources))]
         lane = int(random() * (settings.lanes + 1))
-        # A command in doubt blocks its lane, and a dead letter may, so clients of such lanes wait only for the commit.
-        # At a fenced resource only a deadline leaves a command in doubt, so only the last lane gets deadlines.
+        # A command in doubt blocks its lane, and a dead letter can too. In lanes where that can happen, clients wait
+        # only for the commit. At a fenced resource, only a deadline can leave a command in doubt. So only the last lane
+        # of such a resource gets deadlines, and its other lanes never block.
         spec = world.resources[resource].spec
         blocks = spec.guarantee is not Guarantee.FENCED or spec.dispatch.on_dead is OnDead.BLOCK
         blocks = blocks or lane == settings.lanes

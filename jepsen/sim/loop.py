@@ -23,7 +23,7 @@ TASKS_KEPT = 32
 
 
 class SimLoop(asyncio.AbstractEventLoop):
-    """Timers follow ``clock``, including its drift."""
+    """The event loop of one simulated thread. Its timers follow ``clock``, including that clock's drift."""
 
     def __init__(self, agenda: Agenda, clock: SimClock) -> None:
         self.agenda = agenda
@@ -91,7 +91,7 @@ class SimLoop(asyncio.AbstractEventLoop):
         return False
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """An unretrieved task exception fails the run, unless the process is dead."""
+        """Fail the run on a task exception that nobody retrieved, unless the task's process is dead."""
         if not self.dead:
             error = context.get("exception")
             self.agenda.put(self.agenda.now_ns, Handle(self, _raise, (f"{context['message']}: {error!r}", error)))
@@ -149,7 +149,7 @@ class SimLoop(asyncio.AbstractEventLoop):
             agenda.ready.extend(backlog)
             backlog.clear()
         elif backlog:
-            # Run one callback; any that it schedules queue behind the backlog.
+            # Run one callback. Any callbacks that it schedules are queued after the backlog.
             handle = backlog.popleft()
             self._busy_until_ns = agenda.now_ns + self._cost_ns
             if backlog:
@@ -161,7 +161,7 @@ class SimLoop(asyncio.AbstractEventLoop):
 
 
 class _Free:
-    """The loop of ``_free`` handles, which must run while their own thread is hindered."""
+    """A dummy loop that owns the ``_free`` callbacks, because they must run even while their real thread is stalled."""
 
     hindered = False
 

@@ -12,9 +12,9 @@ class End(StrEnum):
     OPEN = "open"
     DONE = "done"
     REFUSED = "refused"
-    """Never started."""
+    """The change or transfer was refused, and never started."""
     LOST = "lost"
-    """Started, and certainly failed."""
+    """The change or transfer started, and certainly failed."""
     UNKNOWN = "unknown"
 
 

@@ -30,7 +30,7 @@ class Network:
         self, outside: SimLoop, chance: Random, hooks: Hooks, settings: NetworkSettings, names: Sequence[str]
     ) -> None:
         self.names = names
-        """Shared with the world, which appends new nodes."""
+        """The names of all nodes. The list is shared with the world, which appends new nodes to it."""
         self.hooks = hooks
         self._stale_epoch = 0
         self.links: dict[tuple[str, str], Link] = {}
@@ -70,7 +70,10 @@ class Network:
         link.blocked = link.half_open = False
 
     def partition(self, *groups: Iterable[str]) -> None:
-        """Connect only nodes that share a group. A node in two groups is a bridge; one in none is isolated."""
+        """Connect only nodes that share a group.
+
+        A node in two groups reaches both, and a node in no group is isolated.
+        """
         members = [frozenset(group) for group in groups]
         for source, to in permutations(self.names, 2):
             if any(source in group and to in group for group in members):
@@ -128,7 +131,7 @@ class Network:
             self._deliver_later(link, message)
 
     def _deliver_later(self, link: Link, message: Message) -> None:
-        drawn = self._random()  # One draw decides both the delay and whether it is unusual.
+        drawn = self._random()  # One random number decides both the delay and whether the delay is unusually long.
         settings = self.settings
         usual = 1.0 - settings.tail - settings.encoded
         if drawn < usual:
@@ -144,7 +147,10 @@ class Network:
         self._agenda.put(arrives_ns, Handle(link.loop, link.deliver, (link.epoch, message)))
 
     def forget_stale(self) -> None:
-        """Drop the old duplicates. The handshake keeps one incarnation's messages from the next."""
+        """Drop the delayed duplicates.
+
+        A real handshake would keep messages of one incarnation from reaching the next.
+        """
         self._stale_epoch += 1
 
     def _deliver_stale(self, link: Link, message: Message, epoch: int) -> None:

@@ -144,7 +144,7 @@ class SimNode(WiredNode):
 
     @property
     def active(self) -> bool:
-        """Whether it leads and has claimed every resource."""
+        """Whether this node leads and has claimed every resource."""
         return self.leads and all(each["activation"] == "active" for each in self.effects.status().values())
 
     def __repr__(self) -> str:

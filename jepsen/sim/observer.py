@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class Observer:
-    """Only overridden methods are called."""
+    """The base class of observers. The simulator calls only the hooks that a subclass overrides."""
 
     def node_started(self, node: SimNode) -> None:
         """A process has recovered its log; its loop has not run yet."""
@@ -28,7 +28,9 @@ class Observer:
         """A process was killed, lost power or exited."""
 
     def on_step(self, node: SimNode, before: Summary, event: Event, effects: Effects) -> None:
-        """The core has handled an event; its effects have not been executed yet."""
+        """The core has handled an event. Its outputs (``effects``), such as writes and messages, are not carried out
+        yet.
+        """
 
     def on_role(self, node: SimNode, change: RoleChange) -> None:
         """A node's role or leader has changed."""
@@ -81,7 +83,9 @@ class Hooks:
         self.on_answered: list[Callable[[Invocation, Answer | Reply | None], None]] = []
 
     def call(self, callbacks: Sequence[Callable[..., None]], *arguments: object) -> None:
-        """Call hooks from inside a node, which would otherwise catch their errors."""
+        """Call hooks from inside a node. Their errors are passed to ``failed``, because the node would otherwise catch
+        them.
+        """
         try:
             for callback in callbacks:
                 callback(*arguments)

@@ -15,7 +15,7 @@ class Process:
         self.clock = clock
         self.dead = False
         self.silent = False
-        """It died with its machine, so its connections are not reset."""
+        """Whether the process died with its machine, in which case its connections are not reset."""
         self.paused = False
         self._threads: list[SimLoop] = []
         self._at_death: list[Callable[[], None]] = []
@@ -24,7 +24,7 @@ class Process:
 
     def thread(self) -> SimLoop:
         """Start a thread."""
-        # asyncio's abstract class raises for what is left out: sockets, signals, subprocesses.
+        # SimLoop omits sockets, signals and subprocesses. For those, asyncio's abstract base class raises an error.
         loop = SimLoop(self.agenda, self.clock)  # type: ignore[abstract]
         self._threads.append(loop)
         return loop
@@ -48,7 +48,7 @@ class Process:
                 thread.set_stopped(False)
 
     def kill(self, *, silent: bool = False) -> None:
-        """SIGKILL, or a normal exit."""
+        """End the process, as SIGKILL or a normal exit does."""
         if self.dead:
             return
         self.dead = True

@@ -70,7 +70,7 @@ class Registers:
         return chunks()
 
     def prepare(self, chunks: Iterable[bytes]) -> tuple[int, dict[str, Any]]:
-        """Raises :class:`StorageCorrupt`."""
+        """Decode a snapshot's chunks, ready to be restored. Raises :class:`StorageCorrupt` if they are invalid."""
         lines = b"".join(chunks).splitlines()
         try:
             return int(lines[0]), dict(json.loads(line) for line in lines[1:])

@@ -31,7 +31,9 @@ READ_ONLY = frozenset({"fence", "query"})
 
 
 class ResourceSpec(NamedTuple):
-    """``effects`` lists names, or maps them to functions that may raise as handlers do."""
+    """The definition of a simulated resource. ``effects`` lists the effect names, or maps each name to a function that
+    may raise as a handler does.
+    """
 
     name: str = "ledger"
     effects: Mapping[str, Effect] | tuple[str, ...] = ("credit",)
@@ -43,7 +45,9 @@ class ResourceSpec(NamedTuple):
     settings: ResourceSettings = ResourceSettings()
     dispatch: DispatchPolicy = DispatchPolicy()
     queryable: bool = False
-    """Whether it answers queries about commands. This needs a fence, or an attempt could arrive after the answer."""
+    """Whether the resource answers queries about commands. It must be fenced, or an attempt could still arrive after
+    the answer "not applied".
+    """
     key_lifetime_ns: int = 0
     """How long a keyed resource remembers an operation id; 0 for ever."""
 
@@ -85,11 +89,11 @@ class ResourceCall(NamedTuple):
     """``accepted``, or an error code."""
     attempts: tuple[AttemptRecord, ...]
     zombie: bool
-    """A leader of a later term had been elected when it arrived."""
+    """Whether a leader of a later term had already been elected when the call arrived."""
 
     @property
     def read_only(self) -> bool:
-        """Whether it is read-only, and so needs no token."""
+        """Whether the call is read-only, and so needs no token."""
         return self.kind in READ_ONLY
 
 
@@ -105,7 +109,7 @@ class Request:
     attempts: Sequence[Attempt]
     sent_ns: int
     reply: Callable[[Any, BaseException | None], None]
-    """Sends back ``(result, error)``, which may never arrive."""
+    """Sends ``(result, error)`` back to the caller. The reply may be lost on the way."""
 
 
 NO_TOKEN = FencingToken(0, 0)

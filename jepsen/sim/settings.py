@@ -48,7 +48,9 @@ class DiskSettings(NamedTuple):
 
 
 class ResourceSettings(NamedTuple):
-    """``way`` is the one-way network latency, ``service`` the processing time."""
+    """A resource's latencies. The ``way`` fields give the one-way network latency, the ``service`` fields the
+    processing time.
+    """
 
     latency_min_ns: int = 200_000
     latency_spread_ns: int = 800_000

@@ -49,10 +49,12 @@ class Trace:
         return self._hash.hexdigest()
 
     def step(self, now_ns: int, number: int, raft: RaftState, event: Event, effects: Effects | None) -> None:
-        """Record a core step of node ``number``. ``effects`` is None if the step raised."""
+        """Record a step of node ``number``'s Raft core. ``effects`` holds the step's outputs, or is None if the step
+        raised.
+        """
         self.mix(now_ns, number, _KINDS[type(event)], raft.current_term, raft.commit_index)
         state = ""
-        # Most steps are heartbeats, which change none of the columns.
+        # Most steps are heartbeats, which leave the state unchanged, so their trace lines omit the state.
         if effects is None or effects.persist or effects.apply_to or effects.role_changes:
             state = (
                 f"{raft.role.value} t{raft.current_term} vote {raft.voted_for or '-'} "
@@ -62,11 +64,11 @@ class Trace:
         self._keep((now_ns, raft.node_id, (state.ljust(68), event), effects))
 
     def tell(self, now_ns: int, name: str, *what: object) -> None:
-        """Add a line without hashing it."""
+        """Add a line to the trace, without including it in the run's hash."""
         self._keep((now_ns, name, what, None))
 
     def note(self, now_ns: int, name: str, *what: object) -> None:
-        """Add a line and hash it. Its text must be deterministic."""
+        """Add a line to the trace and to the run's hash. The text must be deterministic."""
         self._keep((now_ns, name, what, None))
         text = f"{name} {what}" if len(what) != 1 else f"{name} {what[0]}"
         self._hash.update(b"%d %s" % (now_ns, text.encode()))
@@ -82,7 +84,7 @@ class Trace:
 
 
 def _describe(effects: Effects) -> list[object]:
-    """A step's non-empty effects, in execution order."""
+    """The non-empty outputs of a core step, in the order in which the node carries them out."""
     items: list[object] = [*effects.persist, *effects.sends]
     for name in effects.__slots__:
         value = getattr(effects, name)

@@ -48,11 +48,11 @@ class SimTransport:
         self._network.dialling.joined(self)
 
     def sightings(self) -> dict[str, Sighting]:
-        """Simulated nodes are dialled by name, and never move."""
+        """Report no changes of address: simulated nodes are dialled by name, and never move."""
         return {}
 
     def set_peers(self, addresses: Mapping[str, str], *, retired: Collection[str], recorded: object = None) -> None:
-        """Dial exactly these nodes, by name, and reject ``retired`` ones."""
+        """Dial exactly the nodes in ``addresses``, by name, and reject connections from the nodes in ``retired``."""
         dialling = self._network.dialling
         identities = self._identities
         names = [name for name in addresses if name != self.name]
@@ -92,7 +92,7 @@ class SimTransport:
         return hello_to_peer(self._local, peer)
 
     def greeted(self, hello: Hello) -> Welcome:
-        """Raises if the dialling peer is rejected."""
+        """Answer the hello of a peer that dialled this node. Raises an error if this node rejects the peer."""
         self._identities.check_hello(hello)
         error = self._turned_away.pop(hello.node_id, None)
         if error is not None:
@@ -101,7 +101,7 @@ class SimTransport:
         return welcome_to_peer(self._local)
 
     def welcomed(self, peer: str, welcome: Welcome) -> None:
-        """Raises if the accepting peer is rejected."""
+        """Check the welcome from a peer that this node dialled. Raises an error if this node rejects the peer."""
         self._identities.check_welcome(peer, welcome)
         self._client_addresses[peer] = welcome.client_address
 

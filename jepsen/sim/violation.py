@@ -4,4 +4,4 @@ from __future__ import annotations
 
 
 class Violation(AssertionError):
-    """Its message has the seed and the last events."""
+    """A failed check. The message includes the seed and the last events."""

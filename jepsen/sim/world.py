@@ -41,11 +41,15 @@ from .violation import Violation
 RUNAWAY = 2_000_000
 """A run fails as a message storm if one ``run_for`` or ``run_until`` exceeds this many events per virtual minute."""
 CUT_OPERATIONS_MAX = 6
-"""A kill interrupts a running write at a random disk operation up to this one. A shorter write may complete."""
+"""A kill interrupts a running write at one of its first this many disk operations, chosen at random. A write with fewer
+operations may complete.
+"""
 
 
 class World:
-    """A context manager. ``nodes`` names the initial members, or counts them (``n1``, ...). They start out down."""
+    """A simulated cluster, used as a context manager. ``nodes`` gives the names of the initial members, or their number
+    (they are then ``n1``, ``n2``, ...). All nodes are down at first.
+    """
 
     def __init__(
         self,
@@ -266,7 +270,9 @@ class World:
         self._crash(self.hosts[name], "killed", Loss.NOTHING, cut_at)
 
     def cut_power(self, name: str, *, cut_at: int = 0, torn: bool = True) -> None:
-        """Like :meth:`kill`, but unsynced data is lost. With ``torn``, random sectors and names survive."""
+        """Like :meth:`kill`, but unsynced data is lost. With ``torn``, some unsynced sectors and directory changes
+        survive.
+        """
         self._crash(self.hosts[name], "lost power", Loss.TORN if torn else Loss.UNSYNCED, cut_at)
 
     def cut_at_operation(self, name: str, nth: int, *, power: bool = False) -> None:
@@ -390,7 +396,7 @@ class World:
             if source == name or self.now_ns > end_ns:
                 hooks.remove(hook)
                 if source == name and self.now_ns <= end_ns:
-                    # Deferred, so that it does not interrupt the node's callback.
+                    # Defer ``action``, so that it does not interrupt the node's callback.
                     self.outside.call_soon(action)
 
         hooks.append(hook)
@@ -419,7 +425,9 @@ class World:
         self.hosts[name] = Host(name, len(self.names), voters, self.agenda, chance, self.disk_settings)
 
     def change_members(self, *changes: Change, at: str = "", transition: Transition = Transition.AUTO) -> Question:
-        """Request a membership change at a node, by default the leader. No changes: leave a joint configuration."""
+        """Request a membership change at a node, by default the leader. Without ``changes``, ask to leave a joint
+        configuration.
+        """
         return self._ask(at, lambda loop, sink: loop.change_configuration(changes, sink, transition=transition))
 
     def transfer(self, target: str = "", *, at: str = "") -> Question:
@@ -449,7 +457,7 @@ class World:
                 self.start(name)
 
     def leader(self) -> SimNode | None:
-        """The running, unpaused leader with the highest term. It may be partitioned."""
+        """The running, unpaused leader with the highest term, even if it is cut off from its peers."""
         leaders = [node for node in self.up() if node.running and node.raft.role is Role.LEADER]
         return max(leaders, key=lambda node: node.raft.current_term, default=None)
 

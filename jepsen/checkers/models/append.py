@@ -18,7 +18,9 @@ class Beyond(Enum):
 
 
 BEYOND = Beyond.BEYOND
-"""Stands for every state that is not a prefix of any value read. From here, no read can succeed before a write."""
+"""Represents every state that is not a prefix of any value read. No read can succeed in such a state until a write
+replaces the value.
+"""
 
 
 class Append:
@@ -74,7 +76,7 @@ class Append:
             return numbers.setdefault(element, len(numbers))
 
         def sortable(operation: Operation) -> Operation:
-            """Number the elements of a list, so that values can be sorted."""
+            """Replace each element of a list by a number, so that lists can be sorted."""
             if self._kind is str or operation.status is Status.FAIL:
                 return operation
             if operation.op == "write":
@@ -114,7 +116,10 @@ class Append:
         return append.value if self._kind is str else (append.value,)
 
     def _bounded(self, state: Value) -> Hashable:
-        """The narrowed state: unchanged, BEYOND or IMPOSSIBLE."""
+        """Return ``state`` if some read starts with it.
+
+        Otherwise return BEYOND, or IMPOSSIBLE if a read rules it out.
+        """
         reads = self._reads
         if reads is None or reads.has_prefix(state):
             whole: Hashable = state
@@ -124,7 +129,7 @@ class Append:
 
 
 def _first(replaced: Sequence[Operation], others: Sequence[Operation]) -> bool:
-    """Whether the only write succeeded before all other operations, as an initialization does."""
+    """Whether there is just one write, which succeeded before all other operations and so sets the initial value."""
     if len(replaced) != 1 or replaced[0].status is not Status.OK or replaced[0].return_ is None:
         return False
     end = replaced[0].return_

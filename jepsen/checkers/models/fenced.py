@@ -12,7 +12,7 @@ from .model import IMPOSSIBLE, Model
 
 
 class FenceState(NamedTuple):
-    """The highest token that passed, as a pair, and the operation ids that took effect."""
+    """The highest accepted token, as (incarnation, term), and the operation ids that took effect."""
 
     token: tuple[int, int]
     applied: frozenset[str | int]

@@ -44,16 +44,19 @@ class Model(Protocol):
 
     def observes(self, operation: Operation) -> bool:
         """Whether the operation is read-only in **every** state that allows it, like a read or a failed cas. The search
-        places these as soon as they fit."""
+        adds such an operation to the order as soon as its result is legal.
+        """
         ...
 
     def complaint(self, operation: Operation) -> str:
-        """Why an unfrozen operation is invalid for this model; empty if it is valid."""
+        """Why an operation, as recorded, is invalid for this model; empty if it is valid."""
         ...
 
     def narrowed(self, operations: Sequence[Operation]) -> tuple[Model, Sequence[Operation]]:
-        """An equivalent problem that is cheaper to search, given all frozen operations of one key. Operations map one
-        to one and keep their linearizations. May return the model and operations unchanged."""
+        """Return a model and operations that are cheaper to search, given all frozen operations of one key. The new
+        operations correspond one to one to the old ones and have the same linearizations. Both may be returned
+        unchanged.
+        """
         ...
 
     def shown(self, state: Hashable) -> object:
@@ -61,5 +64,5 @@ class Model(Protocol):
         ...
 
     def remarks(self, operations: Sequence[Operation]) -> list[str]:
-        """Violations found without a search in one key's unfrozen operations. Each proves the history illegal."""
+        """Violations found without a search in one key's operations, as recorded. Each proves the history illegal."""
         ...

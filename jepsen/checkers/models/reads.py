@@ -13,7 +13,8 @@ Value = Any
 
 
 class Reads:
-    """``values`` were read, ``starts`` are the initial and the written values, and ``pieces`` may have been appended.
+    """An index of the values that clients read (``values``). Each began as an initial or written value (``starts``) and
+    grew by appended strings or lists (``pieces``).
 
     All of them must be sortable.
     """
@@ -49,7 +50,9 @@ class Reads:
         return isinstance(state, str | tuple) and len(state) == offset and value[:offset] == state
 
     def _split(self, value: Value) -> list[tuple[int, Value]]:
-        """The pieces of ``value`` with their offsets, if there is exactly one way to build it; otherwise none."""
+        """Split ``value`` into the appended pieces, with their offsets. Returns an empty list unless the split is
+        unique.
+        """
         ways = Counter(size for size in self._start_lengths if size <= len(value) and value[:size] in self._starts)
         previous: dict[int, int] = {}
         for offset in range(len(value)):

@@ -54,7 +54,7 @@ class Register:
         return ""
 
     def narrowed(self, operations: Sequence[Operation]) -> tuple[Model, Sequence[Operation]]:
-        """Merge all values that are never read or compared."""
+        """Replace all written values that are never read or compared by ``UNSEEN``, which shrinks the search."""
         seen = {operation.out for operation in operations if operation.op == "read"}
         seen |= {operation.value.from_ for operation in operations if isinstance(operation.value, CasValue)}
 

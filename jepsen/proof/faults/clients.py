@@ -46,7 +46,9 @@ def send_garbage(stage: Stage, leader: SimNode, count: int, pick: int) -> None:
 
 @kind("clients.subscribers", number("count", 10, 30), number("pick", 0, 999), lasting(500, 5000))
 def subscribers(stage: Stage, count: int, pick: int, for_ns: int) -> None:
-    """Subscribers follow every node from now on, while proposals repeat, reuse or outlive their ids."""
+    """Start a subscriber to the applied entries on every node. Then send proposals that repeat an id, reuse an id for
+    other data, or arrive after their id has expired.
+    """
     random = Random(pick)
     stage.subscribers.start()
     ids = [_uuid7(WALL_CLOCK_NS + stage.world.now_ns, random) for _ in range(3)] + [*"abcde", ""]

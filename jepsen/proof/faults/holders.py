@@ -1,4 +1,4 @@
-"""Faults of the processes that hold scopes. Only plans with holders include them."""
+"""Faults of the client processes that hold scopes. Only plans that run such processes include these faults."""
 
 from __future__ import annotations
 
@@ -41,14 +41,14 @@ def replies_late(stage: Stage, holder: HolderProcess, delay_ms: int, for_ns: int
 
 @kind("holder.requests-repeated", _PICK, share("ttls", 0.2, 2.0), lasting(1000, 8000))
 def requests_repeated(stage: Stage, holder: HolderProcess, ttls: float, for_ns: int) -> None:
-    """Requests arrive twice, as when one on an abandoned connection arrives after its retry."""
+    """Requests arrive twice. In practice, a request on an abandoned connection can arrive after its own retry."""
     _set_for(stage, holder, "echo_ns", int(ttls * stage.contenders.ttl_ns), for_ns)
 
 
 @kind("holder.drift", _PICK, one_of("ppm", -5000, -5000, 5000, 100_000))
 def drift(stage: Stage, holder: HolderProcess, ppm: int) -> None:
-    """A holder's clock drifts. Slow is the dangerous direction; with ``clock.rate`` on the leader it nears the 1%
-    limit.
+    """A holder's clock drifts. A slow clock is the dangerous case, because the holder overestimates its lease. Together
+    with the fault ``clock.rate`` on the leader, the drift nears the 1% that leases tolerate.
     """
     holder.clock.set_rate(ppm)
 
@@ -67,7 +67,7 @@ def resign(stage: Stage, leader: SimNode, scope: str) -> bool:
 
 @kind("holder.leader-replaced", lasting(3000, 8000))
 def leader_replaced(stage: Stage, leader: SimNode, for_ns: int) -> None:
-    """Isolate the leader from its peers, which elect a successor at once, while holders can still reach it."""
+    """Isolate the leader from its peers, which elect a successor at once. Holders can still reach the old leader."""
     stage.cut_for(for_ns, stage.links_of(leader.name))
     for node in stage.world.up():
         if node is not leader:

@@ -24,21 +24,21 @@ TARGETS: dict[str, Callable[[Stage, dict[str, Any]], object]] = {
     "holder": lambda stage, drawn: stage.contenders.pick(drawn["pick"]),
     "resource": lambda stage, drawn: stage.resource(drawn["which"]),
 }
-"""Resolved when the fault is due. A fault whose target does not exist is skipped."""
+"""Finds each type of target at the moment when a fault is due. A fault whose target does not exist is skipped."""
 
 
 class Kind(NamedTuple):
     draws: tuple[Draw, ...]
     act: Act
     weight: float
-    """How often it is chosen, relative to the default of 1."""
+    """How often this kind of fault is chosen, relative to the default of 1."""
 
     def draw(self, random: Random) -> dict[str, Any]:
         return {name: value for part in self.draws for name, value in part(random).items()}
 
     def inject(self, stage: Stage, parameters: Parameters) -> bool:
         """Returns whether the fault happened."""
-        # A plan edited by hand may have 1e9 where an integer was drawn.
+        # Convert each parameter to the type that is normally drawn. A plan edited by hand may have 1e9 for an integer.
         types = {name: type(value) for name, value in self.draw(Random(0)).items()}
         drawn = {name: types[name](value) for name, value in parameters.items() if name in types}
         _, *wanted = inspect.signature(self.act).parameters
@@ -47,7 +47,7 @@ class Kind(NamedTuple):
 
 
 KINDS: dict[str, Kind] = {}
-"""By name, such as ``network.loss``."""
+"""All kinds of fault, by name, such as ``network.loss``."""
 
 
 def kind(name: str, *draws: Draw, weight: float = 1.0) -> Callable[[Act], Act]:

@@ -40,7 +40,7 @@ def remove(stage: Stage, name: str, after_ms: int, then: str, for_ns: int) -> bo
 )
 def replace(stage: Stage, count: int, after_ms: int, then: str, for_ns: int) -> bool:
     """Replace several members in one change, through a joint configuration."""
-    # A joint configuration lasts only about one round trip, so the delay must be short.
+    # A joint configuration lasts only about one round trip, so the interrupting fault must follow quickly.
     stage.at_joint(after_ms * MILLISECOND // 50, _interrupt, stage, then, for_ns)
     return stage.operator.replace(count)
 
@@ -73,7 +73,7 @@ def in_partition(stage: Stage, pick: int, what: str, for_ns: int) -> bool:
     weight=2,
 )
 def transfer(stage: Stage, pick: int, after_ms: int, then: str, for_ns: int) -> bool:
-    """Ask the leader to transfer leadership, to a given node or to one of its choice."""
+    """Ask the leader to transfer leadership, either to a given node or to a node that the leader chooses."""
     return stage.operator.transfer(pick) and _and_then(stage, after_ms, then, for_ns)
 
 

@@ -66,8 +66,8 @@ def isolation(stage: Stage, name: str, for_ns: int) -> bool:
 
 @kind("network.long-tail", number("count", 5, 30), number("which", 0, 999), lasting(2500, 6000), weight=2)
 def long_tail(stage: Stage, leader: SimNode, resource: OutsideResource, count: int, for_ns: int) -> None:
-    """Isolate the leader while it appends entries that never commit. When it reconnects, kill its successor, so that
-    the next election compares a long old log with shorter, newer ones.
+    """Isolate the leader while it appends entries that never commit. When the old leader reconnects, kill its
+    successor, so that the next election compares a long old log with shorter, newer logs.
     """
     stage.cut_for(for_ns, stage.links_of(leader.name))
     for _ in range(count):

@@ -89,7 +89,9 @@ def backlog(stage: Stage, leader: SimNode, resource: OutsideResource, count: int
 
 @kind("operator.lagging-node", *_BACKLOG, target_node("follower", "follower", "leader"))
 def lagging_node(stage: Stage, leader: SimNode, name: str, resource: OutsideResource, count: int, pick: int) -> None:
-    """Isolate a node that has dead letters. It keeps answering clients while the rest of the cluster redrives them."""
+    """Isolate a node that knows of dead letters. The node keeps answering clients while the others redrive those
+    commands.
+    """
     for_ns = 3 * SECOND + 2 * stage.world.options.election_timeout
 
     def cut_off() -> None:
@@ -122,7 +124,8 @@ def reload(
         remove = random.random() < 0.2
         for node in world.up():
             node.reload(resource.name, remove=remove)
-            if remove:  # Scheduled on the world, so that the resource returns even after the fault phase.
+            if remove:
+                # Use ``world.later``: ``stage.later`` would skip adding the resource back if the fault phase had ended.
                 world.later(random.randint(1, 500) * MILLISECOND, node.reload, resource.name)
 
     _build_backlog(stage, leader, resource, count, pick)
@@ -132,7 +135,7 @@ def reload(
 
 @kind("operator.retry", *_BACKLOG, lasting(2000, 5000))
 def retry(stage: Stage, leader: SimNode, resource: OutsideResource, count: int, pick: int, for_ns: int) -> None:
-    """A busy resource loses answers, and an operator skips the backoffs that follow, and intervenes in other ways."""
+    """A busy resource loses answers. An operator cuts the resulting backoffs short and sends other requests too."""
     client, random = stage.other_client(), Random(pick)
 
     def retry_one() -> None:
@@ -200,7 +203,9 @@ def _prepare(stage: Stage, name: str, down_s: int, recover: Callable[[World], Re
 def restore(
     stage: Stage, leader: SimNode, resource: OutsideResource, count: int, pick: int, after_ms: int, down_s: int
 ) -> bool:
-    """Save a backup with work in flight. The fault counts when the cluster is lost and restored from it."""
+    """Save a backup while commands are running. The fault is counted later, when the cluster is restored from the
+    backup.
+    """
     _build_backlog(stage, leader, resource, count, pick)
     saved = partial(_prepare, stage, "cluster.restore", down_s)
     stage.later(after_ms * MILLISECOND, save_backup, stage, leader.name, saved)
@@ -218,7 +223,9 @@ def force(
     after_ms: int,
     down_s: int,
 ) -> bool:
-    """Copy one node's disk with work in flight. The fault counts when the cluster is recovered from that copy."""
+    """Copy one node's disk while commands are running. The fault is counted later, when a forced recovery uses the
+    copy.
+    """
 
     def keep() -> None:
         node = stage.world.hosts[name].node

@@ -35,7 +35,7 @@ def stop(stage: Stage, name: str, for_ns: int) -> bool:
 @kind("process.pause-long", target_node("leader", "leader", "any"), lasting(1000, 20_000), weight=2)
 @kind("process.pause-short", target_node("leader", "any"), lasting(5, 500))
 def pause(stage: Stage, name: str, for_ns: int) -> None:
-    """A long pause outlasts any lease, and the election of a successor."""
+    """Pause a node's process. A long pause outlasts any lease, and gives the other nodes time to elect a new leader."""
     stage.world.pause(name, for_ns)
 
 

@@ -37,7 +37,7 @@ def slow(stage: Stage, resource: OutsideResource, way_ms: int, for_ns: int) -> N
 
 @kind("resource.late-calls", _WHICH, share("tail", 0.1, 0.6), number("tail_ms", 500, 4000), lasting(1000, 15_000))
 def late_calls(stage: Stage, resource: OutsideResource, tail: float, tail_ms: int, for_ns: int) -> None:
-    """Some calls arrive seconds later, and so do some answers."""
+    """Some calls to the resource are delayed by seconds, and so are some of its answers."""
     tail_ns = tail_ms * MILLISECOND
     stage.slow_resource(resource, for_ns, tail=tail, tail_ns=tail_ns)
 
@@ -91,5 +91,6 @@ def zombie(stage: Stage, tenths: int, gone: str, for_ns: int) -> bool:
         else:
             stage.cut_for(for_ns, [(other, name) for other in stage.world.names if other != name])
 
-    stage.submit_at(leader.name, stage.resource(tenths).name, "")  # The load may have nothing to execute just now.
+    # Submit a command, so that the leader has a call to make even if the clients are idle.
+    stage.submit_at(leader.name, stage.resource(tenths).name, "")
     return stage.when_effect_in_flight("resource.zombie", act, within_ns=SECOND)

@@ -39,7 +39,7 @@ def _attempt(log: Log, index: int, command: Command, number: int = 1) -> Attempt
 
 
 def _everywhere(past: Past, log: Log, term: int, leader: str, *, back: int = 0) -> None:
-    """Give every node this log. The nodes beyond a majority lack its last ``back`` entries."""
+    """Give every node this log. Only a bare majority gets all of it; the other nodes lack the last ``back`` entries."""
     for place, name in enumerate(past.names):
         lacks = back if place > len(past.names) // 2 else 0
         held = log.up_to(log.last_index - lacks)

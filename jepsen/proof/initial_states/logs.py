@@ -36,7 +36,8 @@ def _figure_7(past: Past, letter: str) -> None:
     logs = {name: _FIGURE_7[each] for name, each in zip(past.names, letters, strict=True)}
     newest = max(max(terms) for terms in logs.values())
     leader = max(past.names, key=lambda name: (max(logs[name]) == newest, len(logs[name])))
-    # That leader campaigned with the entries of earlier terms. Nodes with more recent logs did not vote for it.
+    # The newest leader campaigned with only the entries of earlier terms. Nodes with more recent logs did not vote for
+    # it.
     inherited = tuple(term for term in logs[leader] if term < newest)
     voters = [name for name in past.names if name == leader or _may_vote(logs[name], inherited, newest)]
     voters = voters[: len(past.names) // 2 + 1] if leader in voters[: len(past.names) // 2 + 1] else voters

@@ -38,7 +38,7 @@ def joint_committed(past: Past) -> None:
 
 @initial_state("configuration-on-minority")
 def configuration_on_minority(past: Past) -> None:
-    """One node has an uncommitted configuration entry, and the others have elected a leader without it."""
+    """One node has an uncommitted configuration entry. The other nodes have elected a leader that lacks the entry."""
     first, *others = past.names
     log = Log().extended(1, 2)
     left = log.copy()

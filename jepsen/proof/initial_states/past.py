@@ -128,7 +128,8 @@ class Past:
             world.leaders[term] = node
             world.newest_token = max(world.newest_token, FencingToken(INCARNATION, term))
         for resource in world.resources.values():
-            # The properties never saw the leaders that made these calls, so hide the calls. Their effects remain.
+            # The properties never saw the leaders that made the earlier calls, so hide those calls. Their effects
+            # remain.
             resource.calls.clear()
         directories = {name: self._open(name) for name in self.names}
         for name, directory in directories.items():

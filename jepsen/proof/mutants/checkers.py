@@ -96,7 +96,7 @@ def fence_rules() -> None:
 
 
 def settled() -> None:
-    """Settling must resolve unknown outcomes, and contradictions between history and log must be found."""
+    """Check that ``settle`` resolves unknown outcomes from the log, and that contradictions with the log are found."""
     unknown = _write(1, 1, None, status=Status.INFO)
     history = [unknown, _write(2, 2, 3, who=2), _read(1, 4, 5, who=3)]
     _judged(settle(history, {(1, "x", 1): 7, (2, "x", 2): 8}), Register(), Verdict.ILLEGAL)

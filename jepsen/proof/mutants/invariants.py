@@ -1,4 +1,4 @@
-"""Bugs in the invariants. Each makes a property miss a product mutant that it normally catches."""
+"""Bugs in the simulator's property checks. Each makes a check miss a planted product bug that it normally catches."""
 
 from __future__ import annotations
 

@@ -44,13 +44,18 @@ class Mutant(NamedTuple):
     line: str
     fault: str
     sees: Check | None = None
-    """A check that must fail with the fault and pass without it. If None, seeds are run until one fails."""
+    """A check that must fail with the fault and pass without it.
+
+    If None, simulated runs are tried until a run fails.
+    """
     hides: tuple[str, str] | None = None
-    """For a fault in a property: the property's name, and a fault in the product that it then fails to report."""
+    """Set if the fault is in a property check: the property's name, and a product fault that the broken check
+    misses.
+    """
     also: tuple[tuple[Target, str, str], ...] = ()
-    """More replacements of the same form, for a rule that the product enforces in several places."""
+    """Further (target, line, fault) replacements, for a rule that the product enforces in several places."""
     tests: tuple[str, ...] = ()
-    """Pytest node ids, without parameters. At least one of their cases must fail with the fault."""
+    """Pytest node ids, without parameters. At least one of these tests must fail with the fault."""
     violates: str = ""
     """If set, the test must fail because the property of this name is violated."""
 
@@ -76,7 +81,7 @@ def caught_by_tests(area: str, folder: str) -> Callable[..., Mutant]:
     def mutant(
         name: str, target: Target, line: str, fault: str, *tests: str, copy: Target | None = None, violates: str = ""
     ) -> Mutant:
-        """``copy`` is a second target that contains the same line."""
+        """Make a mutant. If ``copy`` is given, the same line is replaced in that second target too."""
         also = ((copy, line, fault),) if copy else ()
         paths = tuple(f"{folder}/{test}" for test in tests)
         return Mutant(name, area, target, line, fault, also=also, tests=paths, violates=violates)
@@ -85,7 +90,7 @@ def caught_by_tests(area: str, folder: str) -> Callable[..., Mutant]:
 
 
 class Trial(NamedTuple):
-    """The result of one search for one mutant."""
+    """The result of trying to catch one mutant with a series of seeds."""
 
     mutant: str
     seeds: int

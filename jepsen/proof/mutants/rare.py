@@ -1,4 +1,6 @@
-"""The conditions that expose mutants which ordinary seeds rarely reach. A trial tries these first."""
+"""The faults and settings that expose mutants which ordinary seeds rarely catch. A search for such a mutant tries them
+first.
+"""
 
 from __future__ import annotations
 

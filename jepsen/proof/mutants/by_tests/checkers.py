@@ -1,4 +1,4 @@
-"""Faults in the history checkers. Those that accept a wrong history matter most, because nobody would notice them."""
+"""Faults in the history checkers. A fault that accepts a wrong history matters most, because nobody would notice it."""
 
 from __future__ import annotations
 
