@@ -67,7 +67,7 @@ def acknowledged_writes_survive_a_crash(world: World) -> None:
 
 
 def write_is_durable_when_acknowledged(world: World) -> None:
-    """The crash happens inside the acknowledgement callback."""
+    """Crash inside the acknowledgement callback. The acknowledged write must already be on disk."""
     found: list[tuple[int, World]] = []
     with opened(world) as log:
         log.at_durable = lambda sequence: found.append((sequence, world.crash()))
@@ -125,7 +125,7 @@ def segments_roll_and_all_of_them_survive_a_crash(world: World) -> None:
 
 
 def reset_deletes_all_entries_and_the_log_continues(world: World) -> None:
-    """This includes entries beyond the snapshot's index."""
+    """A reset to a snapshot also deletes the entries beyond the snapshot's index."""
     with opened(world) as log:
         log.write(entries(1, 12, term=1), hard_state=HardState(1, "n2"), commit_index=3)
         log.wait(log.write(reset=label(10, 3), hard_state=HardState(3, "")))
@@ -214,7 +214,7 @@ def close_finishes_what_was_queued(world: World) -> None:
 
 
 def a_large_write_survives(world: World) -> None:
-    """Short writes must be continued."""
+    """If the operating system accepts only part of a write, the store must write the rest."""
     with opened(world) as log:
         log.wait(log.write(entries(1, 64, size=5000)))
         left = world.crash()

@@ -1,4 +1,4 @@
-"""Collects the states of jepsen's crash model after every step of an action on a disk."""
+"""Collects the disk states that a crash could leave after each step of an action, using ``jepsen.crashes``."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ TORN_PER_STEP = 6
 
 
 class Aftermath(NamedTuple):
-    """A disk after a crash, and what had been acknowledged when it came."""
+    """A disk after a crash, and the number of acknowledgements given before the crash."""
 
     disk: SimDisk
     acknowledged: int
@@ -47,7 +47,8 @@ def crash_at_every_step(
         for kind, image in crash_states(disk, str(steps), mixed=torn_per_step, systematic=False):
             key = (frozenset(item for item in image.items() if not item[0].endswith("/lock")), acknowledged)
             if key not in found:
-                # An image is fully durable. After a kill, unsynced data must still be lost in a later power loss.
+                # A disk built from an image counts as fully synced. A killed process leaves unsynced data that a later
+                # power loss can still destroy, so that case uses ``after_kill``.
                 left = disk.after_kill() if kind == "kill" else SimDisk(image)
                 found[key] = Aftermath(left, acknowledged, f"{kind} after step {steps} ({operation})")
 

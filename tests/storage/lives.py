@@ -1,4 +1,4 @@
-"""Lives of a log, from a seed, and what a disk may hold of one after each of its writes."""
+"""Generates random writes to a log from a seed, and tracks the expected state of the log after each write."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ NO_TERM = HardState(0, "")
 
 @dataclass(frozen=True, slots=True)
 class Told:
-    """What a log has been told so far. Nothing in it is ever trimmed, only reset."""
+    """The expected state of a log after some writes. Compacted entries stay in this model; only a reset drops them."""
 
     hard_state: HardState = NO_TERM
     base_index: int = 0
     base_term: int = 0
     entries: tuple[Entry, ...] = ()
-    """All since ``base_index``, which only a reset moves."""
+    """All entries after ``base_index``, which is the index of the latest reset."""
     commit_index: int = 0
     compact_to: int = 0
 
@@ -33,7 +33,10 @@ class Told:
         return self.entries[index - self.base_index - 1].term if index > self.base_index else self.base_term
 
     def differs(self, found: Recovered) -> str:
-        """In what a recovered log is not this one; empty where it is, with more or fewer compacted entries."""
+        """Describe how the recovered log differs from this state, or return "" if they match.
+
+        The recovered log may still hold entries that were compacted.
+        """
         previous = found.previous_index
         if found.hard_state != self.hard_state:
             return f"hard state {found.hard_state}, not {self.hard_state}"
@@ -50,14 +53,14 @@ class Told:
 
 @dataclass
 class Life:
-    """Writes by chance, each one that a node could make, and what the log is behind each."""
+    """A random sequence of valid writes to a log, with the expected state after each write."""
 
     chance: Random
     told: list[Told] = field(default_factory=lambda: [Told()])
-    """By the number of writes, over all openings."""
+    """Item n is the expected state after n writes. The count continues when the log is reopened."""
 
     def write(self, log: Log) -> int:
-        """Append one write; its sequence number in this log."""
+        """Queue one random write, and return its sequence number in ``log``."""
         chance, now = self.chance, self.told[-1]
         kind = chance.choices(("entries", "conflict", "hard state", "compaction", "reset"), weights=(10, 2, 2, 4, 1))[0]
         hard_state = None
@@ -105,5 +108,5 @@ class Life:
         return Told(now.hard_state, now.base_index, now.base_term, kept, now.commit_index, now.compact_to)
 
     def _reset(self, now: Told, term: int) -> Snapshot:
-        """To what is committed elsewhere: ahead of what is known here, behind or before the last entry."""
+        """Choose a snapshot to reset the log to. It ends after the commit index, and may end after the last entry."""
         return label(now.commit_index + self.chance.randint(1, 6), term)

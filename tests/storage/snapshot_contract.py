@@ -74,7 +74,7 @@ def what_was_written_is_the_newest_and_survives_a_crash(world: SnapshotWorld) ->
 
 
 def a_label_comes_back_as_it_was_given(world: SnapshotWorld) -> None:
-    """This includes every field of a large joint configuration."""
+    """The store returns a snapshot's metadata unchanged, including every field of a large joint configuration."""
     many = tuple(f"node-{number:04d}" for number in range(200))
     configuration = Configuration(
         many[:90], many[50:100], many[100:150], many[90:100], True, many[150:], (("node-0001", "[::1]:4000"),)
@@ -160,7 +160,7 @@ def the_two_newest_can_be_read_until_a_newer_one_is_whole(world: SnapshotWorld) 
 
 
 def older_snapshot_written_later_is_not_the_newest(world: SnapshotWorld) -> None:
-    """This happens if a snapshot is received while a local one is being written."""
+    """An older snapshot can finish last if the node receives a newer snapshot while it is writing its own."""
     newer = label_of(b"newer", 50, 2)
     receive(world, newer, b"newer")
     assert world.store.finish(newer)
@@ -208,7 +208,7 @@ def chunk_at_the_wrong_offset_is_ignored(world: SnapshotWorld) -> None:
 
 
 def first_chunk_restarts_the_transfer(world: SnapshotWorld) -> None:
-    """This holds for the same snapshot and for a different one."""
+    """A chunk at offset 0 restarts the transfer, whether it belongs to the same snapshot or to a different one."""
     snapshot, other = label_of(b"0123456789", 30), label_of(b"abcdef", 40)
     world.store.store_chunk(snapshot, 0, b"01234")
     assert world.store.store_chunk(snapshot, 0, b"0") == 1

@@ -1,4 +1,4 @@
-"""``fencepost debug storage-workload`` and ``storage-recover``: a life on a real disk, cut off, and the judgement."""
+"""Tests ``fencepost debug storage-workload``, which writes to a real disk, and ``storage-recover``, which checks it."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ SEED, STEPS = 5, 14
 
 @pytest.fixture
 def life(tmp_path: Path) -> tuple[Path, Path]:
-    """A life that came to its end, and its acknowledgements."""
+    """The folder of a workload that ran to completion, and the file that lists its acknowledgements."""
     folder, acks = tmp_path / "life", tmp_path / "acks"
     with acks.open("w") as file:
         live_on(folder, SEED, STEPS, lambda line: print(line, file=file), threaded=False)
@@ -37,7 +37,7 @@ def contents(folder: Path) -> dict[str, bytes]:
     return {os.fspath(path): path.read_bytes() for path in sorted(folder.rglob("*")) if path.is_file()}
 
 
-def test_a_whole_life_is_found_whole_and_left_as_it_is(life: tuple[Path, Path]) -> None:
+def test_completed_workload_passes_the_check_and_its_files_are_unchanged(life: tuple[Path, Path]) -> None:
     folder, acks = life
     before = contents(folder)
     code, document = judged(folder, acks)
@@ -47,7 +47,7 @@ def test_a_whole_life_is_found_whole_and_left_as_it_is(life: tuple[Path, Path]) 
     assert contents(folder) == before
 
 
-def test_the_same_seed_is_the_same_life(tmp_path: Path) -> None:
+def test_same_seed_gives_the_same_workload(tmp_path: Path) -> None:
     told: list[list[str]] = []
     for name in ("one", "two"):
         lines: list[str] = []
@@ -57,22 +57,22 @@ def test_the_same_seed_is_the_same_life(tmp_path: Path) -> None:
     assert told[0][0] == f"plan seed {SEED} steps {STEPS}"
 
 
-def test_what_was_acknowledged_and_is_gone_is_missed(life: tuple[Path, Path]) -> None:
+def test_mismatch_between_acknowledgements_and_disk_is_reported(life: tuple[Path, Path]) -> None:
     folder, acks = life
     lines = acks.read_text().splitlines(keepends=True)
-    # More than there is: as if the end of the life had been lost.
+    # The file acknowledges more steps than the disk holds, as if the last writes had been lost.
     shorter = folder.with_name("shorter")
     live_on(shorter, SEED, STEPS - 4, lambda line: None, threaded=False)
     code, document = judged(shorter, acks)
     assert (code, document["verdict"]) == (8, "bad")
-    # Less than there is: what was never begun is there.
+    # The file acknowledges too few steps, so the disk holds writes that cannot have started yet.
     acks.write_text("".join(lines[:4]))
     code, document = judged(folder, acks)
     assert (code, document["verdict"]) == (8, "bad")
     assert document["problems"]
 
 
-def test_an_effect_that_is_gone_from_the_resource_is_missed(life: tuple[Path, Path]) -> None:
+def test_effect_missing_from_the_resource_is_reported(life: tuple[Path, Path]) -> None:
     folder, acks = life
     assert "executed" in acks.read_text()
     (folder / "ledger.db").unlink()
@@ -81,7 +81,7 @@ def test_an_effect_that_is_gone_from_the_resource_is_missed(life: tuple[Path, Pa
     assert "took effect" in str(document["problems"])
 
 
-def test_a_directory_that_does_not_open_is_bad(life: tuple[Path, Path]) -> None:
+def test_directory_that_cannot_be_opened_fails_the_check(life: tuple[Path, Path]) -> None:
     folder, acks = life
     (folder / "n1" / "identity").unlink()
     code, document = judged(folder, acks)
@@ -89,7 +89,7 @@ def test_a_directory_that_does_not_open_is_bad(life: tuple[Path, Path]) -> None:
     assert "it does not open: " in str(document["problems"])
 
 
-def test_lines_that_are_no_acknowledgements_are_refused(life: tuple[Path, Path]) -> None:
+def test_malformed_acknowledgement_file_is_refused(life: tuple[Path, Path]) -> None:
     folder, acks = life
     lines = acks.read_text()
     for text in ("1 open\n", lines.replace("\n3 ", "\n4 "), lines + "".join(f"{n} write 1\n" for n in range(90))):
@@ -102,7 +102,7 @@ def test_lines_that_are_no_acknowledgements_are_refused(life: tuple[Path, Path])
     assert (found.acknowledged, found.instance_id) == (1, "ab" * 16)
 
 
-def test_a_workload_begins_in_an_empty_place(life: tuple[Path, Path]) -> None:
+def test_workload_refuses_a_directory_that_is_not_empty(life: tuple[Path, Path]) -> None:
     result = run("debug", "storage-workload", os.fspath(life[0]), "--seed", "1")
     assert result.exit_code == 2
     assert "not an empty directory" in result.stderr
@@ -110,8 +110,8 @@ def test_a_workload_begins_in_an_empty_place(life: tuple[Path, Path]) -> None:
 
 @pytest.mark.scenario("S13")
 @pytest.mark.endure
-def test_a_workload_that_is_killed_behind_any_line_is_recovered(tmp_path: Path) -> None:
-    """The line is heard, so the thing is durable: for a kill that is little, for what it has begun behind it more."""
+def test_workload_killed_after_an_acknowledgement_is_recovered(tmp_path: Path) -> None:
+    """Each line of output acknowledges a durable step. The kill may interrupt the step after the last line."""
     for count in (1, 4, 9):
         folder, acks = tmp_path / f"{count}", tmp_path / f"{count}.acks"
         command = [*PROGRAM, "debug", "storage-workload", os.fspath(folder), "--seed", "5", "--steps", "40", "--thread"]
@@ -131,10 +131,10 @@ def test_a_workload_that_is_killed_behind_any_line_is_recovered(tmp_path: Path) 
 @pytest.mark.scenario("S14")
 @pytest.mark.endure
 @pytest.mark.parametrize("seed", [1, 2])
-def test_what_a_tool_makes_of_the_system_calls_is_recovered(
+def test_crash_states_from_an_external_tool_are_recovered(
     seed: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """States by another hand: a program that knows nothing of ours makes them from a trace of its calls."""
+    """An independent tool derives the possible crash states from a trace of the workload's system calls."""
     tool = os.environ.get("FENCEPOST_CRASHSTATES", "")
     if not tool:
         pytest.skip("FENCEPOST_CRASHSTATES names no tool that enumerates the states a crash can leave")

@@ -1,4 +1,7 @@
-"""Whole lives of a log, with compactions and resets, cut at any operation, and cut again while they recover (S14)."""
+"""Crashes a log after each disk operation of a random workload, and again during recovery (scenario S14).
+
+A "life" is one such workload. It includes compactions, resets and restarts.
+"""
 
 from __future__ import annotations
 
@@ -27,11 +30,14 @@ from .lives import Life, Told
 from .world import open_log, recover
 
 SEGMENT_BYTES = 2500
-"""Three or four records."""
+"""A segment of this size holds three or four records."""
 
 
 def aftermaths_of_a_life(seed: int, writes: int) -> tuple[list[Aftermath], list[Told]]:
-    """A life of some writes: appended alone or together, sealed, closed and opened again, by chance."""
+    """Run random writes, alone or in batches, and reopen the log from time to time.
+
+    Return every crash state, and the expected state of the log after each write.
+    """
     disk = SimDisk()
     chance = Random(seed)
     life = Life(chance)
@@ -78,7 +84,7 @@ WRITES = 100
 
 @pytest.mark.scenario("S14")
 @pytest.mark.parametrize("seed", [SEEDS[0], *(pytest.param(seed, marks=pytest.mark.endure) for seed in SEEDS[1:])])
-def test_a_life_with_compactions_and_resets_may_be_cut_anywhere(seed: int) -> None:
+def test_log_with_compactions_and_resets_survives_a_crash_at_any_step(seed: int) -> None:
     aftermaths, told = aftermaths_of_a_life(seed, WRITES)
     assert len(aftermaths) > 500
     assert any(one.base_index for one in told)
@@ -87,7 +93,7 @@ def test_a_life_with_compactions_and_resets_may_be_cut_anywhere(seed: int) -> No
 
 
 def cut_again_while_it_recovers(seed: int, aftermaths: list[Aftermath], told: list[Told], sample: int) -> int:
-    """How many aftermaths of a second crash were looked at."""
+    """Crash the recovery of ``sample`` crash states at every step. Return the number of resulting states checked."""
     count = 0
     for left, acknowledged, what in Random(seed).sample(aftermaths, sample):
         for there, _, second in crash_at_every_step(left, recovery_of(left), torn_per_step=2):
@@ -104,7 +110,7 @@ def recovery_of(disk: SimDisk) -> Callable[[Callable[[], None]], None]:
 
 
 @pytest.mark.scenario("S14")
-def test_a_recovery_of_it_may_be_cut_anywhere_too() -> None:
+def test_log_survives_a_second_crash_during_recovery() -> None:
     aftermaths, told = aftermaths_of_a_life(SEEDS[0], WRITES)
     assert cut_again_while_it_recovers(SEEDS[0], aftermaths, told, sample=12) > 60
 
@@ -112,7 +118,7 @@ def test_a_recovery_of_it_may_be_cut_anywhere_too() -> None:
 @pytest.mark.scenario("S14")
 @pytest.mark.endure
 @pytest.mark.parametrize("seed", range(100, 140))
-def test_many_lives(seed: int) -> None:
+def test_log_survives_crashes_in_many_random_workloads(seed: int) -> None:
     aftermaths, told = aftermaths_of_a_life(seed, writes=200)
     assert_all_old_or_new(aftermaths, told)
     cut_again_while_it_recovers(seed, aftermaths, told, sample=20)
@@ -145,7 +151,7 @@ def a_segment_too_many_is_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def truncations_do_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Begins the log at a segment over whose beginning a later record deletes."""
+    """Lets compaction start the log at a segment although a later record truncates entries before that segment."""
     genuine = LogStateTracker.truncate
 
     def careless(self: LogStateTracker, truncate_from: int) -> None:
@@ -169,7 +175,7 @@ def compacted_before_it_is_durable(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def a_salt_is_used_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The records of a segment's life before count as records of the new one."""
+    """Reuses the checksum salt, so that the stale records in a recycled segment pass as new records."""
     monkeypatch.setattr(Spare, "draw_salt", lambda self, entropy: b"salt" * 4)
 
 
@@ -205,7 +211,9 @@ FAULTS = (
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.__name__)
 @pytest.mark.endure
-def test_the_lives_catch(fault: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_log_crash_tests_catch_a_planted_fault(
+    fault: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
     fault(monkeypatch)
     with pytest.raises((AssertionError, StorageCorrupt)):
         live_and_recover()

@@ -1,4 +1,4 @@
-"""A crash at every step of everything that storage does: what was acknowledged is there, nothing else is made up."""
+"""Crashes each storage operation at every step. Acknowledged data must survive, and no unwritten data may appear."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .world import Log, entries, open_directory, open_log, opened, recover
 
 @pytest.mark.scenario("S04")
 @pytest.mark.requirement(29)
-def test_term_and_vote_are_the_old_pair_or_the_new_pair() -> None:
+def test_crash_leaves_the_old_or_the_new_term_and_vote_but_no_mix() -> None:
     disk = SimDisk()
     with opened(disk) as log:
         log.wait(log.write(entries(1, 1, term=3), hard_state=HardState(3, "")))
@@ -37,7 +37,7 @@ def test_term_and_vote_are_the_old_pair_or_the_new_pair() -> None:
 
 
 @pytest.mark.scenario("S14", "S56")
-def test_formatting_may_be_killed_anywhere_and_is_completed() -> None:
+def test_directory_initialization_is_completed_after_a_crash_at_any_step() -> None:
     disk = SimDisk()
     instances: list[str] = []
 
@@ -64,8 +64,8 @@ def write_ten_with_rolls(log: Log) -> None:
 
 
 @pytest.mark.scenario("S13", "S14")
-def test_a_life_with_rolls_may_be_cut_anywhere() -> None:
-    """Create, write, roll, seal, open again: every boundary."""
+def test_log_with_several_segments_survives_a_crash_at_any_step() -> None:
+    """The crashes cover creating the log, writing, starting new segments, closing and reopening."""
     disk = SimDisk()
 
     def act(acknowledge: Callable[[], None]) -> None:
@@ -88,8 +88,8 @@ def test_a_life_with_rolls_may_be_cut_anywhere() -> None:
 
 
 @pytest.mark.scenario("S14")
-def test_what_is_written_after_a_crash_is_there_after_the_next() -> None:
-    """The first recovery must not build on bytes or names that only the cache had."""
+def test_write_after_recovery_survives_the_next_crash() -> None:
+    """The first recovery must not rely on data or directory entries that exist only in the page cache."""
     disk = SimDisk()
 
     def act(acknowledge: Callable[[], None]) -> None:
@@ -108,7 +108,7 @@ def test_what_is_written_after_a_crash_is_there_after_the_next() -> None:
 
 
 @pytest.mark.scenario("S09")
-def test_the_repair_of_a_torn_tail_may_itself_be_cut_anywhere() -> None:
+def test_repair_of_a_torn_tail_survives_a_crash_at_any_step() -> None:
     disk = SimDisk()
     torn: list[SimDisk] = []
     with opened(disk) as log:
@@ -156,7 +156,7 @@ def test_a_crash_between_truncation_and_append_leaves_the_old_log_or_the_new() -
 
 
 @pytest.mark.scenario("S21")
-def test_a_remembered_instance_is_the_old_table_or_the_new() -> None:
+def test_crash_while_saving_a_peer_instance_id_leaves_the_old_or_the_new_table() -> None:
     disk = SimDisk()
     directory = open_directory(disk)
     directory.remember_instance("n2", "aa")

@@ -1,9 +1,8 @@
-"""Lives of a log and its snapshots together, cut at any operation: nothing known to be committed is lost (S14).
+"""Crashes a follower's log and snapshots after each disk operation. No committed entry may be lost (scenario S14).
 
-A life here is that of a follower: entries come and are committed, some are replaced before they are;
-the state is written as a snapshot and the log given up behind it; snapshots that are ahead are received
-and the log is reset to them. What is committed is the same for every node of a cluster, so it is a
-function of the index.
+A "life" is a random workload. The follower appends, replaces and commits entries, takes snapshots and compacts its log,
+and receives newer snapshots and resets its log to them. The content of a committed entry depends only on its index, so
+the tests can compute the expected state at any index.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ def committed(first: int, last: int) -> list[Entry]:
 
 
 def state(index: int) -> bytes:
-    """The state after ``index``, as the contents of a snapshot: longer than a sector, and of no one else."""
+    """The contents of the snapshot at ``index``. They are longer than a sector and differ for each index."""
     digest = b""
     for entry in committed(1, index):
         digest = hashlib.sha256(digest + entry.data).digest()
@@ -51,7 +50,7 @@ def state(index: int) -> bytes:
 
 class Follower:
     def __init__(self, disk: SimDisk, chance: Random, known: Callable[[int], None]) -> None:
-        """``known(index)`` is called when it is durable that everything up to an index is committed."""
+        """``known(index)`` is called once the disk records that all entries up to ``index`` are committed."""
         self.chance = chance
         self.known = known
         self.log: Log = open_log(disk, segment_bytes=SEGMENT_BYTES, stepped=True)
@@ -62,10 +61,10 @@ class Follower:
         self.last_index = found.last_index
         self.commit_index = found.commit_index
         self.matching = found.commit_index
-        """Up to here its entries are those that will be committed."""
+        """The last index up to which this follower's entries match the entries that the cluster will commit."""
 
     def write(self, rows: list[Entry], **what: object) -> None:
-        """Append and make durable."""
+        """Append ``rows`` and wait until they are durable."""
         told = self.commit_index
         self.term = max(self.term, term_of(self.last_index))
         hard_state = HardState(self.term, "")
@@ -85,7 +84,7 @@ class Follower:
         self.write(rows, truncate_from=truncate_from)
 
     def stray(self) -> None:
-        """Entries of a leader that will not get them through."""
+        """Append two entries that will never be committed, as if they came from a leader that is then deposed."""
         if self.matching == self.last_index:
             self.last_index += 2
             self.write(entries(self.matching + 1, self.last_index, term_of(self.matching), size=30))
@@ -147,7 +146,7 @@ def aftermaths_of_a_life(seed: int, acts: int) -> list[Aftermath]:
 
 
 def assert_nothing_is_lost(left: SimDisk, acknowledged: int, what: str) -> None:
-    """Open it as a node would: the state from the newest snapshot, and the entries behind it."""
+    """Open the disk as a node would, and check the newest snapshot and the committed entries in the log."""
     directory = open_directory(left)
     log, found = FileLogStore.open(directory, segment_bytes=SEGMENT_BYTES)
     store = FileSnapshotStore.open(directory)
@@ -159,7 +158,8 @@ def assert_nothing_is_lost(left: SimDisk, acknowledged: int, what: str) -> None:
         assert newest == label_of(state(reached), reached, term_of(reached)), what
         assert b"".join(store.contents(newest)) == state(reached), what
     if newest is not None and not holds(found, newest):
-        # Received, and the log not reset to it yet: then it is ahead of all that the log knew.
+        # The crash came after a snapshot was received and before the log was reset to it. The log's commit index must
+        # then not be past the snapshot.
         assert found.commit_index <= reached, what
     else:
         last = found.commit_index - found.previous_index
@@ -172,7 +172,7 @@ def assert_nothing_is_lost(left: SimDisk, acknowledged: int, what: str) -> None:
 
 
 def holds(log: Recovered, snapshot: Snapshot) -> bool:
-    """Whether the log goes through the snapshot's last entry."""
+    """Whether the log has the snapshot's last index with the same term, or starts directly after that entry."""
     place = snapshot.last_index - log.previous_index
     if not 0 <= place <= len(log.entries):
         return False
@@ -180,7 +180,7 @@ def holds(log: Recovered, snapshot: Snapshot) -> bool:
 
 
 def cut(seed: int, acts: int) -> int:
-    """How many aftermaths were looked at."""
+    """Check every crash state of one random workload, and return the number of states."""
     aftermaths = aftermaths_of_a_life(seed, acts)
     for left, acknowledged, what in aftermaths:
         assert_nothing_is_lost(left, acknowledged, what)
@@ -189,12 +189,12 @@ def cut(seed: int, acts: int) -> int:
 
 @pytest.mark.scenario("S14")
 @pytest.mark.parametrize("seed", [SEEDS[0], *(pytest.param(seed, marks=pytest.mark.endure) for seed in SEEDS[1:])])
-def test_a_life_with_snapshots_may_be_cut_anywhere(seed: int) -> None:
+def test_log_and_snapshots_survive_a_crash_at_any_step(seed: int) -> None:
     assert cut(seed, ACTS) > 500
 
 
 def cut_again(seed: int, acts: int, sample: int) -> int:
-    """A second crash, while a node opens what the first one left."""
+    """Crash again at every step of recovering from a first crash. Return the number of states checked."""
     count = 0
     for left, acknowledged, what in Random(seed).sample(aftermaths_of_a_life(seed, acts), sample):
         for there, _, second in crash_at_every_step(left, opening_of(left, acknowledged, what), torn_per_step=2):
@@ -208,14 +208,14 @@ def opening_of(disk: SimDisk, acknowledged: int, what: str) -> Callable[[Callabl
 
 
 @pytest.mark.scenario("S14")
-def test_the_next_opening_may_be_cut_anywhere_too() -> None:
+def test_log_and_snapshots_survive_a_second_crash_during_recovery() -> None:
     assert cut_again(SEEDS[0], ACTS, sample=12) > 60
 
 
 @pytest.mark.scenario("S14")
 @pytest.mark.endure
 @pytest.mark.parametrize("seed", range(200, 240))
-def test_many_lives_with_snapshots(seed: int) -> None:
+def test_log_and_snapshots_survive_crashes_in_many_random_workloads(seed: int) -> None:
     cut(seed, 150)
     cut_again(seed, 150, sample=20)
 
@@ -299,7 +299,9 @@ FAULTS = (
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.__name__)
 @pytest.mark.endure
-def test_the_lives_catch(fault: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_crash_tests_catch_a_planted_fault(
+    fault: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
     fault(monkeypatch)
     with pytest.raises((AssertionError, StorageCorrupt)):
         for_all_seeds()

@@ -1,7 +1,6 @@
-"""Everything that storage does, cut off between any two operations in every way, and again while it recovers (S14).
+"""Crashes storage in every modelled way after each disk operation, and again during recovery (scenario S14).
 
-The lives and the judge are the proof's own (``jepsen/crashes``): the same that ``fencepost debug`` runs on a
-real disk.
+The workloads and the checker come from ``jepsen/crashes``. ``fencepost debug`` runs the same code on a real disk.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from fencepost.storage.snapshots import files as snapshot_files
 
 STEPS = 25
 KINDS = {"kill", "power", "torn", "drop", "name", "mixed"}
-"""Ways to crash. The same behind ``again-``: of a recovery."""
+"""The types of crash. With the prefix ``again-``, each name means the same type of crash during a recovery."""
 
 
 def told(explored: Explored) -> str:
@@ -33,7 +32,7 @@ def told(explored: Explored) -> str:
 
 @pytest.mark.scenario("S09", "S14")
 @pytest.mark.endure
-def test_a_slice_of_all_crashes_leaves_what_was_promised() -> None:
+def test_sampled_crash_states_keep_all_acknowledged_data() -> None:
     explorer = Explorer(every=3, again_every=30)
     for seed in (1, 2):
         explorer.live(seed, STEPS)
@@ -46,8 +45,10 @@ def test_a_slice_of_all_crashes_leaves_what_was_promised() -> None:
 @pytest.mark.scenario("S13", "S14", "S17")
 @pytest.mark.endure
 @pytest.mark.parametrize("first", [1, 11, 21, 31])
-def test_every_crash_of_many_lives_leaves_what_was_promised(first: int, capsys: pytest.CaptureFixture[str]) -> None:
-    """A dozen thousand states in each run of it: all that a few lives leave, and all that their recoveries leave."""
+def test_all_crash_states_of_many_workloads_keep_all_acknowledged_data(
+    first: int, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Each run checks at least 12,000 crash states, from a few workloads and from the recoveries that follow."""
     explorer = Explorer()
     seed = first
     while explorer.explored().states < 12_000:
@@ -57,11 +58,12 @@ def test_every_crash_of_many_lives_leaves_what_was_promised(first: int, capsys: 
     with capsys.disabled():
         print(f"\nseeds {first} to {seed - 1}: {told(explored)}")
     assert explored.problems == []
-    # A recovery never leaves two writes unsynced, so none can be missing in front of another.
+    # A "drop" crash loses one unsynced write and keeps a later write. Recovery never has two unsynced writes, so
+    # "again-drop" does not occur.
     assert set(explored.kinds) == KINDS | {f"again-{kind}" for kind in KINDS - {"drop"}}
 
 
-def test_a_plan_has_something_of_everything() -> None:
+def test_workload_plans_contain_every_type_of_step() -> None:
     plans = [make_plan(seed, 30) for seed in range(20)]
     kinds = {"Open", "Close", "Seal", "Writes", "Receive", "BreakOff", "Remember", "Claim", "Execute"}
     taking = 0
@@ -69,12 +71,12 @@ def test_a_plan_has_something_of_everything() -> None:
         steps = {type(step).__name__ for step in plan.steps}
         assert steps >= kinds, plan.seed
         taking += "Take" in steps
-    # Nothing can be taken where nothing more was committed since the last snapshot.
+    # A plan takes a snapshot only if entries were committed since the last snapshot, so some plans take none.
     assert taking > 10
 
 
-def test_segments_are_prepared_and_recycled_in_these_lives(monkeypatch: pytest.MonkeyPatch) -> None:
-    """So that what is cut off are all the ways in which a segment can begin."""
+def test_workloads_use_both_zeroed_and_recycled_spare_segments(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the crash tests would miss one of the ways in which a segment is created."""
     became: list[bool] = []
     genuine = Spare.become
 
@@ -139,7 +141,7 @@ def hunt(seeds: range, steps: int) -> list[str]:
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name)
 @pytest.mark.endure
-def test_the_exploration_finds(fault: Mutant) -> None:
+def test_crash_exploration_catches_a_planted_fault(fault: Mutant) -> None:
     with fault.plant():
         assert hunt(range(1, 6), STEPS), fault.name
 
@@ -155,6 +157,8 @@ def test_the_exploration_finds(fault: Mutant) -> None:
         (judge.known_after, "plan.states[acknowledged :", "plan.states[acknowledged + 1 :"),
     ],
 )
-def test_a_judge_who_expects_more_than_there_is_complains(function: Callable[..., Any], line: str, fault: str) -> None:
+def test_checker_reports_a_problem_if_it_expects_one_write_too_many(
+    function: Callable[..., Any], line: str, fault: str
+) -> None:
     with planted(function, line, fault):
         assert hunt(range(1, 2), STEPS)

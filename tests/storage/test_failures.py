@@ -1,4 +1,4 @@
-"""The first failed write or sync is final, and a full disk leaves no partial record."""
+"""The first failed write or sync stops the log store for good, and a full disk leaves no partial record."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def write_three(log: Log) -> None:
 @pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC])
 @pytest.mark.parametrize("operation", ["write", "sync_data"])
 @pytest.mark.usefixtures("no_preallocation")
-def test_the_first_failure_is_final(operation: str, code: int) -> None:
+def test_first_io_failure_stops_the_store(operation: str, code: int) -> None:
     """One call fails and the next would succeed, but no later write is ever acknowledged."""
     disk = SimDisk()
     log = open_log(disk)
@@ -62,7 +62,7 @@ def test_the_first_failure_is_final(operation: str, code: int) -> None:
 
 @pytest.mark.scenario("S12")
 def test_recovery_after_a_failed_sync_bypasses_the_page_cache() -> None:
-    """The process restarts without a reboot, so the page cache still holds the lost pages and marks them clean."""
+    """The process restarts without a reboot. The page cache then still shows data that never reached the disk."""
     disk = SimDisk()
     log = open_log(disk)
     write_three(log)
@@ -88,12 +88,12 @@ def test_store_that_trusts_the_page_cache_is_caught(monkeypatch: pytest.MonkeyPa
 @pytest.mark.scenario("S12")
 @pytest.mark.parametrize("operation", ["sync", "create", "rename", "sync_directory", "truncate", "write"])
 @pytest.mark.usefixtures("no_preallocation")
-def test_a_failure_at_any_step_of_a_roll_is_final(operation: str) -> None:
+def test_failure_at_any_step_of_starting_a_new_segment_stops_the_store(operation: str) -> None:
     disk = SimDisk()
     log = open_log(disk, segment_bytes=1100)
     log.wait(log.write(entries(1, 1, size=100)))
     with disk.mutex:
-        # Skip the write of the record itself.
+        # Let the record's own write succeed, so that the failure hits the creation of the next segment.
         disk.fail(operation, 2 if operation == "write" else 1)
         log.write(entries(2, 2, size=600))
     log.wait_failed()
@@ -108,7 +108,7 @@ def test_a_failure_at_any_step_of_a_roll_is_final(operation: str) -> None:
 
 @pytest.mark.scenario("S12")
 @pytest.mark.parametrize("operation", ["write", "sync_data"])
-def test_failure_while_preallocating_is_final(operation: str) -> None:
+def test_failure_while_preallocating_stops_the_store(operation: str) -> None:
     """A failed sync may have lost any unsynced data in the file."""
     disk = SimDisk()
     log = open_log(disk)
@@ -122,8 +122,8 @@ def test_failure_while_preallocating_is_final(operation: str) -> None:
 
 
 @pytest.mark.scenario("S12")
-def test_full_disk_at_a_preallocation_sync_is_final() -> None:
-    """With delayed allocation, a full disk is reported by the sync, and what it lost is unknown."""
+def test_full_disk_at_a_preallocation_sync_stops_the_store() -> None:
+    """With delayed allocation, only the sync reports a full disk. The store cannot know which data was lost."""
     disk = SimDisk()
     log = open_log(disk)
     disk.fail("sync_data", 2, errno.ENOSPC)
@@ -164,7 +164,7 @@ def test_full_disk_leaves_no_partial_record_and_recovers_once_space_is_freed() -
 
 @pytest.mark.scenario("S11")
 def test_partial_record_is_truncated_at_the_next_open(monkeypatch: pytest.MonkeyPatch) -> None:
-    """If truncating the partial record fails too, recovery does it."""
+    """If the store also fails to truncate the partial record, the next recovery truncates it."""
     disk = SimDisk()
     monkeypatch.setattr(segments.ActiveSegment, "write_ahead", lambda self, limit: None)
     log = open_log(disk)
@@ -210,7 +210,7 @@ def test_start_on_a_full_disk_reports_it() -> None:
 
 @pytest.mark.scenario("S11")
 def test_close_on_a_full_disk_succeeds() -> None:
-    """Everything acknowledged is durable; only the seal is missing."""
+    """Every acknowledged write is durable. Only the closing seal record, which holds no entries, is missing."""
     disk = SimDisk()
     log = open_log(disk)
     write_three(log)
@@ -221,7 +221,7 @@ def test_close_on_a_full_disk_succeeds() -> None:
 
 
 @pytest.mark.scenario("S18")
-def test_a_completion_says_nothing_about_a_later_write() -> None:
+def test_acknowledging_a_write_does_not_acknowledge_a_later_write() -> None:
     """Entries 1..3 and their replacement are separate writes, and each is durable only after its own sync."""
     disk = SimDisk()
     held: list[tuple[int, list[int]]] = []
@@ -346,7 +346,7 @@ def test_a_store_that_was_never_started_writes_at_close() -> None:
 
 @pytest.mark.scenario("S17")
 def test_writes_that_do_not_fit_the_log_are_refused_at_once() -> None:
-    """These are bugs in the caller, and must be stopped before they reach the disk."""
+    """Such writes are bugs in the caller, and must be stopped before they reach the disk."""
     disk = SimDisk()
     log = open_log(disk)
     log.wait(log.write(entries(1, 5, term=2), hard_state=HardState(2, "n1"), commit_index=3))

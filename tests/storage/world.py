@@ -59,7 +59,7 @@ def label_of(contents: bytes, last_index: int, last_term: int = 1) -> Snapshot:
 
 
 def entropy() -> Callable[[int], bytes]:
-    """Salts and instance ids that differ from each other and are the same in every run."""
+    """Return a source of bytes for salts and instance ids. Its values are distinct, and the same in every run."""
     count = itertools.count(1)
     return lambda size: next(count).to_bytes(size, "big")
 

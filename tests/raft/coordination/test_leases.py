@@ -36,7 +36,7 @@ def warnings(world):
 
 
 class Worker:
-    """Holds a scope until ``finish`` is set. If it is cancelled, its cleanup waits for that too."""
+    """Holds a scope until ``finish`` is set. If the worker is cancelled, its cleanup also waits for ``finish``."""
 
     def __init__(self, world, name="h", scope="s", *, process=None, settle=True, **options):
         self.process = process or HolderProcess(world, name)
@@ -76,7 +76,7 @@ def calls_of(process):
 
 
 @pytest.mark.requirement(34, 82, 83)
-def test_a_release_wakes_only_the_next_in_line(world):
+def test_release_wakes_only_the_first_waiting_contender(world):
     first, *waiters = [Worker(world, f"h{number}", ttl_s=600) for number in range(4)]
     heard = [calls_of(waiter.process) for waiter in waiters]
     first.finish.set()
@@ -86,7 +86,7 @@ def test_a_release_wakes_only_the_next_in_line(world):
 
 
 @pytest.mark.requirement(6, 42, 46, 86, 87, 88, 96)
-def test_keep_alives_are_merged_and_write_nothing(world):
+def test_keep_alives_are_merged_and_append_nothing_to_the_log(world):
     process = HolderProcess(world, "h")
     workers = [Worker(world, scope=f"s{number}", process=process, settle=False) for number in range(50)]
     world.run_for(MOMENT)
@@ -99,7 +99,7 @@ def test_keep_alives_are_merged_and_write_nothing(world):
 
 
 @pytest.mark.requirement(43, 119)
-def test_lost_replies_lead_to_jeopardy_and_then_loss(world):
+def test_lost_renewal_replies_put_the_lease_in_jeopardy_and_then_end_it(world):
     worker = Worker(world)
     worker.process.reply_loss = 1
     for after_s, state in ((5.8, "held"), (0.2, "jeopardy"), (1.8, "jeopardy"), (0.2, "lost")):
@@ -128,7 +128,7 @@ def test_ready_waits_until_a_renewal_ends_the_jeopardy(world):
 
 
 @pytest.mark.requirement(20, 41)
-def test_the_deadline_is_counted_from_before_the_request(world):
+def test_lease_deadline_is_counted_from_before_the_request_was_sent(world):
     process = HolderProcess(world, "h")
     process.reply_delay_ns = 2 * SECOND
     worker = Worker(world, process=process)
@@ -267,7 +267,7 @@ def test_a_lease_whose_expiry_is_proposed_is_not_renewed(world):
 
 @pytest.mark.requirement(104)
 @pytest.mark.parametrize("cooperates", [True, False])
-def test_successor_of_resigned_holder_waits_for_its_exit_or_expiry(world, cooperates):
+def test_successor_waits_until_a_resigned_holder_exits_or_its_lease_expires(world, cooperates):
     old, new = Worker(world, "old"), Worker(world, "new")
     token = str(old.leader.token)
     watch = call(world, "scope.watch", scope="s", token=token)

@@ -1,4 +1,4 @@
-"""The pure parts of coordination: the state machine, its snapshot, tokens and the timetable."""
+"""The parts of coordination without I/O: the state machine, its snapshot, tokens and the timetable of deadlines."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def applied(*changes, machine=None):
 
 
 @pytest.mark.requirement(18, 35, 36)
-def test_the_token_is_the_incarnation_and_index_of_the_entry_that_grants():
+def test_token_is_the_incarnation_and_log_index_of_the_grant():
     state = applied(grant(b"a"), grant(b"b"), grant(b"c"), grant(b"d"), Revoke(1, b"b"), Revoke(2, b"a")).state
     assert {key: lease.token for key, lease in state.leases.items()} == {b"c": "2.6", b"d": ""}
 
@@ -70,7 +70,7 @@ CHANGES = st.lists(
 
 @settings(max_examples=25)
 @given(CHANGES, CHANGES)
-def test_a_snapshot_is_the_state_at_its_capture(before, after):
+def test_snapshot_holds_the_state_at_the_time_of_its_capture(before, after):
     machine = applied(*before)
     chunks = machine.snapshot()
     applied(*after, machine=machine)

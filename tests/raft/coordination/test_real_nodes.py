@@ -136,13 +136,13 @@ async def test_scopes_need_the_feature_level_and_a_matching_role(tmp_path):
 
 
 @pytest.mark.endure
-def test_the_benchmark_reports_its_three_figures(tmp_path):
+def test_lease_benchmark_reports_survival_wakeups_and_rate(tmp_path):
     def part(name):
         sizes = "--leases 1100 --ttl 10 --contenders 100 --seconds 0.2 --rounds 1"
         run("benchmarks.leases", *sizes.split(), "--only", name, "--json", str(tmp_path / name))
         return json.loads((tmp_path / name).read_text())
 
-    with ThreadPoolExecutor() as threads:  # The survival run mostly waits.
+    with ThreadPoolExecutor() as threads:  # The "survival" part mostly waits, so run the others meanwhile.
         survival, others = threads.map(part, ("survival", "herd,rate"))
     report = survival | others
     assert (report["survival"]["lost"], report["herd"]["woken"]) == (0, 1)

@@ -1,4 +1,4 @@
-"""Scripts a simulated cluster at the level of the Raft core: events go in at once and their effects come back."""
+"""Scripts a simulated cluster of Raft cores. Each event is delivered at once, and the core's outputs are returned."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ from fencepost.raft.core.entry import EntryKind
 from fencepost.raft.core.events import Campaign, ChangeConfiguration, Propose, StepDown, TransferLeadership, Transition
 from fencepost.raft.core.options import MILLISECOND
 
-# No outliers, and connections that survive a partition, so that scripts can rely on timing.
+# This network has no unusually long delays, and its connections survive a partition. Scripts can therefore rely on
+# timing.
 NETWORK = NetworkSettings(
     delay_min_ns=MILLISECOND,
     delay_spread_ns=2 * MILLISECOND,
@@ -107,7 +108,7 @@ class Cluster(Observer):
         self.run_for(0)
 
     def crash(self, name):
-        """Lose the process and every write that had not completed."""
+        """Kill the node's process, and discard every write that had not completed."""
         self.sim.cut_power(name, cut_at=1, torn=False)
 
     def isolate(self, name):

@@ -235,7 +235,7 @@ class SingleNode:
     def acknowledge(self, peer: str, match_index: int, *, sent_at: int | None = None, promise: int = 0) -> None:
         """Deliver a success response from ``peer``.
 
-        ``promise`` is how long it will refuse votes to other candidates.
+        ``promise`` is how long the peer will refuse votes to other candidates.
         """
         sent = self.now if sent_at is None else sent_at
         self.receive(peer, AppendEntriesResponse(self.raft.current_term, True, match_index, 0, 0, sent, promise))
@@ -247,7 +247,7 @@ class SingleNode:
     def become_candidate(self) -> None:
         """Campaign and win the pre-vote. The node's own vote is not yet durable on return."""
         if self.raft.options.lease_reads:
-            self.now += self.raft.options.election_timeout  # A starting node does not vote for this long.
+            self.now += self.raft.options.election_timeout  # A node refuses to vote for this long after it starts.
         self.campaign()
         round_ = self.raft.pre_vote_round
         for peer in self.raft.peers:

@@ -69,7 +69,7 @@ def test_repeated_entries_are_acknowledged_when_their_first_write_is_durable() -
     assert node.durable() == [AppendEntriesResponse(1, True, 2, 0, 0, 7, SECOND)] * 2
 
 
-def test_previous_entry_below_the_commit_index_is_not_compared_again() -> None:
+def test_previous_entry_below_the_commit_index_is_accepted_without_a_term_check() -> None:
     node = SingleNode(term=2, log=entries(1, 1, 2), commit_index=3)
     node.append(2, (1, 1), entries(1, 2, 2, start=2))
     (write,) = node.writes

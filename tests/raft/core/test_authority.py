@@ -149,7 +149,7 @@ def test_joint_configuration_is_not_left_without_a_quorum() -> None:
 
 
 def test_queued_response_restores_quorum_contact_before_the_tick() -> None:
-    """The response sat in the socket while the process was paused. It is handled before the timer fires."""
+    """The response sat in the socket while the process was paused. The leader handles it before its timer fires."""
     node = leader()
     cut_off(node)
     node.acknowledge("n2", 11, sent_at=node.now - MILLISECOND)
@@ -158,7 +158,7 @@ def test_queued_response_restores_quorum_contact_before_the_tick() -> None:
     assert node.raft.quorum_contact == node.now - MILLISECOND
 
 
-def test_quorum_contact_dates_from_the_request() -> None:
+def test_quorum_contact_is_timed_from_when_the_request_was_sent() -> None:
     node = leader()
     node.now += SECOND // 2
     node.acknowledge("n2", 11, sent_at=node.now - SECOND // 4)
@@ -333,7 +333,7 @@ def test_acknowledgement_past_the_end_of_the_log_is_ignored() -> None:
     assert (node.raft.commit_index, node.raft.progress["n2"].match_index) == (11, 11)
 
 
-def test_stale_age_is_time_since_last_contact() -> None:
+def test_staleness_is_the_time_since_last_contact() -> None:
     node = leader()
     node.now += 5 * MILLISECOND
     assert node.raft.stale_age(node.now) == 5 * MILLISECOND
@@ -346,7 +346,7 @@ def test_stale_age_is_time_since_last_contact() -> None:
 
 
 @pytest.mark.scenario("S29")
-def test_stale_age_is_unknown_while_follower_lacks_committed_entries() -> None:
+def test_staleness_is_unknown_while_follower_lacks_committed_entries() -> None:
     follower = SingleNode(term=3, log=entries(3))
     follower.append(3, (50, 3), commit=40)
     assert follower.raft.leader == "n2"

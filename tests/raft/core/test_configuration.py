@@ -105,7 +105,7 @@ def test_invalid_joint_transitions_are_refused() -> None:
 # -- retired ids ----------------------------------------------------------------------------------------
 
 
-def test_only_removed_members_are_retired() -> None:
+def test_only_ids_of_removed_members_are_retired() -> None:
     assert change_simply(THREE_VOTERS, [Change(REMOVE, "n9")]) == THREE_VOTERS
     assert change_simply(THREE_VOTERS, [Change(LEARNER, "n4"), Change(REMOVE, "n4")]) == THREE_VOTERS
     learning = Configuration(THREE, learners=("n4",))
@@ -129,7 +129,7 @@ def test_address_is_kept_while_its_node_is_a_member() -> None:
     assert four.address("n1") == ""
     through = joint(Change(REMOVE, "n4"), Change(VOTER, "n5", "host5:7000"), of=four)
     assert through.is_voter("n4")
-    assert through.address("n4") == "host4:7000"  # The joint configuration needs its vote.
+    assert through.address("n4") == "host4:7000"  # The joint configuration still needs n4's vote.
     assert leave_joint(through).addresses == (("n5", "host5:7000"),)
     assert change_simply(four, [Change(REMOVE, "n4")]).addresses == ()
 
@@ -156,7 +156,7 @@ def test_update_changes_only_the_address() -> None:
         Configuration(THREE, auto_leave=True),
     ],
 )
-def test_contradictions_are_refused(contradiction: Configuration) -> None:
+def test_contradictory_configurations_are_refused(contradiction: Configuration) -> None:
     with pytest.raises(ConfigurationInvalid):
         check_configuration(contradiction)
 
@@ -295,7 +295,7 @@ def test_quorums_overlap_while_replacing_all_five_voters() -> None:
     assert disjoint_quorums(five, through) is None
     assert disjoint_quorums(through, through) is None
     assert disjoint_quorums(through, after) is None
-    assert disjoint_quorums(five, after) is not None  # This is why the joint step is needed.
+    assert disjoint_quorums(five, after) is not None  # These disjoint quorums are why the joint step is needed.
 
 
 def test_changing_two_voters_directly_allows_disjoint_quorums() -> None:

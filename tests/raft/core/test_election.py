@@ -39,7 +39,7 @@ def test_unanswered_pre_vote_is_retried_in_a_new_round() -> None:
     asked = [message.round for message in node.take("n2") if isinstance(message, PreVote)]
     assert asked == [11, 22, 33]
     node.receive("n2", PreVoteResponse(3, True, 11, ""))
-    assert node.raft.role is Role.PRE_CANDIDATE  # An answer to an earlier round.
+    assert node.raft.role is Role.PRE_CANDIDATE  # The response belonged to an earlier round, so it is ignored.
     node.receive("n2", PreVoteResponse(3, True, 33, ""))
     assert node.raft.role is Role.CANDIDATE
 
@@ -179,7 +179,7 @@ def test_granted_vote_ends_a_pre_candidacy() -> None:
     assert (node.raft.role, node.raft.current_term) == (Role.FOLLOWER, 5)  # n2's election is not disrupted.
 
 
-def test_stickiness_ends_with_the_smallest_election_timeout() -> None:
+def test_follower_grants_votes_again_after_the_minimum_election_timeout() -> None:
     node = SingleNode(term=5)
     node.append(5, (0, 0), source="n2")
     node.now += SECOND - 1
@@ -201,7 +201,7 @@ def test_leader_refuses_votes_while_it_leads() -> None:
     assert node.raft.role is Role.LEADER
 
 
-def test_without_check_quorum_and_pre_vote_it_is_plain_raft() -> None:
+def test_elections_follow_basic_raft_without_check_quorum_and_pre_vote() -> None:
     node = SingleNode(term=5, options=Options(pre_vote=False, check_quorum=False))
     node.append(5, (0, 0), source="n2")
     node.receive("n3", RequestVote(6, 0, 0, False))

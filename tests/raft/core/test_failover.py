@@ -45,7 +45,7 @@ def test_early_attempts_are_bounded_and_do_not_postpone_the_timeout():
 @pytest.mark.parametrize(
     ("down", "options"), [("n3", Options()), ("n2", Options(lease_reads=True)), ("n2", Options(pre_vote=False))]
 )
-def test_no_early_campaign_for_a_dead_follower_with_leases_or_without_pre_vote(down, options):
+def test_no_early_campaign_if_the_dead_node_is_a_follower_or_the_options_forbid_it(down, options):
     node = follower_of_n2(down, options=options)
     assert pre_votes_within(node, SECOND - 1) == 0
     assert not grants(node)

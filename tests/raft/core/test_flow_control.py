@@ -35,7 +35,7 @@ def appends(node: SingleNode, to: str) -> list[tuple[int, list[int]]]:
 # -- progress -------------------------------------------------------------------------------------------
 
 
-def test_an_answer_frees_all_messages_that_it_covers() -> None:
+def test_acknowledgement_frees_all_in_flight_messages_up_to_its_index() -> None:
     progress = replicating()
     for last in (6, 8, 9):
         progress.sent(last, 10)
@@ -88,7 +88,7 @@ def test_probing_reacts_only_to_rejection_of_the_current_probe() -> None:
 
 
 def test_random_responses_keep_progress_consistent() -> None:
-    """In any order of events, match_index stays below next_index, and messages in flight lie between the two."""
+    """For any order of events, match_index stays below next_index, and entries in flight lie between those indexes."""
     for seed in range(200):
         chance = random.Random(seed)
         progress, last = Progress(chance.randint(1, 20), 0), 20
@@ -154,7 +154,7 @@ def test_catch_up_respects_the_in_flight_limit() -> None:
     assert node.raft.progress["n2"].match_index == 51
 
 
-def test_entries_without_payload_are_bounded_by_their_number() -> None:
+def test_messages_of_empty_entries_are_limited_by_entry_count() -> None:
     log = RaftLog([Entry(index, 1, 3, 0, b"") for index in range(1, ENTRIES_PER_MESSAGE_MAX + 10)])
     found, size = log.slice_bytes(1, 1 << 20)
     assert (len(found), size) == (ENTRIES_PER_MESSAGE_MAX, 0)

@@ -87,7 +87,8 @@ def test_unexpected_chunk_is_answered_with_the_expected_offset() -> None:
     assert part(node, 4, b"4567") == [partial(0)]  # The transfer began before this node started.
     assert node.stores == []
     part(node, 0, b"0123")
-    assert part(node, 0, b"0123", sent_at=8) == []  # Still being stored; one response covers both copies.
+    # The chunk is still being stored. One response will cover both copies.
+    assert part(node, 0, b"0123", sent_at=8) == []
     assert stored(node, 4) == [partial(4, sent_at=8)]
     assert part(node, 0, b"0123", sent_at=9) == [partial(4, sent_at=9)]
     assert part(node, 8, b"89", sent_at=10) == [partial(4, sent_at=10)]
@@ -124,7 +125,7 @@ def test_new_snapshot_replaces_a_transfer_in_progress() -> None:
     assert stored(node, 4, newer) == [partial(4, last_index=20)]
 
 
-def test_the_end_of_one_snapshot_does_not_stop_the_next() -> None:
+def test_finishing_one_snapshot_does_not_abort_the_transfer_of_the_next() -> None:
     node = behind()
     newer = GIVEN._replace(last_index=20)
     part(node, 0, b"0123456789")
@@ -153,7 +154,7 @@ def test_late_store_results_change_nothing() -> None:
     assert stored(node, 4) == []
     node.step(SnapshotUnusable(node.now, GIVEN))
     assert (node.raft.incoming, node.restored) == (None, [])
-    assert received(node) == []  # No response is due, but the snapshot is complete and newer, so it is restored.
+    assert received(node) == []  # No response is sent, but the complete snapshot is still installed.
     assert node.restored == [GIVEN]
 
 
@@ -181,7 +182,7 @@ def test_installed_snapshot_replaces_the_local_one() -> None:
     assert (node.raft.snapshot, node.restored) == (GIVEN, [GIVEN])
     node.append(3, (10, 3), [entry(11, 3, b"x" * 60)], commit=11)
     node.settle()
-    assert node.wanted == []  # Bytes applied before the snapshot do not count toward the next one.
+    assert node.wanted == []  # Bytes applied before the install do not trigger another snapshot.
 
 
 @pytest.mark.parametrize("term", [3, 4])
@@ -285,7 +286,7 @@ def test_follower_commits_no_stale_entries_after_a_snapshot() -> None:
 
 
 @pytest.mark.scenario("S16")
-def test_entries_kept_after_a_snapshot_are_not_committed_by_it() -> None:
+def test_installing_a_snapshot_does_not_commit_the_entries_after_it() -> None:
     node = SingleNode(term=4, log=[*entries(*[1] * 19, 3), *entries(*[3] * 5, start=21)], commit_index=1)
     snapshot = label(20, 3, size_bytes=1)
     part(node, 0, b"x", snapshot, term=4)
@@ -311,7 +312,7 @@ def test_snapshot_replaces_every_configuration_that_it_covers() -> None:
     node.campaign()
     node.advance(60 * SECOND)
     assert node.take() == []
-    # It does not campaign after a restart either.
+    # n1 does not campaign after a restart either.
     again = SingleNode(
         configuration=Configuration(("n1", "n2")), term=4, snapshot=snapshot, log=[*entries(*[1] * 11), own]
     )
@@ -323,7 +324,7 @@ def test_snapshot_replaces_every_configuration_that_it_covers() -> None:
 @pytest.mark.scenario("S27")
 @pytest.mark.parametrize("role", [Role.PRE_CANDIDATE, Role.CANDIDATE])
 def test_candidate_that_installs_a_snapshot_becomes_a_follower(role: Role) -> None:
-    """The disk now holds this snapshot. If the core ignored it, the core would later offer a deleted one."""
+    """The disk now holds the received snapshot. A core that ignored it would later offer a deleted older snapshot."""
     node = behind()
     part(node, 0, b"0123456789")
     if role is Role.CANDIDATE:
@@ -390,7 +391,7 @@ QUICK = Options(
 
 
 def behind_a_snapshot(chunk_ns: int = 0) -> Cluster:
-    """n1 leads and has compacted its log. n3 missed all of those entries and has just reconnected."""
+    """n1 leads and has compacted its log. n3 missed all of the compacted entries and has just reconnected."""
     world = Cluster(seed=1, options=QUICK)
     world.elect("n1")
     world.isolate("n3")
@@ -404,7 +405,7 @@ def behind_a_snapshot(chunk_ns: int = 0) -> Cluster:
     return world
 
 
-def test_a_follower_gets_a_snapshot_and_what_follows() -> None:
+def test_follower_gets_a_snapshot_and_the_entries_after_it() -> None:
     world = behind_a_snapshot()
     world.propose("n1", b"after")
     world.run_until(
@@ -460,7 +461,7 @@ def test_interrupted_snapshot_transfer_resumes() -> None:
 
 @pytest.mark.scenario("S15")
 def test_transfer_finishes_although_snapshots_are_taken_faster() -> None:
-    """Only two snapshots are kept, so taking a third during the transfer would delete the one being sent."""
+    """Only two snapshots are kept, so taking a third during the transfer would delete the snapshot being sent."""
     world = Cluster(seed=1, options=QUICK)
     world.elect("n1")
     world.isolate("n3")

@@ -22,7 +22,7 @@ def test_empty_log_ends_at_index_and_term_zero() -> None:
     assert not log.matches(1, 0)
 
 
-def test_log_that_begins_after_a_prefix() -> None:
+def test_log_can_begin_after_a_compacted_prefix() -> None:
     log = RaftLog(entries(4, 5, start=11), previous_index=10, previous_term=3)
     assert (log.first_index, log.last_index) == (11, 12)
     assert [log.term_at(index) for index in range(9, 14)] == [-1, 3, 4, 5, -1]
@@ -37,8 +37,8 @@ def test_log_that_begins_after_a_prefix() -> None:
 @pytest.mark.parametrize(
     ("start", "bytes_max", "count"), [(1, 1, 1), (1, 6, 2), (1, 8, 2), (1, 9, 3), (2, 99, 3), (4, 1, 1), (5, 9, 0)]
 )
-def test_slice_by_bytes(start: int, bytes_max: int, count: int) -> None:
-    log = RaftLog(entries(1, 1, 1, 1))  # Three bytes each.
+def test_slice_is_limited_by_bytes(start: int, bytes_max: int, count: int) -> None:
+    log = RaftLog(entries(1, 1, 1, 1))  # Each payload has three bytes.
     expected = log.slice(start, start + count - 1)
     assert log.slice_bytes(start, bytes_max) == (expected, 3 * len(expected))
 

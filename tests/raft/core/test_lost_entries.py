@@ -55,7 +55,7 @@ def test_follower_that_lost_entries_is_reported_and_not_counted() -> None:
     assert node.raft.commit_index == 0
     node.acknowledge("n4", 4)
     assert node.raft.commit_index == 4
-    # n2's lower acknowledgements are ignored from now on, and the leader keeps probing the lost index.
+    # From now on the leader ignores n2's acknowledgements below the lost index, and keeps probing that index.
     node.acknowledge("n2", 3)
     assert node.raft.progress["n2"].match_index == 0
     again = question(node)
@@ -65,7 +65,7 @@ def test_follower_that_lost_entries_is_reported_and_not_counted() -> None:
 
 @pytest.mark.scenario("S21")
 def test_follower_counts_again_once_its_entries_are_back() -> None:
-    """For example, an operator has restored its data directory."""
+    """The entries can come back if, for example, an operator restores the follower's data directory."""
     node = leader(log=3)
     node.acknowledge("n2", 4)
     assert refuse(node, question(node), (2, 1))
@@ -81,7 +81,7 @@ def test_follower_counts_again_once_its_entries_are_back() -> None:
 
 @pytest.mark.scenario("S21")
 def test_late_rejection_is_not_reported_as_loss() -> None:
-    """A message sent before the acknowledgement arrived may have been rejected before the follower had the entries."""
+    """The follower may have rejected an older message before it received the entries that it then acknowledged."""
     node = leader(log=3)
     node.acknowledge("n2", 3)
     node.propose(b"x")
@@ -91,7 +91,7 @@ def test_late_rejection_is_not_reported_as_loss() -> None:
     node.acknowledge("n2", 5)
     for message in [*before, beat]:
         assert refuse(node, message, (2, 1)) == []
-    # Rejecting a different message or index than the leader's probe does not prove a loss either.
+    # Only a rejection of the leader's probe proves a loss. Rejections of other messages or indexes do not.
     asked = question(node)
     assert asked.prev_log_index == 5
     assert refuse(node, asked._replace(sent_at=asked.sent_at - 1), (2, 1)) == []
@@ -101,7 +101,7 @@ def test_late_rejection_is_not_reported_as_loss() -> None:
 
 @pytest.mark.scenario("S21")
 def test_rejection_with_an_ambiguous_timestamp_is_not_reported_as_loss() -> None:
-    """Two messages share a timestamp and a previous index, so the rejection may be for the earlier one."""
+    """Two messages share a timestamp and a previous index, so the rejection may be for the earlier message."""
     node = leader(log=3)
     node.acknowledge("n2", 4)
     node.take()
@@ -147,7 +147,7 @@ def test_new_leader_forgets_acknowledgements_of_earlier_terms() -> None:
     ],
 )
 def test_leader_lacking_committed_entries_stops_the_follower(prev: tuple[int, int], came: list[Entry]) -> None:
-    """A node that lost its data helped elect this leader. Following it would fork the committed history."""
+    """A node that lost its data helped elect this leader. Following the leader would fork the committed history."""
     node = SingleNode(term=2, log=entries(1, 1, 2), commit_index=2)
     with pytest.raises(CommittedConflict, match="entry 2 of term 1 is committed here, and n2") as caught:
         node.append(3, prev, came)

@@ -41,7 +41,7 @@ def configured(index: int, term: int, configuration: Configuration) -> Entry:
 def leading(
     configuration: Configuration | None = None, *, committed: bool = True, options: Options | None = None
 ) -> SingleNode:
-    """n1 leads term 2; its no-op, the entry at 1, is committed by the other voters."""
+    """Return n1 as leader of term 2. Its no-op at index 1 is committed."""
     node = SingleNode(configuration=configuration or Configuration(THREE), term=1, options=options)
     node.become_leader()
     if committed:
@@ -128,7 +128,7 @@ def test_only_a_leader_takes_changes() -> None:
     assert node.raft.log.last_index == 0
 
 
-def test_one_change_at_a_time() -> None:
+def test_second_change_is_refused_while_one_is_pending() -> None:
     node = leading()
     assert isinstance(node.change(Change(LEARNER, "n4")), Accepted)
     assert node.change(Change(LEARNER, "n5")) == (
@@ -166,7 +166,7 @@ def test_an_id_that_was_removed_never_comes_back() -> None:
     for change in (Change(VOTER, "n4"), Change(LEARNER, "n4")):
         refused = node.change(change, unchecked=True)
         assert refused == ("CHANGE_REFUSED", "n1", "n4 was removed, and ids cannot be reused: give it a new one")
-    # Adding it together with other nodes, through a joint configuration, is refused too.
+    # Adding the removed id together with other nodes, through a joint configuration, is refused too.
     assert node.change(Change(VOTER, "n5"), Change(VOTER, "n4"), unchecked=True)[0] == "CHANGE_REFUSED"
 
 
@@ -272,7 +272,7 @@ def test_single_voter_change_is_joint_only_on_request() -> None:
 def test_explicit_joint_configuration_is_left_on_request() -> None:
     node = leading()
     node.change(Change(VOTER, "n4"), transition=Transition.EXPLICIT, unchecked=True)
-    assert node.change()[0] == "BUSY"  # Not committed yet.
+    assert node.change()[0] == "BUSY"  # The joint configuration is not committed yet.
     commit(node, "n2", "n4")
     node.advance(5 * HEARTBEAT)
     assert node.raft.configuration.is_joint
@@ -302,7 +302,7 @@ def test_removed_leader_leads_until_the_removal_commits_without_counting_itself(
     assert isinstance(node.propose(b"x"), Accepted)
     node.settle()
     node.acknowledge("n2", 3)
-    assert node.raft.commit_index == 1  # Only one of n2, n3, n4 has it; n1's copy does not count.
+    assert node.raft.commit_index == 1  # Of n2, n3 and n4, only one has the entry. n1's copy does not count.
     node.take()
     node.acknowledge("n3", 2)
     assert (node.raft.commit_index, node.raft.role) == (2, Role.FOLLOWER)
@@ -311,7 +311,7 @@ def test_removed_leader_leads_until_the_removal_commits_without_counting_itself(
     assert node.propose(b"y")[:2] == ("NOT_LEADER", "")
     node.take()
     node.advance(20 * SECOND)
-    assert node.take() == []  # It no longer campaigns.
+    assert node.take() == []  # The removed node no longer campaigns.
 
 
 def test_removed_leader_transfers_to_the_most_up_to_date_voter() -> None:
@@ -353,7 +353,7 @@ def test_removed_leader_is_replaced_before_the_election_timeout() -> None:
     world.run_until(lambda: world.leader() is not None, within=SECOND // 2, what="another leads")
 
 
-def test_a_removed_leader_that_is_told_not_to_step_down_takes_no_proposals() -> None:
+def test_removed_leader_refuses_proposals_even_if_configured_not_to_step_down() -> None:
     node = leading(options=Options(step_down_on_removal=False))
     node.change(Change(REMOVE, "n1"))
     commit(node, "n2", "n3")
@@ -361,7 +361,7 @@ def test_a_removed_leader_that_is_told_not_to_step_down_takes_no_proposals() -> 
     assert node.propose(b"x") == ("NOT_LEADER", "", "this leader is no longer a voter")
 
 
-def test_removed_member_is_dropped_after_learning_of_its_removal() -> None:
+def test_leader_stops_tracking_a_removed_member_once_it_learns_of_its_removal() -> None:
     node = leading(Configuration(FOUR))
     node.acknowledge("n4", 1)
     sent(node, "n4")
@@ -369,7 +369,7 @@ def test_removed_member_is_dropped_after_learning_of_its_removal() -> None:
     (farewell,) = sent(node, "n4")
     assert [entry.index for entry in farewell.entries] == [2]
     node.acknowledge("n4", 2)
-    assert "n4" in node.raft.progress  # It does not know yet that this is committed.
+    assert "n4" in node.raft.progress  # n4 does not know yet that its removal is committed.
     commit(node, "n2", "n3")
     node.advance(HEARTBEAT)
     assert sent(node, "n4")[-1].leader_commit == 2
@@ -377,7 +377,7 @@ def test_removed_member_is_dropped_after_learning_of_its_removal() -> None:
     assert (sorted(node.raft.progress), node.raft.departing) == (["n2", "n3"], {})
 
 
-def test_removed_member_is_kept_until_it_responds() -> None:
+def test_leader_tracks_a_removed_member_until_it_responds() -> None:
     node = leading(Configuration(FOUR))
     node.acknowledge("n4", 1)
     node.change(Change(REMOVE, "n4"))
@@ -390,7 +390,7 @@ def test_removed_member_is_kept_until_it_responds() -> None:
     assert "n4" not in node.raft.progress
 
 
-def test_unreachable_removed_member_is_eventually_dropped() -> None:
+def test_leader_eventually_stops_tracking_an_unreachable_removed_member() -> None:
     node = leading(Configuration(FOUR))
     node.change(Change(REMOVE, "n4"))
     commit(node, "n2", "n3")
@@ -426,7 +426,7 @@ def test_removed_node_stops_campaigning_when_a_voter_reports_its_removal() -> No
     removed.take()
     removed.advance(20 * SECOND)
     assert removed.take() == []
-    removed.append(2, (0, 0))  # A leader treats it as a member after all.
+    removed.append(2, (0, 0))  # An append from a leader shows that the node is still a member.
     assert not removed.raft.removed
 
 
@@ -448,7 +448,7 @@ def test_learner_or_non_member_does_not_campaign() -> None:
 
 
 def test_node_with_uncommitted_removal_campaigns_without_counting_itself() -> None:
-    """It may have the longest log, and nodes that have not seen its removal may need it to elect a leader."""
+    """The removed node may have the longest log. Nodes that have not seen the removal may need it to elect a leader."""
     joint = Configuration(("n2", "n3"), outgoing=("n1", "n2"), auto_leave=True, retired=("n1",))
     after = Configuration(("n2", "n3"), retired=("n1",))
     log = [configured(1, 1, joint), configured(2, 1, after)]
@@ -469,12 +469,12 @@ def test_node_with_uncommitted_removal_campaigns_without_counting_itself() -> No
         node.acknowledge(peer, 3)
     assert (node.raft.commit_index, node.raft.role) == (3, Role.FOLLOWER)
     node.take()
-    node.advance(20 * SECOND)  # Now it is committed.
+    node.advance(20 * SECOND)  # The removal is committed now, so the node stops campaigning.
     assert node.take() == []
 
 
 def test_node_that_votes_in_an_uncommitted_configuration_still_campaigns() -> None:
-    """n1 was promoted and then removed, both uncommitted. Other nodes may still use the configuration in between."""
+    """n1's promotion and its later removal are both uncommitted. Other nodes may still count n1 as a voter."""
     middle = Configuration(("n1", "n2"))
     log = [configured(1, 1, middle), configured(2, 1, Configuration(("n2",), retired=("n1",)))]
     node = SingleNode(configuration=Configuration(("n2",), learners=("n1",)), term=1, log=log)
@@ -549,7 +549,7 @@ def test_peers_include_old_voters_new_voters_and_learners() -> None:
     assert ("n1", *node.raft.peers) == FIVE
 
 
-def test_an_earlier_commit_does_not_end_a_joint_configuration() -> None:
+def test_committing_an_earlier_entry_does_not_end_a_joint_configuration() -> None:
     world = Cluster(FOUR)
     world.elect("n1")
     earlier = world.propose("n1", b"x").first_index

@@ -98,4 +98,4 @@ def test_idle_cluster_elects_once():
     world = Cluster()
     world.run_for(60 * SECOND)
     assert len(world.sim.leaders) == 1
-    assert world.steps < 8000  # Only heartbeats and their responses.
+    assert world.steps < 8000  # An idle cluster exchanges only heartbeats and their responses.

@@ -29,7 +29,7 @@ QUICK = Options(
 
 
 def leader(*, voters: tuple[str, ...] = THREE, options: Options | None = None) -> SingleNode:
-    """n1 leads term 2; its no-op, the entry at 1, is committed."""
+    """Return n1 as leader of term 2. Its no-op at index 1 is committed."""
     node = SingleNode(voters=voters, term=1, options=options)
     node.become_leader()
     for peer in node.raft.peers:
@@ -119,7 +119,7 @@ def test_read_needs_both_majorities_and_ignores_learners() -> None:
     assert node.reads == [ReadReady(1, 1)]
 
 
-def test_the_only_voter_answers_at_once() -> None:
+def test_single_voter_answers_a_read_at_once() -> None:
     node = leader(voters=("n1",))
     assert node.raft.commit_index == 1
     assert node.read(1, 2) == [ReadReady(1, 1), ReadReady(2, 1)]
@@ -149,7 +149,7 @@ def test_read_waits_for_the_no_op_of_the_new_leaders_term() -> None:
     node.read(1)
     at = node.visible[-1].message
     assert isinstance(at, AppendEntries)
-    node.acknowledge("n2", 0, sent_at=at.sent_at)  # A quorum follows, but has not got the no-op.
+    node.acknowledge("n2", 0, sent_at=at.sent_at)  # A quorum confirms the leader, but lacks the no-op.
     assert node.reads == []
     node.acknowledge("n3", 10, sent_at=1)
     assert node.raft.commit_index == 10
@@ -193,7 +193,7 @@ def test_cut_off_leader_answers_no_read() -> None:
 @pytest.mark.scenario("S44")
 @pytest.mark.parametrize("how", ["higher term", "step down", "no quorum", "own disk stalls", "storage fails"])
 def test_losing_leadership_ends_all_pending_requests(how: str) -> None:
-    """Pending are five proposals, two reads, a forwarded read, a transfer and a membership change."""
+    """Five proposals, two reads, a forwarded read, a transfer and a membership change are pending."""
     node = leader(voters=FIVE)
     node.change(Change(ChangeKind.ADD_LEARNER, "n6"))
     node.propose(*[b"x"] * 5)
@@ -278,7 +278,7 @@ def test_read_refusal_with_a_later_term_raises_the_term() -> None:
 
 
 def test_reelected_leader_may_answer_a_read_from_its_earlier_term() -> None:
-    """This is safe because the leader confirmed its quorum after it received the request."""
+    """The answer is safe, because the leader confirmed its quorum after it received the read request."""
     node = follower()
     node.read(7)
     node.receive("n2", ReadIndexResponse(5, question(node).batch, 9))
@@ -330,7 +330,7 @@ def test_follower_refuses_pending_reads_when_it_loses_its_leader(how: str) -> No
     assert node.reads == refused(7, leader=leader)
 
 
-def test_a_leader_answers_for_its_followers_once_a_quorum_has_confirmed() -> None:
+def test_leader_answers_a_forwarded_read_once_a_quorum_has_confirmed() -> None:
     node = leader()
     node.receive("n3", ReadIndex(2, 99))
     (at,) = asked(node, "n2")
@@ -417,7 +417,7 @@ def test_with_lease_reads_a_requested_campaign_waits_for_the_lease_to_expire() -
 
 
 def test_requested_campaign_does_not_break_a_lease() -> None:
-    """The leader can reach only the second node. The third node, which has lost the leader, can reach the second."""
+    """The link between the leader and the third node is cut. Both can still reach the second node."""
     options = Options(
         election_timeout=TIMEOUT,
         heartbeat_interval=40 * MILLISECOND,
@@ -446,7 +446,7 @@ def test_requested_campaign_does_not_break_a_lease() -> None:
 
 
 def test_read_response_waits_until_the_new_term_is_durable() -> None:
-    """A follower that learns a higher term from the request saves it before responding."""
+    """A follower that learns a higher term from the request saves that term before responding."""
     node = SingleNode(term=1)
     node.receive("n2", ReadIndex(7, 1))
     assert node.visible == []

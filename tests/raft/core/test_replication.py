@@ -1,4 +1,4 @@
-"""The leader's side: windows, probes, heartbeats, commit notices, limits."""
+"""The leader's side of replication: pipelining, probes, heartbeats, announcing commits, and size limits."""
 
 from __future__ import annotations
 
@@ -52,14 +52,14 @@ def test_entries_are_sent_in_parallel_with_the_leaders_write() -> None:
     assert len(node.pending) == 1
 
 
-def test_pipeline_runs_ahead_to_its_window_and_no_further() -> None:
+def test_pipelining_stops_at_the_in_flight_limit() -> None:
     node = leader(options=SMALL)
     node.acknowledge("n2", 1)
     node.take()
     for _ in range(5):
         node.propose(b"12345678")
     assert appends(node, "n2") == [(1, [2]), (2, [3]), (3, [4])]
-    node.acknowledge("n2", 3)  # One answer for two messages.
+    node.acknowledge("n2", 3)  # One response acknowledges two messages.
     assert appends(node, "n2") == [(4, [5]), (5, [6])]
 
 
@@ -75,7 +75,7 @@ def test_probing_sends_one_message_at_a_time() -> None:
     node = leader()
     node.propose(b"x")
     node.propose(b"y")
-    assert appends(node, "n2") == []  # The no-op is under way as the probe.
+    assert appends(node, "n2") == []  # The probe, which carries the no-op, is still unanswered.
     node.acknowledge("n2", 1)
     assert appends(node, "n2") == [(1, [2, 3])]
 
@@ -96,7 +96,7 @@ def test_hint_skips_entries_of_later_terms() -> None:
     assert appends(node, "n2")[0][0] == 2
 
 
-def test_lost_message_is_found_by_the_next_one() -> None:
+def test_lost_append_is_detected_by_the_next_append() -> None:
     node = leader()
     node.acknowledge("n2", 1)
     node.propose(b"lost")
@@ -120,7 +120,7 @@ def test_lost_message_in_a_quiet_cluster_is_found_by_the_heartbeat() -> None:
     assert appends(node, "n2") == [(1, [2])]
 
 
-def test_full_window_of_lost_messages_is_found_by_the_heartbeat() -> None:
+def test_heartbeat_detects_the_loss_of_all_in_flight_appends() -> None:
     node = leader(options=SMALL)
     node.acknowledge("n2", 1)
     for _ in range(6):
@@ -134,7 +134,7 @@ def test_full_window_of_lost_messages_is_found_by_the_heartbeat() -> None:
     assert appends(node, "n2") == [(2, [3]), (3, [4]), (4, [5])]
 
 
-def test_full_window_of_lost_answers_is_freed_by_the_heartbeats_answer() -> None:
+def test_heartbeat_response_unblocks_the_pipeline_after_all_responses_were_lost() -> None:
     node = leader(options=SMALL)
     node.acknowledge("n2", 1)
     for _ in range(6):
@@ -151,7 +151,7 @@ def test_refusal_in_a_pipeline_goes_back_to_the_hint_not_to_the_last_match() -> 
     for _ in range(5):
         node.propose(b"x")
     node.take()
-    node.refuse("n2", 6, (4, 2))  # It holds 4, not yet durable, and lost 5.
+    node.refuse("n2", 6, (4, 2))  # n2 has entry 4, which is not yet durable, and never received entry 5.
     assert appends(node, "n2") == [(4, [5, 6])]
 
 
@@ -167,7 +167,10 @@ def test_rejection_at_or_below_the_match_is_ignored() -> None:
 
 
 def test_follower_that_lost_its_log_is_probed_at_heartbeats_only() -> None:
-    """Such a node may not rejoin under its old id. Until it is stopped, it must not cause a flood of retries."""
+    """A node that lost its log may not rejoin under its old id.
+
+    If it tries, the leader must not flood it with retries.
+    """
     node = leader()
     node.acknowledge("n2", 1)
     node.unreachable("n2")
@@ -247,7 +250,7 @@ def test_gap_between_messages_is_at_most_one_and_a_half_heartbeat_intervals() ->
     node = leader()
     node.acknowledge("n2", 1)
     node.advance(HEARTBEAT + HEARTBEAT // 2 + 1)
-    node.propose(b"x")  # Just late enough for the next heartbeat to be skipped.
+    node.propose(b"x")  # This append is just late enough to make the leader skip the next heartbeat.
     sent = node.now
     node.take()
     node.advance(HEARTBEAT // 2)
@@ -268,7 +271,7 @@ def test_idle_follower_hears_of_a_commit_soon_and_once() -> None:
     for peer in ("n2", "n3"):
         node.acknowledge(peer, 2)
     assert node.raft.commit_index == 2
-    assert node.take() == []  # The notice is delayed in case new entries can carry it.
+    assert node.take() == []  # The leader delays announcing the commit, in case a new append can carry it.
     node.advance(10 * MILLISECOND)
     (notice,) = node.take("n2")
     assert isinstance(notice, AppendEntries)
@@ -277,7 +280,7 @@ def test_idle_follower_hears_of_a_commit_soon_and_once() -> None:
     assert node.take() == []
 
 
-def test_tick_at_the_deadline_moves_the_deadline() -> None:
+def test_tick_at_the_timer_deadline_sets_a_later_deadline() -> None:
     node = leader()
     node.acknowledge("n2", 1)
     node.propose(b"x")
@@ -321,7 +324,7 @@ def test_response_of_an_earlier_term_is_ignored_and_a_later_term_deposes() -> No
 
 
 @pytest.mark.parametrize("rejected", [0, 3, 9])
-def test_progress_never_falls_below_its_match(rejected: int) -> None:
+def test_next_index_never_falls_below_the_match_index(rejected: int) -> None:
     progress = Progress(next_index=10, contact_at=0)
     progress.acknowledged(3)
     progress.refused(rejected, 0)

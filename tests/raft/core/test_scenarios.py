@@ -35,7 +35,7 @@ def cluster(*names: str, seed: int = 1) -> Cluster:
 
 
 def log_of(world: Cluster, name: str) -> list[bytes]:
-    """Payloads of the embedder's entries in a node's log."""
+    """The payloads of the application's entries in a node's log."""
     raft = world.raft(name)
     return [item.data for item in raft.log.slice(1, raft.log.last_index) if item.kind == EntryKind.EMBEDDED]
 
@@ -133,7 +133,7 @@ def test_start_raises_the_term_to_that_of_the_last_entry() -> None:
     node = SingleNode(term=2, voted_for="n3", log=entries(1, 2, 5))
     assert (node.raft.current_term, node.raft.voted_for) == (5, "")
     node.campaign()
-    assert node.take() == []  # Nothing is sent before the repaired term is durable.
+    assert node.take() == []  # Nothing is sent before the raised term is durable.
     (question, _) = node.durable()
     assert isinstance(question, PreVote)
     assert question.term == 6
@@ -171,7 +171,7 @@ def test_staggered_cold_start_keeps_what_was_acknowledged() -> None:
 def test_vote_response_waits_until_the_vote_is_durable() -> None:
     node = SingleNode(term=4)
     assert node.receive("n2", RequestVote(5, 0, 0, False)) == []
-    assert node.receive("n2", RequestVote(5, 0, 0, False)) == []  # A repeated request waits too.
+    assert node.receive("n2", RequestVote(5, 0, 0, False)) == []  # The response to a repeated request waits too.
     # A crash at this point loses the vote, so the node may vote for another candidate.
     again = SingleNode(term=4)
     again.receive("n3", RequestVote(5, 0, 0, False))
@@ -202,7 +202,7 @@ def test_candidates_first_request_waits_for_its_own_vote() -> None:
 @pytest.mark.scenario("S05")
 def test_nothing_is_sent_before_the_term_is_durable() -> None:
     node = SingleNode(term=4, log=entries(4))
-    assert node.append(9, (0, 0)) == []  # A heartbeat has no entries, but its response waits for the term.
+    assert node.append(9, (0, 0)) == []  # Even a heartbeat's response waits until the new term is durable.
     assert node.receive("n3", PreVote(4, 0, 0, 3)) == []
     assert [message.term for message in node.durable()] == [9, 9]
 
@@ -212,7 +212,7 @@ def test_nothing_is_sent_before_the_term_is_durable() -> None:
 
 @pytest.mark.scenario("S06")
 @pytest.mark.requirement(18)
-def test_votes_are_counted_by_voter_term_and_phase() -> None:
+def test_vote_counts_only_once_per_voter_and_only_in_its_term_and_phase() -> None:
     node = SingleNode(voters=FIVE, term=1)
     node.campaign()
     question = node.visible[0].message
@@ -262,7 +262,7 @@ def test_leader_with_a_hung_disk_is_replaced() -> None:
     assert world.raft("n1").role is Role.FOLLOWER
     assert not world.raft("n1").holds_lease(world.clock("n1"))
     write_to(world, leader, b"after")
-    # n1 did not apply the entry that it could not save, and it no longer campaigns.
+    # n1 did not apply the entry that it could not save. n1 also no longer campaigns.
     assert world.nodes["n1"].applied < stuck.first_index
     world.run_for(20 * TIMEOUT)
     assert world.leader() == leader
@@ -288,7 +288,7 @@ def test_short_stall_causes_no_election() -> None:
 
 
 @pytest.mark.scenario("S12")
-def test_first_storage_failure_is_final() -> None:
+def test_first_storage_failure_stops_the_node_for_good() -> None:
     node = SingleNode(term=1)
     node.become_leader()
     node.propose(b"x")
@@ -297,7 +297,7 @@ def test_first_storage_failure_is_final() -> None:
     assert node.raft.role is Role.FOLLOWER
     for peer in ("n2", "n3"):
         node.acknowledge(peer, 2)
-    node.durable()  # The sync that "succeeds" after the one that failed.
+    node.durable()  # A later sync reports success, which must not undo the failure.
     node.receive("n3", RequestVote(9, 9, 9, False))
     node.advance(100 * SECOND)
     assert node.propose(b"y")[:2] == ("NOT_LEADER", "")
@@ -379,7 +379,7 @@ def test_committed_entry_is_applied_only_when_locally_durable() -> None:
 
 
 @pytest.mark.scenario("S16")
-def test_follower_commits_no_leftover_entries() -> None:
+def test_follower_does_not_commit_stale_entries_of_an_earlier_leader() -> None:
     node = SingleNode(term=2, log=entries(*[1] * 19, *[2] * 6), commit_index=20)  # Entries 21 to 25 are stale.
     node.append(3, (20, 2), commit=26)
     node.durable()
@@ -472,8 +472,8 @@ def test_partly_overwritten_write_is_durable_only_up_to_the_conflict() -> None:
 
 
 @pytest.mark.scenario("S22")
-def test_entry_of_an_earlier_term_is_not_committed_by_counting() -> None:
-    """Figure 3.7: S1 leads term 4 with 2:2 on S1, S2 and now S3."""
+def test_entry_of_an_earlier_term_is_not_committed_by_counting_replicas() -> None:
+    """Figure 3.7 of the thesis: the leader of term 4 has replicated entry 2, from term 2, to a majority."""
     node = SingleNode(voters=FIVE, term=3, log=entries(1, 2), commit_index=1)
     node.become_leader()
     assert (node.raft.current_term, node.raft.term_start_index) == (4, 3)
@@ -498,7 +498,7 @@ def test_leader_without_quorum_steps_down_and_stops_sending() -> None:
     assert world.raft("n1").holds_lease(world.now + clock)
     world.partition(("n1", "n2"), ("n3", "n4", "n5"))
     cut_at = world.now
-    # The lease is measured from when the answered message was sent, so it ends within a timeout.
+    # The lease runs from when the last acknowledged message was sent, so it ends within one election timeout.
     assert not world.raft("n1").holds_lease(cut_at + TIMEOUT + clock)
     world.run_for(TIMEOUT + QUICK.heartbeat_interval)
     assert world.raft("n1").role is Role.FOLLOWER
@@ -575,7 +575,7 @@ def test_write_that_looked_lost_is_committed_by_the_next_leader() -> None:
     world.elect("n1")
     world.run_for(TIMEOUT)
     world.cut("n1", "n3")
-    world.cut("n2", "n1")  # n1's entry arrives, the answer does not.
+    world.cut("n2", "n1")  # n1's entry reaches n2, but n2's response is lost.
     outcome = world.propose("n1", b"X")
     assert isinstance(outcome, Accepted)
     world.run_for(10 * MILLISECOND)
@@ -596,7 +596,7 @@ def test_write_that_looked_lost_is_committed_by_the_next_leader() -> None:
 
 @pytest.mark.scenario("S46")
 @pytest.mark.requirement(39, 40, 116)
-def test_wall_clock_only_stamps_entries_and_never_goes_back() -> None:
+def test_entry_timestamps_follow_the_wall_clock_but_never_go_back() -> None:
     node = SingleNode(term=1)
     node.become_leader()
     hour = 3600 * SECOND

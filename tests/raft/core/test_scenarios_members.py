@@ -87,7 +87,7 @@ def test_node_stops_sending_after_learning_of_its_removal() -> None:
 
 
 @pytest.mark.scenario("S23")
-def test_changes_of_two_terms_from_one_base_do_not_both_commit() -> None:
+def test_competing_membership_changes_of_two_leaders_do_not_both_commit() -> None:
     world = Cluster(("n1", "n2", "n3", "n4"), seed=3, options=QUICK)
     world.add("n5")
     world.elect("n1")
@@ -108,7 +108,7 @@ def test_changes_of_two_terms_from_one_base_do_not_both_commit() -> None:
     world.run_for(TIMEOUT // 3)
     world.cut(second, fourth)
     commit(world, second, world.change(second, Change(REMOVE, "n1"), unchecked=True))
-    # n1 campaigns among ``fourth`` and n5. ``fourth`` has the new leader's no-op, so it refuses.
+    # n1 campaigns in a partition with ``fourth`` and n5. ``fourth`` has the new leader's no-op, so it refuses its vote.
     world.partition(("n1", fourth, "n5"), (second, third))
     answers = []
     world.on_message = lambda source, to, message: (
@@ -136,7 +136,7 @@ REPLACE = (Change(REMOVE, "n2"), Change(REMOVE, "n3"), Change(VOTER, "n4"), Chan
 
 
 def replacing() -> Cluster:
-    """{1,2,3} is asked to become {1,4,5}; nothing has been sent yet."""
+    """Return a cluster whose leader was asked to change the voters from {1,2,3} to {1,4,5} and has sent nothing yet."""
     world = cluster(*OLD, seed=2)
     for name in ("n4", "n5"):
         world.add(name)
@@ -206,8 +206,7 @@ def test_joint_change_completes_if_the_leader_fails_at_any_step(trouble: Callabl
         history = world.configurations()[2:]
         assert [configuration.is_joint for configuration in history] == [True, False]
         assert history[-1].voters == NEW
-    # From some step on, the joint configuration always survives. Before that step it is lost if the leader's messages
-    # do not arrive.
+    # If the leader fails early, the change is lost. From some step on, the change always survives the failure.
     assert ends == sorted(ends)
     assert (OLD in ends) is (trouble is not depose)
 
@@ -380,7 +379,7 @@ def test_a_leader_that_removes_itself_hands_the_cluster_to_the_others() -> None:
 
 @pytest.mark.parametrize("change", [REMOVE, LEARNER])
 def test_a_removed_leader_with_the_longest_log_is_elected_once_more(change: ChangeKind) -> None:
-    """The other of the two voters has a shorter log and cannot be elected without the old leader's vote."""
+    """The cluster has two voters. The remaining voter has a shorter log, so it cannot get the removed leader's vote."""
     world = cluster("n1", "n2")
     world.elect("n1")
     world.run_for(TIMEOUT)

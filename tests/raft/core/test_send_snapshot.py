@@ -65,7 +65,7 @@ def test_follower_gets_the_snapshot_in_chunks_and_then_the_log() -> None:
     assert parts(node) == [(0, 4), (4, 4), (8, 2)]
     assert node.take("n3") == []
     node.propose(b"x")
-    assert node.take("n3") == []  # No entries meanwhile.
+    assert node.take("n3") == []  # The leader sends no entries during the transfer.
     node.receive("n3", InstallSnapshotResponse(4, 6, 10, True, node.now))
     progress = node.raft.progress["n3"]
     assert (progress.state, progress.match_index) == (ProgressState.REPLICATE, 6)
@@ -84,7 +84,7 @@ def test_empty_snapshot_is_one_chunk() -> None:
 def test_next_chunk_is_sent_only_after_the_response_to_the_current_one() -> None:
     node = sending()
     first = node.chunks[0].message.sent_at
-    node.acknowledge("n3", 0)  # Answers to heartbeats.
+    node.acknowledge("n3", 0)  # Responses to heartbeats trigger no chunk.
     node.refuse("n3", 6, (0, 0))
     answer(node, 4, last_index=5)
     answer(node, 4, sent_at=first - 1)
@@ -185,7 +185,7 @@ def test_response_for_a_snapshot_not_being_sent_is_ignored() -> None:
     assert (node.chunks, node.raft.progress["n3"].state) == ([], ProgressState.REPLICATE)
 
 
-def test_a_follower_that_catches_up_otherwise_needs_no_snapshot() -> None:
+def test_snapshot_transfer_ends_if_the_follower_turns_out_to_have_the_log() -> None:
     node = sending()
     node.acknowledge("n3", 5)
     assert node.raft.progress["n3"].state is ProgressState.SNAPSHOT
@@ -236,13 +236,13 @@ def test_stalled_transfer_does_not_block_new_snapshots() -> None:
     node.raft.snapshot_wanted = False
     node.refuse("n3", 6, (0, 0))
     assert node.chunks[-1].message.snapshot == HELD
-    assert taken()  # One snapshot may be kept besides the one being sent.
+    assert taken()  # The leader may take one new snapshot while it sends the old one.
     assert not taken()
     node.now += 350 * MILLISECOND
     answer(node, 4)
     node.now += 350 * MILLISECOND
     node.acknowledge("n2", node.raft.log.last_index)
-    assert not taken()  # The transfer has made progress.
+    assert not taken()  # The transfer has made progress, so it holds back new snapshots again.
     answer(node, 0)  # n3 starts over, which does not count as progress.
     node.now += 50 * MILLISECOND
     answer(node, 4)

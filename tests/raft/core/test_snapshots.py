@@ -69,7 +69,7 @@ def test_snapshot_is_requested_at_the_byte_threshold() -> None:
     assert node.wanted == [label(2, 1)]
     node.append(1, (2, 1), [entry(3, 1, b"x" * 60)], commit=3)
     node.settle()
-    taken(node)  # The snapshot ends at index 2, so the 60 bytes after it still count.
+    taken(node)  # The 60 bytes after the snapshot's index 2 count toward the next snapshot.
     node.append(1, (3, 1), [entry(4, 1, b"x" * 39)], commit=4)
     node.settle()
     assert len(node.wanted) == 1
@@ -123,7 +123,7 @@ def test_joining_node_takes_no_snapshot_before_it_knows_the_members() -> None:
 
 @pytest.mark.scenario("S19")
 def test_snapshot_metadata_describes_the_applied_index() -> None:
-    """Term, time and members may change while the state is being captured, but the metadata must not."""
+    """The term, time and members may change while the state is captured. The snapshot's metadata must not change."""
     node = SingleNode(term=1, options=EVERY_FIVE)
     changed = Entry(3, 1, EntryKind.CONFIGURATION, 30, encode_configuration(FOUR))
     later = Entry(6, 2, EntryKind.CONFIGURATION, 60, encode_configuration(Configuration(THREE, retired=("n4",))))
@@ -181,7 +181,7 @@ def test_smaller_of_the_entry_and_byte_retention_limits_applies(
     for first in range(1, 21):
         node.append(1, (first - 1, int(first > 1)), large(first, 1), commit=first)
         node.settle()
-    node.append(1, (20, 1), large(21, 9), commit=29)  # Entries after the snapshot do not count.
+    node.append(1, (20, 1), large(21, 9), commit=29)  # Entries after the snapshot do not count as retained.
     node.settle()
     taken(node)
     assert node.raft.snapshot is not None
@@ -348,7 +348,7 @@ def test_start_resets_a_log_that_does_not_match_the_snapshot(
 
 @pytest.mark.parametrize(("previous", "commit_index"), [((8, 2), 8), ((0, 0), 8), ((7, 2), 7)])
 def test_start_with_an_outdated_snapshot_is_refused(previous: tuple[int, int], commit_index: int) -> None:
-    """The newest snapshot was lost or damaged, so the node finds the previous one."""
+    """The newest snapshot was lost or damaged, so the node finds only the previous snapshot."""
     log = entries(*[2] * 4, start=previous[0] + 1) if previous[0] else entries(*[1] * 8)
     with pytest.raises(AssertionError, match="the newest one must have been lost"):
         SingleNode(term=2, snapshot=label(6, 2), previous=previous, log=log, commit_index=commit_index)

@@ -24,7 +24,7 @@ QUICK = Options(
 
 
 def leader(configuration: Configuration | None = None, *, match: int = 1) -> SingleNode:
-    """n1 leads term 2; its no-op, the entry at 1, is committed; everybody is at ``match``."""
+    """Return n1 as leader of term 2, with its no-op at index 1 committed. Every peer has acknowledged ``match``."""
     node = SingleNode(configuration=configuration or Configuration(THREE), term=1)
     node.become_leader()
     for peer in node.raft.peers:
@@ -196,7 +196,7 @@ def test_target_skips_pre_vote_and_marks_its_request_as_a_transfer() -> None:
     # A heartbeat from the old leader does not end the candidacy.
     node.append(2, (1, 2), source="n2")
     assert (node.raft.role, node.raft.current_term) == (Role.CANDIDATE, 3)
-    # If it does not win, its next attempt is an election like any other.
+    # If the target does not win, its next campaign is an ordinary election.
     node.take()
     node.advance(2 * SECOND)
     (question, *_) = node.take()
@@ -228,7 +228,7 @@ def test_target_with_a_stalled_disk_does_not_campaign() -> None:
 
 
 @pytest.mark.scenario("S08")
-def test_only_a_transfer_request_bypasses_leader_stickiness() -> None:
+def test_only_a_transfer_gets_votes_while_the_leader_is_alive() -> None:
     node = SingleNode(term=2, log=entries(2))
     node.append(2, (1, 2), source="n2")
     assert node.receive("n3", RequestVote(3, 1, 2, False)) == [RequestVoteResponse(2, False, "leader-alive")]
@@ -276,7 +276,7 @@ def test_transfer_under_steady_writes(seed: int) -> None:
 
 @pytest.mark.scenario("S08")
 @pytest.mark.requirement(76, 123)
-def test_transfer_that_fails_costs_no_more_than_a_timeout() -> None:
+def test_failed_transfer_blocks_writes_for_one_election_timeout() -> None:
     world = Cluster(seed=1, options=QUICK)
     world.elect("n1")
     outcomes: list[Accepted | Refused] = []

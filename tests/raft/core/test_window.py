@@ -18,7 +18,7 @@ from fencepost.raft.core.progress import ProgressState
 from .single_node import SingleNode, entries, entry, label
 
 SMALL = Options(window_entries=4, append_bytes_max=9)
-"""Payloads of :func:`entry` have three bytes: three entries fit a message."""
+"""Each payload from :func:`entry` has three bytes, so three entries fit into one message."""
 
 
 def leader(*terms: int, options: Options = SMALL) -> SingleNode:
@@ -157,7 +157,7 @@ def test_late_append_of_evicted_entries_is_acknowledged() -> None:
     assert (len(node.writes), node.raft.log.last_index) == (writes, 23)
 
 
-def test_snapshot_can_be_taken_at_the_edge_of_the_window() -> None:
+def test_snapshot_can_be_taken_at_the_edge_of_the_in_memory_window() -> None:
     node = SingleNode(term=1, options=Options(window_entries=1, snapshot_entries=5, retained_entries=0))
     node.append(1, (0, 0), entries(*[1] * 4), commit=4)
     node.settle()

@@ -18,7 +18,7 @@ from ..node.world import ELECTION_S, ResourceSpec, World
 from .activation_helpers import activation
 
 
-def test_authority_follows_the_lease_until_revoked() -> None:
+def test_right_to_execute_effects_follows_the_leaders_lease_until_revoked() -> None:
     lease = True
     authority = Authority(FencingToken(1, 2), "n1/1", lambda: lease)
     assert authority.valid()
@@ -31,7 +31,7 @@ def test_authority_follows_the_lease_until_revoked() -> None:
     assert not authority.valid()
 
 
-def test_stage_times_end_at_first_missing_stage_and_are_never_negative() -> None:
+def test_activation_timings_end_at_the_first_missing_stage_and_are_never_negative() -> None:
     stages = StageClock()
     stages.start(1_000)
     stages.reached("detect", 2_000_001_000)
@@ -45,7 +45,7 @@ def test_stage_times_end_at_first_missing_stage_and_are_never_negative() -> None
 
 @pytest.mark.scenario("S54")
 @pytest.mark.requirement(26, 53, 65)
-def test_no_effect_runs_before_barrier_and_claim() -> None:
+def test_no_effect_runs_before_the_no_op_is_applied_and_the_fence_claimed() -> None:
     """Ten commands succeeded under the old leader. The new leader must not execute them again."""
     with World(seed=1) as world:
         old = world.active_leader()
@@ -75,7 +75,7 @@ def test_no_effect_runs_before_barrier_and_claim() -> None:
 
 @pytest.mark.scenario("S54")
 @pytest.mark.requirement(26, 63)
-def test_nothing_is_claimed_before_the_barrier() -> None:
+def test_nothing_is_claimed_before_the_no_op_is_applied() -> None:
     """A new leader that cannot commit its no-op neither claims a fence nor executes anything."""
     with World(seed=2) as world:
         old = world.active_leader()
@@ -97,8 +97,8 @@ def test_nothing_is_claimed_before_the_barrier() -> None:
 
 @pytest.mark.scenario("S54")
 @pytest.mark.requirement(11, 19, 33, 63, 75)
-def test_applying_older_entries_does_not_pass_the_barrier() -> None:
-    """The new leader applies older entries while its slow disk still writes the no-op. It must not claim yet."""
+def test_applying_older_entries_does_not_start_the_activation() -> None:
+    """The new leader applies older entries while its slow disk still writes the no-op. No fence may be claimed yet."""
     with World(seed=3) as world:
         old = world.active_leader()
         slow, other = [node for node in world.up() if node is not old]
@@ -177,8 +177,9 @@ def test_unanswered_claim_times_out_and_is_retried() -> None:
 
 
 def test_commands_committed_with_a_second_activation_are_not_lost() -> None:
-    """After an outage the queue is already filled. Commands that commit in the same batch as the second activation
-    entry must still be added to it.
+    """After an outage the resource is activated again, but its dispatch queue is not rebuilt.
+
+    Commands that commit in the same batch as the second activation entry must still be added to the queue.
     """
     with World(seed=6) as world:
         leader = world.active_leader()
@@ -258,7 +259,7 @@ def test_outage_between_claim_and_activation_needs_another_claim() -> None:
 
 @pytest.mark.requirement(64)
 def test_stale_claim_logs_generation_regression_and_steps_down() -> None:
-    """The resource's fence is higher than this cluster's token, as after a restore or if another cluster used it."""
+    """The resource's fence is above the leader's token. That happens after a restore, or if two clusters share it."""
     with World(seed=8) as world:
         store = world.specs[0].store
         store.fences["ledger"] = StoredFence("ledger", "cluster", FencingToken(1, 4), "somebody/1")
@@ -360,7 +361,7 @@ def test_late_outcome_of_a_deposed_leader_changes_nothing() -> None:
 @pytest.mark.scenario("S47")
 @pytest.mark.requirement(27)
 def test_stale_token_refusal_makes_the_leader_step_down() -> None:
-    """The leader's lease is still valid, so only the resource's refusal tells it that it was replaced."""
+    """The leader's lease is still valid, so the leader learns only from the resource's refusal that it was replaced."""
     with World(seed=11) as world:
         leader = world.active_leader()
         store = world.specs[0].store
@@ -508,7 +509,7 @@ def test_outage_before_sending_causes_no_failure_and_no_doubt(guarantee: Guarant
         assert world.answer(request).status == AnswerStatus.DONE
         command = leader.record("a")
         assert command.failures == 0
-        # Each claim succeeds and each effect fails. The pauses between attempts must grow nevertheless.
+        # Each claim succeeds and each effect fails. A successful claim must not reset the backoff between attempts.
         assert command.attempt < 10
 
 

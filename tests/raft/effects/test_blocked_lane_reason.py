@@ -1,4 +1,4 @@
-"""The reason that status gives for a blocked lane follows the state of its head."""
+"""The reason that the status gives for a blocked lane follows the state of the lane's first command."""
 
 from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.effects.queue import DispatchQueue

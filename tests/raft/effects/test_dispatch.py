@@ -109,7 +109,7 @@ def test_naked_command_is_never_repeated_automatically(where: str) -> None:
 @pytest.mark.requirement(13)
 @pytest.mark.parametrize("guarantee", [Guarantee.KEYED, Guarantee.NAKED])
 def test_unfenced_effects_wait_for_the_commit_of_their_dispatch(guarantee: Guarantee) -> None:
-    """The attempt is counted before the effect. Otherwise a command that crashes its leader would repeat forever."""
+    """The log counts the attempt before the effect runs, so a command that crashes its leader cannot repeat forever."""
     with World(ResourceSpec(guarantee=guarantee), seed=4) as world:
         leader = world.active_leader()
         seen: list[tuple[str, CommandState, int]] = []
@@ -314,7 +314,7 @@ def test_lane_keeps_its_order_through_failures() -> None:
 
 
 @pytest.mark.scenario("S52")
-def test_dead_head_does_not_block_its_lane_by_default() -> None:
+def test_dead_letter_does_not_block_its_lane_by_default() -> None:
     faults: dict[str, list[Exception]] = {"a": [Retryable("503")] * 99, "b": [Permanent("400")]}
     with World(ResourceSpec(effects=script(faults)), seed=10) as world:
         leader = world.active_leader()
@@ -331,7 +331,7 @@ def test_lane_keeps_its_order_through_a_failover() -> None:
         old = world.active_leader()
         world.submit(old, "a", "b", "c", "d", lane="k")
         world.until(lambda: "b" in old.machine.commands and old.record("b").failures == 1)
-        world.advance(0.005)  # Long enough for "c" to overtake, and shorter than the backoff.
+        world.advance(0.005)  # "c" would have time to overtake, but the backoff has not ended yet.
         assert executed(world) == ["a"]
         world.crash(old.name)
         new = world.active_leader(other_than=old.name)
@@ -344,7 +344,7 @@ def test_lane_keeps_its_order_through_a_failover() -> None:
 
 
 @pytest.mark.scenario("S52")
-def test_head_in_doubt_blocks_its_lane_and_no_other() -> None:
+def test_command_in_doubt_blocks_its_lane_and_no_other() -> None:
     with World(ResourceSpec(guarantee=Guarantee.NAKED, batch_limit=1), seed=12) as world:
         leader = world.active_leader()
         leader.resource.executes_fail = TimeoutError("nobody knows")
@@ -367,7 +367,7 @@ def test_head_in_doubt_blocks_its_lane_and_no_other() -> None:
 
 
 @pytest.mark.scenario("S52")
-def test_head_with_unknown_effect_blocks_only_its_lane() -> None:
+def test_command_with_unknown_effect_blocks_only_its_lane() -> None:
     with World(seed=13) as world:
         leader = world.active_leader()
         world.submit(leader, "odd", lane="k", effect="debit", wait=Wait.COMMITTED)
@@ -424,8 +424,9 @@ def test_lost_leadership_does_not_count_as_a_failure() -> None:
 
 @pytest.mark.scenario("S53")
 def test_calls_to_unreachable_resource_stay_bounded_across_failovers() -> None:
-    """Half of the commands go to an unreachable resource, across three failovers. Calls to it stay bounded, the other
-    half succeeds, and no command is charged a failure.
+    """Half of the commands go to an unreachable resource, across three failovers.
+
+    The number of calls to that resource stays bounded, the other commands succeed, and no failure is counted.
     """
     live, dead = ResourceSpec("live", batch_limit=50), ResourceSpec("dead", batch_limit=50, concurrency=2)
     with World(live, dead, seed=16) as world:
@@ -466,7 +467,7 @@ def test_handler_that_always_raises_causes_no_retry_storm(guarantee: Guarantee, 
         assert leader.raft.log.last_index < 150
 
 
-def test_concurrency_is_bounded_and_used() -> None:
+def test_concurrent_calls_reach_but_never_exceed_their_limit() -> None:
     with World(ResourceSpec(batch_limit=1, concurrency=3), seed=18) as world:
         leader = world.active_leader()
         world.done(leader, *[f"c{number}" for number in range(30)])
@@ -534,7 +535,7 @@ def test_batches_are_filled_up_to_their_limit() -> None:
 
 @pytest.mark.scenario("S53")
 @pytest.mark.requirement(83)
-def test_slow_start_after_every_activation() -> None:
+def test_batch_size_starts_small_after_every_activation() -> None:
     with World(seed=22) as world:
         leader = world.active_leader()
         world.done(leader, *[f"a{number}" for number in range(1000)])
@@ -594,7 +595,7 @@ def test_outage_with_several_running_batches_loses_no_command(guarantee: Guarant
 
 @pytest.mark.parametrize("first", [Guarantee.FENCED, Guarantee.KEYED])
 def test_guarantee_change_during_dispatch_neither_repeats_nor_loses_batch(first: Guarantee) -> None:
-    """Whether a batch waits for its dispatch entry is decided when the batch starts, and stays decided."""
+    """A batch decides at its start whether to wait for its dispatch entry. A later change of guarantee is ignored."""
     second = Guarantee.KEYED if first is Guarantee.FENCED else Guarantee.FENCED
     with World(ResourceSpec(guarantee=first), seed=31) as world:
         leader = world.active_leader()

@@ -40,7 +40,7 @@ def left_in_doubt(world: World, where: str) -> SimNode:
 
 @pytest.mark.parametrize("final", [True, False])
 @pytest.mark.parametrize("where", ["before", "after"])
-def test_found_always_resolves_and_absent_only_if_final(where: str, final: bool) -> None:
+def test_query_resolves_doubt_if_command_is_applied_or_definitely_absent(where: str, final: bool) -> None:
     with World(naked(), seed=3) as world:
         for node in world.nodes.values():
             node.resource.absence_is_final = final  # type: ignore[attr-defined]
@@ -83,15 +83,15 @@ def test_failed_query_leaves_command_in_doubt() -> None:
         assert new.record("a").state is CommandState.IN_DOUBT
 
 
-def test_resource_is_not_queried_without_doubt() -> None:
+def test_resource_is_not_queried_if_no_command_is_in_doubt() -> None:
     with World(ResourceSpec(guarantee=Guarantee.KEYED, queryable=True), seed=6) as world:
         new = left_in_doubt(world, "after")
         assert new.record("a").state is CommandState.SUCCEEDED
         assert asked(world) == []
 
 
-def test_absence_does_not_resolve_the_leaders_own_attempt() -> None:
-    """The leader's own unanswered request may still arrive, and no fence stops it. A retry would apply it twice."""
+def test_query_that_finds_nothing_does_not_resolve_the_leaders_own_attempt() -> None:
+    """The leader's own unanswered request may still arrive and pass the fence. A retry could apply the effect twice."""
     with World(naked(), seed=7) as world:
         leader = world.active_leader()
         execute = leader.resource.execute

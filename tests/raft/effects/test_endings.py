@@ -37,7 +37,7 @@ def blocked(leader):
 
 @pytest.mark.parametrize("error", [RecursionError("deep"), Unprintable(), ValueError("\udc80")], ids=type)
 @pytest.mark.parametrize("lane", ["", "k"])
-def test_a_command_that_makes_execute_raise_dies_alone(error, lane):
+def test_only_the_command_that_makes_execute_raise_becomes_a_dead_letter(error, lane):
     with World(ResourceSpec(queryable=True)) as world:
         leader = world.active_leader()
         poison(leader, error)
@@ -59,7 +59,7 @@ def test_raising_command_ends_in_doubt_if_resource_cannot_be_queried(guarantee):
         assert blocked(leader) == (1, [("bad", "in-doubt", 1)])
 
 
-def test_an_apparent_outage_counts_against_the_only_command_it_affects():
+def test_outage_error_that_only_one_command_gets_counts_as_its_failure():
     with World() as world:
         leader = world.active_leader()
         poison(leader, ResourceUnavailable("internal error", outcome=Outcome.RETRY))
@@ -73,7 +73,7 @@ def test_an_apparent_outage_counts_against_the_only_command_it_affects():
 @pytest.mark.parametrize(
     ("error", "down"), [(ResourceUnavailable("full"), False), (ConnectionError(), False), (RuntimeError(), True)]
 )
-def test_an_outage_spends_no_attempts(error, down):
+def test_outage_does_not_count_against_the_retry_limit(error, down):
     spec = ResourceSpec(policy=RetryPolicy(max_attempts=1, **QUICK))
     with World(spec) as world:
         leader = world.active_leader()

@@ -1,4 +1,4 @@
-"""Leaders deliver a follow-up for every ending, across failovers, restores and reloads."""
+"""Leaders deliver a follow-up each time a command ends, across failovers, restores and configuration reloads."""
 
 import json
 from dataclasses import replace
@@ -60,7 +60,7 @@ def test_command_cancelled_before_activation_gets_a_follow_up():
         assert "ledger" not in leader.machine.tokens
 
 
-def test_new_definitions_apply_from_the_next_ending():
+def test_new_follow_up_definitions_apply_to_commands_that_end_afterwards():
     with shop(on_end={}) as world:
         leader = world.lead("n1")
         for name, on_end in (("before", {}), ("during", ON_END), ("after", {})):
@@ -70,14 +70,14 @@ def test_new_definitions_apply_from_the_next_ending():
         assert delivered(world, leader) == [("during", "succeeded")]
 
 
-def test_a_leader_that_lacks_a_resource_keeps_its_definitions():
+def test_leader_keeps_follow_up_definitions_of_a_resource_that_it_lacks():
     with shop() as world:
         world.lead("n1").process.loop.call_soon(world.nodes["n1"].effects.define_on_end, {("gone", "x"): TARGET})
         world.advance(0.1)
         assert world.lead("n2").machine.on_end == {("gone", "x"): TARGET, **ON_END}
 
 
-def test_below_level_3_commands_wait_and_say_why():
+def test_commands_with_follow_ups_wait_for_feature_level_3_and_say_why():
     with shop(level=2) as world:
         leader = world.leader()
         world.done(leader, "a", wait=Wait.COMMITTED)

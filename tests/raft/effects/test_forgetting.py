@@ -1,4 +1,4 @@
-"""Resources prune their records of forgotten commands, but never of a command that may be attempted again."""
+"""Resources prune their records of commands past retention, but keep those of commands that may be retried."""
 
 from __future__ import annotations
 
@@ -112,7 +112,7 @@ def test_pruning_keeps_records_of_commands_that_may_be_retried() -> None:
             repeated_after_a_round()
 
 
-def test_next_round_catches_up_after_failed_pruning() -> None:
+def test_failed_pruning_is_made_up_in_the_next_round() -> None:
     with World(ResourceSpec(prunable=True), retention=WINDOW) as world:
         leader = world.active_leader()
         world.done(leader, "a")

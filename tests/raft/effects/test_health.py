@@ -1,4 +1,4 @@
-"""Which error a resource's health shows."""
+"""Tests which error is shown in a resource's health report."""
 
 from fencepost.raft.effects.health import RECENT_S, REJECTIONS_IN_A_ROW, HealthTracker
 from fencepost.raft.outbox.codec import Command

@@ -49,7 +49,7 @@ def slow_down(node: SimNode, resource: str, slow: Callable[[Attempt], bool]) -> 
 
 
 def healthy_s(world: World, leader: SimNode, resource: str) -> float:
-    """Submit the healthy load evenly over all lanes, and return the seconds until all of it has succeeded."""
+    """Submit commands that will succeed, evenly over all lanes. Return the seconds until all have succeeded."""
     began_ns = world.now_ns
     requests = []
     for number in range(EACH):
@@ -67,7 +67,7 @@ def healthy_s(world: World, leader: SimNode, resource: str) -> float:
 
 
 def beside_sick_resources(sick: int) -> float:
-    """Seconds for the healthy load, with ``sick`` commands for each of three endpoints that do not work."""
+    """Time the healthy commands while each of three broken endpoints has ``sick`` commands of its own."""
     specs = [
         ResourceSpec("healthy"),
         ResourceSpec("dead", policy=PATIENT, activation=OPTIONAL),
@@ -99,7 +99,7 @@ def test_broken_resources_do_not_slow_down_a_healthy_one() -> None:
 
 
 def beside_poison(poison: int) -> float:
-    """Seconds for the healthy load, while ``poison`` lanes of the same resource have a head that always fails."""
+    """Time the healthy commands while the first command in ``poison`` other lanes of the resource always fails."""
     with World(ResourceSpec("ledger", {"credit": poisonous}, policy=PATIENT), seed=42) as world:
         leader = world.active_leader()
         for number in range(poison):
@@ -119,7 +119,7 @@ def test_failing_lanes_do_not_slow_down_other_lanes() -> None:
 
 
 def beside_slow_lanes(slow: int) -> float:
-    """Seconds for the healthy load, while ``slow`` lanes run slow commands at a resource with 16 concurrent calls."""
+    """Time the healthy commands while ``slow`` lanes run slow commands. The resource allows 16 concurrent calls."""
     spec = ResourceSpec("api", guarantee=Guarantee.KEYED, batch_limit=1, concurrency=16)
     with World(spec, seed=43) as world:
         leader = world.active_leader()
@@ -134,7 +134,7 @@ def beside_slow_lanes(slow: int) -> float:
 @pytest.mark.scenario("S53")
 @pytest.mark.parametrize("slow", [1, 4])
 def test_slow_lane_occupies_only_one_call(slow: int) -> None:
-    """Each slow lane occupies one of the 16 concurrent calls, and leaves the rest to the healthy load."""
+    """Each slow lane occupies one of the 16 concurrent calls, and leaves the rest to the healthy commands."""
     assert beside_slow_lanes(slow) / beside_slow_lanes(0) < 16 / (16 - slow) + NOTICED - 1
 
 

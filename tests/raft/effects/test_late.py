@@ -25,7 +25,7 @@ def test_late_success_is_recorded_when_the_node_leads_again() -> None:
         world.until(lambda: not first.leads)
         second = world.active_leader(other_than=first.name, within_s=10.0)
         assert second.record("a").state is CommandState.IN_DOUBT
-        # The next command of the lane waits for the one in doubt, under any leader.
+        # The next command of the lane waits for the command in doubt, under any leader.
         (behind,) = world.submit(second, "b", lane="l")
         first.resource.hold_after = False
         first.resource.release()
@@ -63,7 +63,7 @@ def test_late_success_unblocks_its_lane() -> None:
 
 
 def test_late_success_of_dead_letter_unblocks_its_empty_lane() -> None:
-    """An operator wrongly resolved the command as failed. After the late success it must not block new commands."""
+    """An operator wrongly resolved the command as failed. Once its success is recorded, the lane must be unblocked."""
     spec = ResourceSpec(guarantee=Guarantee.NAKED, concurrency=2, dispatch=DispatchPolicy(on_dead=OnDead.BLOCK))
     with World(spec, seed=2) as world:
         leader = world.active_leader()
@@ -81,7 +81,7 @@ def test_late_success_of_dead_letter_unblocks_its_empty_lane() -> None:
         world.done(leader, "b", lane="l")
 
 
-def test_number_of_late_successes_is_bounded() -> None:
+def test_number_of_buffered_late_successes_is_bounded() -> None:
     late = LateSuccesses()
     row = OutcomeRow(1, 1, AttemptVerdict.SUCCEEDED, b"", "", 0)
     late.keep("ledger", FencingToken(1, 1), [row] * LATE_ROWS_MAX)

@@ -26,7 +26,7 @@ DONE: dict[str, Any] = {"as": "done"}
 
 @pytest.mark.parametrize("lane", ["", "k"])
 def test_redrive_applied_together_with_activation_runs_once(lane: str) -> None:
-    """Both entries are applied in one batch, so the queue is filled from a state that already has the redrive."""
+    """The redrive and the activation are applied in one batch. Both could add the command to the dispatch queue."""
     once = RetryPolicy(max_attempts=1)
     with World(ResourceSpec(effects=failing({"a": 1}), policy=once, guarantee=Guarantee.NAKED)) as world:
         leader = world.active_leader()
@@ -65,7 +65,10 @@ def test_cancel_request_does_not_queue_a_waiting_retry_twice() -> None:
 
 @pytest.mark.parametrize("lane", ["", "k"])
 def test_deadline_that_passed_in_doubt_expires_after_resolution(lane: str) -> None:
-    """The resource reports the command as not applied. It is too late to retry it, and its lane must continue."""
+    """The resource reports the command as not applied after its deadline.
+
+    The command expires, and its lane continues.
+    """
     with World(ResourceSpec(guarantee=Guarantee.NAKED, queryable=True)) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
@@ -89,7 +92,10 @@ def test_deadline_that_passed_in_doubt_expires_after_resolution(lane: str) -> No
 
 
 def applied_without_dispatch_entry(world: World) -> SimNode:
-    """Apply ``a`` and lose its dispatch entry with the leader. Return the new leader, whose calls all fail."""
+    """Execute ``a``, and crash the leader before the dispatch entry commits.
+
+    Return the new leader, whose calls fail.
+    """
     leader = world.active_leader()
     leader.resource.hold_after = True
     leader.resource.watch = lambda token, attempts: world.isolate(leader.name)
@@ -119,7 +125,10 @@ def test_unsent_attempt_does_not_rule_out_an_unrecorded_one(under_way: bool) -> 
 
 @pytest.mark.parametrize("tells", [False, True])
 def test_only_a_definite_refusal_rules_out_an_unrecorded_attempt(tells: bool) -> None:
-    """A 503 does not show whether the target knows the key. A fenced database checks the key before it refuses."""
+    """An HTTP 503 does not show whether an earlier attempt was applied.
+
+    A fenced database's refusal does, because the database looks up the operation id first.
+    """
     with World(ResourceSpec(policy=RetryPolicy(max_attempts=3, backoff_ns=S, backoff_max_ns=S))) as world:
         for node in world.up():
             node.resource.refusal_tells = tells
@@ -135,7 +144,7 @@ def test_only_a_definite_refusal_rules_out_an_unrecorded_attempt(tells: bool) ->
 
 
 def test_cancel_is_definite_after_the_resource_refused_a_retry() -> None:
-    """The new leader's attempt was refused after its claim, which proves that the lost attempt was not applied."""
+    """The resource refused the new leader's attempt. That proves that the old leader's attempt was not applied."""
     with World(ResourceSpec(effects=failing({"a": 9}), policy=RetryPolicy(backoff_ns=S, backoff_max_ns=S))) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True

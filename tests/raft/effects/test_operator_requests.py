@@ -62,7 +62,7 @@ def test_cancel_of_a_running_command_is_only_a_request() -> None:
 
 
 def cancelled_while_nothing_commits() -> None:
-    """A retry becomes due while the cancel waits to be committed. The retry must wait too, and never run."""
+    """A retry becomes due while a cancel is still uncommitted. The retry must wait for the cancel, and never run."""
     policy = RetryPolicy(backoff_ns=100_000_000, backoff_max_ns=100_000_000)
     with World(ResourceSpec(effects=failing({"a": 1}), policy=policy), seed=3) as world:
         leader = world.active_leader()
@@ -87,7 +87,7 @@ def test_due_retry_does_not_overtake_an_uncommitted_cancel() -> None:
 
 
 def test_fenced_effect_does_not_overtake_a_cancel() -> None:
-    """The dispatch and the cancel race. The effect must agree with whichever entry is first in the log."""
+    """The dispatch and the cancel race. Whichever entry is first in the log decides whether the effect runs."""
     with World() as world:
         leader = world.active_leader()
         for node in world.up():
@@ -314,7 +314,7 @@ def test_unsafe_redrive_needs_the_operators_confirmation() -> None:
         answer = world.reply(leader, "command.redrive", id="a", not_applied=True)
         world.until(lambda: command.state is CommandState.SUCCEEDED)
         assert executed(world) == ["b", "a"]
-        # At its old position, the resource would have taken the command for a duplicate.
+        # At its old lane position, the resource would have mistaken the command for a duplicate.
         assert [each.index for each in sent] == [answer["entry_index"]] == [command.lane_position]
         assert command.lane_position > leader.record("b").index > command.index
 
@@ -340,7 +340,7 @@ def test_redrive_resolves_as_succeeded_if_query_says_applied() -> None:
     with World(by_position(queryable=True)) as world:
         leader = dead_letter_with_lost_attempt(world)
         command = leader.record("a")
-        first = world.specs[0].store.first  # Pretend that an operator applied it manually.
+        first = world.specs[0].store.first  # Pretend that an operator applied "a" manually.
         first["ledger", "a"] = first["ledger", "b"]._replace(operation_id="a", digest=command.digest)
         answer = world.reply(leader, "command.redrive", id="a")
         assert (answer["did"], answer["state"]) == ("resolved", "succeeded")
@@ -408,7 +408,7 @@ def test_query_resolves_doubt_automatically() -> None:
 
 
 def test_possibly_applied_command_is_not_repeated_past_the_horizon() -> None:
-    """The target may have forgotten the idempotency key by then."""
+    """After the horizon, the target may have forgotten the idempotency key."""
     spec = ResourceSpec(guarantee=Guarantee.KEYED, dispatch=DispatchPolicy(horizon_ns=2 * S))
     with World(spec) as world:
         leader = world.active_leader()
@@ -442,7 +442,7 @@ def test_redrive_restarts_the_horizon() -> None:
         world.reply(leader, "command.redrive", id="a")
         world.until(lambda: leader.record("a").state is CommandState.SUCCEEDED)
         assert [each.number for each in sent] == [1, 2, 3, 4]
-        # Every earlier attempt was refused, so none of them counts towards the age.
+        # Every earlier attempt was refused, so no attempt counts towards the age that is compared with the horizon.
         assert [each.age_ns for each in sent] == [0, 0, 0, 0]
 
 

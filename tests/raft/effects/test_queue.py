@@ -32,7 +32,7 @@ def test_commands_without_lanes_start_in_log_order() -> None:
     assert not queue.has_ready
 
 
-def test_many_due_commands_are_woken_in_steps() -> None:
+def test_many_due_commands_become_ready_in_bounded_steps() -> None:
     queue = DispatchQueue(frozenset({"credit"}))
     for each in map(new_record, range(EXAMINED_MAX + 1)):
         each.not_before_ns = 5
@@ -53,7 +53,7 @@ def test_many_expired_commands_are_skipped_in_steps() -> None:
 
 
 @pytest.mark.scenario("S52")
-def test_a_lane_is_busy_from_take_to_release() -> None:
+def test_lane_is_busy_from_when_its_command_is_taken_until_it_is_released() -> None:
     queue = DispatchQueue(frozenset({"credit"}))
     for index in range(1, 5):
         queue.offer(new_record(index, "k"))
@@ -69,7 +69,7 @@ def test_a_lane_is_busy_from_take_to_release() -> None:
 
 
 @pytest.mark.scenario("S52")
-def test_returned_command_heads_its_lane_and_waits_for_backoff() -> None:
+def test_command_put_back_for_a_retry_stays_first_in_its_lane_and_waits_for_backoff() -> None:
     queue = DispatchQueue(frozenset({"credit"}))
     commands = [new_record(index, "k") for index in (1, 2, 3)]
     for each in commands:
@@ -114,7 +114,7 @@ def test_batch_ends_at_a_command_that_cannot_start() -> None:
 @pytest.mark.scenario("S52")
 @pytest.mark.parametrize("dead_blocks", [True, False])
 def test_redrive_in_a_blocked_lane_moves_command_to_the_end(dead_blocks: bool) -> None:
-    """The command was in doubt together with the head, so it is still queued at its old position when redriven."""
+    """The command was in doubt together with the lane's first command, so the queue still has its old position."""
     queue = DispatchQueue(frozenset({"credit"}), dead_blocks=dead_blocks)
     head, letter, last = (new_record(index, "k") for index in (1, 2, 3))
     head.state = letter.state = CommandState.IN_DOUBT
@@ -165,7 +165,7 @@ def test_a_command_resolved_for_a_retry_is_taken_once() -> None:
 
 
 @pytest.mark.parametrize("seed", range(80))
-def test_random_use_against_a_model(seed: int) -> None:
+def test_random_queue_operations_match_a_model(seed: int) -> None:
     """No command is lost or runs twice at once, and each lane runs in order, one batch at a time."""
     chance = random.Random(seed)
     queue = DispatchQueue(frozenset({"credit"}))
@@ -262,7 +262,7 @@ POLICY = RetryPolicy(max_attempts=3, backoff_ns=100, backoff_max_ns=1000)
         (AttemptStatus.NOT_ATTEMPTED, Guarantee.FENCED, 2, AttemptVerdict.NOT_ATTEMPTED, 100),
     ],
 )
-def test_verdicts(
+def test_verdict_depends_on_attempt_status_guarantee_and_failure_count(
     status: AttemptStatus, guarantee: Guarantee, failures: int, verdict: AttemptVerdict, pause: int | None
 ) -> None:
     judged = new_record(7)
@@ -288,7 +288,7 @@ def test_verdicts(
 def test_permanent_failure_after_unanswered_attempt_is_in_doubt(
     guarantee: Guarantee, tells: bool, replayed: bool, maybe_applied: bool
 ) -> None:
-    """A 403 from an API does not show whether it carried out an earlier request."""
+    """An HTTP 403 does not show whether the API carried out an earlier request."""
     judged = new_record(7)
     judged.maybe_applied = maybe_applied
     row = judge(

@@ -1,4 +1,4 @@
-"""An operator sends a failed command again."""
+"""An operator redrives (requeues) a failed command."""
 
 import pytest
 

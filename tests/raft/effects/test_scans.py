@@ -1,4 +1,4 @@
-"""A new leader visits the commands that it inherits over several turns."""
+"""A new leader scans the commands of earlier terms in steps, over several iterations of its event loop."""
 
 import pytest
 
@@ -37,7 +37,7 @@ def successor_while_filling(world):
     world.crash(old.name)
     world.specs[0].store.down = True
     leader = world.leader(other_than=old.name)
-    world.advance(2)  # The scan for deadlines ends.
+    world.advance(2)  # Let the scan for deadlines finish.
     world.specs[0].store.down = False
     world.until(lambda: leader.effects.acting and leader.effects.acting.session("ledger").filling)
     return leader
@@ -74,7 +74,7 @@ def test_command_redriven_during_the_scan_goes_last(world, position):
     assert executed(world, leader) == ids
 
 
-def test_a_turn_does_a_bounded_share_of_each_scan():
+def test_each_loop_iteration_does_a_bounded_share_of_each_scan():
     visited = []
 
     def scan(name, count):

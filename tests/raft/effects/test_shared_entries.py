@@ -16,7 +16,7 @@ def dispatcher_of(leader):
 
 
 @pytest.mark.parametrize(("calls", "entries"), [(10, 1), (ROWS_COLLECTED_MAX + 1, 2)])
-def test_calls_of_one_turn_share_entries(calls, entries):
+def test_calls_of_one_loop_iteration_share_log_entries(calls, entries):
     with World(ResourceSpec(guarantee=Guarantee.KEYED, batch_limit=1, concurrency=calls)) as world:
         leader, names = world.active_leader(), [f"c{number}" for number in range(calls)]
         dispatcher, ended = dispatcher_of(leader), []
@@ -24,7 +24,7 @@ def test_calls_of_one_turn_share_entries(calls, entries):
         dispatcher._executed = lambda *arguments, **more: ended.append(partial(executed, *arguments, **more))
         world.submit(leader, *names)
         world.until(lambda: len(ended) == calls)
-        for each in ended:  # The simulation would deliver each in a turn of its own.
+        for each in ended:  # The simulator would deliver each completion in a separate loop iteration.
             each()
         world.until(lambda: all(leader.record(name).state is CommandState.SUCCEEDED for name in names))
         _, dispatches, outcomes = zip(*(leader.record(name).history for name in names), strict=True)

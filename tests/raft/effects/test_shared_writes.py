@@ -30,7 +30,7 @@ def busy_leader(world):
         ({"guarantee": Guarantee.NAKED}, 0, True),
     ],
 )
-def test_only_a_busy_fenced_resource_defers_its_dispatch_briefly(spec, pause_s, recorded):
+def test_dispatch_entry_is_briefly_deferred_only_for_a_busy_fenced_resource(spec, pause_s, recorded):
     with World(ResourceSpec(**spec)) as world:
         leader = busy_leader(world)
         world.advance(pause_s)
@@ -44,7 +44,7 @@ def test_only_a_busy_fenced_resource_defers_its_dispatch_briefly(spec, pause_s, 
 
 
 @pytest.mark.parametrize("wait", [Wait.DONE, Wait.COMMITTED])
-def test_dispatch_and_outcome_share_a_write_deferred_unless_awaited(wait):
+def test_dispatch_and_outcome_share_a_write_that_is_deferred_unless_a_client_waits(wait):
     with World() as world:
         leader = busy_leader(world)
         writes = leader.raft.write_sequence
@@ -78,7 +78,7 @@ def test_busy_fenced_resource_batches_commands_that_no_client_awaits(spec, wait,
         assert gap_ns == pytest.approx(pace_ns, rel=0.01) if paced else gap_ns < PACE_NS * 0.9
 
 
-def test_a_backlog_is_not_paced(monkeypatch):
+def test_batches_of_a_backlog_start_without_delay(monkeypatch):
     monkeypatch.setattr(queue, "BATCH_BYTES_MAX", 250)
     with World() as world:
         leader, started = busy_leader(world), []
@@ -101,7 +101,7 @@ def test_a_backlog_is_not_paced(monkeypatch):
         pytest.param([{"lane": "a", "state": CommandState.RETRY_WAIT}] * 2, [], False, id="a lane of retries"),
     ],
 )
-def test_only_a_trickle_of_untimed_commands_is_collected(before, after, collects):
+def test_queue_waits_to_fill_a_batch_only_for_a_trickle_of_unscheduled_commands(before, after, collects):
     waiting, plain = queue.DispatchQueue(frozenset({"e"})), CommandRecord("id", "r", "e", "", b"", b"", 1, 1, 1)
     for fields in before:
         waiting.offer(replace(plain, **fields))
@@ -130,7 +130,7 @@ def test_an_effect_whose_deferred_entries_are_lost_is_applied_once(crash):
 
 
 def test_entries_for_inherited_commands_are_never_deferred():
-    """One of them may have killed the previous leader, so its attempts must be counted."""
+    """A command from an earlier term may have crashed the previous leader, so the log must count its attempts."""
     with World() as world:
         old, deferred = world.active_leader(), []
         old.resource.hold_before = True

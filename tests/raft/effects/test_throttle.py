@@ -15,7 +15,7 @@ S = 1_000_000_000
 
 
 class Provider(World):
-    """A keyed API that takes 8 calls at once. ``fault(id)`` returns the exception that a call gets, if any."""
+    """A keyed API that takes 8 calls at once. ``fault(id)`` returns the exception to raise for a call, if any."""
 
     def __init__(self, **dispatch):
         self.fault, self.calls = lambda name: None, []
@@ -44,7 +44,7 @@ class Provider(World):
         return self.reply(self.leader(), "command.get", id=name)["explanation"]
 
 
-def test_a_failing_resource_gets_single_probes_and_recovers():
+def test_failing_resource_gets_one_trial_call_at_a_time_and_recovers():
     with Provider(max_attempts=3) as world:
         world.fault = lambda name: Retryable("HTTP 503")
         world.order(200)
@@ -75,7 +75,7 @@ def test_one_bad_command_or_lane_delays_no_other(count, lane):
         world.until(lambda: len(world.specs[0].store.effects) == 50, within_s=0.2)
 
 
-def test_a_new_command_is_the_probe_while_old_ones_keep_failing():
+def test_new_command_is_used_as_the_trial_call_while_old_commands_keep_failing():
     with Provider() as world:
         world.fault = lambda name: name.startswith("bad") and Retryable("HTTP 503")
         world.order(30, "bad")
@@ -103,7 +103,7 @@ def test_retry_after_delays_other_commands_too():
 
 
 @pytest.mark.parametrize("lane", ["", "k"])
-def test_a_retry_skips_the_backoff_and_queues_the_command_once(lane):
+def test_manual_retry_skips_the_backoff_and_queues_the_command_once(lane):
     with Provider() as world:
         world.fault = lambda name: Retryable("HTTP 429", after_s=30)
         world.order(1, lane=lane)
@@ -122,7 +122,7 @@ def test_a_retry_skips_the_backoff_and_queues_the_command_once(lane):
         assert world.reply(world.leader(), "command.retry", id="o0")["did"] == "unchanged"
 
 
-def test_a_retry_waits_for_a_pause_and_survives_a_failover():
+def test_manual_retry_waits_while_the_resource_is_paused_and_survives_a_failover():
     with Provider() as world:
         world.fault = lambda name: Retryable("HTTP 429", after_s=3000)
         world.order(1)
@@ -138,7 +138,7 @@ def test_a_retry_waits_for_a_pause_and_survives_a_failover():
         assert world.error(world.leader(), "command.retry", id="o0").code == "WRONG_STATE"
 
 
-def test_a_retried_command_is_the_next_probe_and_many_retries_send_few():
+def test_manual_retry_picks_the_next_trial_call_and_many_retries_cause_few_calls():
     with Provider() as world:
         world.fault = lambda name: Retryable("HTTP 503")
         world.order(100)
@@ -154,7 +154,7 @@ def test_a_retried_command_is_the_next_probe_and_many_retries_send_few():
         world.until(lambda: world.specs[0].store.effects, within_s=0.6)
 
 
-def test_the_rate_counts_retries_and_holds_across_a_failover():
+def test_rate_limit_counts_retries_and_holds_across_a_failover():
     with Provider(interval_ns=S // 20, burst=5) as world:
         failed = set()
         world.fault = lambda name: name.endswith("0") and name not in failed and not failed.add(name) and Retryable()
@@ -194,7 +194,7 @@ def test_a_pause_survives_failover_and_restart():
         assert world.error(world.leader(), "resource.pause", name="typo").code == "NOT_FOUND"
 
 
-def test_a_stalled_log_does_not_bunch_up_attempts():
+def test_stalled_log_causes_no_burst_of_attempts_above_the_rate_limit():
     with Provider(interval_ns=S // 20) as world:
         world.order(30)
         world.advance(0.5)

@@ -37,7 +37,7 @@ def schedule(world, leader, name, *, in_s=0, deadline_in_s=0):
 
 
 def lose_the_next_seconds(world, meanwhile=lambda: None):
-    """Stop n3, let the others go on for five seconds, and then continue from n3 alone."""
+    """Stop n3, let the other nodes run for five seconds, and then recover the cluster from n3's outdated state."""
     world.settle_log()
     world.kill("n3")
     meanwhile()
@@ -52,7 +52,7 @@ def lose_the_next_seconds(world, meanwhile=lambda: None):
 
 
 def lose_a_redrive(world):
-    """Continue from a state in which "a" is dead, although it was redriven and executed afterwards."""
+    """Recover the cluster from an outdated state in which "a" is a dead letter, although "a" was later executed."""
     old = world.lead("n1")
     schedule(world, old, "a", deadline_in_s=-1)
     world.until(lambda: old.record("a").state == "dead")
@@ -72,7 +72,7 @@ def executed(world):
         (Guarantee.FENCED, 0, "succeeded", 1),
     ],
 )
-def test_a_due_command_is_repeated_only_if_that_is_safe(level, guarantee, horizon_s, state, sent):
+def test_due_command_is_repeated_after_a_restore_only_if_that_is_safe(level, guarantee, horizon_s, state, sent):
     with World(ResourceSpec(guarantee=guarantee, dispatch=DispatchPolicy(horizon_ns=horizon_s * S))) as world:
         old = world.lead("n1")
         schedule(world, old, "due", in_s=1)
@@ -84,7 +84,7 @@ def test_a_due_command_is_repeated_only_if_that_is_safe(level, guarantee, horizo
         assert executed(world) == ["due", "later"]
 
 
-def test_commands_of_the_new_incarnation_stay_certain(level):
+def test_command_submitted_after_a_restore_is_not_put_in_doubt(level):
     with World(ResourceSpec(guarantee=Guarantee.NAKED)) as world:
         world.lead("n1")
         schedule(world, lose_the_next_seconds(world), "new", in_s=1)
@@ -132,7 +132,7 @@ def test_a_cancel_is_not_definite_after_many_activations_of_another_resource(lev
         assert world.reply(new, "command.cancel", id="a")["did"] == "requested"
 
 
-def test_a_lagging_node_does_not_answer_dead():
+def test_lagging_node_does_not_report_a_command_as_dead():
     with World() as world:
         leader = world.lead("n1")
         schedule(world, leader, "a", deadline_in_s=-1)
@@ -145,7 +145,7 @@ def test_a_lagging_node_does_not_answer_dead():
 
 
 @pytest.mark.parametrize("wait", [Wait.COMMITTED, Wait.DONE])
-def test_a_repeat_of_a_restored_dead_letter_is_in_doubt(level, wait):
+def test_resubmitting_a_restored_dead_letter_is_answered_as_in_doubt(level, wait):
     with World(ResourceSpec(guarantee=Guarantee.NAKED)) as world:
         new = lose_a_redrive(world)
         answer = world.answer(*world.submit(new, "a", wait=wait))
@@ -156,7 +156,7 @@ def test_a_repeat_of_a_restored_dead_letter_is_in_doubt(level, wait):
         assert world.done(new, "a")[0].state == "succeeded"
 
 
-def test_a_command_that_is_resolved_after_a_restore_stays_certain(level):
+def test_command_resolved_after_a_restore_is_not_put_in_doubt_again(level):
     with World(ResourceSpec(guarantee=Guarantee.NAKED)) as world:
         old = world.lead("n1")
         old.resource.executes_fail = TimeoutError()
@@ -227,7 +227,7 @@ def test_a_restored_failure_may_have_been_redriven():
         assert world.reply(new, "command.get", id="a")["may_have_been_applied"]
 
 
-def test_a_command_that_is_due_by_a_later_clock_is_uncertain(level, monkeypatch):
+def test_restored_command_is_in_doubt_if_a_faster_clock_could_have_made_it_due(level, monkeypatch):
     monkeypatch.setattr(RaftLoop, "time_uncertainty_ns", lambda self: 60 * S)
     with World(ResourceSpec(guarantee=Guarantee.NAKED)) as world:
         schedule(world, world.lead("n1"), "a", in_s=30)

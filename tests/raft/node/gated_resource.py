@@ -27,10 +27,10 @@ class GatedResource:
         self.held: list[asyncio.Future[None]] = []
         self.claims_fail: BaseException | None = None
         self.executes_fail: BaseException | None = None
-        """Raised in place of sending anything."""
+        """If set, ``execute`` raises this exception and sends nothing."""
         self.hang_claims = False
         self.watch: Callable[[FencingToken, Sequence[Attempt]], None] = lambda token, attempts: None
-        """Called with every batch. If it raises, ``execute`` raises."""
+        """Called with every batch. An exception from this callback propagates out of ``execute``."""
         self.running = 0
         self.running_max = 0
         self.batches: list[list[str]] = []

@@ -1,4 +1,4 @@
-"""Authentication, roles, revocation and audit lines, at the gate of a simulated node."""
+"""Authentication, roles, revocation and audit logging for requests to a simulated node."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Caller:
         self.handler = node.gate.handler(self.principal, "127.0.0.1:5")
 
     def call(self, method, **parameters):
-        """The reply or the error."""
+        """Call an admin method, and return its reply or its error."""
         connection = FakeConnection()
         self.node.process.loop.call_soon(self.handler.call, connection, 1, method, parameters)
         self.world.until(lambda: connection.replies or connection.errors)
@@ -34,7 +34,7 @@ class Caller:
         return [connection.only(request.request_id) for request in requests]
 
     def submit(self, **resources):
-        """One frame, with a resource for each operation id."""
+        """Submit commands in one frame. Each keyword is an operation id, and its value is the resource."""
         data = [encode(Command(name, resource, "credit", "", b"{}")) for name, resource in resources.items()]
         return self.send(self.handler.submit, [SubmitRequest(n, Wait.COMMITTED, each) for n, each in enumerate(data)])
 
@@ -56,7 +56,7 @@ def follower(world):
     return next(node for node in world.up() if not node.leads)
 
 
-def test_every_method_is_denied_without_its_right(world):
+def test_every_method_is_denied_without_the_required_permission(world):
     leader = world.leader()
     nobody, reader = Caller(world, leader, "other"), Caller(world, leader, "read")
     assert len(leader.service.router.handlers) > 30
@@ -110,7 +110,7 @@ def test_only_operators_see_credentials_in_the_log_and_hashes_are_hidden(world):
     assert token_hash(token) not in full + reduced
 
 
-def test_a_lease_needs_the_right_to_its_scope_as_well_as_its_secret(world):
+def test_lease_request_needs_both_permission_for_the_scope_and_the_lease_secret(world):
     prod, dev = (Caller(world, world.leader(), f"scope:{name}-*") for name in ("prod", "dev"))
     session = b"s" * 16
     ((_, _, token, _),) = prod.call("lease.grant", session=session, leases=[[1, "prod-db", 60000, "h", False]])[
@@ -231,7 +231,7 @@ def test_changes_and_denials_are_audited_and_reads_are_not(world):
 @pytest.mark.parametrize(
     ("method", "parameters"), [("resource.resume", {"name": "ledger"}), ("command.retry", {"id": "a"})]
 )
-def test_resume_and_retry_need_operate_and_are_audited(world, method, parameters):
+def test_resume_and_retry_need_the_operate_permission_and_are_audited(world, method, parameters):
     leader = world.leader()
     world.reply(leader, "resource.pause", name="ledger")
     shop = Caller(world, leader, "read", "submit")

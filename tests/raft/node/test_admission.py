@@ -23,7 +23,7 @@ def world():
 
 
 def codes(world, *frames):
-    """Send the frames in one turn. Returns the code of each answer, which is empty if the command was accepted."""
+    """Send the frames in one loop iteration. Return each answer's error code, or "" for an accepted command."""
     leader, numbers = world.leader(), []
     for frame in frames:
         first = 1000 + len(world.connection.answers) + len(numbers)
@@ -37,7 +37,7 @@ def commands(ids, resource="ledger", lane="", payload=b"{}", not_before_ns=0):
     return [Command(each, resource, "credit", lane, payload, not_before_ns) for each in ids]
 
 
-def test_a_full_resource_keeps_out_only_its_own_new_commands(world):
+def test_resource_at_its_limit_refuses_only_its_own_new_commands(world):
     assert codes(world, commands("abc"), commands("de") + commands("x", "other")) == ["", "", "", "", "BUSY", ""]
     leader = world.leader()
     answer = world.answer(world.submit(leader, "e")[0])
@@ -59,12 +59,12 @@ def test_scheduled_commands_have_their_own_limit(world):
     assert codes(world, commands("vwxyz")) == ["", "", "", "", "BUSY"]
 
 
-def test_a_lane_does_not_overtake_its_refused_command(world):
+def test_refusing_a_command_also_refuses_later_ones_of_its_lane_in_the_frame(world):
     later = commands("abcde", lane="one", not_before_ns=NEXT_CENTURY_NS)
     assert codes(world, later + commands("x", lane="one") + commands("y", lane="two"))[4:] == ["BUSY", "BUSY", ""]
 
 
-def test_a_new_leader_counts_what_is_in_the_log(world):
+def test_new_leader_counts_only_commands_in_its_log_toward_the_limit(world):
     assert codes(world, commands("abc")) == ["", "", ""]
     old = world.leader()
     world.isolate(old.name)
@@ -84,13 +84,13 @@ def test_undefined_resources_share_one_limit(world, monkeypatch):
     assert codes(world, commands("e", "third") + commands("f")) == ["BUSY", ""]
 
 
-def test_the_names_of_undefined_resources_are_limited(world, monkeypatch):
+def test_number_of_undefined_resource_names_is_limited(world, monkeypatch):
     monkeypatch.setattr(admission, "UNDEFINED_NAMES_MAX", 2)
     frame = [Command(f"op-{at}", name, "credit", "", b"{}") for at, name in enumerate("abca")]
     assert codes(world, frame) == ["", "", "BUSY", ""]
 
 
-def test_a_backlog_is_reported_before_it_is_full(world):
+def test_backlog_is_reported_before_it_reaches_the_limit(world):
     leader = world.leader()
     codes(world, commands("ab"))
     world.advance(1)
@@ -104,7 +104,7 @@ def test_a_backlog_is_reported_before_it_is_full(world):
     world.until(lambda: world.logged("backlog_shrunk"))
 
 
-def test_full_follow_up_resource_blocks_commands_that_report_to_it(world):
+def test_commands_are_refused_while_their_follow_up_resource_is_at_its_limit(world):
     leader = world.leader()
     leader.effects.define_on_end({("other", "credit"): OnEnd("ledger", "credit", ("succeeded",))})
     assert codes(world, commands("abc"), commands("x", "other")) == ["", "", "", ""]

@@ -42,7 +42,7 @@ def test_each_wait_level_is_answered_at_its_stage() -> None:
 
 
 def test_accepted_is_answered_once_even_for_a_replay_or_reused_id() -> None:
-    """All three submissions are in the log before any of them is applied."""
+    """All three submissions are appended to the log before the first is applied."""
     with World(seed=2) as world:
         leader = world.active_leader()
         first = world.submit(leader, "a", wait=Wait.ACCEPTED)
@@ -56,7 +56,7 @@ def test_accepted_is_answered_once_even_for_a_replay_or_reused_id() -> None:
         assert world.answer(now).replayed
 
 
-def test_answers_of_one_turn_leave_in_one_frame() -> None:
+def test_answers_of_one_loop_iteration_are_sent_in_one_frame() -> None:
     with World(seed=3) as world:
         leader = world.active_leader()
         requests = world.submit(leader, *[f"a{number}" for number in range(50)], wait=Wait.COMMITTED)
@@ -111,10 +111,10 @@ def test_same_id_with_another_payload_is_refused_while_it_runs_and_after() -> No
 
 @pytest.mark.scenario("S34")
 def test_concurrent_submissions_of_one_id_cause_one_effect() -> None:
-    """Both copies are committed, and the state machine treats the second as a replay."""
+    """Both submissions are committed, and the state machine treats the second as a replay."""
     with World(seed=6) as world:
         leader = world.active_leader()
-        # Both copies enter one log: the second before the first is applied.
+        # The second submission is appended before the first is applied.
         requests = world.submit(leader, "k") + world.submit(leader, "k")
         answers = [world.answer(request) for request in requests]
         assert sorted(answer.replayed for answer in answers) == [False, True]
@@ -127,7 +127,7 @@ def test_concurrent_submissions_of_one_id_cause_one_effect() -> None:
 @pytest.mark.scenario("S32")
 @pytest.mark.parametrize("when", ["before it is appended", "before it is committed", "before it is done"])
 def test_resubmission_after_lost_connection_gets_the_result(when: str) -> None:
-    """The effect happens once, wherever the connection was lost."""
+    """The effect happens once, no matter at which stage the connection was lost."""
     with World(seed=24) as world:
         leader = world.active_leader()
         if when == "before it is done":
@@ -238,7 +238,7 @@ def test_waiting_clients_get_successors_outcome_or_unknown() -> None:
 
 
 @pytest.mark.scenario("S44")
-def test_many_step_downs_leave_no_waiter() -> None:
+def test_many_step_downs_leave_no_client_waiting() -> None:
     with World(seed=12) as world:
         requests: list[int] = []
         for number in range(40):
@@ -261,7 +261,7 @@ def test_many_step_downs_leave_no_waiter() -> None:
         world.check_equal()
 
 
-def test_done_waiters_of_closed_connections_are_forgotten() -> None:
+def test_closed_connections_stop_waiting_for_unfinished_commands() -> None:
     """A command can stay unfinished for a whole outage, so the waiters of closed connections must not pile up."""
     with World(seed=13) as world:
         leader = world.active_leader()
@@ -285,7 +285,7 @@ def test_done_waiters_of_closed_connections_are_forgotten() -> None:
 
 
 @pytest.mark.requirement(83)
-def test_busy_is_a_definite_refusal_and_the_leaders_own_entries_pass() -> None:
+def test_busy_leader_refuses_clients_definitely_but_still_appends_its_own_entries() -> None:
     options = Options(
         election_timeout=300 * MILLISECOND,
         heartbeat_interval=50 * MILLISECOND,
@@ -481,7 +481,7 @@ def test_commands_are_listed_page_by_page_in_log_order(monkeypatch: pytest.Monke
 
 @pytest.mark.scenario("S29", "S30")
 def test_only_an_up_to_date_node_answers_not_found() -> None:
-    """After "not found", a client resubmits under a new id. A node that may be stale must therefore not say it."""
+    """After "not found", a client resubmits under a new id. A node that may be stale must not give that answer."""
     with World(seed=24) as world:
 
         def code(node: SimNode, operation_id: str, **parameters: Any) -> str:

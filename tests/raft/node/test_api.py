@@ -1,4 +1,4 @@
-"""The definitions of the admin API, against what a node sends and accepts."""
+"""Checks the admin API's type definitions against what a node actually sends and accepts."""
 
 from __future__ import annotations
 

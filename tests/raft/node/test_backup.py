@@ -27,7 +27,7 @@ def replayed(node: SimNode, last_index: int) -> OutboxMachine:
 
 
 @pytest.mark.scenario("S19")
-def test_backup_holds_one_index_while_the_node_keeps_serving() -> None:
+def test_backup_holds_the_state_at_one_index_while_the_node_keeps_serving() -> None:
     with World(seed=1) as world:
         leader = world.active_leader()
         world.done(leader, *(f"before-{number}" for number in range(20)))
@@ -118,7 +118,7 @@ def test_backup_sessions_are_limited_and_expire() -> None:
         assert world.error(leader, "snapshot.next", session=sessions[0], sequence=0).code == "NOT_FOUND"
 
 
-def test_abandoned_backup_releases_its_capture() -> None:
+def test_abandoned_backup_releases_its_captured_state() -> None:
     with World(seed=6) as world:
         leader = world.active_leader()
         world.reply(leader, "snapshot.begin")

@@ -65,14 +65,14 @@ def test_replays_are_spread_out_and_new_commands_overtake_them(world):
     assert leader.record("new").submitted_ns < leader.loop.cluster_time_ns() - COUNT // 2 * MILLISECOND
 
 
-def test_queries_are_spread(world):
+def test_queries_are_spread_over_loop_iterations(world):
     leader, reads = archived(world)
     calls = [world.call(leader, "command.get", id=name) for name in IDS]
     world.until(lambda: all(map(world.heard, calls)))
     assert (reads.most, reads.per_iteration.total()) == (10, COUNT)
 
 
-def test_frames_are_spread_and_keep_their_order(world):
+def test_frames_are_spread_over_loop_iterations_and_keep_their_order(world):
     leader = world.active_leader()
     lookups = Slow(leader, leader.loop, "propose")
     requests = [world.submit(leader, name)[0] for name in IDS]

@@ -66,7 +66,7 @@ def test_the_failed_leaders_clock_breaks_the_tie_between_two_survivors(skew):
         assert (error_s(leader), leader.loop.time_uncertainty_ns() // SECOND) == (0, 0)
 
 
-def test_time_follows_a_majority_forward_and_slows_down_when_they_go_back():
+def test_cluster_time_follows_most_clocks_forward_and_slows_down_if_they_go_back():
     with World() as world:
         leader = world.active_leader()
         for skew, seconds, expected in ((100, 3, 100), (0, 100, 99)):
@@ -85,7 +85,7 @@ def test_a_single_node_ignores_a_jump_during_its_term():
         assert error_s(leader) == 0
 
 
-def test_nothing_is_stamped_before_a_majority_of_clocks_is_read():
+def test_no_command_is_appended_before_a_majority_of_clocks_is_read():
     with World() as world:
         carry = world.carry
         world.carry = lambda source, to, message: type(message) is ClockReading or carry(source, to, message)
@@ -98,7 +98,7 @@ def test_nothing_is_stamped_before_a_majority_of_clocks_is_read():
 
 
 @pytest.mark.parametrize(("older", "skew"), [({"n2", "n3"}, 0), ({"n3"}, DAY)])
-def test_time_advances_beside_peers_that_report_no_clock(older, skew):
+def test_cluster_time_advances_even_if_peers_report_no_clock(older, skew):
     with World() as world:
         carry = world.carry
 

@@ -31,7 +31,7 @@ from .world import ResourceSpec, World
 S = 1_000_000_000
 TOKEN = FencingToken(1, 3)
 END = Entry(15, 3, EntryKind.OUTBOX, 25 * S, encode(Outcome("ledger", TOKEN, [])))
-"""The entry that ends what :func:`ended` makes."""
+"""The log entry that finishes the command returned by :func:`ended`."""
 
 
 class Loop:
@@ -80,14 +80,14 @@ def events(logs: list[Any]) -> list[Any]:
     return [line for line in logs if line["event"] == "command finished"]
 
 
-def test_the_line_says_where_the_time_went() -> None:
+def test_log_line_shows_the_duration_of_each_stage() -> None:
     line = line_of(ended())
     assert (line["committed_s"], line["dispatched_s"], line["retry_wait_s"], line["total_s"]) == (1, 10, 4, 15)
     assert (line["id"], line["state"], line["attempts"], line["failures"]) == ("op1", "succeeded", 2, 1)
     assert line["token"] == "1.3"
 
 
-def test_only_the_leader_writes_the_line_and_in_a_later_turn() -> None:
+def test_only_the_leader_writes_the_log_line_in_a_later_loop_iteration() -> None:
     with capture_logs() as logs:
         for leads in (False, True):
             loop = Loop(leads=leads)
@@ -109,7 +109,7 @@ def test_dispatch_and_outcome_that_are_applied_together_make_one_line() -> None:
     assert len(events(logs)) == 1
 
 
-def test_many_lines_are_spread_over_turns_and_flushed_on_stop() -> None:
+def test_many_log_lines_are_spread_over_loop_iterations_and_flushed_on_stop() -> None:
     loop = Loop()
     log = CommandLog(loop, Lines.ALL)
     with capture_logs() as logs:
@@ -146,7 +146,7 @@ def refuse(attempt: Attempt) -> bytes:
 
 
 def test_operator_decisions_are_logged_too() -> None:
-    """In a cluster, each ending is logged once with its state: dead, discarded, cancelled and resolved."""
+    """A cluster logs one line each time a command becomes dead, or is discarded, cancelled or resolved."""
     policy = RetryPolicy(max_attempts=1)
     spec = ResourceSpec(guarantee=Guarantee.NAKED, effects={"credit": refuse}, policy=policy, batch_limit=1)
     with World(spec, seed=1) as world:

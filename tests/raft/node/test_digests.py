@@ -1,4 +1,4 @@
-"""Comparing state digests between nodes: when a node is outvoted, and when a difference decides nothing."""
+"""Nodes compare digests of their state. A node is "outvoted" if a majority agrees on a digest other than its own."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_equal_digests_are_agreed_on_once_a_majority_has_them() -> None:
     assert ledger.newest == (1000, {2: A})
 
 
-def test_differing_majority_outvotes_this_node_in_any_arrival_order() -> None:
+def test_node_detects_that_a_majority_has_another_digest_in_any_arrival_order() -> None:
     for own_first in (False, True):
         ledger = DigestLedger("n1")
         found = [] if not own_first else ledger.reached(1000, {2: A}, THREE)
@@ -43,7 +43,7 @@ def test_differing_majority_outvotes_this_node_in_any_arrival_order() -> None:
         assert found[-1] == Finding(DigestVerdict.OUTVOTED, 1000, 2, A, B, ("n2", "n3"))
 
 
-def test_single_differing_peer_does_not_outvote_this_node() -> None:
+def test_single_differing_peer_does_not_prove_this_node_wrong() -> None:
     ledger = DigestLedger("n1")
     ledger.reached(1000, {2: A}, THREE)
     assert ledger.heard("n2", 1000, {2: A}) == []
@@ -51,7 +51,7 @@ def test_single_differing_peer_does_not_outvote_this_node() -> None:
     assert ledger.agreed_index == 1000
 
 
-def test_no_node_is_outvoted_without_a_majority() -> None:
+def test_no_node_is_proved_wrong_without_a_majority_for_one_digest() -> None:
     two = DigestLedger("n1")
     two.reached(1000, {2: A}, TWO)
     assert verdicts(two.heard("n2", 1000, {2: B})) == [(DigestVerdict.DIFFERS, ("n2",))]
@@ -62,7 +62,7 @@ def test_no_node_is_outvoted_without_a_majority() -> None:
     assert three.differences == 2
 
 
-def test_learner_can_be_outvoted_but_has_no_vote() -> None:
+def test_learners_digest_is_checked_but_does_not_count_toward_a_majority() -> None:
     configuration = Configuration(("n1", "n2", "n3"), learners=("n4",))
     learner = DigestLedger("n4")
     learner.reached(1000, {2: A}, configuration)
@@ -74,7 +74,7 @@ def test_learner_can_be_outvoted_but_has_no_vote() -> None:
     assert verdicts(voter.heard("n4", 1000, {2: B})) == [(DigestVerdict.DIFFERS, ("n2", "n4"))]
 
 
-def test_a_joint_configuration_outvotes_with_both_majorities() -> None:
+def test_joint_configuration_needs_both_majorities_to_prove_a_digest_wrong() -> None:
     joint = Configuration(("n1", "n4", "n5"), outgoing=("n1", "n2", "n3"))
     ledger = DigestLedger("n1")
     ledger.reached(1000, {2: A}, joint)
@@ -84,7 +84,7 @@ def test_a_joint_configuration_outvotes_with_both_majorities() -> None:
     assert verdicts(ledger.heard("n3", 1000, {2: B})) == [(DigestVerdict.OUTVOTED, ("n2", "n3", "n4", "n5"))]
 
 
-def test_a_difference_is_found_once() -> None:
+def test_digest_mismatch_is_reported_once_per_index() -> None:
     ledger = DigestLedger("n1")
     ledger.reached(1000, {2: A}, TWO)
     assert ledger.heard("n2", 1000, {2: B})
@@ -100,7 +100,7 @@ def test_other_digest_versions_and_unshared_machines_are_not_compared() -> None:
     assert ledger.agreed_index == 0
 
 
-def test_machines_are_compared_one_by_one() -> None:
+def test_digests_are_compared_separately_for_each_state_machine() -> None:
     ledger = DigestLedger("n1")
     ledger.reached(1000, {2: A, 3: A}, TWO)
     assert [finding.kind for finding in ledger.heard("n2", 1000, {2: A, 3: B})] == [3]

@@ -47,7 +47,7 @@ class Witness:
 
 
 @pytest.mark.scenario("S05", "S13")
-def test_every_message_is_covered_by_its_senders_disk() -> None:
+def test_every_message_depends_only_on_state_that_is_durable_at_its_sender() -> None:
     with World(seed=31) as world:
         witness = Witness(world)
         for round_number in range(4):
@@ -63,7 +63,7 @@ def test_every_message_is_covered_by_its_senders_disk() -> None:
 
 @pytest.mark.scenario("S13")
 def test_follower_with_stalled_disk_acknowledges_nothing() -> None:
-    """The third node is cut off, so the commit depends on this one disk."""
+    """One follower is cut off, so the commit depends on the other follower's stalled disk."""
     with World(seed=32) as world:
         Witness(world)
         leader = world.active_leader()

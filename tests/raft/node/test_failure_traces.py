@@ -26,7 +26,7 @@ def test_too_short_election_timeout_causes_churn_but_no_duplicates(timeout_ms, l
             world.until(lambda: leader.record(job))  # noqa: B023 - called at once
             if leader.effects.token not in tokens:
                 tokens.add(leader.effects.token)
-                world.pause(leader.name, 500 * MILLISECOND)  # The load arrives while its caches are cold.
+                world.pause(leader.name, 500 * MILLISECOND)  # The pause simulates load on a leader with cold caches.
             world.advance(0.6)
         world.settle()
         assert len(tokens) == leaders
@@ -35,7 +35,7 @@ def test_too_short_election_timeout_causes_churn_but_no_duplicates(timeout_ms, l
 
 
 @pytest.mark.requirement(123)
-def test_a_successor_that_cannot_commit_its_barrier_does_nothing_and_is_replaced():
+def test_successor_that_cannot_commit_its_no_op_executes_nothing_and_is_replaced():
     with World(voters=("n1", "n2", "n3", "n4", "n5")) as world:
         first = world.active_leader()
         first.resource.hold_before = True

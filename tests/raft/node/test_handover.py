@@ -320,7 +320,7 @@ def test_failed_hand_over_ends_in_bounded_time() -> None:
         assert nobody.result() in ("", old.name)
 
 
-def test_a_leader_that_is_elected_while_it_drains_starts_nothing() -> None:
+def test_node_elected_while_it_drains_starts_no_effect() -> None:
     with World(voters=("n1",), seed=12) as world:
         leader = world.active_leader()
         drain = leader.process.loop.create_task(leader.effects.drain(5.0))

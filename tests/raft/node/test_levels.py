@@ -1,4 +1,4 @@
-"""The feature level: how a new cluster gets it, when it may rise, and how a node reacts to an unsupported one."""
+"""How a new cluster gets its feature level, when the level may rise, and how nodes treat an unsupported level."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def initial_level(monkeypatch):
 
 @pytest.fixture
 def announced(monkeypatch):
-    """By node: handshake fields that differ from this version's."""
+    """Return a dict in which a test can override, by node id, the fields of a node's handshake."""
     fields = {}
     for name in ("hello_to_peer", "welcome_to_peer"):
 
@@ -66,7 +66,7 @@ def test_a_new_cluster_has_its_level_at_index_1(initial_level, configured, make)
 
 
 @pytest.mark.parametrize("cause", ["the last node appears", "a feature needs it"])
-def test_new_cluster_without_the_setting_rises_even_after_restarts(initial_level, cause):
+def test_level_of_a_new_cluster_without_the_setting_rises_even_after_restarts(initial_level, cause):
     initial_level(0)
     with without_n3() as world:
         world.active_leader()
@@ -76,13 +76,14 @@ def test_new_cluster_without_the_setting_rises_even_after_restarts(initial_level
         leader = world.active_leader()
         assert levels(world) == {1}
         if cause == "a feature needs it":
-            assert world.error(leader, "cert.revoke", serial="1").code == "NOT_LEADER"  # Clients retry.
+            # The request raises the level. A client would retry.
+            assert world.error(leader, "cert.revoke", serial="1").code == "NOT_LEADER"
         else:
             world.start("n3")
         assert levels(world) == {3}
 
 
-def test_a_new_cluster_rises_no_higher_than_its_last_voter_supports(initial_level, announced):
+def test_level_of_a_new_cluster_rises_no_higher_than_every_voter_supports(initial_level, announced):
     initial_level(0)
     announced["n3"] = {"supported_level": 2}
     with without_n3() as world:
@@ -106,7 +107,7 @@ def test_the_level_and_the_membership_never_change_together(initial_level):
 
 @pytest.mark.scenario("S55")
 @pytest.mark.requirement(109)
-def test_a_cluster_that_had_an_old_member_rises_only_on_request(initial_level, announced):
+def test_level_of_a_cluster_that_had_an_old_member_rises_only_on_request(initial_level, announced):
     initial_level(0)
     announced["n3"] = {"supported_level": 1}
     with without_n3() as world:
@@ -129,7 +130,7 @@ def test_a_cluster_that_had_an_old_member_rises_only_on_request(initial_level, a
 
 
 @pytest.mark.parametrize("configured", [0, 2])
-def test_a_voter_that_first_starts_in_a_used_cluster_does_not_raise_it(initial_level, configured):
+def test_voter_that_first_starts_in_an_established_cluster_does_not_raise_the_level(initial_level, configured):
     initial_level(1)
     with without_n3() as world:
         world.active_leader()
@@ -168,7 +169,7 @@ def test_a_level_that_arrives_in_a_snapshot_is_recorded_at_once():
         assert (node.directory.level, node.levels.known.level) == (3, 3)
 
 
-def test_an_old_node_cannot_be_added_after_the_raise(announced):
+def test_old_node_cannot_be_added_after_the_level_was_raised(announced):
     announced["n4"] = {"supported_level": 1}
     with World() as world:
         leader = world.leader()
@@ -189,7 +190,7 @@ def test_a_node_stops_when_its_peers_have_a_later_level(announced):
 
 
 @pytest.mark.scenario("S55")
-def test_a_later_level_in_the_log_or_a_snapshot_changes_nothing():
+def test_unsupported_level_in_the_log_or_a_snapshot_leaves_the_state_unchanged():
     applier = Applier({EntryKind.EMBEDDED: PlainLog()})
     with pytest.raises(LevelUnsupported, match=LATER):
         applier.apply([Entry(1, 1, EntryKind.CLUSTER, 0, encode_change(RaiseLevel(4, "9.9")))])
@@ -217,7 +218,7 @@ def test_a_directory_of_a_later_level_is_left_untouched(tmp_path, monkeypatch):
     assert files() == before
 
 
-def test_machines_appear_at_their_level_and_learn_its_index():
+def test_state_machines_are_added_at_their_level_and_told_when_the_level_rises():
     raised = []
 
     class Aware(PlainLog):

@@ -109,7 +109,7 @@ def refuse(attempt: Attempt) -> bytes:
     return b"{}"
 
 
-def test_endings_and_operator_decisions_count_once_on_every_node() -> None:
+def test_finished_commands_and_operator_decisions_count_once_on_every_node() -> None:
     policy = RetryPolicy(max_attempts=2, backoff_ns=10_000_000, backoff_max_ns=10_000_000)
     with World(ResourceSpec(effects={"credit": refuse}, policy=policy), seed=5) as world:
         leader = world.active_leader()
@@ -123,8 +123,8 @@ def test_endings_and_operator_decisions_count_once_on_every_node() -> None:
         for node in world.up():
             assert {state.value: count for state, count in node.measures.ended["ledger"].items()} == {
                 "succeeded": 1,
-                "failed": 2,  # One of them was discarded.
-                "dead": 3,  # One of them became a dead letter twice.
+                "failed": 2,  # This count includes the discarded dead letter.
+                "dead": 3,  # "retry-2" became a dead letter twice.
             }
             assert node.measures.decisions == {("ledger", "discard"): 1, ("ledger", "redrive"): 1}
 
@@ -144,7 +144,7 @@ def test_doubt_and_its_resolution_are_counted() -> None:
         assert leader.measures.decisions == {("ledger", "resolve"): 1}
 
 
-def test_dispatch_and_outcome_applied_together_count_as_one_ending() -> None:
+def test_dispatch_and_outcome_applied_together_count_as_one_finished_command() -> None:
     """The outcome is proposed while the dispatch waits for its commit: both are applied at once."""
     with World(seed=7) as world:
         leader = world.active_leader()

@@ -63,7 +63,7 @@ def test_node_added_as_learner_stays_one_until_promoted() -> None:
 
 
 @pytest.mark.scenario("S28")
-def test_node_that_never_starts_stays_a_learner_and_spares_the_quorum() -> None:
+def test_node_that_never_starts_stays_a_learner_and_does_not_affect_the_quorum() -> None:
     with World(seed=3) as world:
         leader = world.active_leader()
         world.crash(next(node.name for node in world.up() if node is not leader))
@@ -343,7 +343,7 @@ def test_several_voters_change_through_a_joint_configuration() -> None:
         for name in ("n4", "n5"):
             world.join(name)
             add(world, leader, name, learner=True)
-        world.advance(0.1)  # Both catch up.
+        world.advance(0.1)  # Let both new nodes catch up.
         heard = _Heard()
         changes = [
             Change(ChangeKind.ADD_VOTER, "n4"),

@@ -40,7 +40,7 @@ def cluster(options, **more):
 @pytest.mark.parametrize("options", [RARE_SNAPSHOTS, FREQUENT_SNAPSHOTS], ids=["log", "snapshots"])
 @pytest.mark.parametrize("count", [2, 17])
 def test_an_idle_cluster_purges_and_keeps_newer_commands(options, count):
-    """The newer commands share a block or a volume with the forgotten ones."""
+    """The newer commands are stored in the same archive block or volume as the forgotten commands."""
     with cluster(options) as world:
         world.done(world.active_leader(), *(f"old{number}" for number in range(count)), payload=b'"%s"' % SECRET)
         world.advance(RETENTION_S * 0.6)

@@ -1,4 +1,7 @@
-"""Random faults while an operator uses the admin API, which the simulator's own runs bypass. All invariants apply."""
+"""Injects random faults while an operator uses the admin API, and checks all invariants.
+
+The simulator's own runs do not go through that API.
+"""
 
 from random import Random
 
@@ -39,7 +42,7 @@ def credit(attempt):
 
 
 def replace_n1(world):
-    """Ask for the next step of replacing n1 with n4. False once that is done."""
+    """Request the next step of replacing n1 with n4. Return False once the replacement is complete."""
     members = world.configuration()
     if "n1" in members.retired:
         return False

@@ -34,7 +34,7 @@ class Asked:
         )
 
     def answer(self, *, within_s: float = 5.0) -> bool | str:
-        """What was read, or the code of the error."""
+        """Wait for the read, and return its result or its error code."""
         self.world.until(lambda: self.heard, within_s=within_s, what="an answer to a read")
         ((result, error),) = self.heard
         if error is None:
@@ -65,7 +65,7 @@ def test_follower_read_sees_the_latest_acknowledged_write() -> None:
 
 
 @pytest.mark.scenario("S29")
-def test_a_new_leader_answers_only_after_its_barrier() -> None:
+def test_new_leader_answers_reads_only_after_applying_its_no_op() -> None:
     """The old leader acknowledged the command. Its successor does not yet know that the entry is committed."""
     with World(seed=2) as world:
         old = world.active_leader()
@@ -107,7 +107,7 @@ def test_no_stale_read_after_all_nodes_restart() -> None:
 @pytest.mark.scenario("S30")
 @pytest.mark.requirement(9)
 def test_a_leader_that_was_cut_off_with_a_minority_does_not_answer() -> None:
-    """The leader and one follower are cut off while the majority commits. Neither may serve the old value."""
+    """The leader and one follower are cut off while the majority commits. Neither node may serve the old value."""
     with World(voters=("n1", "n2", "n3", "n4", "n5"), seed=4) as world:
         old = world.lead("n1")
         companion = world.nodes["n2"]
@@ -132,7 +132,7 @@ def test_a_leader_that_was_cut_off_with_a_minority_does_not_answer() -> None:
         assert Asked(world, old, "x").answer() is True
 
 
-def test_many_reads_of_one_turn_cost_one_round() -> None:
+def test_reads_of_one_loop_iteration_share_one_heartbeat_round() -> None:
     with World(seed=5) as world:
         leader = world.active_leader()
         world.settle()

@@ -205,7 +205,7 @@ def test_read_started_from_a_read_callback_is_a_separate_read() -> None:
         (RoleChange(Role.PRE_CANDIDATE, 4, "", ""), ""),
     ],
 )
-def test_transfer_ends_when_a_leader_is_known(change: RoleChange, heard: str) -> None:
+def test_transfer_request_is_answered_when_a_leader_is_known(change: RoleChange, heard: str) -> None:
     transfers, sink = Transfers(), Sink()
     transfers.begun(sink, 100)
     transfers.role_changed(change, "n1")

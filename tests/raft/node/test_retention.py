@@ -27,7 +27,7 @@ def work(world: World, node: SimNode, prefix: str, count: int) -> None:
 
 
 @pytest.mark.scenario("S33")
-def test_next_leader_continues_forgetting() -> None:
+def test_next_leader_continues_to_forget_finished_commands() -> None:
     total = FORGOTTEN_AT_ONCE + 20
     with World(seed=1, retention=Retention(20 * S, 0)) as world:
         leader = world.active_leader()
@@ -114,7 +114,7 @@ def setting_changed() -> None:
         world.until(lambda: leader.machine.forgotten == 3, within_s=20)
         world.settle_log()
         assert {node.machine.retention for node in world.up()} == {Retention(20 * S, 0)}
-        # A longer retention applies to later commands. Forgotten ones stay forgotten.
+        # A longer retention applies to later commands, and does not bring back forgotten commands.
         world.retention = Retention(3600 * S, 0)
         world.crash(leader.name)
         world.start(leader.name)
@@ -143,6 +143,6 @@ def test_unchanged_retention_appends_no_entry() -> None:
         before = leader.raft.log.last_index
         successor = world.lead(next(node.name for node in world.up() if node is not leader))
         world.settle_log()
-        # Each term that began has a no-op, an activation and a record of its election.
+        # Each new term appends three entries: a no-op, an activation and a record of the election.
         terms = successor.raft.current_term - leader.raft.log.term_at(before)
         assert successor.raft.log.last_index - before <= 3 * terms

@@ -1,4 +1,4 @@
-"""A forward jump of cluster time does not shorten the retention of commands stamped while clocks disagreed."""
+"""A command that finished while clocks disagreed keeps its full retention, even if cluster time then jumps forward."""
 
 import pytest
 

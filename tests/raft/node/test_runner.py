@@ -205,7 +205,7 @@ class Node:
 
 
 @pytest.mark.scenario("S40")
-async def test_only_capturing_and_swapping_in_happen_on_the_loop() -> None:
+async def test_only_capturing_and_replacing_the_state_happen_on_the_loop() -> None:
     here = threading.get_ident()
     giver, taker = Node(), Node()
     giver.keeper.take(LABEL)
@@ -237,7 +237,10 @@ async def test_only_capturing_and_swapping_in_happen_on_the_loop() -> None:
 
 
 async def test_part_requested_again_during_its_read_is_read_once() -> None:
-    """Reading the first part verifies the whole snapshot. Repeating that for every retry would starve the runner."""
+    """Reading the first part verifies the whole snapshot.
+
+    Verifying it for every retry would starve the runner thread.
+    """
     node = Node()
     node.keeper.take(LABEL)
     await node.loop.event()

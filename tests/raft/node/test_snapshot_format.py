@@ -41,7 +41,7 @@ class Embedded:
 
 
 class Node:
-    """Two machines and the entries that they have applied."""
+    """Two state machines and the entries that they have applied."""
 
     def __init__(self, embedded: Machine | None = None) -> None:
         self.outbox = OutboxMachine()
@@ -145,7 +145,7 @@ def test_reordered_or_repeated_chunks_are_refused(order: list[int]) -> None:
         decode_snapshot(mangled, {3: list})
 
 
-def test_chunks_of_another_machine_are_found() -> None:
+def test_chunks_assigned_to_the_wrong_state_machine_are_refused() -> None:
     head, one, two, tail = encode_snapshot([(2, [b"one"]), (3, [b"two"])])
     with pytest.raises(StorageCorrupt):
         decode_snapshot([head, two, one, tail], {2: list, 3: list})
@@ -187,7 +187,7 @@ def test_no_machine_changes_if_one_cannot_load_its_part(node: Node) -> None:
     assert node.applier.last_applied == 16
 
 
-def test_plain_log_keeps_its_count_through_a_snapshot() -> None:
+def test_plain_log_machine_keeps_its_entry_count_through_a_snapshot() -> None:
     node = Node(PlainLog())
     node.apply("a", "b")
     other = Node(PlainLog())
@@ -242,7 +242,7 @@ def test_a_planted_fault_is_seen(function: Any, line: str, fault: str) -> None:
             fresh = Node()
             fresh.apply("a", "b", "c")
             test(fresh)
-        test_chunks_of_another_machine_are_found()
+        test_chunks_assigned_to_the_wrong_state_machine_are_refused()
         test_reordered_or_repeated_chunks_are_refused([2, 1, 0])
 
     with (

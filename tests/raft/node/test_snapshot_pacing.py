@@ -8,7 +8,7 @@ from fencepost.raft.ports import Wait
 from .world import OPTIONS, World
 
 
-def test_a_large_backlog_is_not_written_at_every_interval(monkeypatch):
+def test_large_backlog_is_not_snapshotted_at_every_interval(monkeypatch):
     monkeypatch.setattr(snapshot_pacing, "UNFINISHED_MIN", 20)
     with World(options=replace(OPTIONS, snapshot_entries=10)) as world:
         leader = world.active_leader()

@@ -1,4 +1,4 @@
-"""Snapshots do almost no work on the node's loop. Everything slow happens on the runner."""
+"""Snapshots do almost no work on the node's event loop. All slow work happens on the runner thread."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Runner:
 
 
 class Loop:
-    """Takes the events that a keeper feeds."""
+    """A fake node loop that receives the events of a snapshot keeper."""
 
     def __init__(self) -> None:
         self.events: list[Any] = []
@@ -70,7 +70,7 @@ class Loop:
 
 
 class Store(MemorySnapshotStore):
-    """Checks that only the runner calls it."""
+    """A snapshot store that asserts that it is called only from the runner's jobs."""
 
     runner: Runner
 
@@ -113,7 +113,10 @@ class Node:
 
 @pytest.fixture
 def busy(monkeypatch: pytest.MonkeyPatch) -> list[Runner]:
-    """Fail if a snapshot touches a command record while none of the returned runners is running a job."""
+    """Make the test fail if snapshot code touches a command record outside a runner's job.
+
+    The test adds its runners to the returned list.
+    """
     runners: list[Runner] = []
 
     def watched(function: Callable[..., Any]) -> Callable[..., Any]:

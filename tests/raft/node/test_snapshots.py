@@ -77,7 +77,7 @@ def test_node_restarts_from_its_snapshot_and_the_later_entries() -> None:
             world.advance(0.01)  # Let the log be compacted up to the latest snapshot.
             snapshot = world.nodes[name].snapshot_store.newest()
             assert snapshot.last_index - SMALL.retained_entries == world.nodes[name].raft.log.previous_index
-            assert world.nodes[name].durable().previous_index > 20  # The disk frees whole segments only.
+            assert world.nodes[name].durable().previous_index > 20  # Compaction deletes whole segments only.
             before = world.nodes[name].machine.state_hash()
             node = recovered(world, name)
             assert node.applier.last_applied == snapshot.last_index
@@ -346,7 +346,7 @@ def test_two_snapshots_completed_in_one_turn_are_both_installed() -> None:
 
 @pytest.mark.scenario("S36")
 def test_deposed_leader_sends_no_more_snapshot_parts() -> None:
-    """Such a part would reset the followers' election timers."""
+    """A snapshot part from a deposed leader would reset the followers' election timers."""
     with World(seed=16, options=SMALL) as world:
         leader, follower = left_behind(world)
         network = Network(world)

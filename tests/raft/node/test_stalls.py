@@ -1,4 +1,4 @@
-"""A stalled leader gives up its authority, and a node with an internal error reports it and stops."""
+"""A stalled leader stops executing effects, and a node with an internal error reports the error and stops."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_leader_with_hanging_disk_is_replaced_and_executes_nothing() -> None:
         sent = len(old.resource.batches)
         answers = [world.answer(request, within_s=5 * ELECTION_S) for request in waiting]
         # The commands reached the followers and may be committed. The old leader cannot apply them while its disk
-        # hangs, so it must not promise anything.
+        # hangs, so it must answer "unknown".
         assert {answer.status for answer in answers} == {AnswerStatus.UNKNOWN}
         world.advance(5 * ELECTION_S)
         assert len(old.resource.batches) == sent
@@ -83,7 +83,7 @@ def test_stalled_leader_steps_down_before_any_effect() -> None:
 @pytest.mark.requirement(27)
 @pytest.mark.parametrize("isolated", [False, True])
 def test_lease_is_not_believed_after_a_stall(isolated: bool) -> None:
-    """The stall revokes the authority even if no other node has taken over."""
+    """The stall ends the leader's right to execute effects, even if no other node has taken over."""
     with World(seed=4) as world:
         leader = world.active_leader()
         authority = leader.effects._tenure.authority  # type: ignore[union-attr]
@@ -136,7 +136,7 @@ def test_storage_failure_stops_the_node_and_waiters_get_unknown() -> None:
         for request in done + waiting + plain:
             assert world.connection.only(request).status == AnswerStatus.UNKNOWN
         assert leader.effects.token is None
-        # New requests are certainly not appended, so clients are told to retry.
+        # The stopped node certainly does not append new requests, so it tells the clients to retry.
         late = world.submit(leader, "late") + world.propose(leader, b"late")
         joins = world.submit(leader, "committed")
         world.advance(0.01)
@@ -233,7 +233,7 @@ def _expiry(world: World, node: Any) -> None:
     ],
 )
 def test_any_internal_exception_stops_the_node(plant: Callable[[World, Any], None]) -> None:
-    """Within a second the node is marked as failed and has no authority, and the other nodes continue."""
+    """Within a second, the node reports its failure and stops acting as leader. The other nodes continue."""
     with World(seed=6) as world:
         leader = world.active_leader()
         plant(world, leader)
@@ -254,7 +254,7 @@ def test_any_internal_exception_stops_the_node(plant: Callable[[World, Any], Non
 
 @pytest.mark.scenario("S59")
 def test_apply_that_raises_stops_before_the_entry_on_every_node() -> None:
-    """No node skips the entry, and none holds a lease afterwards."""
+    """No node skips the entry, and no node holds the leader's lease afterwards."""
     with World(seed=8) as world:
         leader = world.active_leader()
         world.done(leader, "fine")
@@ -268,7 +268,7 @@ def test_apply_that_raises_stops_before_the_entry_on_every_node() -> None:
 
             node.machine.apply_batch = apply
         (request,) = world.submit(leader, "poison")
-        # The third node cannot commit the entry alone, so it does not apply it either.
+        # Two nodes stop. The third node cannot commit the entry alone, so it never applies the entry.
         world.until(lambda: sum(node.loop.failed.done() for node in world.up()) == 2, within_s=3.0)
         world.advance(3.0)
         for node in world.up():
@@ -318,7 +318,7 @@ def test_stopped_node_accepts_no_events() -> None:
         assert leader.effects.status()["ledger"]["activation"] == ActivationState.FOLLOWER
 
 
-def test_sink_that_raises_during_stop_does_not_block_other_answers() -> None:
+def test_result_callback_that_raises_during_stop_does_not_block_other_answers() -> None:
     with World(seed=12) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
@@ -332,7 +332,7 @@ def test_sink_that_raises_during_stop_does_not_block_other_answers() -> None:
 
 
 def test_proposals_waiting_for_the_disk_are_bounded_in_bytes() -> None:
-    """Proposals are buffered while writes are running. Beyond the limit they are refused as BUSY."""
+    """Proposals are buffered while disk writes are running. Proposals beyond the byte limit are refused as BUSY."""
     with World(ResourceSpec(), seed=13) as world:
         leader = world.active_leader()
         limit = leader.raft.options.uncommitted_bytes_max

@@ -1,4 +1,4 @@
-"""The order in which the effects of one Raft step are carried out. The tests supply the effects directly."""
+"""The order in which a node carries out the outputs of one Raft step. The tests supply those outputs directly."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ LABEL = Snapshot(7, 2, 7, MEMBERS, 0)
 
 
 class Script:
-    """A fake Raft core that returns prepared effects, one set per step."""
+    """A fake Raft core that returns prepared outputs, one set per step."""
 
     def __init__(self, *effects: Effects) -> None:
         self.apply_reported = 0
@@ -171,7 +171,7 @@ def everything() -> Effects:
     )
 
 
-def test_effects_of_a_step_run_in_a_fixed_order() -> None:
+def test_outputs_of_a_step_are_carried_out_in_a_fixed_order() -> None:
     sink = Sink()
     with witnessing() as witness:
         loop = witness.make(Effects(), everything())
@@ -239,7 +239,7 @@ def test_entries_on_disk_are_not_skipped_without_a_reader() -> None:
 
 
 def both() -> None:
-    test_effects_of_a_step_run_in_a_fixed_order()
+    test_outputs_of_a_step_are_carried_out_in_a_fixed_order()
     test_messages_and_snapshot_parts_wait_for_their_write()
 
 

@@ -75,7 +75,7 @@ def test_a_batch_may_be_applied_in_parts(waiters: Waiters, sink: Sink) -> None:
 
 
 @pytest.mark.scenario("S44")
-def test_another_term_at_the_index_means_lost(waiters: Waiters, sink: Sink) -> None:
+def test_proposal_is_lost_if_another_terms_entry_is_applied_at_its_index(waiters: Waiters, sink: Sink) -> None:
     waiters.add(sink, ["a", "b", "c"], 5, 2)
     waiters.leadership_lost(100)
     apply(waiters, 5, 2, 3)
@@ -103,8 +103,10 @@ def test_undecided_entry_becomes_unknown_at_its_deadline(waiters: Waiters, sink:
 
 @pytest.mark.scenario("S31")
 def test_entry_overwritten_only_locally_may_still_commit(waiters: Waiters, sink: Sink) -> None:
-    """n1 proposed 5..7 in term 2, lost them to another leader's log, and leads again in term 4 with
-    its own entry at 6. Another node that still holds 5..7 of term 2 may yet commit them."""
+    """n1 proposed entries 5..7 in term 2, and another leader overwrote them in n1's log.
+
+    n1 leads again in term 4, with a new entry at 6. Another node that still holds the old entries may yet commit them.
+    """
     waiters.add(sink, ["a", "b", "c"], 5, 2)
     waiters.leadership_lost(100)
     waiters.add(sink, ["x"], 6, 4)
@@ -160,7 +162,7 @@ def test_entries_covered_by_a_snapshot_become_unknown(waiters: Waiters, sink: Si
     assert len(waiters) == 0
 
 
-def test_abandoned_waiters_are_unknown(waiters: Waiters, sink: Sink) -> None:
+def test_abandoned_proposals_get_the_result_unknown(waiters: Waiters, sink: Sink) -> None:
     waiters.add(sink, ["a", "b"], 5, 2)
     waiters.add(sink, ["x"], 6, 4)
     waiters.abandon()

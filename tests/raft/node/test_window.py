@@ -60,7 +60,7 @@ def test_returning_follower_catches_up_from_the_leaders_disk() -> None:
         world.check_store()
 
 
-def test_restart_keeps_a_window_in_memory_and_applies_the_rest_from_disk() -> None:
+def test_restart_loads_only_recent_entries_and_applies_the_rest_from_disk() -> None:
     with World(seed=2, options=SMALL) as world:
         leader = world.active_leader()
         follower = follower_of(world, leader)
@@ -99,7 +99,7 @@ def test_node_still_replaying_its_log_reports_no_state_age() -> None:
 
 @pytest.mark.scenario("S54")
 def test_leader_still_replaying_its_log_starts_no_effect() -> None:
-    """All three nodes restart with slow disks, so one is elected before it has applied its log."""
+    """All three nodes restart with slow disks, so the new leader is elected before it has applied its log."""
     with World(seed=3, options=SMALL) as world:
         leader = world.active_leader()
         for start in range(0, 60, 5):
@@ -152,7 +152,7 @@ def test_snapshot_during_replay_is_taken_at_the_requested_index() -> None:
 
 
 def test_received_snapshot_supersedes_replay_and_pending_snapshot() -> None:
-    """The follower replays its own log slowly, and the leader has compacted the entries after it."""
+    """The follower replays its own log slowly. The leader has already compacted the entries that the follower lacks."""
     options = dataclasses.replace(SMALL, retained_entries=2)
     with World(seed=5, options=options) as world:
         leader = world.active_leader()

@@ -203,7 +203,7 @@ class World(sim_world.World):
         return self
 
     def logged(self, event: str) -> list[Any]:
-        """The log lines of this kind so far."""
+        """The log lines written so far with the event name ``event``."""
         return [line for line in self.logs if line["event"] == event]
 
     # -- processes --------------------------------------------------------------------------------
@@ -226,7 +226,7 @@ class World(sim_world.World):
     # -- network ----------------------------------------------------------------------------------
 
     def carry(self, source: str, to: str, message: Message) -> None:
-        """Every message passes through here; a test may replace it."""
+        """Deliver a message between nodes. A test may replace this method to intercept every message."""
         self._carry(self.network.link(source, to), message)
 
     def cut(self, links: Iterable[tuple[str, str]]) -> None:
@@ -255,7 +255,7 @@ class World(sim_world.World):
             self.advance(0.001)
 
     def leader(self, *, other_than: str = "", within_s: float = 5.0) -> SimNode:
-        """A leader whose no-op is applied."""
+        """Wait for a leader that has applied its no-op, and return it."""
         found: list[SimNode] = []
 
         def look() -> bool:
@@ -273,7 +273,7 @@ class World(sim_world.World):
         return found[-1]
 
     def active_leader(self, *, other_than: str = "", within_s: float = 5.0) -> SimNode:
-        """A leader all of whose resources are active."""
+        """Wait for a leader whose resources are all active, and return it."""
 
         def active(node: SimNode) -> bool:
             return node.active and node.running and node.name != other_than
@@ -294,7 +294,7 @@ class World(sim_world.World):
         return self.active_leader()
 
     def reelect(self, leader: SimNode) -> None:
-        """Have the leader step down and win the next term: the other nodes' pre-votes are lost."""
+        """Make the leader step down and win the next term, by dropping the other nodes' pre-votes."""
         term, carry = leader.raft.current_term, self.carry
         self.carry = lambda source, to, sent: (
             (source != leader.name and type(sent) is PreVote) or carry(source, to, sent)
@@ -317,7 +317,10 @@ class World(sim_world.World):
         connection: FakeConnection | None = None,
         at_once: bool = False,
     ) -> list[int]:
-        """Send one frame of submissions and return the request ids. With ``at_once``, it arrives in this turn."""
+        """Send one frame of submissions and return the request ids.
+
+        With ``at_once``, the frame arrives without delay.
+        """
         requests = []
         for operation_id in operation_ids:
             self._request_id += 1

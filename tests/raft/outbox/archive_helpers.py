@@ -12,7 +12,7 @@ def write(machine, *entries, time_ns=0):
 
 
 def finish(machine, count, batch=5, payload=b"{}"):
-    """Run commands to their success. Each is named after its index."""
+    """Submit ``count`` commands and record their success. Each operation id is derived from the command's log index."""
     token = FencingToken(1, 1)
     for _ in range(count // batch):
         indexes = range(machine.last_applied + 1, machine.last_applied + 1 + batch)

@@ -26,7 +26,7 @@ SECOND_NS = 1_000_000_000
 
 
 class Script:
-    """A log being written. ``term`` is the term that the next entries are appended in."""
+    """Builds a log and applies each entry to an outbox. ``term`` is the term of the next entries."""
 
     def __init__(self) -> None:
         self.machine = OutboxMachine()

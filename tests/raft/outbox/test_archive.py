@@ -21,7 +21,7 @@ MINUTE_NS = 60 * 10**9
 
 
 class BusyWalk(Walk):
-    """Adds batches that succeed at once, ids with timestamps, and retention that takes effect."""
+    """A random log that also has batches that succeed at once, ids with timestamps, and commands past retention."""
 
     def made(self):
         chance, drawn = self.random, self.random.random()
@@ -85,7 +85,10 @@ def compare_listings(machine, full, chance):
 
 
 def compare(seed):
-    """One replica applies single entries, and another applies batches and restarts. Odd seeds upgrade halfway."""
+    """Compare a replica that applies single entries with a replica that applies batches and restarts.
+
+    Odd seeds raise the feature level halfway through.
+    """
     walk, chance = BusyWalk(seed), random.Random(seed)
     full, single, batched = OutboxMachine(), OutboxMachine(), OutboxMachine()
     for number in range(20):
@@ -142,12 +145,12 @@ def test_purges_keep_replicas_equal_and_lose_no_remembered_command(seed):
 
 
 @pytest.mark.endure
-def test_many_random_logs():
+def test_replicas_agree_on_many_random_logs():
     for seed in range(4, 40):
         compare(seed)
 
 
-def test_the_bytes_of_both_levels_are_fixed():
+def test_state_digests_of_both_feature_levels_never_change():
     """Nodes of different releases compare these digests. Release 0.1.0 computed the first pair."""
     machines = finish(OutboxMachine(), 100), finish(compact_machine(), 100)
     assert [(each.state_digest().hex(), each.state_hash().hex()) for each in machines] == [
@@ -156,7 +159,7 @@ def test_the_bytes_of_both_levels_are_fixed():
     ]
 
 
-def test_bytes_of_expanded_commands_in_blocks_are_fixed():
+def test_state_hash_of_commands_archived_after_an_upgrade_never_changes():
     machine = finish(OutboxMachine(), 20)
     machine.level_raised(2, 0)
     assert finish(machine, 5).state_hash().hex() == "f520314c0c63bb33c3c9cc00bc6f9d25"
@@ -168,7 +171,7 @@ def test_a_large_payload_does_not_archive_an_upgraded_state_at_once():
     assert finish(machine, 1, batch=1, payload=bytes(1 << 20)).archive.count == 1100
 
 
-def test_a_page_does_not_read_blocks_that_only_span_its_cursor():
+def test_listing_a_page_skips_archive_blocks_that_only_span_its_cursor():
     machine = compact_machine()
     write(machine, *[Command(f"slow{index}", "ledger", "credit", "", b"") for index in range(1, 21)])
     for index in range(1, 21):
@@ -238,7 +241,7 @@ def test_id_forgotten_earlier_in_a_batch_is_new_later_in_it():
     assert not write(machine, *commands, time_ns=2 * MINUTE_NS)[-1].replayed
 
 
-def test_forgetting_is_paced_and_leaves_nothing():
+def test_commands_are_forgotten_gradually_and_completely():
     machine = finish(compact_machine(), 100)
     write(machine, Retention(1, 0), time_ns=MINUTE_NS)
     assert machine.forgotten == 65
@@ -276,4 +279,4 @@ def test_a_planted_fault_is_found(function, line, fault, monkeypatch):
 
 def all_comparisons():
     test_id_forgotten_earlier_in_a_batch_is_new_later_in_it()
-    test_many_random_logs()
+    test_replicas_agree_on_many_random_logs()

@@ -87,7 +87,7 @@ def test_capture_survives_replacement_of_the_state() -> None:
     assert list(chunks) == expected
 
 
-def test_an_open_capture_does_not_see_changes_to_a_state_adopted_since() -> None:
+def test_snapshot_being_read_is_unaffected_by_installing_another_snapshot() -> None:
     """A follower installs a snapshot while a backup is being downloaded from it."""
     follower, leader = Script(), Script()
     for script in (follower, leader):
@@ -164,7 +164,7 @@ def _entry(script: Script, data: bytes) -> Entry:
 
 
 def test_starting_a_snapshot_reads_no_command(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A snapshot starts on the node's loop, which reading 100,000 commands would block for a tenth of a second."""
+    """A snapshot starts on the node's loop. Reading 100,000 commands there would block the loop for 0.1 seconds."""
     script = Script()
     script.submit("a")
 
@@ -210,7 +210,7 @@ def test_commands_newer_than_a_capture_are_not_copied() -> None:
 
 @pytest.mark.usefixtures("one_a_chunk")
 def test_only_unread_commands_are_copied_and_only_until_read() -> None:
-    """A capture never holds more copies than it has commands left to read."""
+    """A snapshot in progress never holds more copies of commands than it has commands left to read."""
     script = Script()
     script.activate(1)
     commands = [script.submit(f"op{number}") for number in range(20)]
@@ -228,7 +228,7 @@ def test_only_unread_commands_are_copied_and_only_until_read() -> None:
 
 
 def test_a_chunk_is_bounded_in_bytes() -> None:
-    """Each chunk is encoded in one call, which large payloads must not make slow."""
+    """Each chunk is encoded in one call. The byte limit keeps that call short even if payloads are large."""
     script = Script()
     for number in range(8):
         script.machine.apply(_submitted(script, f"op{number}", b"x" * (CHUNK_BYTES // 2)))

@@ -43,7 +43,7 @@ ENTRIES: list[OutboxEntry] = [
 
 
 @pytest.mark.parametrize("entry", ENTRIES, ids=lambda entry: type(entry).__name__)
-def test_round_trip(entry: OutboxEntry) -> None:
+def test_entry_round_trips(entry: OutboxEntry) -> None:
     decoded = decode(encode(entry))
     assert decoded == entry
     assert type(decoded) is type(entry)
@@ -111,13 +111,13 @@ def test_name_with_invalid_unicode_is_refused(length: int) -> None:
         check_command(COMMAND._replace(operation_id="x" * (length - 1) + "\udcff"))
 
 
-def test_digest_covers_everything_but_the_id() -> None:
+def test_command_digest_covers_everything_but_the_operation_id() -> None:
     others = [
         COMMAND._replace(resource="x"),
         COMMAND._replace(effect="x"),
         COMMAND._replace(lane="x"),
         COMMAND._replace(payload=b"x"),
-        # The same characters, divided differently.
+        # The resource and effect have the same concatenation as the original's.
         COMMAND._replace(resource="ledgerc", effect="redit"),
         COMMAND._replace(effect="creditalice", lane=""),
         COMMAND._replace(lane='alice{"cents":1}', payload=b""),
@@ -127,7 +127,7 @@ def test_digest_covers_everything_but_the_id() -> None:
     assert digest(COMMAND._replace(operation_id="other")) == digest(COMMAND)
 
 
-def test_equal_json_has_one_form() -> None:
+def test_equal_json_values_have_one_canonical_encoding() -> None:
     assert values.encode({"b": [1, None], "a": "ü"}) == '{"a":"ü","b":[1,null]}'.encode()
     with pytest.raises(ValueError, match="JSON"):
         values.encode(float("nan"))
@@ -137,5 +137,5 @@ def test_equal_json_has_one_form() -> None:
     ("result", "read"),
     [(b"", None), (b'{"rows": 1}', {"rows": 1}), (b"null", None), (b"plain", "plain"), (b"\xff{", r"\xff{")],
 )
-def test_a_result_is_read_as_json_else_as_text(result: bytes, read: Any) -> None:
+def test_result_is_decoded_as_json_or_else_as_text(result: bytes, read: Any) -> None:
     assert json_or_text(result) == read

@@ -35,7 +35,7 @@ def enqueue(script):
     return [script.write(Enqueue()).record for _ in range(len(script.machine.follow_ups))]
 
 
-def test_a_follow_up_exists_from_the_entry_of_its_ending():
+def test_follow_up_is_created_by_the_entry_that_ends_its_command():
     script = script_with()
     command = end(script, payload=b'{"cents":0.10000000000000000001}', result=b'{"id":7}')
     [(_, waiting)] = follow_ups_of(script.machine, command)
@@ -49,7 +49,7 @@ def test_a_follow_up_exists_from_the_entry_of_its_ending():
     assert script.write(Enqueue()) is None
 
 
-def test_one_entry_that_ends_many_commands_gives_distinct_indexes():
+def test_follow_ups_created_by_one_entry_get_distinct_indexes():
     script = script_with()
     commands = [script.submit(name) for name in ("é" * 128, "b", "c")]
     script.dispatch(*[(each, 1) for each in commands])
@@ -59,11 +59,11 @@ def test_one_entry_that_ends_many_commands_gives_distinct_indexes():
     assert placed == [("é" * 128, 1), ("b", 2), ("c", 3)]
 
 
-def test_the_endings_of_one_command_share_a_lane():
+def test_follow_ups_of_one_command_share_a_lane():
     script = script_with()
     command = end(script, verdict=AttemptVerdict.IN_DOUBT, error="no answer")
     script.write(Resolve("a", Finding.NOT_DONE, 0, None, b"", "checked"))
-    # It stays dead, so no follow-up is due.
+    # This entry leaves the command a dead letter, so it creates no follow-up.
     script.write(codec.Uncertain(RESOURCE, script.token, [command.index], True))
     script.write(Resolve("a", Finding.DONE, 0, None, b"7", "checked again"))
     placed = enqueue(script)
@@ -85,7 +85,7 @@ def test_only_the_chosen_states_have_follow_ups():
     ]
 
 
-def test_the_same_ending_has_another_id_after_a_restore():
+def test_follow_up_created_again_after_a_restore_has_another_id():
     ids = set()
     for incarnation in (1, 2):
         script = script_with(incarnation=incarnation)

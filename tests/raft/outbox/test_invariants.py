@@ -62,7 +62,7 @@ def test_intact_state_passes() -> None:
 
 
 @pytest.mark.parametrize("plant", STATES.values(), ids=STATES)
-def test_planted_state_is_found(plant: Callable[[OutboxMachine], object]) -> None:
+def test_corrupted_state_is_detected(plant: Callable[[OutboxMachine], object]) -> None:
     machine = _machine()
     plant(machine)
     with pytest.raises(AssertionError, match="invariant"):
@@ -95,7 +95,7 @@ STEPS = {
 
 
 @pytest.mark.parametrize("plant", STEPS.values(), ids=STEPS)
-def test_planted_step_is_found(plant: Callable[[OutboxMachine], object]) -> None:
+def test_invalid_step_is_detected(plant: Callable[[OutboxMachine], object]) -> None:
     with pytest.raises(AssertionError, match="invariant"):
         check_step(*_after(plant))
 
@@ -119,5 +119,5 @@ def test_transition_table_has_exactly_the_expected_transitions() -> None:
     assert set(TRANSITIONS) == set(Trigger)
 
 
-def test_every_guarantee_has_a_takeover_rule() -> None:
+def test_every_guarantee_has_a_rule_for_attempts_of_an_earlier_leader() -> None:
     assert set(TAKE_OVER_BY_GUARANTEE) == {guarantee.value for guarantee in Guarantee}

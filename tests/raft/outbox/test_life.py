@@ -72,7 +72,10 @@ def test_cancel_of_inherited_fenced_command_is_only_a_request() -> None:
 
 
 def test_cancel_of_command_inherited_from_a_fenced_term_ends_in_doubt() -> None:
-    """The resource is only keyed now, but the earlier leader may have run the effect without a committed dispatch."""
+    """The resource's guarantee has changed from fenced to keyed.
+
+    While it was fenced, the earlier leader may have run the effect without a committed dispatch entry.
+    """
     script = leading()
     command = script.submit("a")
     script.activate(4, guarantee="keyed")
@@ -110,8 +113,8 @@ def test_unanswered_retry_proves_nothing_about_a_lost_attempt() -> None:
     assert cancel(script, command) == "committed"
 
 
-def test_absence_does_not_rule_out_the_same_leaders_unanswered_attempt() -> None:
-    """That attempt carries the current token, so the resource would still accept it after the query."""
+def test_query_that_finds_nothing_does_not_rule_out_the_same_leaders_unanswered_attempt() -> None:
+    """The unanswered attempt carries the current token, so the resource would still accept it after the query."""
     script = leading()
     command = script.submit("a")
     script.dispatch((command, 1))
@@ -247,7 +250,7 @@ def test_deadline_leaves_a_possibly_applied_command_in_doubt() -> None:
     ("verdict", "state"), [(None, "in-doubt"), (AttemptVerdict.NO_RESPONSE, "in-doubt"), (AttemptVerdict.RETRY, "dead")]
 )
 def test_deadline_leaves_a_lost_fenced_attempt_in_doubt(verdict: AttemptVerdict | None, state: str) -> None:
-    """A dead letter must certainly not have been applied. A lost attempt may have been, until the resource responds."""
+    """Only a command that was certainly not applied may become a dead letter. A lost attempt may have been applied."""
     script = leading()
     command = script.write(Command("a", RESOURCE, "credit", "", b"{}", 0, script.time_ns + 10)).record
     script.dispatch((command, 1))
@@ -271,8 +274,8 @@ def test_overdue_command_in_doubt_becomes_dead_if_not_applied() -> None:
     assert command.error == "its deadline passed while it was in doubt; its resource says not applied"
 
 
-def test_resubmission_with_other_times_is_a_replay() -> None:
-    """A script that is run again computes new times. The times of the first submission stay in force."""
+def test_resubmission_with_another_schedule_is_a_replay() -> None:
+    """A client that runs again computes a new start time and deadline. The first submission's times stay in force."""
     script = leading()
     first = script.write(Command("a", RESOURCE, "credit", "", b"{}", script.time_ns + 1000)).record
     again = script.write(Command("a", RESOURCE, "credit", "", b"{}", script.time_ns + 2000))
@@ -288,12 +291,12 @@ def test_tick_only_advances_cluster_time() -> None:
 
 
 @pytest.mark.parametrize("times", [(-1, 0), (0, 1 << 62), (20, 20), (20, 10)])
-def test_impossible_times_are_refused(times: tuple[int, int]) -> None:
+def test_impossible_schedule_is_refused(times: tuple[int, int]) -> None:
     with pytest.raises(CommandInvalid):
         check_command(Command("a", RESOURCE, "credit", "", b"{}", *times))
 
 
-def test_command_without_times_keeps_its_original_encoding() -> None:
+def test_command_without_a_schedule_keeps_its_original_encoding() -> None:
     plain = Command("a", RESOURCE, "credit", "", b"{}")
     assert encode(plain) == b"\x01\x01\x95\xa1a\xa6ledger\xa6credit\xa0\xc4\x02{}"
     assert decode(encode(plain)) == plain
@@ -428,7 +431,7 @@ def test_query_resolves_a_command_in_doubt(finding: Finding, state: str) -> None
 
 
 @pytest.mark.scenario("S55")
-def test_unknown_finding_stops_the_node() -> None:
+def test_resolve_entry_with_an_unknown_finding_stops_the_node() -> None:
     script = leading()
     with pytest.raises(UnknownEntry):
         script.write(Resolve("a", 9, 0, None, b"", ""))

@@ -118,7 +118,7 @@ def test_nothing_is_forgotten_without_a_retention_setting() -> None:
 # -- dispatch -----------------------------------------------------------------------------------------
 
 
-def test_dispatch_spends_an_attempt(script: Script) -> None:
+def test_dispatch_counts_as_an_attempt(script: Script) -> None:
     command = script.submit("a")
     assert script.dispatch((command, 1)) == [command]
     assert (command.state, command.attempt, command.token) == ("dispatched", 1, script.token)
@@ -131,7 +131,7 @@ def test_dispatch_of_any_attempt_but_the_next_is_a_no_op(script: Script, attempt
     assert command.state is CommandState.COMMITTED
 
 
-def test_the_same_row_twice_dispatches_once(script: Script) -> None:
+def test_command_listed_twice_in_a_dispatch_entry_is_dispatched_once(script: Script) -> None:
     command = script.submit("a")
     assert script.dispatch((command, 1), (command, 1)) == [command]
     assert script.dispatch((command, 1)) == []
@@ -139,7 +139,7 @@ def test_the_same_row_twice_dispatches_once(script: Script) -> None:
 
 @pytest.mark.scenario("S47")
 def test_dispatch_carried_into_a_later_term_is_a_no_op(script: Script) -> None:
-    """The entry's term differs from its token's, so the entry was prepared during an earlier leadership."""
+    """The entry's term differs from the term in its fencing token, so an earlier leadership prepared the entry."""
     command = script.submit("a")
     script.term = 5
     assert script.dispatch((command, 1), token=FencingToken(1, 4)) == []
@@ -297,7 +297,9 @@ def test_outcomes_about_unknown_indexes_are_no_ops(script: Script) -> None:
 @pytest.mark.parametrize(
     ("guarantee", "state"), [("fenced", "committed"), ("keyed", "committed"), ("naked", "in-doubt")]
 )
-def test_activation_takes_over_running_attempts(script: Script, guarantee: str, state: str) -> None:
+def test_activation_takes_over_the_running_attempts_of_an_earlier_leader(
+    script: Script, guarantee: str, state: str
+) -> None:
     script.activate(1, guarantee=guarantee)
     under_way, untouched, done = script.submit("a"), script.submit("b"), script.submit("c")
     script.dispatch((under_way, 1), (done, 1))
@@ -310,7 +312,7 @@ def test_activation_takes_over_running_attempts(script: Script, guarantee: str, 
     assert (record.returned, record.in_doubt) == ((0, 1) if guarantee == "naked" else (1, 0))
 
 
-def test_activating_again_in_the_same_term_takes_nothing_over(script: Script) -> None:
+def test_second_activation_in_the_same_term_leaves_running_attempts_alone(script: Script) -> None:
     """The same leader claims the resource again after an outage. Its own attempts are still running."""
     script.activate(2)
     command = script.submit("a")

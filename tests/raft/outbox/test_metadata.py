@@ -20,7 +20,7 @@ def command(name="a", **metadata):
     return Command(name, RESOURCE, "credit", metadata=metadata)
 
 
-def test_a_command_is_still_a_tuple_of_seven():
+def test_command_is_still_a_tuple_of_seven_fields():
     given = command(user="7")
     assert given == Command("a", RESOURCE, "credit") == ("a", RESOURCE, "credit", "", b"{}", 0, 0)
     for same in (given._replace(lane="x"), copy.deepcopy(given), pickle.loads(pickle.dumps(given))):
@@ -50,12 +50,12 @@ def test_entry_has_a_metadata_field_only_if_needed():
         (dict.fromkeys(map(str, range(ENTRIES_MAX + 1)), ""), "33 entries; the limit is 32"),
     ],
 )
-def test_invalid_metadata(metadata, why):
+def test_invalid_metadata_is_refused(metadata, why):
     with pytest.raises(CommandInvalid, match=why):
         codec.check_command(Command("a", "r", "e", metadata=metadata))
 
 
-def test_trace_is_added_only_if_it_fits_and_is_missing():
+def test_trace_context_is_added_only_if_it_fits_and_none_is_present():
     trace = {"traceparent": PARENT}
     assert add_trace({"a": "b"}, trace) == {"a": "b", **trace}
     for metadata in ({"a": "x" * (BYTES_MAX - 1)}, {"traceparent": "mine"}):
@@ -90,7 +90,7 @@ def test_metadata_survives_the_archive_and_a_snapshot():
     assert (restored.state_hash(), restored.state_digest()) == (machine.state_hash(), machine.state_digest())
 
 
-def test_the_state_sum_covers_metadata():
+def test_state_digest_covers_metadata():
     first, second = Script(), Script()
     first.write(command(user="7"))
     second.write(command(user="8"))

@@ -20,7 +20,7 @@ MILLISECOND_NS = 1_000_000
 
 
 def id_made_at(time_ns: int, number: int = 0) -> str:
-    """A UUIDv7."""
+    """Return a UUIDv7 with the timestamp ``time_ns``."""
     return str(UUID(int=(time_ns // MILLISECOND_NS) << 80 | 7 << 76 | 2 << 62 | number))
 
 
@@ -44,7 +44,7 @@ def test_time_is_read_only_from_a_uuid7() -> None:
     assert time_in_id_ns("0193a2b4-c5dx-7e1f-8a2b-3c4d5e6f7a8b") == 0
 
 
-def test_finished_command_is_forgotten_exactly_after_its_window(script: Script) -> None:
+def test_finished_command_is_forgotten_exactly_after_its_retention(script: Script) -> None:
     done(script, "a")
     ended_ns = script.time_ns
     script.time_ns = ended_ns + HOUR_NS - 2
@@ -221,7 +221,7 @@ def test_done_watermark_precedes_the_first_unfinished_command(script: Script) ->
 
 @pytest.mark.parametrize(("window_ns", "refused"), [(2 * FUTURE_NS_MAX, False), (FUTURE_NS_MAX // 2, True)])
 def test_short_retention_lets_a_fast_clock_expire_new_ids(script: Script, window_ns: int, refused: bool) -> None:
-    """This is why ``outbox.retention`` must be at least twice as long as a client's clock may be ahead."""
+    """A fast client clock is the reason why ``outbox.retention`` must be at least twice the allowed clock skew."""
     script.write(Retention(window_ns))
     ahead = script.submit(id_made_at(script.time_ns + FUTURE_NS_MAX - SECOND_NS))
     script.succeed(ahead, 1)

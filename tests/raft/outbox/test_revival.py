@@ -1,4 +1,4 @@
-"""Redriving a failed command, whether it is resident or archived."""
+"""Redriving a failed command, whether it is still in memory or already archived."""
 
 import pytest
 
@@ -62,7 +62,7 @@ def test_failed_command_can_be_redriven_repeatedly_with_its_history(archived):
     assert script.submit_result("order").record.state == "succeeded"
 
 
-def test_forgetting_the_archived_copy_leaves_the_command():
+def test_redriven_command_survives_when_its_archived_copy_is_forgotten():
     script = at_level(3)
     attempt(script, "order", AttemptVerdict.FAILED)
     archive(script, "order")
@@ -96,7 +96,7 @@ def test_a_snapshot_that_is_being_written_does_not_see_the_redrive():
         [(AttemptVerdict.DEAD, "HTTP 429")],
     ],
 )
-def test_some_failures_are_final(attempts):
+def test_some_failed_commands_cannot_be_redriven(attempts):
     script = at_level(3)
     for verdict, error in attempts:
         attempt(script, "order", verdict, error)
@@ -105,7 +105,7 @@ def test_some_failures_are_final(attempts):
     assert script.machine.commands["order"].state == "failed"
 
 
-def test_every_failure_is_final_below_level_3():
+def test_no_failed_command_can_be_redriven_below_feature_level_3():
     script = at_level(2)
     attempt(script, "order", AttemptVerdict.FAILED)
     assert script.write(Redrive("order", "")) == []

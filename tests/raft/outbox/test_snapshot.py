@@ -41,8 +41,8 @@ def test_replays_are_recognised_after_a_restore(script: Script) -> None:
     assert (result.replayed, result.record.result) == (True, b'{"rows":1}')
 
 
-def test_adopting_exchanges_the_states_and_the_old_one_can_be_freed(script: Script) -> None:
-    """Freeing a large state is slow, so it must be possible off the node's loop."""
+def test_adopting_a_snapshot_swaps_the_states_so_the_old_state_can_be_freed_later(script: Script) -> None:
+    """Freeing a large state is slow, so the node must be able to do that outside its event loop."""
     old, new = view(script.machine), OutboxMachine()
     prepared = new.prepare(new.snapshot())
     script.machine.adopt(prepared)

@@ -1,4 +1,4 @@
-"""The state digest is equal for equal states, differs for different ones, and is updated by every entry."""
+"""The state digest is equal for equal states, differs for different states, and is updated by every entry."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def test_skipped_entry_changes_the_final_digest() -> None:
 
 
 def test_values_swapped_between_commands_change_the_digest() -> None:
-    """CRCs are linear, so a plain sum of them could miss the swap."""
+    """CRCs are linear, so a plain sum of the commands' CRCs could miss the swap."""
 
     def sums(first: bytes, second: bytes) -> int:
         script = Script()
@@ -87,7 +87,7 @@ def test_values_swapped_between_commands_change_the_digest() -> None:
     assert sums(b'{"rows":1}', b'{"rows":2}') != sums(b'{"rows":2}', b'{"rows":1}')
 
 
-def test_trimmed_history_rows_leave_the_digest() -> None:
+def test_trimmed_history_rows_are_removed_from_the_digest() -> None:
     script = Script()
     script.activate(1)
     command = script.submit("a")
@@ -103,7 +103,7 @@ def test_trimmed_history_rows_leave_the_digest() -> None:
 
 @pytest.mark.parametrize("version", [1, 2])
 def test_snapshot_of_an_earlier_version_loads_with_the_right_digest(version: int) -> None:
-    """The state uses only features that those versions had."""
+    """The test's state uses only features that the earlier versions had."""
     script = Script()
     script.activate(1)
     first, second = script.submit("a", lane="k"), script.submit("b")
@@ -145,7 +145,10 @@ def test_snapshot_with_a_wrong_hash_sum_is_refused(hash_sum: list[int]) -> None:
 
 @pytest.mark.scenario("S19")
 def test_capture_that_missed_a_change_is_refused_on_load() -> None:
-    """All checksums of the snapshot are correct. Only the hash sum from the live state reveals the fault."""
+    """All checksums of the snapshot are correct.
+
+    Only the digest copied from the live state reveals the missed change.
+    """
     script = Script()
     script.activate(1)
     command = script.submit("a")
@@ -158,15 +161,15 @@ def test_capture_that_missed_a_change_is_refused_on_load() -> None:
 
 
 def test_entries_are_not_changed_by_being_decoded() -> None:
-    """The digest is compared between nodes that have the entries from memory, from the wire and from the disk."""
+    """Nodes must reach the same digest whether their entries came from memory, from the network or from disk."""
     for entry in walked(2).entries:
         assert encode(decode(entry.data)) == entry.data
 
 
 def any_life() -> None:
-    """Check the invariants after logs that exercise every kind of change to the hash sum."""
+    """Check the invariants on logs that change the state digest in every possible way."""
     script = Script()
-    for term in range(1, 130):  # More activations than are remembered.
+    for term in range(1, 130):  # Write more activations than the state machine keeps.
         script.activate(term)
     command = script.submit("a")
     for attempt in (1, 2):

@@ -62,7 +62,7 @@ def test_no_part_of_a_table_is_large() -> None:
 
 
 def test_empty_part_is_removed() -> None:
-    """An emptied dict keeps its memory, which would add up over the years."""
+    """An emptied dict keeps its memory, so empty parts that stayed in the table would leak memory."""
     by_index = RecordsByIndex()
     kept = new_record(5 << INDEX_BITS)
     by_index[kept.index] = kept

@@ -1,4 +1,4 @@
-"""The value model: exact round trips, stable bytes, and errors that name the value."""
+"""Encoding of payloads and results: exact round trips, stable bytes, and errors that name the offending value."""
 
 import json
 import re
@@ -30,7 +30,7 @@ def test_round_trip_is_exact_canonical_and_compatible(text):
     assert (data == earlier) == (exact(earlier) == exact(text))
 
 
-def test_only_numbers_that_a_float_would_change_stay_exact():
+def test_numbers_are_parsed_as_floats_unless_that_loses_precision():
     parsed = values.parse("[1.10, 1e3, 0.30000000000000004, 19933688932870350000, 98765432109876543.210]")
     assert list(map(type, parsed)) == [float, float, float, int, values.ExactNumber]
     assert values.encode(parsed) == b"[1.1,1000.0,0.30000000000000004,19933688932870350000,98765432109876543.21]"
@@ -59,7 +59,7 @@ def test_values_beyond_the_limits_are_refused_and_still_shown(text, message):
 @pytest.mark.parametrize(
     "payload", [b"", b"\xff\x00", b"123e4567", b"[1e999] is a log line", b'["%s"]' % (b"[" * 2000)], ids=len
 )
-def test_other_payloads_pass(payload):
+def test_non_json_payloads_and_brackets_inside_strings_are_accepted(payload):
     check_command(Command("id", "r", "e", "", payload))
 
 

@@ -1,7 +1,7 @@
-"""Random walks: leaders come and go, entries arrive stale, twice and in any order.
+"""Applies random logs ("walks") in which leaders change, and entries arrive late, twice or out of order.
 
-Every apply is followed by all invariants. The seed is in the test's name; a failing one is replayed
-by running that test again.
+All invariants are checked after each entry. The seed is in the test's name, so running a failed test again replays the
+same log.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def test_invariants_hold_after_every_entry(seed: int) -> None:
 
 
 def test_walks_reach_every_state_and_transition() -> None:
-    """Otherwise the walks would leave some rules untested."""
+    """If the random logs missed a state or a transition, some rules would go untested."""
     states: set[str] = set()
     transitions: set[tuple[str, str]] = set()
     for seed in range(120):
@@ -45,7 +45,7 @@ def test_walks_reach_every_state_and_transition() -> None:
         for number in range(STEPS):
             walk.step(checked=False)
             if number % 10:
-                continue  # Every tenth step is often enough to see commands before they are forgotten.
+                continue  # Checking every tenth step still sees each command before it is forgotten.
             for command in walk.machine.commands.values():
                 states.add(command.state)
                 rows = [row.state for row in command.history]

@@ -40,7 +40,7 @@ SELDOM = (CommandState.DISPATCHED, CommandState.RETRY_WAIT, CommandState.IN_DOUB
 
 
 class Walk:
-    """A random log. A real cluster could write each of its entries, but never so many stale or repeated ones."""
+    """A random log of realistic entries, with far more stale and repeated entries than a real cluster would write."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)

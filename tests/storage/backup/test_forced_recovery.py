@@ -29,7 +29,7 @@ from ..world import FIRST_TIME_NS, ROOT, entries, entropy, label, open_directory
 
 
 def used() -> SimDisk:
-    """The disk of a node that has met n2 and holds six entries, four of them known to be committed."""
+    """The disk of a node that has recorded its peer n2 and holds six entries, four of them known to be committed."""
     disk = SimDisk()
     with opened(disk) as log:
         log.directory.remember_instance("n2", "aa")
@@ -47,9 +47,7 @@ def force(disk: SimDisk) -> RecoveryPlan:
 
 
 def check_recovered(disk: SimDisk, what: str = "") -> None:
-    """Assert that the old entries are kept, a configuration is appended, and the incarnation is new with no known
-    peers.
-    """
+    """Assert that recovery kept the entries, appended a configuration, raised the incarnation and forgot peers."""
     recovered = recover(disk)
     data = encode_configuration(Configuration(("n1",), addresses=(("n1", "h:1"),)))
     added = Entry(7, 6, int(EntryKind.CONFIGURATION), FIRST_TIME_NS + 6, data)
@@ -132,7 +130,10 @@ def test_recovery_continues_from_a_snapshot_newer_than_the_log() -> None:
 
 @pytest.mark.scenario("S14")
 def test_recovery_interrupted_at_any_step_can_be_completed() -> None:
-    """A crash leaves the old directory, the new one, or one marked unfinished. The incarnation rises only once."""
+    """After a crash the directory is unchanged, fully recovered, or marked as an unfinished recovery.
+
+    Running the recovery again must not raise the incarnation a second time.
+    """
     disk = used()
 
     def act(acknowledge: Callable[[], None]) -> None:
@@ -193,7 +194,7 @@ def test_resumed_recovery_can_itself_be_interrupted() -> None:
 
 @pytest.mark.scenario("S12")
 @pytest.mark.parametrize("operation", ["write", "sync", "sync_data", "rename", "sync_directory", "unlink", "create"])
-def test_a_forced_recovery_that_failed_is_completed_by_another(operation: str) -> None:
+def test_failed_forced_recovery_is_completed_by_running_it_again(operation: str) -> None:
     nth = 1
     while True:
         disk = used()

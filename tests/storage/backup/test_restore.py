@@ -205,7 +205,7 @@ def test_restore_into_an_occupied_directory_is_refused_and_changes_nothing(there
         with opened(disk) as log:
             log.wait(log.write(entries(1, 2), hard_state=HardState(1, "")))
     if there == "formatted":
-        # Simulate an interrupted format, which the node will complete at its next start.
+        # Simulate a crash during the directory's initialization, which the node will complete at its next start.
         disk.rename(ROOT / "identity", ROOT / "identity.new")
     before = sorted(disk.list_directory(ROOT))
     with pytest.raises(DirectoryOccupied, match="nothing was changed"):
@@ -245,7 +245,7 @@ def test_restore_interrupted_at_any_step_can_be_completed() -> None:
 
 @pytest.mark.scenario("S12")
 @pytest.mark.parametrize("operation", ["write", "sync", "rename", "sync_directory", "make_directory", "create"])
-def test_a_restore_that_failed_is_completed_by_another(operation: str) -> None:
+def test_failed_restore_is_completed_by_running_it_again(operation: str) -> None:
     nth = 1
     while True:
         disk = saved()
@@ -284,7 +284,7 @@ def test_backup_with_invalid_state_leaves_no_usable_directory() -> None:
 
 
 def test_failed_restore_does_not_affect_a_later_one_from_an_older_backup() -> None:
-    """The failed restore has already published its snapshot, which would otherwise count as the newest."""
+    """The failed restore has already written its snapshot, which must not be preferred to the older backup's."""
     disk = saved(b"sealed, and no state")
     with pytest.raises(AssertionError):
         restore(disk)

@@ -51,7 +51,7 @@ def fill(disk: SimDisk) -> None:
 
 
 def write_until_it_fails(log: Log, size: int = 500) -> int:
-    """Return the last index that became durable."""
+    """Append entries until the log fails, and return the last index that became durable."""
     index = log.store._write_order.last_index
     while not log.failures:
         index += 1
@@ -112,7 +112,7 @@ def test_full_disk_releases_the_reserve_before_the_log_fails() -> None:
     assert "free space" in log.failures[0].next_step
     log.close()
     for left in (disk.after_kill(), disk.after_power_loss()):
-        # No partial record remains, and every acknowledged entry does.
+        # The log contains every acknowledged entry and no partial record.
         assert read_log(ROOT, left).torn_bytes == 0
         assert read_log(ROOT, left).last_index == held
         left.capacity_bytes = NO_LIMIT
@@ -203,7 +203,7 @@ def test_start_on_a_full_disk_without_reserve_fails_and_changes_nothing() -> Non
 
 
 @pytest.mark.scenario("S11", "S21")
-def test_an_instance_is_remembered_on_a_full_disk() -> None:
+def test_peer_instance_id_is_saved_even_on_a_full_disk() -> None:
     disk = SimDisk()
     directory = open_directory(disk, reserve_bytes=RESERVE_BYTES)
     fill(disk)
@@ -214,7 +214,7 @@ def test_an_instance_is_remembered_on_a_full_disk() -> None:
 
 
 @pytest.mark.scenario("S12")
-def test_sync_failing_with_no_space_is_final_despite_the_reserve() -> None:
+def test_sync_failing_with_no_space_stops_the_store_despite_the_reserve_file() -> None:
     disk = SimDisk()
     log = open_with_reserve(disk)
     log.wait(log.write(entries(1, 1)))
@@ -337,7 +337,10 @@ def fill_up(ballast: Path) -> None:
 
 @pytest.mark.scenario("S11")
 def test_full_real_file_system_fails_cleanly_and_recovers(small_file_system: Path) -> None:
-    """The log warns, releases the reserve and fails. It cannot start on the full disk, but can once space is freed."""
+    """As the disk fills, the log store warns, deletes its reserve file, and then fails.
+
+    The store cannot be reopened until space is freed.
+    """
     log = open_real(small_file_system)
     with structlog.testing.capture_logs() as lines:
         held = write_until_it_fails(log, size=30_000)

@@ -47,7 +47,7 @@ def test_new_directory_records_its_identity() -> None:
     directory.close()
 
 
-def test_a_reader_of_format_1_accepts_the_identity_only_at_level_1() -> None:
+def test_format_1_reader_accepts_the_identity_file_only_at_feature_level_1() -> None:
     disk = SimDisk()
     directory = open_directory(disk)
     assert "level" not in statefiles.read_state(disk, ROOT / "identity", "identity", 1)
@@ -58,7 +58,7 @@ def test_a_reader_of_format_1_accepts_the_identity_only_at_level_1() -> None:
 
 
 def test_each_directory_has_its_own_instance_id(tmp_path: Path) -> None:
-    """This is how peers recognize a node whose disk was wiped."""
+    """Peers recognize a node whose disk was wiped by its changed instance id."""
     instances = set()
     for name in ("a", "b"):
         directory = DataDirectory.open(tmp_path / name, cluster_id="c1", node_id="n1", voters=("n1",))
@@ -68,7 +68,7 @@ def test_each_directory_has_its_own_instance_id(tmp_path: Path) -> None:
 
 
 @pytest.mark.scenario("S57")
-def test_another_nodes_directory_is_refused_naming_both() -> None:
+def test_another_nodes_directory_is_refused_with_both_node_ids_in_the_error() -> None:
     disk = used_directory()
     before = {name: disk.read(ROOT / name) for name in STATE_FILES}
     with pytest.raises(DirectoryMismatch, match="belongs to node n1 and was opened as node n2"):
@@ -108,7 +108,7 @@ def test_a_fresh_file_system_counts_as_empty() -> None:
 
 @pytest.mark.scenario("S04")
 @pytest.mark.parametrize("name", STATE_FILES)
-def test_a_missing_state_file_over_data_is_refused(name: str) -> None:
+def test_directory_with_data_but_a_missing_state_file_is_refused(name: str) -> None:
     disk = used_directory()
     disk.unlink(ROOT / name)
     with pytest.raises(StorageCorrupt, match="missing"):
@@ -196,7 +196,7 @@ def test_a_newer_format_is_refused_before_anything_is_touched(name: str) -> None
 
 
 @pytest.mark.scenario("S21")
-def test_a_peer_with_another_instance_is_refused() -> None:
+def test_peer_with_a_changed_instance_id_is_refused() -> None:
     disk = used_directory()
     directory = open_directory(disk)
     directory.remember_instance("n2", "aa")
@@ -209,7 +209,7 @@ def test_a_peer_with_another_instance_is_refused() -> None:
 
 
 @pytest.mark.scenario("S21")
-def test_an_instance_that_could_not_be_saved_is_not_remembered() -> None:
+def test_peer_instance_id_that_could_not_be_saved_is_not_remembered() -> None:
     disk = used_directory()
     directory = open_directory(disk)
     disk.fail("write", 1, errno.ENOSPC)
@@ -219,8 +219,8 @@ def test_an_instance_that_could_not_be_saved_is_not_remembered() -> None:
     directory.close()
 
 
-def test_another_process_is_kept_out_and_named(tmp_path: Path) -> None:
-    """The holder is a real process with an flock, which the kernel releases when the process is killed."""
+def test_locked_directory_is_refused_and_the_error_names_the_locking_process(tmp_path: Path) -> None:
+    """A real process locks the directory with flock. The kernel releases the lock when that process is killed."""
     root = tmp_path / "n1"
     program = (
         "import sys\n"

@@ -68,7 +68,7 @@ def test_compaction_syncs_and_updates_the_manifest_before_deleting() -> None:
 
 
 def test_a_small_log_keeps_its_entries() -> None:
-    """Compaction rolls the active segment only if it has reached an eighth of its full size."""
+    """Compaction starts a new segment only if the active segment has reached an eighth of its full size."""
     disk = SimDisk()
     log = open_stepped(disk, segment_bytes=8 * 4096)
     write_each(log, 1, 3)
@@ -77,7 +77,7 @@ def test_a_small_log_keeps_its_entries() -> None:
     write_each(log, 4, 6)
     log.wait(log.write(compact_to=6))
     assert (log.store.status().segment, log.store.status().first_segment) == (2, 2)
-    # The new segment has no compacted entries, so repeating the compaction does not roll it.
+    # The new segment has no compacted entries, so repeating the compaction does not start another segment.
     write_each(log, 7, 14)
     log.wait(log.write(compact_to=6))
     assert log.store.status().segment == 2
@@ -103,7 +103,7 @@ def test_a_log_that_is_compacted_as_it_grows_stays_small() -> None:
 
 
 def test_log_never_starts_at_a_segment_followed_by_an_earlier_truncation() -> None:
-    """A replay from that segment would have to truncate entries that it has not read."""
+    """A replay that started at such a segment would have to truncate entries that it has not read."""
     disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 2)
@@ -125,7 +125,7 @@ def test_log_never_starts_at_a_segment_followed_by_an_earlier_truncation() -> No
 
 
 def test_last_term_is_known_after_a_truncation_without_entries() -> None:
-    """The header of the next segment must record that term."""
+    """The header of the next segment must record the term of the last remaining entry."""
     disk = SimDisk()
     log = open_stepped(disk)
     log.wait(log.write(entries(1, 2, term=1), hard_state=HardState(3, "")))
@@ -177,7 +177,7 @@ def test_compaction_frees_space_before_creating_a_segment(monkeypatch: pytest.Mo
     disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 20)
-    # Room for the record and the manifest, not for a segment.
+    # Leave enough space for the compaction record and the manifest, but not for a new segment.
     disk.capacity_bytes = disk.used_bytes + 512 + 100
     log.wait(log.write(compact_to=20))
     assert log.failures == []
@@ -188,7 +188,7 @@ def test_compaction_frees_space_before_creating_a_segment(monkeypatch: pytest.Mo
 @pytest.mark.scenario("S12")
 @pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC])
 @pytest.mark.parametrize("operation", ["create", "write", "sync", "rename", "sync_directory", "unlink"])
-def test_a_failure_at_any_step_of_a_trim_is_final(operation: str, code: int) -> None:
+def test_failure_at_any_step_of_deleting_segments_stops_the_store(operation: str, code: int) -> None:
     disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 20)
@@ -219,7 +219,7 @@ def test_reader_and_recovery_agree_on_a_compacted_log() -> None:
 @pytest.mark.scenario("S10")
 @pytest.mark.endure
 def test_every_bit_flip_in_the_first_header_of_a_compacted_log_is_refused() -> None:
-    """After compaction, this header is the only record of the term, vote and start index."""
+    """After compaction, the first segment's header is the only record of the term, vote and start index."""
     disk = trimmed()
     path = LOG / segment_files(disk)[0]
     whole = disk.read(path)

@@ -70,7 +70,7 @@ def no_directory_sync_in_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def no_content_sync_of_state_files(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Renames a file into place that is not on the disk yet."""
+    """Renames a state file into place before its contents are synced."""
     monkeypatch.setattr(SimFile, "sync", lambda self: None)
 
 

@@ -30,7 +30,7 @@ SEGMENT_BYTES = 32 << 10
 
 
 class FileSubject:
-    """A store with small segments, so that tests cross segment boundaries and index points."""
+    """A store with small segments, so that reads span several segments and several points of the reader's index."""
 
     def __init__(self, disk: Disk, root: Path = ROOT) -> None:
         self._disk = disk
@@ -69,7 +69,7 @@ each_check = pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__
 
 @pytest.fixture(autouse=True)
 def near_marks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Shrink the index stride and read size, so that small logs behave like large ones."""
+    """Shrink the read size and the distance between indexed file positions, so that small logs act like large ones."""
     monkeypatch.setattr(entry_reader, "STRIDE_BYTES", 2048)
     monkeypatch.setattr(entry_reader, "READ_BYTES", 4096)
 

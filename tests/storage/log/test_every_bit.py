@@ -45,7 +45,7 @@ class Held(NamedTuple):
 
 
 class Files(NamedTuple):
-    """An image of a data directory, its contents, and the offsets at the end of its log."""
+    """A copy of a data directory's files, the state that they hold, and the position of the last log record."""
 
     image: Image
     held: Held
@@ -87,7 +87,7 @@ def live(*, closed: bool) -> Files:
         held, _ = find(image)
     last_segment = max(path for path in image if path.endswith(".log"))
     starts = record_starts(last_segment, image[last_segment] or b"")
-    # A closed log ends with a seal, so losing its last record loses no data.
+    # A closed log ends with a seal record, which holds no entries, so losing the last record loses no data.
     before = acknowledged if closed else acknowledged - batch_of(plan, acknowledged)
     return Files(
         image,
@@ -134,7 +134,7 @@ def promised(files: Files, path: str, place: int, *, cut: bool) -> set[str]:
     """The allowed outcomes of a bit flip or, with ``cut``, a truncation at offset ``place``."""
     if path.endswith(".snapshot"):
         newest = max(each for each in files.image if each.endswith(".snapshot"))
-        # A node never starts from the older snapshot, which is kept only for transfers in progress.
+        # A node never starts from the older snapshot, so damage to that file changes nothing.
         return {REFUSED} if path == newest else {SAME}
     if path != files.last_segment or place < HEADER_BYTES:
         return {REFUSED}
@@ -142,7 +142,7 @@ def promised(files: Files, path: str, place: int, *, cut: bool) -> set[str]:
         return {SAME}
     if place >= files.last_record:
         return {REPAIRED, SAME}
-    # A missing tail looks like data that was never written, unless another file refers to it.
+    # A truncated file looks as if its end was never written, unless another file refers to the missing data.
     return {REPAIRED, REFUSED, SAME} if cut else {REFUSED}
 
 
@@ -210,7 +210,10 @@ def test_sampled_bit_flips_and_truncations_are_refused_or_repaired(files: Files)
 @pytest.mark.scenario("S10")
 @pytest.mark.endure
 def test_every_bit_and_every_length_is_refused_or_repaired(files: Files, capsys: pytest.CaptureFixture[str]) -> None:
-    """Every bit of a killed directory is flipped. A closed one differs only by its seal, so it gets every seventh."""
+    """Flip every bit of the directory that a killed node leaves.
+
+    A cleanly closed directory differs only by its final seal record, so only every seventh bit is flipped there.
+    """
     stride = 7 if files.closed else 1
     seen = damage_all(files, stride)
     with capsys.disabled():
@@ -220,8 +223,8 @@ def test_every_bit_and_every_length_is_refused_or_repaired(files: Files, capsys:
 
 
 @pytest.mark.scenario("S09")
-def test_killed_log_is_repaired_only_in_its_last_record() -> None:
-    """Shows that the sample directory has bytes of both kinds: repairable and refused."""
+def test_log_of_a_killed_node_is_repaired_only_in_its_last_record() -> None:
+    """Shows that the sample directory covers both cases: damage that is repaired, and damage that is refused."""
     with small_preallocation(), logging_to(lambda level, event: None):
         files = live(closed=False)
         content = files.image[files.last_segment]

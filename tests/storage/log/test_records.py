@@ -37,7 +37,7 @@ def test_record_round_trips_and_fills_whole_sectors(size: int) -> None:
 
 @pytest.mark.scenario("S09")
 def test_zeros_are_never_a_record() -> None:
-    """This holds for any salt, because a record starts with nonzero magic bytes."""
+    """Zeros are invalid under any checksum salt, because a record starts with nonzero magic bytes."""
     assert record_at(bytes(4096), SEED, 0) is None
     assert header_after(bytes(4096), SEED, 0) is None
     assert is_zero_from(bytes(4096), 0)
@@ -56,7 +56,7 @@ def test_record_is_valid_only_at_its_own_offset_and_salt() -> None:
 
 
 @pytest.mark.scenario("S10")
-def test_every_bit_of_a_record_is_covered() -> None:
+def test_every_bit_flip_in_a_record_is_detected() -> None:
     data = encoded(0, b"payload")
     for bit in range(len(data) * 8):
         flipped = bytearray(data)
@@ -65,7 +65,7 @@ def test_every_bit_of_a_record_is_covered() -> None:
 
 
 @pytest.mark.scenario("S10")
-def test_header_search_ignores_imitations() -> None:
+def test_header_search_ignores_payload_bytes_that_look_like_headers() -> None:
     """The payload contains magic bytes, headers for other offsets, and random noise."""
     noise = Random(1).randbytes(4096)
     imitations = (

@@ -125,12 +125,12 @@ def test_replay_can_start_after_a_compacted_prefix() -> None:
     "body", [b"", b"\xc1", b"\x91", b"\x90\x90", b"\x81\x01\x02", b"\xc7\x01\x05x", b"\xdd\xff\xff\xff\xff"]
 )
 def test_malformed_record_body_is_refused(body: bytes) -> None:
-    """This includes length fields that exceed the data."""
+    """The malformed bodies include some whose length fields exceed the data."""
     with pytest.raises(StorageCorrupt, match="a malformed"):
         Replay().apply(PATH, Record(0, RecordType.WRITES, body, 1))
 
 
-def test_a_seal_that_does_not_describe_the_log_is_refused() -> None:
+def test_seal_record_that_contradicts_the_log_is_refused() -> None:
     made = replay([write(entries(1, 3), hard_state=(1, "n1"), commit_index=2)])
     made.apply(PATH, Record(1, RecordType.SEAL, msgpack.packb((1, "n1", 3, 2)), 2))
     assert made.sealed
@@ -156,7 +156,7 @@ def test_start_term_is_never_below_the_last_entrys_term(hard_state: tuple[int, s
 
 
 @pytest.mark.scenario("S03")
-def test_a_raised_term_is_durable_and_stays() -> None:
+def test_term_raised_by_recovery_is_durable_and_not_raised_again() -> None:
     disk = SimDisk()
     with opened(disk) as log:
         log.write(entries(1, 3, term=5))
@@ -205,7 +205,7 @@ def test_reader_tolerates_a_concurrent_writer() -> None:
 
 
 def test_reader_tolerates_a_growing_manifest() -> None:
-    """A segment is rolled between reading the manifest and listing the folder."""
+    """The writer starts a new segment after the reader has read the manifest and before it lists the folder."""
     disk = SimDisk()
     directory = open_directory(disk)
     instance = bytes.fromhex(directory.instance_id)

@@ -51,7 +51,7 @@ def write_into_a_recycled_segment(disk: SimDisk) -> Log:
     write_each(log, 1, 7)
     log.wait(log.write(compact_to=4, commit_index=7))
     write_each(log, 8, 14)
-    # This compaction rolls the active segment, and the next segment reuses an earlier file.
+    # This compaction starts a new segment, which reuses the file of an earlier segment.
     log.wait(log.write(compact_to=12, commit_index=14))
     assert has_stale_records(disk, log), "no old record lies behind the new ones"
     return log
@@ -127,13 +127,13 @@ def test_damage_in_a_recycled_segment_is_distinguished_from_a_torn_write() -> No
     image.poke(path, data[: last + 100] + bytes([data[last + 100] ^ 4]) + data[last + 101 :])
     found = read_log(ROOT, image)
     assert found.last_index == 16
-    # Only the torn record counts, not the stale records after it.
+    # ``torn_bytes`` counts only the torn record, and not the stale records after it.
     assert 0 < found.torn_bytes <= starts[-1] - last
     log.close()
 
 
 def test_every_sector_of_a_record_in_a_recycled_segment_may_be_lost() -> None:
-    """A lost sector keeps its previous content: part of a stale record, or the end mark."""
+    """A sector whose write is lost keeps its old content: part of a stale record, or the end-of-log marker."""
     disk = SimDisk()
     log = write_into_a_recycled_segment(disk)
     before, _, start = active(disk, log)
@@ -186,7 +186,7 @@ def test_zeroed_spare_is_ready_when_the_active_segment_fills() -> None:
 
 @pytest.mark.parametrize("operation", ["write", "sync_data", "create"])
 @pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC])
-def test_failure_while_preparing_a_spare_is_final_unless_the_disk_is_full(
+def test_failure_while_preparing_a_spare_stops_the_store_unless_the_disk_is_full(
     operation: str, code: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On a full disk the store skips the spare and creates the segment when it is needed."""
@@ -216,14 +216,14 @@ def test_failure_while_preparing_a_spare_is_final_unless_the_disk_is_full(
 
 @pytest.mark.scenario("S12")
 @pytest.mark.parametrize("operation", ["rename", "write", "sync_data", "sync_directory", "sync"])
-def test_a_failure_at_any_step_of_a_recycling_is_final(operation: str) -> None:
+def test_failure_at_any_step_of_recycling_a_segment_stops_the_store(operation: str) -> None:
     disk = SimDisk()
     log = open_stepped(disk)
     write_each(log, 1, 7)
     log.wait(log.write(compact_to=4, commit_index=7))
     write_each(log, 8, 14)
     log.write(compact_to=12, commit_index=14)
-    # Skip the write and sync of the record itself.
+    # Let the record's own write and sync succeed, so that the failure hits the recycling.
     disk.fail(operation, 2 if operation in ("write", "sync_data") else 1)
     log.store.step()
     assert len(log.failures) == 1
@@ -256,7 +256,7 @@ def test_recycling_is_crash_safe_at_every_step() -> None:
     for left, acknowledged, what in aftermaths:
         with opened(left, segment_bytes=SEGMENT_BYTES, stepped=True) as log:
             found = log.recovered
-            # The first write holds only the term.
+            # The first acknowledged write holds no entry, so the log may have one entry fewer than acknowledgements.
             assert found.last_index in (max(0, acknowledged - 1), acknowledged), what
             expected = entries(found.previous_index + 1, found.last_index, size=700)
             assert found.entries == expected, what

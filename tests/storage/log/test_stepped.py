@@ -45,7 +45,7 @@ def test_nothing_happens_between_two_steps() -> None:
     log.close()
 
 
-def test_seal_is_written_on_request_only_after_new_writes() -> None:
+def test_seal_record_is_written_on_request_only_after_new_writes() -> None:
     disk = SimDisk()
     log = open_stepped(disk)
     assert not log.store.seal()
@@ -67,7 +67,7 @@ def test_seal_is_written_on_request_only_after_new_writes() -> None:
 @pytest.mark.scenario("S12")
 @pytest.mark.parametrize(("code", "kind"), [(errno.EIO, StorageError), (errno.ENOSPC, StorageFull)])
 @pytest.mark.parametrize("operation", ["write", "sync_data"])
-def test_the_first_failure_of_a_step_is_final(operation: str, code: int, kind: type[StorageError]) -> None:
+def test_first_failure_in_a_step_stops_the_store(operation: str, code: int, kind: type[StorageError]) -> None:
     disk = SimDisk()
     log = open_stepped(disk)
     log.wait(log.write(entries(1, 1)))
@@ -87,7 +87,7 @@ def test_the_first_failure_of_a_step_is_final(operation: str, code: int, kind: t
 
 
 @pytest.mark.scenario("S12")
-def test_a_seal_that_fails_is_final_too() -> None:
+def test_failed_write_of_a_seal_record_stops_the_store() -> None:
     disk = SimDisk()
     log = open_stepped(disk)
     log.wait(log.write(entries(1, 1)))

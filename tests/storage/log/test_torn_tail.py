@@ -104,7 +104,7 @@ def test_long_tail_of_zeros_is_tolerated(running: tuple[SimDisk, bytes, list[int
 
 @pytest.mark.scenario("S09")
 def test_unsynced_record_is_recovered_whole_or_not_at_all() -> None:
-    """Its sectors may reach the disk out of order and with gaps, also in preallocated space."""
+    """The sectors of an unsynced record may reach the disk in any order and with gaps, even in preallocated space."""
     disk = SimDisk()
     images: list[SimDisk] = []
     with opened(disk) as log:
@@ -128,9 +128,9 @@ def test_unsynced_record_is_recovered_whole_or_not_at_all() -> None:
 def test_every_bit_flip_is_repaired_as_promised_or_refused(
     running: tuple[SimDisk, bytes, list[int]], stride: int
 ) -> None:
-    """A flip in the last record is treated as a torn write, as documented.
+    """A bit flip in the last record is treated as a torn write, as documented.
 
-    An earlier one is refused with its position.
+    A flip in an earlier record is refused with an error that gives its position.
     """
     disk, data, starts = running
     whole = read_log(ROOT, damaged(disk, data)).entries
@@ -155,7 +155,9 @@ def test_every_bit_flip_is_repaired_as_promised_or_refused(
                 assert f"offset {start}, log index {index}:" in refusal.value.message
 
 
-def test_every_truncation_of_a_log_is_a_prefix(running: tuple[SimDisk, bytes, list[int]]) -> None:
+def test_log_truncated_at_any_length_recovers_a_prefix_of_its_entries(
+    running: tuple[SimDisk, bytes, list[int]],
+) -> None:
     """A truncated last segment looks like a torn write. Only a truncated header is refused."""
     disk, data, starts = running
     whole = read_log(ROOT, damaged(disk, data)).entries
@@ -171,7 +173,7 @@ def test_every_truncation_of_a_log_is_a_prefix(running: tuple[SimDisk, bytes, li
 
 @pytest.mark.scenario("S10")
 def test_after_a_clean_close_every_bit_flip_of_an_entry_is_refused() -> None:
-    """Closing appends a seal, so the last entry is no longer in the last record, where damage counts as torn."""
+    """Only damage in the last record counts as a torn write. After a close, that is a seal record without entries."""
     disk = SimDisk()
     with opened(disk) as log:
         log.write(entries(1, 1))
@@ -185,7 +187,7 @@ def test_after_a_clean_close_every_bit_flip_of_an_entry_is_refused() -> None:
 
 
 @pytest.mark.scenario("S10")
-def test_a_quiet_log_is_sealed_while_it_is_open() -> None:
+def test_idle_log_appends_a_seal_record_while_it_is_open() -> None:
     """If an idle node is killed, damage to its last write is still distinguished from a torn write."""
     disk = SimDisk()
     sealed = threading.Event()
@@ -250,10 +252,12 @@ def test_damaged_length_does_not_hide_later_records(
 
 
 @pytest.mark.scenario("S10")
-def test_a_header_alone_proves_damage_before_it(running: tuple[SimDisk, bytes, list[int]]) -> None:
+def test_later_record_header_proves_that_earlier_damage_is_not_a_torn_write(
+    running: tuple[SimDisk, bytes, list[int]],
+) -> None:
     """The last two records are damaged.
 
-    The second was started only after the first was synced, so the first is not torn.
+    The last record was started only after its predecessor was synced, so the predecessor cannot be a torn write.
     """
     disk, data, starts = running
     broken = bytearray(data)
@@ -280,7 +284,7 @@ def test_a_payload_cannot_pass_for_a_record(running: tuple[SimDisk, bytes, list[
 
 @pytest.mark.scenario("S10")
 def test_damage_at_the_end_of_an_earlier_segment_is_refused() -> None:
-    """It cannot be a torn write, because the next segment is created only after this one is synced."""
+    """The damage cannot be a torn write, because a segment is synced before the next segment is created."""
     disk = SimDisk()
     with opened(disk, segment_bytes=1100) as log:
         for index in range(1, 9):

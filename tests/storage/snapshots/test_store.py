@@ -65,7 +65,7 @@ def receive(store: FileSnapshotStore, snapshot: Snapshot) -> None:
 @pytest.mark.scenario("S12")
 @pytest.mark.parametrize("how", WRITES)
 @pytest.mark.parametrize("operation", ["create", "write", "sync", "rename", "sync_directory"])
-def test_a_failure_is_final_and_names_the_file(operation: str, how: str) -> None:
+def test_io_failure_stops_the_store_and_names_the_file(operation: str, how: str) -> None:
     disk = with_snapshots(10)
     store = open_store(disk)
     disk.fail(operation, 1)
@@ -90,7 +90,7 @@ def test_a_failure_is_final_and_names_the_file(operation: str, how: str) -> None
 
 
 @pytest.mark.scenario("S12")
-def test_a_failed_deletion_is_final_too() -> None:
+def test_failed_deletion_stops_the_store() -> None:
     disk = with_snapshots(10, 20)
     store = open_store(disk)
     disk.fail("unlink", 1)
@@ -132,7 +132,7 @@ def test_partial_transfer_is_discarded_when_the_disk_fills() -> None:
 
 
 def test_error_from_the_content_source_does_not_fail_the_store() -> None:
-    """This holds even for a StorageError, so the next snapshot can still be written."""
+    """Even a StorageError from the iterator of the contents leaves the store able to write the next snapshot."""
     disk = SimDisk()
     store = open_store(disk)
 
@@ -146,7 +146,7 @@ def test_error_from_the_content_source_does_not_fail_the_store() -> None:
     store.write(label(10), [CONTENTS])
 
 
-def test_failed_read_is_reported_and_not_final() -> None:
+def test_failed_read_is_reported_and_does_not_stop_the_store() -> None:
     disk = with_snapshots(10)
     store = open_store(disk)
     disk.fail("read", 1)
@@ -230,7 +230,7 @@ def test_newest_snapshot_of_the_wrong_length_is_refused() -> None:
             open_store(disk)
 
 
-def test_number_kept_is_configurable_and_at_least_two() -> None:
+def test_number_of_kept_snapshots_is_configurable_and_at_least_two() -> None:
     disk = SimDisk()
     directory = open_directory(disk)
     store = FileSnapshotStore.open(directory, kept=3)
@@ -309,7 +309,7 @@ def test_unknown_configuration_field_is_refused(monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.scenario("S55")
-def test_another_group_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_of_another_raft_group_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = SimDisk()
     store = open_store(disk)
     with monkeypatch.context() as patch:
@@ -335,7 +335,7 @@ def _open(disk: SimDisk) -> None:
 
 @pytest.mark.scenario("S21")
 def test_snapshots_without_an_identity_are_refused() -> None:
-    """Formatting the directory again would discard state that may belong to this node."""
+    """Initializing the directory again would discard snapshots that may belong to this node."""
     disk = with_snapshots(10)
     disk.unlink(ROOT / "identity")
     for name in ("boot", "instances", "log"):

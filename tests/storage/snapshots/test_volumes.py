@@ -42,7 +42,7 @@ def files(disk):
 
 
 def send(source, target, *, chunk=250, start=0, until=None):
-    """Returns the number of bytes sent."""
+    """Transfer a snapshot from ``source`` to ``target``, and return the number of bytes sent."""
     snapshot, offset, sent = source.newest(), start, 0
     while offset < (until or snapshot.size_bytes):
         data = source.read(snapshot, offset, chunk)
@@ -74,7 +74,7 @@ def test_a_transfer_keeps_intact_volumes_across_a_restart():
     assert holds(open_store(disk), 1, 2, 3)
 
 
-def test_a_snapshot_taken_during_a_transfer_keeps_its_volumes():
+def test_taking_a_snapshot_during_a_transfer_keeps_the_received_volumes():
     (_, leader), (_, follower) = holding(1, 2), holding(index=10)
     sent = send(leader, follower, until=SIZE + 200)
     follower.write(label(20), state())
@@ -193,7 +193,7 @@ def test_a_backup_is_restored_into_volumes(monkeypatch):
             FileSnapshotStore._prune_volumes,
             "self._receiving is not None",
             "False",
-            test_a_snapshot_taken_during_a_transfer_keeps_its_volumes,
+            test_taking_a_snapshot_during_a_transfer_keeps_the_received_volumes,
         ),
     ],
 )

@@ -34,14 +34,14 @@ MUTANTS = (
         election.handle_request_vote_response,
         "state.votes.setdefault(source, message.granted)",
         "state.votes.setdefault(source if source not in state.votes else 'n5', message.granted)",
-        "test_scenarios.py::test_votes_are_counted_by_voter_term_and_phase",
+        "test_scenarios.py::test_vote_counts_only_once_per_voter_and_only_in_its_term_and_phase",
     ),
     _mutant(
         "the term of a vote is not compared",
         election.handle_request_vote_response,
         "or message.term != state.current_term",
         "",
-        "test_scenarios.py::test_votes_are_counted_by_voter_term_and_phase",
+        "test_scenarios.py::test_vote_counts_only_once_per_voter_and_only_in_its_term_and_phase",
     ),
     _mutant(
         "own vote counts before it is durable",
@@ -106,7 +106,7 @@ MUTANTS = (
         commitment.advance_commit_index,
         " or state.log.term_at(index) != state.current_term",
         "",
-        "test_scenarios.py::test_entry_of_an_earlier_term_is_not_committed_by_counting",
+        "test_scenarios.py::test_entry_of_an_earlier_term_is_not_committed_by_counting_replicas",
     ),
     _mutant(
         "the leader counts itself before its disk",
@@ -121,7 +121,7 @@ MUTANTS = (
         Progress.acknowledged,
         "self.in_flight_bytes -= in_flight.popleft()[1]",
         "break",
-        "test_replication.py::test_pipeline_runs_ahead_to_its_window_and_no_further",
+        "test_replication.py::test_pipelining_stops_at_the_in_flight_limit",
     ),
     _mutant(
         "a broken link starts every probe again at the beginning",
@@ -170,13 +170,13 @@ MUTANTS = (
         Raft._storage_failed,
         "self.failed = True",
         "pass",
-        "test_scenarios.py::test_first_storage_failure_is_final",
+        "test_scenarios.py::test_first_storage_failure_stops_the_node_for_good",
     ),
     _mutant(
         "entry timestamps go back with the wall clock",
         replication.handle_propose,
         "max(event.time_ns, state.log.last_time_ns)",
         "event.time_ns",
-        "test_scenarios.py::test_wall_clock_only_stamps_entries_and_never_goes_back",
+        "test_scenarios.py::test_entry_timestamps_follow_the_wall_clock_but_never_go_back",
     ),
 )

@@ -88,7 +88,7 @@ MUTANTS = (
         membership.configuration_committed,
         "state.configuration_index > state.commit_index or",
         "",
-        "test_membership.py::test_an_earlier_commit_does_not_end_a_joint_configuration",
+        "test_membership.py::test_committing_an_earlier_entry_does_not_end_a_joint_configuration",
     ),
     _mutant(
         "a removed leader leads on",
@@ -165,7 +165,7 @@ MUTANTS = (
         membership.drop_removed_peers,
         "if told or away:",
         "if True:",
-        "test_membership.py::test_removed_member_is_dropped_after_learning_of_its_removal",
+        "test_membership.py::test_leader_stops_tracking_a_removed_member_once_it_learns_of_its_removal",
     ),
     _mutant(
         "a leader that is removed leaves the others to their timeouts",

@@ -32,14 +32,14 @@ MUTANTS = (
         Tenure.entries_applied,
         "if last_applied < self._term_start_index:",
         "if False:",
-        "effects/test_activation.py::test_applying_older_entries_does_not_pass_the_barrier",
+        "effects/test_activation.py::test_applying_older_entries_does_not_start_the_activation",
     ),
     _mutant(
         "claim skipped",
         ResourceSession.claim,
         "return checked_fence(self.name, await resource.claim(token, holder))",
         "return None",
-        "effects/test_activation.py::test_no_effect_runs_before_barrier_and_claim",
+        "effects/test_activation.py::test_no_effect_runs_before_the_no_op_is_applied_and_the_fence_claimed",
     ),
     _mutant(
         "dispatches without waiting for its activation",
@@ -102,7 +102,7 @@ MUTANTS = (
         ClientService.closed,
         "self._closed.add(connection)",
         "pass",
-        "node/test_answers.py::test_done_waiters_of_closed_connections_are_forgotten",
+        "node/test_answers.py::test_closed_connections_stop_waiting_for_unfinished_commands",
     ),
     _mutant(
         "accepted answered twice",
@@ -144,7 +144,7 @@ MUTANTS = (
         DispatchQueue._enter_lane,
         "while lane and lane[0].state in TERMINAL:",
         "while lane and not self.startable(lane[0]):",
-        "effects/test_dispatch.py::test_head_in_doubt_blocks_its_lane_and_no_other",
+        "effects/test_dispatch.py::test_command_in_doubt_blocks_its_lane_and_no_other",
     ),
     _mutant(
         "retry resets the attempts",
@@ -235,7 +235,7 @@ MUTANTS = (
         Dispatcher.pump,
         "while queue.has_ready and self._running + others < self._concurrency():",
         "while queue.has_ready:",
-        "effects/test_dispatch.py::test_concurrency_is_bounded_and_used",
+        "effects/test_dispatch.py::test_concurrent_calls_reach_but_never_exceed_their_limit",
     ),
     _mutant(
         "concurrency counted by tenure",
@@ -249,7 +249,7 @@ MUTANTS = (
         Dispatcher.resume,
         "self._batch_max = self._dispatch_policy.slow_start",
         "pass",
-        "effects/test_dispatch.py::test_slow_start_after_every_activation",
+        "effects/test_dispatch.py::test_batch_size_starts_small_after_every_activation",
     ),
     _mutant(
         "an exception in a completion callback is ignored",
@@ -319,7 +319,7 @@ MUTANTS = (
         EffectsCoordinator.role_changed,
         "if self._drains:",
         "if False:",
-        "node/test_handover.py::test_a_leader_that_is_elected_while_it_drains_starts_nothing",
+        "node/test_handover.py::test_node_elected_while_it_drains_starts_no_effect",
     ),
     _mutant(
         "reads answered before the state is there",
@@ -410,7 +410,7 @@ MUTANTS = (
         _MembershipChange.refused,
         "if refusal.code in NOT_YET or",
         "if",
-        "node/test_members.py::test_node_that_never_starts_stays_a_learner_and_spares_the_quorum",
+        "node/test_members.py::test_node_that_never_starts_stays_a_learner_and_does_not_affect_the_quorum",
     ),
     _mutant(
         "a membership change with an unknown outcome is reported as not started",

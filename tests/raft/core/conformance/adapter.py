@@ -52,7 +52,7 @@ CHANGES = {
 }
 
 NOT_APPLICABLE: dict[str, str] = {}
-"""The reason why a transcript does not apply to this core, by name."""
+"""Maps the name of each transcript that does not apply to this core to the reason."""
 
 Arguments = Sequence[tuple[str, list[str]]]
 
@@ -71,7 +71,7 @@ class Node:
         self.number = number
         self.now = SECOND
         self.timeout_ticks = 0
-        """Ticks until an election, where a transcript sets them."""
+        """The election timeout in ticks, or 0 if the transcript does not set one."""
         self._rounds = 0
         fresh = snapshot.last_index == 0
         self.raft = Raft(
@@ -98,7 +98,7 @@ class Node:
         self.keeps_its_leader = False
 
     def _between(self, low: int, high: int) -> int:
-        if low == 1:  # The id of a round of pre-votes.
+        if low == 1:  # The core is asking for the id of a pre-vote round, not for a timeout.
             self._rounds += 1
             return self._rounds
         return self.timeout_ticks * HEARTBEAT_TICK if self.timeout_ticks else low
@@ -134,7 +134,7 @@ class Adapter:
                 for number in ids:
                     self._append_thread(number)
             case "process-apply-thread":
-                pass  # What is committed is applied at once.
+                pass  # This adapter applies committed entries at once, so there is nothing to do.
             case "deliver-msgs":
                 self._deliver(ids, [int(number) for number in named.get("drop", [])])
             case "stabilize":
@@ -181,8 +181,8 @@ class Adapter:
         configuration = Configuration(
             tuple(sorted(named.get("voters", []))), learners=tuple(sorted(named.get("learners", [])))
         )
-        # etcd starts below the term of its own snapshot, which this core never does. With a snapshot term of 0 both
-        # start alike, and nothing else reads it.
+        # An etcd node starts in a term below that of its snapshot, which this core never does. A snapshot term of 0
+        # makes both implementations start in the same term, and affects nothing else.
         snapshot = Snapshot(int(named.get("index", ["0"])[0]), 0, 0, configuration, 0, 1)
         for _ in range(count):
             number = len(self.nodes) + 1
@@ -204,7 +204,7 @@ class Adapter:
         if node.raft.role is not Role.LEADER and outcome.leader:
             self.inflight.append((number, int(outcome.leader), Forwarded(event)))
         elif node.raft.role is Role.LEADER and isinstance(event, ChangeConfiguration):
-            # etcd notices this when it applies the entry, and leaves an empty one.
+            # etcd detects an invalid change only when it applies the entry, so an empty entry stays in its log.
             self._step(number, Propose(self._now(number), 0, [(int(EntryKind.EMBEDDED), b"")]))
 
     def _set_timeout(self, number: int, ticks: int) -> None:
@@ -273,7 +273,7 @@ class Adapter:
     def _begin_where_admitted(self, node: Node) -> None:
         """etcd sends a new node nothing until the entry that adds it is applied, so the node starts from a snapshot.
 
-        Here that entry may arrive through the log, which is then compacted up to the same point.
+        With this core, the new node may receive that entry through the log. Compact its log to the same index to match.
         """
         first = node.first_snapshot
         name = str(node.number)

@@ -22,7 +22,7 @@ VOTES = {VoteResult.WON: "VoteWon", VoteResult.LOST: "VoteLost", VoteResult.PEND
 
 
 def cases(path: Path) -> Iterator[tuple[str, list[str], list[str]]]:
-    """(command line, input lines, expected lines) of a table."""
+    """Yield (command line, input lines, expected lines) for each case in one of etcd's test files."""
     for block in re.split(r"\n\s*\n", path.read_text()):
         lines = [line for line in block.split("\n") if line.strip() and not line.startswith("#")]
         if "----" in lines:
@@ -51,7 +51,7 @@ def _quorum_case(line: str) -> str:
     return "∞" if value == UNBOUNDED else str(value)
 
 
-def test_quorums_agree(conformance_folder: Path) -> None:
+def test_quorum_results_match_etcd(conformance_folder: Path) -> None:
     compared = 0
     for path in sorted((conformance_folder / "tables" / "quorum").glob("*.txt")):
         for line, _, expected in cases(path):
@@ -86,7 +86,7 @@ def _change(configuration: Configuration, line: str, words: list[str]) -> Config
     return leave_joint(configuration)
 
 
-def test_configuration_changes_agree(conformance_folder: Path) -> None:
+def test_configuration_changes_match_etcd(conformance_folder: Path) -> None:
     compared = 0
     for path in sorted((conformance_folder / "tables" / "confchange").glob("*.txt")):
         configuration = Configuration(())

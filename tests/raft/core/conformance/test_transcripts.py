@@ -19,12 +19,12 @@ from .adapter import NOT_APPLICABLE, Adapter
 
 FIELDS = ["role", "term", "vote", "commit", "lead", "log", "config"]
 POINTS_LEAST = 133
-"""The number of quiet points in the 22 transcripts. Fewer would mean that some were skipped."""
+"""How often the 22 transcripts reach a state with no message in flight. A lower count means skipped comparisons."""
 
 
 @pytest.fixture(scope="module")
 def replay(conformance_folder: Path) -> Iterator[ModuleType]:
-    """The tool that comes with the data."""
+    """Import the replay tool that is shipped with the transcripts."""
     path = list(sys.path)
     spec = importlib.util.spec_from_file_location("conformance_replay", conformance_folder / "replay.py")
     assert spec is not None
@@ -43,7 +43,7 @@ def _compare(replay: ModuleType, conformance_folder: Path, name: str) -> tuple[i
     transcript = conformance_folder / "transcripts" / f"{name}.txt"
     states = conformance_folder / "states" / f"{name}.jsonl"
     with warnings.catch_warnings():
-        # The tool leaves closing its files to the collector.
+        # The replay tool does not close its files, and leaves that to the garbage collector.
         warnings.simplefilter("ignore", ResourceWarning)
         points, differences = replay.run(str(transcript), str(states), Adapter, "quiet", FIELDS)
         gc.collect()
@@ -51,7 +51,7 @@ def _compare(replay: ModuleType, conformance_folder: Path, name: str) -> tuple[i
 
 
 @pytest.mark.endure
-def test_every_transcript_agrees_at_every_quiet_point(replay: ModuleType, conformance_folder: Path) -> None:
+def test_states_match_etcd_whenever_no_message_is_in_flight(replay: ModuleType, conformance_folder: Path) -> None:
     names = sorted(path.stem for path in (conformance_folder / "transcripts").glob("*.txt"))
     assert names
     points = 0

@@ -1,7 +1,7 @@
-"""Runs several Raft cores under the directives of a scenario text and reports each effect as a line of text.
+"""Runs several Raft cores under the directives of a scenario text, and reports each output as a line of text.
 
 Nothing happens without a directive: messages stay queued until they are delivered, and time advances only on ``wait``.
-Disk writes complete immediately unless the disk is held.
+Disk writes complete immediately unless a ``hold`` directive keeps them pending.
 """
 
 from __future__ import annotations
@@ -153,7 +153,7 @@ class Stage:
         self._start(actor)
 
     def do_crash(self, words: list[str]) -> None:
-        """crash NAME...: lose the process and every write that is held."""
+        """crash NAME...: kill the node and discard its pending writes."""
         for name in words:
             actor = self.actors[name]
             actor.raft = None
@@ -211,11 +211,11 @@ class Stage:
         self._answered(name, self._step(name, ChangeConfiguration(self.now, changes, transition, unchecked)))
 
     def do_transfer(self, words: list[str]) -> None:
-        """transfer LEADER [TARGET]"""
+        """transfer LEADER [TARGET]: start a leadership transfer."""
         self._step(words[0], TransferLeadership(self.now, words[1] if len(words) > 1 else ""))
 
     def do_read(self, words: list[str]) -> None:
-        """read NAME [lease]"""
+        """read NAME [lease]: request a linearizable read, optionally served from the leader's lease."""
         self._reads += 1
         self.happened.append(f"{words[0]} read {self._reads} asked for")
         self._step(words[0], Read(self.now, [self._reads], "lease" in words))
@@ -294,7 +294,7 @@ class Stage:
         self.happened += [f"{source} > {to} {_said(message)}" for source, to, message in self.links]
 
     def do_state(self, words: list[str]) -> None:
-        """state [NAME...]"""
+        """state [NAME...]: show the Raft state of these nodes."""
         for name in words or self.actors:
             raft = self.actors[name].raft
             if raft is None:
