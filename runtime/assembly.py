@@ -95,10 +95,13 @@ class PeerNetwork(Transport, Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ports:
-    """A node's external dependencies. Threads and resources are factories, so that a failed recovery leaks none."""
+    """A node's external dependencies.
+
+    Threads and resources are given as factories, so that none of them is leaked if the log cannot be recovered.
+    """
 
     directory: DataDirectory
-    """Also provides the disk and entropy."""
+    """The data directory, which also gives access to the disk and to random bytes."""
     event_loop: asyncio.AbstractEventLoop
     clock: Clock
     randomness: Randomness
@@ -113,16 +116,16 @@ class Ports:
     log_writer: Callable[[FileLogStore], LogStore] = lambda store: store
     """Wraps the log store. By default the store is used directly, and writes on its own thread."""
     while_loading: Callable[[], AbstractContextManager[None]] = nullcontext
-    """Entered, on any thread, while the log or a snapshot is loaded."""
+    """A context manager that is entered, on any thread, while the log or a snapshot is loaded."""
     tls_status: Callable[[], dict[str, Any]] = dict
     configuration_status: Callable[[], ConfigurationStatus] = ConfigurationStatus
     configuration_checks: Callable[[], dict[str, Check]] = dict
-    """Further conditions of readiness."""
+    """Returns additional checks that must pass for the node to be ready."""
     handlers: tuple[object, ...] = ()
     """Further objects that serve admin methods."""
     core: Callable[..., Raft] = Raft
     applier: Callable[..., Applier] = Applier
-    """The simulation passes subclasses of these two that report every step to its checks."""
+    """For ``core`` and ``applier``, the simulation passes subclasses that report every step to its invariant checks."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -160,7 +163,7 @@ class WiredNode:
         self._configuration_checks = ports.configuration_checks
         directory = self.directory = ports.directory
         self._recover(ports)
-        # Processes on copies of one directory have the same boot count; this tells them apart.
+        # Processes that run on copies of one data directory have the same boot count. This random id tells them apart.
         process = directory.entropy(4).hex()
         known_levels = KnownLevels(directory.level)
         self.identity = LocalNode(
@@ -241,7 +244,7 @@ class WiredNode:
         loop.observe(DiskPurger(loop, self.machine, self.log_store, self.snapshots))
         loop.observe(AddressRecorder(loop, self.transport.sightings))
         log = CommandLog(loop, settings.log_commands)
-        # The order matters: clients are answered before effects start, so that they can send more meanwhile.
+        # The order matters: clients are answered before effects start, so clients can send more while the effects run.
         for observer in (self.peers, self.service, self.effects, self.divergence, self.measures, self.events, log):
             loop.observe(observer)
         self.sources = SourceCoordinator(ports.sources, directory.cluster_id, self.effects, self.service)
@@ -250,12 +253,12 @@ class WiredNode:
     def reconfigure(
         self, settings: Settings, resources: Mapping[str, Resource | None], sources: Mapping[str, Source | None]
     ) -> None:
-        """Apply a reload. ``resources`` and ``sources`` are those that have changed; None removes one."""
+        """Apply a reloaded configuration. ``resources`` and ``sources`` hold only the changes; None means removed."""
         self.settings = settings
         self.peers.configure(settings.peers)
         for name, resource in resources.items():
             self.effects.redefine(name, None if resource is None else settings.definition(name, resource))
-        self.effects.define_on_end(settings.on_end)  # It has to know which resources are draining.
+        self.effects.define_on_end(settings.on_end)  # Must follow ``redefine``, to see which resources are draining.
         self.sources.redefine(sources)
         self.loop.wake()
 
@@ -371,7 +374,7 @@ class WiredNode:
         )
 
     def _addresses(self) -> dict[str, str]:
-        """Each member's peer address: the recorded one, unless the member is connected at another."""
+        """Each member's peer address: the address at which it is connected, or else its recorded address."""
         return {
             **self.peers.current(),
             self.identity.node_id: self.identity.peer_address,
@@ -384,7 +387,10 @@ class WiredNode:
         return {peer: {name: getattr(link, name) for name in shown} for peer, link in self.transport.links().items()}
 
     def readiness(self, resources: Mapping[str, Mapping[str, Any]]) -> dict[str, Check]:
-        """``resources`` is ``effects.status()``, which most callers need anyway."""
+        """The readiness checks.
+
+        ``resources`` is the result of ``effects.status()``, which most callers already have.
+        """
         draining, low = self.service.draining, self.log_store.status().low
         checks = readiness(self.loop, resources, draining=draining, keeps_pace=self.gate.is_current(), disk_low=low)
         return checks | self._configuration_checks()

@@ -1,6 +1,7 @@
-"""A development certificate authority: a directory of ``NAME.crt`` and ``NAME.key``, where ``ca`` signs the others.
+"""A certificate authority (CA) for development: a directory of ``NAME.crt`` and ``NAME.key`` files.
 
-``ca.crt`` lists every trusted authority; the one that matches ``ca.key`` signs. Nodes and clients never import this.
+``ca.crt`` lists every trusted CA. The CA that matches ``ca.key`` signs the other certificates. Nodes and clients never
+import this module.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class Authority:
     @classmethod
     def create(cls, folder: Path, days: float = AUTHORITY_DAYS) -> Authority:
         key = ec.generate_private_key(ec.SECP256R1())
-        # Verifiers look up an authority by name, so authorities that are trusted together need different names.
+        # Verifiers look up a CA by name, so CAs that are trusted at the same time need different names.
         name = _subject(f"fencepost authority {secrets.token_hex(4)}")
         builder = _builder(name, key, datetime.now(UTC) + timedelta(days), authority=True).issuer_name(name)
         return cls(folder, builder.sign(key, hashes.SHA256()), key)
@@ -82,7 +83,7 @@ class Authority:
     def issue(
         self, name: str, roles: Sequence[str], hosts: Sequence[str] = (), days: float = CERTIFICATE_DAYS
     ) -> dict[Path, str]:
-        """Make a key and a certificate that expires no later than the authority. Only peers get server usage."""
+        """Make a key and a certificate that expires no later than the CA. Only nodes' certificates work for servers."""
         now, last = datetime.now(UTC), self._certificate.not_valid_after_utc
         if last < now:
             raise TlsFailed(f"the authority in {self._folder} has expired", next_step="fencepost cert renew ca")
@@ -101,7 +102,7 @@ class Authority:
         return self._files(name, key, builder.sign(self._key, hashes.SHA256()))
 
     def _key_identifier(self) -> x509.AuthorityKeyIdentifier:
-        """Copy the authority's key identifier if it has one, because other tools derive it differently."""
+        """Copy the CA's key identifier if it has one. A CA made by another tool may have derived it differently."""
         with suppress(x509.ExtensionNotFound):
             own = self._certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
             return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own)
@@ -184,7 +185,7 @@ def _describe(certificate: x509.Certificate) -> dict[str, Any]:
 
 def replace_files(files: dict[Path, str]) -> None:
     """Write all files, then rename each into place. Owner and mode are kept, so that a node can still read them."""
-    targets = {Path(os.path.realpath(path)): text for path, text in files.items()}  # Symbolic links stay.
+    targets = {Path(os.path.realpath(path)): text for path, text in files.items()}  # Follow symbolic links.
     try:
         with ExitStack() as stack:
             written = {}

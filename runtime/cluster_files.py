@@ -76,8 +76,8 @@ def tls_like(
 ) -> tuple[str, dict[Path, str], list[str]]:
     """Prepare TLS for a new node whose configuration file goes into ``out``, following ``example``.
 
-    Returns its ``[tls]`` table, its certificate files, and the commands that the operator must still run, for example
-    if the authority's key is not available here. ``addresses`` are the node's peer and client addresses.
+    Returns the node's ``[tls]`` table, its certificate files, and the shell commands that the operator must still run,
+    for example if the CA's key is not available here. ``addresses`` are the node's peer and client addresses.
     """
     if not example.enabled:
         return "", {}, []
@@ -143,8 +143,10 @@ def node_tables(
     insecure: bool = False,
     shared: str = "",
 ) -> str:
-    """The node-specific tables of its file. ``addresses`` are peer addresses by node id, and ``shared`` is the path
-    of a file of definitions."""
+    """The TOML tables that are specific to one node's configuration file.
+
+    ``addresses`` are peer addresses by node id, and ``shared`` is the path of a file of shared definitions.
+    """
     peers = "".join(f"{_key(each)} = {_text(at)}\n" for each, at in addresses.items() if each != node)
     waits = "join = true    # begin without members, and wait to be added\n" if join else ""
     if incarnation > 1:

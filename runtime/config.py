@@ -189,12 +189,12 @@ class LimitsConfiguration:
 
 RETENTION_NS = 30 * 86_400 * SECOND
 RETENTION_COUNT = 1_000_000
-"""docs/decisions/retention.md explains why the count is limited."""
+"""The default limit on remembered finished commands. docs/decisions/retention.md explains why there is a limit."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OutboxConfiguration:
-    """Retention is replicated through the log, so the leader's settings apply."""
+    """The outbox's settings. Retention limits are replicated through the log, so the leader's values apply."""
 
     retention_ns: int = setting(
         "retention",
@@ -226,13 +226,13 @@ class NodeConfiguration:
     resources: Mapping[str, ResourceSettings] = field(default_factory=dict)
     sources: Mapping[str, SourceSettings] = field(default_factory=dict)
     source: Path = Path()
-    """The file it was read from."""
+    """The file that this configuration was read from."""
     overrides: tuple[str, ...] = field(default=(), compare=False)
     """The ``--set`` flags, which also apply when the file is read again."""
 
     @property
     def voters(self) -> tuple[str, ...]:
-        """The voters of a new data directory: none if the node joins an existing cluster."""
+        """The initial voters to record in a new data directory. Empty if the node joins an existing cluster."""
         if self.cluster.join:
             return ()
         return tuple(sorted((self.node.id, *self.peers)))

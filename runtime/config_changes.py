@@ -11,11 +11,11 @@ from ..raft.settings import settings_of
 from .config import SECTIONS, NodeConfiguration
 
 _READ_ONCE = ("cluster.join", "cluster.incarnation", "cluster.initial_level")
-"""These apply only to a new cluster or data directory, so changing them never calls for a restart."""
+"""These settings apply only to a new cluster or data directory, so changing them never calls for a restart."""
 
 
 def applicable(running: NodeConfiguration, read: NodeConfiguration) -> tuple[NodeConfiguration, list[str]]:
-    """``running`` with every change that a reload applies, and the names of the settings that need a restart.
+    """Return ``running`` updated with the reloadable changes, and the names of changed settings that need a restart.
 
     Raises :class:`ConfigurationError` if the file describes another node.
     """
@@ -36,7 +36,7 @@ def applicable(running: NodeConfiguration, read: NodeConfiguration) -> tuple[Nod
 
 
 def parts_of(configuration: NodeConfiguration) -> dict[str, Any]:
-    """What a reload can change, by its name in the file."""
+    """The parts of the configuration that a reload can change, keyed by their names in the file."""
     return {
         **{f"resources.{name}": each for name, each in configuration.resources.items()},
         **{f"sources.{name}": each for name, each in configuration.sources.items()},
@@ -46,7 +46,7 @@ def parts_of(configuration: NodeConfiguration) -> dict[str, Any]:
 
 
 def only(configuration: NodeConfiguration, parts: Collection[str]) -> NodeConfiguration:
-    """The configuration without the resources and sources that are not among ``parts``."""
+    """A copy of the configuration that keeps only the resources and sources named in ``parts``."""
     return replace(
         configuration,
         resources={name: each for name, each in configuration.resources.items() if f"resources.{name}" in parts},

@@ -22,7 +22,7 @@ class ConfiguredNode(WiredNode, ABC):
 
     @abstractmethod
     def client(self, *, token: str = "", on_behalf_of: Certificate | None = None) -> Client:
-        """A client that acts as this node, or for a caller. It starts at this node, which redirects to the leader."""
+        """A client that acts as this node or on behalf of a caller. The client finds the leader through this node."""
 
     @abstractmethod
     def apply(

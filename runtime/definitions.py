@@ -1,4 +1,4 @@
-"""Builds and checks the resources and sources of a configuration through their registrations. Connects to nothing."""
+"""Builds and checks the resources and sources of a configuration, without connecting to any of them."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def make_sources(configuration: NodeConfiguration, environment: Mapping[str, str
 
 @dataclass
 class Findings:
-    """The results of checking the definitions. Each is one line that begins with the setting concerned."""
+    """The results of checking the definitions. Each finding is one line that begins with the setting concerned."""
 
     problems: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
@@ -65,7 +65,7 @@ class Findings:
 
 
 def check_definitions(configuration: NodeConfiguration, *, strict: bool = False) -> tuple[list[str], list[str]]:
-    """Problems and warnings. With ``strict``, whatever keeps a resource from working here is a problem."""
+    """Return the problems and the warnings. With ``strict``, warnings that make a resource unusable are problems."""
     found = examine(configuration)
     return _on_end(configuration, Extensions())[1] + (found.errors if strict else found.problems), found.warnings
 

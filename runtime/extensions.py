@@ -37,7 +37,7 @@ class Platform:
     runner: Callable[[asyncio.AbstractEventLoop, str], BlockingRunner] = ThreadRunner
     log_writer: Callable[[FileLogStore], LogStore] = lambda store: store
     threads: bool = True
-    """Without threads, effects run on the node's loop."""
+    """Whether the node may use threads. If not, effects run on the node's own event loop."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,7 +54,7 @@ class Extensions:
     runtime: Callable[[asyncio.AbstractEventLoop, Last], EffectsRuntime] = own_thread
     """Creates the runtime that executes effects, given the node's loop."""
     definitions: Mapping[str, Any] = field(default_factory=dict)
-    """A JSON-like description of each of these resources. Nodes compare a digest of it."""
+    """A JSON-like description of each resource that the program adds. Nodes compare a digest of the descriptions."""
     lease_reads: bool = False
-    """``Options.lease_reads``."""
+    """Whether the leader may serve reads under its lease, without a quorum round trip (``Options.lease_reads``)."""
     platform: Platform = field(default_factory=Platform)

@@ -15,7 +15,7 @@ from ..raft.logs import LEVELS, Sink, current_route, get_logger, redirect
 from .stderr import BackgroundWriter
 
 EXIT_WAIT_S = 0.8
-"""How long an exiting process waits for the reader of its log."""
+"""How long an exiting process waits for its remaining log lines to be read from stderr."""
 
 _writer: BackgroundWriter | None = None
 
@@ -23,8 +23,8 @@ _writer: BackgroundWriter | None = None
 def configure_logging(level: str, *, colored: bool, server: bool = False) -> None:
     """Set up logging for this process. ``level`` is debug, info, warning or error.
 
-    In a ``server``, nothing that writes to ``sys.stderr`` waits for the reader from here on: that includes
-    ``logging``, warnings and the final error message.
+    With ``server``, later writes to ``sys.stderr`` never block, even if nobody reads them. That includes ``logging``,
+    warnings and the final error message.
     """
     global _writer
     processors = _processors(colored)
@@ -41,7 +41,7 @@ def configure_logging(level: str, *, colored: bool, server: bool = False) -> Non
         _writer = BackgroundWriter(2, lambda count: render("warning", {"event": "log_lines_dropped", "lines": count}))
         sys.stderr = io.TextIOWrapper(_writer, "utf-8", "backslashreplace", line_buffering=True)
         atexit.register(_writer.drain, EXIT_WAIT_S)
-        # Not a root handler, which would disable logging.basicConfig() in a user's module.
+        # Use the last-resort handler, because a root handler would disable logging.basicConfig() in a user's module.
         logging.lastResort = _Libraries(logging.WARNING)
     _route(write, level, processors)
 
@@ -54,7 +54,7 @@ def set_log_level(level: str) -> None:
 
 def _route(sink: Sink | None, level: str, processors: list[Processor]) -> None:
     redirect(sink, level)
-    # For users' handlers that get a logger from structlog.
+    # Configure structlog globally too, for users' effect handlers that get a logger from it.
     structlog.configure(
         processors=processors,
         wrapper_class=structlog.make_filtering_bound_logger(LEVELS[level]),
@@ -77,7 +77,7 @@ def _processors(colored: bool) -> list[Processor]:
     ]
     if not sys.stderr.isatty():
         return [*common, structlog.processors.JSONRenderer()]
-    # The default formatter prints local variables.
+    # Use plain tracebacks, because the default formatter prints local variables, which may hold secrets.
     console = structlog.dev.ConsoleRenderer(colors=colored, exception_formatter=structlog.dev.plain_traceback)
     return [*common, _without_empty, console]
 
@@ -94,5 +94,5 @@ class _Libraries(logging.Handler):
         write = log.error if record.levelno >= logging.ERROR else log.warning
         try:
             write(record.getMessage(), logger=record.name, exc_info=record.exc_info)
-        except Exception:  # The arguments do not fit the message.
+        except Exception:  # The log record's arguments do not match its format string.
             self.handleError(record)

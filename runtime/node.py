@@ -208,7 +208,10 @@ class Server(ConfiguredNode):
         self.directory.close()
 
     async def _close_resources(self) -> None:
-        """Runs on the effects loop once it is idle, and again on the node's loop for any that are left."""
+        """Close the resources.
+
+        Runs on the effects loop once that is idle, and again on the node's loop for any left.
+        """
         for name in [name for name in self.resources if name not in self._closed_resources]:
             await _bounded(f"resource {name}", self.resources[name].close())
             self._closed_resources.add(name)
@@ -230,7 +233,7 @@ def _settings(configuration: NodeConfiguration, extensions: Extensions) -> Setti
         election_timeout=election_timeout,
         heartbeat_interval=configuration.raft.heartbeat_ns,
         stall_bound=election_timeout,
-        # After this long an ordinary election would have started anyway.
+        # Give up a leadership transfer after one election timeout, when an ordinary election would have started anyway.
         transfer_timeout=election_timeout,
         chunk_timeout=max(election_timeout, SECOND),
         snapshot_entries=configuration.snapshots.entries,

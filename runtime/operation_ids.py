@@ -1,4 +1,4 @@
-"""Operation ids for submitters that give none."""
+"""Generates an operation id if the submitter of a command gives none."""
 
 from __future__ import annotations
 

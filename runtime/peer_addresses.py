@@ -1,4 +1,4 @@
-"""Keeps the transport's peers and the cluster's membership in step, in both directions."""
+"""Passes membership changes to the transport, and records members' new addresses in the log."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ _LOG = get_logger("fencepost")
 
 
 class PeerAddresses(LoopObserver):
-    """The log decides who is a member. A member is dialled at its address in the file first, then at the log's.
+    """Tells the transport which peers to dial.
 
-    A joining node dials the peers in its file.
+    The log decides who is a member. A member's address in the configuration file is tried first, and then its address
+    in the log. A joining node dials the peers in its configuration file.
     """
 
     def __init__(self, raft: Raft, configured: Mapping[str, str], set_peers: Callable[..., None]) -> None:
@@ -41,7 +42,7 @@ class PeerAddresses(LoopObserver):
             self.follow()
 
     def current(self) -> dict[str, str]:
-        """``host:port`` of each peer with a known address. The others have to dial this node."""
+        """``host:port`` of each peer with a known address. Peers without one have to dial this node."""
         configuration = self._raft.configuration
         if not configuration.members:
             return dict(self._configured)

@@ -34,10 +34,10 @@ async def run_node(
     """
     loop = asyncio.get_running_loop()
     node: Server
-    # Install this before recovery, which may be slow. The callback cannot run until the node exists.
+    # Install the SIGHUP handler before log recovery, which may be slow. The handler cannot run until ``node`` is set.
     loop.add_signal_handler(signal.SIGHUP, lambda: node.reloader.request())
     _provide_descriptors(configuration)
-    # Run effects on the same kind of event loop, because loop overhead dominates the cost of a resource call.
+    # Run effects on the same type of event loop as the node's, because loop overhead dominates the cost of a call.
     extensions = Extensions(runtime=lambda loop, last: ThreadRuntime(loop, last=last, new_loop=type(loop)))
     node = Server(configuration, extensions=extensions, while_loading=without_collections)
     node.reloader.on_change = _reconfigure_process
@@ -46,7 +46,7 @@ async def run_node(
         loop.add_signal_handler(number, stop.set)
     systemd = Notifier(os.environ)
     try:
-        # Do this before serving: with a million commands in memory it takes a second.
+        # Tune the garbage collector before serving, because that takes a second with a million commands in memory.
         settle_process()
         await node.start()
         systemd.ready()
@@ -75,7 +75,7 @@ def _provide_descriptors(configuration: NodeConfiguration) -> None:
 
 def _reconfigure_process(before: NodeConfiguration, after: NodeConfiguration) -> None:
     _provide_descriptors(after)
-    if after.node.log_level != before.node.log_level:  # Otherwise --verbose stays in force.
+    if after.node.log_level != before.node.log_level:  # An unchanged setting must not override --verbose.
         set_log_level(after.node.log_level)
 
 
@@ -99,7 +99,10 @@ def settle_process() -> None:
 
 @contextmanager
 def without_collections() -> Iterator[None]:
-    """Loading creates only long-lived objects. Collecting meanwhile would pause the loop for 60 ms at a time."""
+    """Suspend garbage collection while a log or snapshot is loaded.
+
+    Loading creates only long-lived objects, and each collection would pause the event loop for 60 ms.
+    """
     gc.disable()
     try:
         yield

@@ -49,14 +49,17 @@ class Change:
     secrets: Secrets
     resources: dict[str, Resource]
     sources: dict[str, Source]
-    """Like ``resources``, only the new and changed ones."""
+    """The new and changed sources. ``resources`` likewise holds only the new and changed resources."""
     renewed: list[str]
     needs_restart: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
 
 
 class Reloader:
-    """Create it before the node's adapters, so that a secret that changes in between is noticed."""
+    """Applies changes of the configuration and of secret files to a running node.
+
+    Create the reloader before the node's resource adapters. Otherwise it could miss a secret that changes in between.
+    """
 
     def __init__(self, node: ConfiguredNode, extensions: Extensions) -> None:
         self._node = node
@@ -86,7 +89,7 @@ class Reloader:
         return ConfigurationStatus(problems, self._needs_restart, self._error)
 
     def readiness(self) -> dict[str, Check]:
-        """A node that could not activate a required resource is not ready, even as a follower."""
+        """Report the node as not ready if it would be unable to activate a required resource, even while it follows."""
         resources, unusable = self._node.configuration.resources, self._findings.unusable
         lines = [line for name, lines in unusable.items() if resources[name].required for line in lines]
         return {"definitions": Check(False, "; ".join(lines))} if lines else {}
@@ -186,7 +189,7 @@ class Reloader:
         self.on_change(before, change.configuration)
 
     def _forget_findings(self, parts: list[str]) -> None:
-        """Drop earlier findings about ``parts``, which have just passed the check or were removed."""
+        """Drop earlier warnings about the resources and sources in ``parts``, which have passed a check or are gone."""
         found, prefixes = self._findings, tuple(part + end for part in parts for end in ".:")
         found.problems = [line for line in found.problems if not line.startswith(prefixes)]
         found.unusable = {name: lines for name, lines in found.unusable.items() if f"resources.{name}" not in parts}

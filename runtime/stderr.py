@@ -44,7 +44,7 @@ class BackgroundWriter(io.RawIOBase):
 
     def write(self, data: Any) -> int:
         chunk = bytes(data)
-        if os.getpid() != self._pid:  # A handler has forked, and the child has no thread.
+        if os.getpid() != self._pid:  # This is a forked child process, which has no writer thread.
             self._send(chunk)
             return len(chunk)
         with self._changed:
@@ -84,7 +84,7 @@ class BackgroundWriter(io.RawIOBase):
             lost = self._send(batch).count(b"\n")
 
     def _send(self, data: bytes) -> bytes:
-        """Returns what could not be written."""
+        """Write ``data`` to the descriptor, and return the part that could not be written."""
         while data:
             try:
                 data = data[os.write(self._descriptor, data) :]

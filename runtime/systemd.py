@@ -13,7 +13,10 @@ _LOG = get_logger("fencepost")
 
 
 class Notifier:
-    """Does nothing unless systemd started the process. Removes its variables, which are not meant for children."""
+    """Sends notifications to systemd, if systemd started the process.
+
+    It removes systemd's environment variables, so that child processes do not inherit them.
+    """
 
     def __init__(self, environment: MutableMapping[str, str]) -> None:
         address = environment.pop("NOTIFY_SOCKET", "")
@@ -23,7 +26,7 @@ class Notifier:
         self._interval_s = int(timeout_us) / 3e6 if watched else 0.0
         self._timer: asyncio.TimerHandle | None = None
         self._warned = False
-        # Opened once, so that running out of descriptors cannot trip the watchdog.
+        # Open the socket in advance, so that running out of file descriptors cannot stop the watchdog notifications.
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) if address else None
 
     def ready(self) -> None:

@@ -17,7 +17,7 @@ _ENDPOINTS = ("OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT
 
 @contextmanager
 def exporting_spans() -> Iterator[None]:
-    """Run an OTLP exporter if the environment names an endpoint. Effects never depend on it, so it only warns."""
+    """Run an OTLP exporter if the environment names an endpoint. A failure to set it up causes only a warning."""
     shutdown = None
     try:
         if any(map(os.environ.get, _ENDPOINTS)) and os.environ.get("OTEL_TRACES_EXPORTER") != "none":
@@ -43,7 +43,7 @@ def _install() -> Callable[[], None] | None:
     from opentelemetry.sdk.trace.export import BatchSpanProcessor
 
     if not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider):
-        return None  # The application or opentelemetry-instrument has set one up.
+        return None  # The application or opentelemetry-instrument has already set up tracing.
     protocol = os.environ.get("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL") or os.environ.get("OTEL_EXPORTER_OTLP_PROTOCOL")
     if protocol and protocol != "http/protobuf":
         raise ValueError(f"the protocol is {protocol}, and only http/protobuf is built in")

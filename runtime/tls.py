@@ -28,7 +28,10 @@ def load_tls(configuration: NodeConfiguration) -> NodeTls | None:
 
 
 def client_hosts(configuration: NodeConfiguration, dialled: Iterable[str] = ()) -> set[str]:
-    """The hosts to which clients are redirected. If the file has only wildcards, those that the peers ``dialled``."""
+    """The hosts to which clients are redirected when this node leads.
+
+    If the configuration has only wildcard addresses, these are the hosts at which peers have ``dialled`` this node.
+    """
     node = configuration.node
     if address := dialable(node.client, node.advertise, node.peer):
         return {host_of(address)}

@@ -1,7 +1,7 @@
 """The listening sockets of one address: the peer port, the client port or an HTTP port.
 
-``loop.create_server`` accepts a whole burst before any protocol can refuse a connection, which takes every
-descriptor for a moment. Here each socket is kept or closed before the next one is accepted.
+``loop.create_server`` accepts a whole burst of connections before any protocol can refuse one, which can briefly use up
+all file descriptors. This module keeps or closes each socket before it accepts the next.
 """
 
 from __future__ import annotations
@@ -35,7 +35,10 @@ class AddressUnavailable(ConfigurationError):
 
 
 class Acceptor:
-    """Gives each connection a protocol from ``make``, or sends it ``refusal(error)`` and closes it."""
+    """Accepts connections, and creates a protocol for each with ``make``.
+
+    A connection that cannot be admitted is sent the bytes ``refusal(error)`` and is closed.
+    """
 
     def __init__(
         self,
@@ -128,7 +131,8 @@ class Acceptor:
             except (BlockingIOError, ConnectionAbortedError):
                 return
             except OSError as error:
-                # The socket stays readable, so the loop would spin without a pause.
+                # The listening socket stays readable after a failed accept, so without a pause the event loop would
+                # spin.
                 self.log.warning("accept_failed", port=self.kind, reason=describe_failure(error))
                 loop.remove_reader(listening.fileno())
                 loop.call_later(_PAUSE_S, self._watch, listening)
@@ -145,7 +149,7 @@ class Acceptor:
         try:
             accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             await asyncio.get_running_loop().connect_accepted_socket(self._protocol, accepted)
-        except OSError:  # Already reset by the other end.
+        except OSError:  # The other end has already reset the connection.
             accepted.close()
 
     def _protocol(self) -> asyncio.Protocol:

@@ -48,7 +48,7 @@ def is_wildcard(address: str) -> bool:
 
 
 def is_loopback(address: str) -> bool:
-    """Whether ``host:port`` stays on this machine. Names other than localhost are not resolved, and do not count."""
+    """Whether the host is localhost or a loopback IP address. Any other name gives False, without a DNS lookup."""
     host = host_of(address).lower()
     with suppress(ValueError):
         return ipaddress.ip_address(host.removeprefix("::ffff:")).is_loopback
@@ -56,9 +56,9 @@ def is_loopback(address: str) -> bool:
 
 
 def dialable(address: str, *same_machine: str) -> str:
-    """Replace a wildcard host in ``address`` with the first real host among the addresses ``same_machine``.
+    """Replace a wildcard host in ``address`` with the first non-wildcard host of the addresses in ``same_machine``.
 
-    Returns an empty string if all of them are wildcards.
+    Returns an empty string if every host is a wildcard.
     """
     if not is_wildcard(address):
         return address
@@ -93,7 +93,7 @@ class ThreadResolver:
         future = self._lookups.get((host, port))
         if future is None or future.done():
             future = Future()
-            future.set_running_or_notify_cancel()  # A caller that times out must not cancel it for the others.
+            future.set_running_or_notify_cancel()  # A caller that times out must not cancel the shared lookup.
             name = f"fencepost-resolve-{host}"
             try:
                 threading.Thread(target=self._work, args=(host, port, future), name=name, daemon=True).start()
@@ -109,12 +109,12 @@ class ThreadResolver:
             future.set_result(self._lookup(host, port))
         except OSError as error:
             future.set_exception(error)
-        except ValueError as error:  # A label too long for IDNA, or a NUL in the name.
+        except ValueError as error:  # The host name contains a NUL, or has a part too long for IDNA.
             future.set_exception(OSError(f"{host!r} is not a host name: {error}"))
 
 
 def describe_failure(error: BaseException) -> str:
-    """A short reason for a failed connection, for logs and ``tried``."""
+    """A short reason for a failed connection, for logs and for the ``tried`` list of an error."""
     if isinstance(error, FencepostError):
         return error.message
     if isinstance(error, ConnectionRefusedError):

@@ -12,7 +12,7 @@ _SLACK_S = 0.002
 
 
 class Alarm:
-    """Fires once, at the earliest time set since it last fired. May be set from within the callback."""
+    """A timer that calls its callback once, at the earliest time requested. The callback may set the timer again."""
 
     __slots__ = ("_callback", "_now", "_timer", "at_ns")
 

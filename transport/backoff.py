@@ -18,7 +18,7 @@ class SystemRandomness:
 
 
 class Backoff:
-    """Delays drawn from ``[first_s, ceiling]``. The ceiling doubles up to ``most_s``."""
+    """Random delays between ``first_s`` and a ceiling. The ceiling doubles with each delay, up to ``most_s``."""
 
     def __init__(self, randomness: Randomness, *, first_s: float = 0.05, most_s: float = 1.0) -> None:
         self._randomness = randomness
@@ -36,5 +36,5 @@ class Backoff:
 
 
 def jittered_s(randomness: Randomness, low_s: float, high_s: float) -> float:
-    """A number of seconds in ``[low_s, high_s]``, drawn in microseconds."""
+    """A random number of seconds between ``low_s`` and ``high_s``, with microsecond resolution."""
     return randomness.between(int(low_s * 1e6), int(high_s * 1e6)) / 1e6

@@ -17,15 +17,15 @@ from .wire.framing import BODY_BYTES_MAX, TRUNCATED, FrameDecoder
 _PING = int(FrameType.PING)
 _PONG = int(FrameType.PONG)
 _PROBES_FROM = 1 << 62
-"""Ping numbers above this belong to ``probe``."""
+"""Ping numbers above this value are reserved for the method ``probe``."""
 
 GATHERED_BYTES_MAX = 1024 * 1024
 STUCK_FRAME_SWEEPS = 120
-"""A connection is closed if one frame stays incomplete for this many sweeps."""
+"""A connection is closed if one frame stays incomplete for this many periodic checks (calls of ``sweep``)."""
 
 
 class FramedConnection(asyncio.Protocol):
-    """All methods run on the event loop."""
+    """A connection that sends and receives frames. All methods run on the event loop."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -46,7 +46,7 @@ class FramedConnection(asyncio.Protocol):
         self.why = ""
         """The reason for closing."""
         self.heard = True
-        """Bytes arrived since the last sweep."""
+        """Whether any bytes have arrived since the last call of ``sweep``."""
         self.silent_sweeps = 0
         self._stuck_sweeps = 0
         self._stuck_at = 0
@@ -62,7 +62,10 @@ class FramedConnection(asyncio.Protocol):
         """The connection is gone, for the reason in ``why``. Called once."""
 
     def ponged(self, number: int) -> None:
-        """The remote end has read everything sent before this ping. Number 0 confirms nothing."""
+        """Called when a pong arrives, which proves that the other end has read everything sent before that ping.
+
+        A pong with number 0 is unsolicited and proves nothing.
+        """
 
     def overflowed(self) -> None:
         """The write buffer went over its limit."""
@@ -112,7 +115,7 @@ class FramedConnection(asyncio.Protocol):
 
     def _pong(self, number: int) -> None:
         if self.full:
-            # A peer that pings without reading gets one pong when it resumes.
+            # The write buffer is full. Remember only the latest ping, and answer it when the buffer drains.
             self._pong_owed = number
         else:
             self.write(encode_pong(number))
@@ -129,7 +132,7 @@ class FramedConnection(asyncio.Protocol):
                 self.over.set_result(None)
 
     def allow_full_frames(self) -> None:
-        """Allow full-size frames."""
+        """Lift the small frame size limit that applies during the handshake."""
         self._decoder.limit = BODY_BYTES_MAX
 
     def write(self, frame: bytes) -> None:
@@ -177,7 +180,10 @@ class FramedConnection(asyncio.Protocol):
         self.abort(error.message)
 
     def finish(self, why: str) -> None:
-        """Flush and close. The next sweep aborts the connection if it has not flushed."""
+        """Send the buffered data and close.
+
+        If data is still unsent at the next ``sweep``, the connection is aborted.
+        """
         if not self.closed and self._transport is not None:
             self._uncork()
             self.why = self.why or why
@@ -192,12 +198,12 @@ class FramedConnection(asyncio.Protocol):
             self._transport.abort()
 
     def sweep(self) -> int:
-        """Count one interval and return the number of consecutive silent ones.
+        """Check the connection, once per interval. Returns the number of consecutive intervals without incoming data.
 
-        Counting instead of reading a clock keeps a process that was paused from dropping healthy links.
+        Intervals are counted instead of timed, so that a process that was paused does not drop healthy links.
         """
         if self.closed:
-            # A closing connection had its interval to flush.
+            # The connection is closing and has had one interval to send its buffered data, so abort it.
             self.abort(self.why)
             return self.silent_sweeps
         self.silent_sweeps = 0 if self.heard else self.silent_sweeps + 1
@@ -220,7 +226,7 @@ class FramedConnection(asyncio.Protocol):
         self.write(encode_ping(number))
 
     def probe(self, alive: Callable[[], None]) -> None:
-        """Call ``alive`` once the other end has proved that it was running after this call."""
+        """Send a ping, and call ``alive`` when its pong arrives, which proves that the other end is still running."""
         self._probe_number += 1
         self._probes[self._probe_number] = alive
         self.ping(self._probe_number)

@@ -13,8 +13,10 @@ from contextlib import suppress
 from ..raft.logs import get_logger
 
 RESERVED = {"peer": 64, "http": 96, "client": 128}
-"""Descriptors that each kind of port leaves free, in addition to those for resources. Clients are refused first,
-then probes, then peers."""
+"""How many file descriptors each type of port leaves free, in addition to those reserved for resources.
+
+As descriptors run out, clients are refused first, then HTTP connections, then peers.
+"""
 
 _MACOS_OPEN_MAX = 10_240
 _LOG = get_logger("fencepost.transport")
@@ -27,7 +29,7 @@ def open_files_limit() -> int:
 
 
 def ceiling(port_kind: str) -> int:
-    """Connections to this kind of port are refused if their descriptor number is this or higher."""
+    """Connections to this type of port are refused if their file descriptor is this number or higher."""
     limit = open_files_limit()
     # Under a very low limit the reserves shrink in proportion, or no client could connect at all.
     affordable = max(limit // 2, limit - 128)
@@ -36,14 +38,17 @@ def ceiling(port_kind: str) -> int:
 
 
 def provide_descriptors(*, connections: int, for_resources: int) -> None:
-    """Raise the soft limit and size the reserve. Embedded nodes do not call this: the host program sets its limit."""
+    """Raise the soft limit on open files, and set how many descriptors to reserve for resources.
+
+    Embedded nodes do not call this function, because the host program sets its own limit.
+    """
     global _for_resources
     _for_resources = for_resources
     needed = connections + for_resources + RESERVED["client"]
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     for wanted in (_MACOS_OPEN_MAX, 2 * needed):
         if wanted > open_files_limit():
-            with suppress(ValueError, OSError):  # macOS reports no hard limit, but has one.
+            with suppress(ValueError, OSError):  # macOS reports an unlimited hard limit, but rejects high values.
                 resource.setrlimit(resource.RLIMIT_NOFILE, (min(wanted, _finite(hard)), hard))
     if open_files_limit() < needed:
         _LOG.warning(

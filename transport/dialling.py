@@ -46,7 +46,7 @@ class OutgoingConnection(FramedConnection):
         self.abort(error.message)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        if isinstance(exc, FencepostError):  # From the TLS layer.
+        if isinstance(exc, FencepostError):  # The TLS layer reports its failures this way.
             self._fail_handshake(exc)
         super().connection_lost(exc)
 
@@ -56,7 +56,7 @@ class OutgoingConnection(FramedConnection):
     def _fail_handshake(self, error: FencepostError) -> None:
         if not self.ready.done():
             self.ready.set_exception(error)
-            self.ready.exception()  # There may be no waiter.
+            self.ready.exception()  # Keeps asyncio from logging the exception if nobody awaits it.
 
 
 C = TypeVar("C", bound=OutgoingConnection)

@@ -22,16 +22,16 @@ from .wire.oversized import HEAD_BYTES, split_oversized
 
 CONNECTIONS_MAX = 1024
 UNANSWERED_MAX = 16_384
-"""Pending requests per connection; further ones get BUSY."""
+"""The most pending requests per connection. Further requests are answered with BUSY."""
 UNREAD_BYTES_MAX = 16 * 1024 * 1024
-"""Buffered answers per connection; above this, no further requests are read."""
+"""While a connection has more bytes of unsent answers than this, the node reads no further requests from it."""
 STALLED_SWEEPS = 10
-"""A connection above that limit is closed when its client reads nothing for this many sweeps."""
+"""A connection over ``UNREAD_BYTES_MAX`` is closed if its client reads nothing for this many periodic checks."""
 RESULT_BYTES_PER_FRAME = 4 * 1024 * 1024
 SWEEP_S = 0.5
 HANDSHAKE_SWEEPS = 6
 SILENT_SWEEPS = 600
-"""Five minutes of silence close a connection. A waiting client pings."""
+"""A connection is closed after this many silent periodic checks (five minutes). Waiting clients send pings."""
 
 _SUBMIT = int(FrameType.SUBMIT)
 _PROPOSE = int(FrameType.PROPOSE)
@@ -97,7 +97,10 @@ class ClientConnection(AcceptedConnection):
             self.received(frame_type, others)
 
     def _check(self, hello: Hello) -> None:
-        """Authenticates first, because the other checks name the cluster in their errors."""
+        """Check a client's hello.
+
+        Authentication comes first, because errors of the other checks reveal the cluster id.
+        """
         gate, tls = self._listener.gate, self._listener.tls
         caller = ANONYMOUS if gate is None else gate.authenticate(self.certificate, hello.token, hello.on_behalf_of)
         if caller == ANONYMOUS and tls is not None and not tls.allow_plain:
@@ -131,7 +134,7 @@ class ClientConnection(AcceptedConnection):
 
     def drained(self) -> None:
         self._stalled_sweeps = 0
-        self._loop.call_soon(self._resume)  # Not from within the transport's own write callback.
+        self._loop.call_soon(self._resume)  # Resume later, outside the transport's write callback.
 
     def _resume(self) -> None:
         self._flush()
@@ -158,7 +161,7 @@ class ClientConnection(AcceptedConnection):
             self._handler.closed(self)
 
     def answer(self, answers: list[Answer]) -> None:
-        """Send these answers, in one frame unless they are large. Dropped when the connection has closed."""
+        """Send these answers, in one frame unless they are large. If the connection has closed, they are dropped."""
         if self.closed or not answers:
             return
         self._unanswered -= len(answers)
@@ -177,7 +180,7 @@ class ClientConnection(AcceptedConnection):
     def _write_answers(self, answers: list[Answer]) -> None:
         try:
             self.write(_within_limit(encode_answers(answers)))
-        except Exception:  # This runs within the node's turn, where an exception would end the node.
+        except Exception:  # This code runs inside the Raft loop, where an exception would stop the node.
             for answer in answers:
                 self.write(self._encode_alone(answer))
 
@@ -185,7 +188,7 @@ class ClientConnection(AcceptedConnection):
         try:
             return _within_limit(encode_answers([answer._replace(detail=_sendable(answer.detail))]))
         except Exception as error:
-            # Not REFUSED, which would tell the client that nothing was executed.
+            # Do not answer REFUSED, which would wrongly tell the client that nothing was executed.
             detail = f"{self._unsendable(error)} (log index {answer.index})"
             return encode_answers([_error_answer(answer.request_id, AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", detail)])
 
@@ -226,7 +229,7 @@ def _within_limit(frame: bytes) -> bytes:
 
 
 def _sendable(message: str) -> str:
-    """Error messages quote outside input, which can be huge or hold lone surrogates."""
+    """Make an error message safe to send. It may quote outside input, which can be huge or contain lone surrogates."""
     return message[:65_536].encode(errors="backslashreplace").decode()
 
 

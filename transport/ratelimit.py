@@ -11,7 +11,7 @@ _INTERVAL_S = 10.0
 
 
 class RateLimitedLog:
-    """Logs each event at most once per interval, with a count of the rest, so a flood cannot fill the disk."""
+    """Logs each event at most once per interval, with the number of suppressed repeats, to protect the disk."""
 
     def __init__(self, log: Any) -> None:
         self._log = log if log is not None else get_logger("fencepost.transport")

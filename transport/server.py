@@ -18,7 +18,7 @@ from .tls.server import ServerLayer
 from .wire.codec import Hello, Welcome, encode_pong, encode_refuse, encode_welcome
 
 HANDSHAKES_MAX = 256
-"""Connections to one port that have not completed their handshake."""
+"""The most connections to one port that may be in the middle of their handshake."""
 
 
 class AcceptedConnection(FramedConnection):
@@ -27,7 +27,10 @@ class AcceptedConnection(FramedConnection):
     known = False
     encrypted = False
     certificate: Certificate | None = None
-    """The verified certificate, if any. It and ``encrypted`` are set before the hello is checked."""
+    """The other end's verified certificate, if any.
+
+    This field and ``encrypted`` are set before the hello is checked.
+    """
     _layer: ServerLayer | None = None
 
     def __init__(self, server: Port) -> None:
@@ -42,11 +45,12 @@ class AcceptedConnection(FramedConnection):
 
     @property
     def group(self) -> tuple[str, int]:
-        """The remote host and the handshake stage. The connections of a flood usually share both."""
+        """The remote host and the TLS handshake stage. The connections of one flood usually have both in common."""
         return self._host, 0 if self._layer is None else self._layer.stage
 
     def data_received(self, data: bytes) -> None:
-        # Before the handshake, feed small parts, so that a burst of frames is rejected at its first frame.
+        # Until the handshake is done, decode the input in small pieces, so that a burst of invalid frames is rejected
+        # before all of them are decoded.
         while not self.known and data and not self.closed:
             if not self.in_mid_frame and data[0] == HANDSHAKE_RECORD:
                 self.write(encode_refuse(TlsFailed("this port does not use TLS")))
@@ -98,7 +102,7 @@ class AcceptedConnection(FramedConnection):
 
 
 class Port(Acceptor):
-    """A port for framed connections. Limits their number, the time for a handshake, and silence."""
+    """A port for framed connections. Limits their number, and closes those that are silent or slow to handshake."""
 
     def __init__(
         self,
@@ -139,7 +143,7 @@ class Port(Acceptor):
 
     def entered(self, connection: AcceptedConnection) -> None:
         if self._timer is None:
-            # Accepted just before the port closed; nothing else would close it.
+            # This connection was accepted just before the port closed, so nothing else would close it.
             connection.abort("this node is closing")
             return
         full = len(self.connections) >= self._most
@@ -159,7 +163,10 @@ class Port(Acceptor):
         self._handshaking[connection] = 0
 
     def _expendable(self) -> AcceptedConnection | None:
-        """The oldest unfinished handshake of the largest group, so that a flood displaces itself and not others."""
+        """Choose a connection to close: the oldest unfinished handshake in the largest ``group``.
+
+        A flood of connections thus evicts its own connections instead of those of other hosts.
+        """
         groups = [connection.group for connection in self._handshaking]
         return list(self._handshaking)[groups.index(Counter(groups).most_common(1)[0][0])] if groups else None
 
@@ -184,5 +191,6 @@ class Port(Acceptor):
             if connection.sweep() > self._silent_sweeps:
                 connection.abort("silent for too long")
             elif heard and connection.known and connection.in_mid_frame:
-                # Otherwise the sender of a long frame on a slow link would hear nothing and disconnect.
+                # A long frame is still arriving. Send a pong, or the sender would hear nothing from this node and
+                # disconnect.
                 connection.write(encode_pong(0))

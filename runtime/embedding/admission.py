@@ -19,7 +19,7 @@ class MachineUse:
     """Tracks the use of one state machine object across nodes."""
 
     initial: list[bytes] | None
-    """Its snapshot before the first node started; None if it could not make one."""
+    """The machine's snapshot from before any node used it; None if the machine could not make a snapshot."""
     running: bool = False
     changed: bool = False
     keep_alive: object = None
@@ -30,7 +30,10 @@ class MachineUse:
 
 
 _USES: dict[int, MachineUse] = {}
-"""Keyed by ``id()``: a machine need not be hashable, and an attribute on it could end up in its snapshots."""
+"""Maps ``id(machine)`` to its record.
+
+A machine need not be hashable, and an attribute set on the machine could end up in its snapshots.
+"""
 
 
 def check_methods(machine: object) -> None:
@@ -53,9 +56,10 @@ def check_methods(machine: object) -> None:
 
 
 def acquire(machine: object) -> MachineUse:
-    """Take ``machine`` for one node. If an earlier node changed it, reset it, or the log would be applied twice.
+    """Reserve ``machine`` for one node. Raises :class:`ConfigurationError` if it is in use or cannot be reset.
 
-    Raises :class:`ConfigurationError` if it is in use or cannot be reset."""
+    A machine that an earlier node changed is reset first, because otherwise the log would be applied to it twice.
+    """
     use = _USES.get(id(machine))
     if use is None:
         use = _USES[id(machine)] = MachineUse(_snapshot(machine))
@@ -79,7 +83,8 @@ def _snapshot(machine: Any) -> list[bytes] | None:
 
 
 def _reset(machine: Any, initial: list[bytes] | None) -> bool:
-    # An empty snapshot of a used machine is probably a stub, which would pass the comparison below.
+    # If a used machine returns an empty snapshot, its ``snapshot`` method is probably a stub. Comparing snapshots below
+    # would then wrongly confirm the reset.
     if initial is None or not any(_snapshot(machine) or ()):
         return False
     try:

@@ -18,7 +18,7 @@ from .running_node import RunningNode
 
 
 class MountedApp:
-    """Executes each request on the node's loop, and its input and output on the server's."""
+    """Handles each request on the node's event loop, but calls ASGI ``receive`` and ``send`` on the server's loop."""
 
     def __init__(self, state: Callable[[], tuple[RunningNode | None, OwnerLoop | None]], *, trust_all: bool) -> None:
         self._state = state

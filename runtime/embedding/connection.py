@@ -49,7 +49,7 @@ class LocalConnection:
         return request.parse_reply(await self.call(request.method.name, to_wire(request)))
 
     def _flush_soon(self) -> None:
-        """Requests made in one turn of the loop form one batch."""
+        """Schedule a flush, so that all requests made in one event loop iteration form one batch."""
         if len(self._proposals) + len(self._submissions) == 1:
             self._loop.call_soon(self._flush)
 

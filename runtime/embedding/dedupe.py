@@ -14,9 +14,10 @@ _MS = 1_000_000
 _UUID_LENGTH = 36
 
 AHEAD_NS = 60 * SECOND
-"""An expired id is still refused if its timestamp was ahead of cluster time by up to this much.
+"""How far an id's timestamp may be ahead of cluster time for the id to be recognised after it has expired.
 
-Without the bound, one client with a very fast clock could cause every new id to be refused.
+Unknown ids no newer than the newest expired id are refused. Without this bound, one client with a very fast clock could
+therefore cause every new id to be refused.
 """
 
 
@@ -27,7 +28,7 @@ class Remembered(NamedTuple):
     index: int  # type: ignore[assignment]  # shadows tuple.index, which is not used
     term: int
     time_ns: int
-    """Cluster time at which it was applied."""
+    """The cluster time at which the proposal was applied."""
     status: int
     result: bytes
     detail: str
@@ -58,11 +59,12 @@ class Ids:
         record = self._by_id.get(operation_id)
         if record is not None and record.index == index:
             return True
-        # Records expire oldest first, so an applied entry that is newer than the oldest record would still have one.
+        # Records expire oldest first. So if an older record still exists, this entry's record cannot have expired, and
+        # the entry was never applied.
         return False if self._order and self._order[0].index < index else None
 
     def is_expired(self, operation_id: str) -> bool:
-        """Whether this unknown id may have expired. Only a UUIDv7 has a timestamp to check."""
+        """Whether this unknown id may have been applied and then forgotten. Always False unless the id is a UUIDv7."""
         if not self.forgotten_ns:
             return False
         created_ns = _created_ns(operation_id)

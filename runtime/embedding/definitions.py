@@ -37,7 +37,10 @@ class Retry:
     """
 
     max_attempts: int = _DEFAULT_ATTEMPTS
-    """Failed attempts before a command is dead. The default is 10, or more until the resource's horizon passes."""
+    """The number of failed attempts after which a command becomes a dead letter.
+
+    By default a command gets at least 10 attempts, and is retried further until the resource's horizon has passed.
+    """
     backoff_s: Duration = 0.1
     backoff_max_s: Duration = 30.0
 
@@ -52,7 +55,7 @@ class Retry:
 
 @dataclass(frozen=True, slots=True)
 class Attached:
-    """A resource defined in Python. Only a resource of handlers declares its ``guarantee``."""
+    """A resource defined in Python. ``guarantee`` is set only if Python handlers execute the resource's effects."""
 
     make: ResourceFactory
     retry: Retry
@@ -66,14 +69,14 @@ class Attached:
         return ActivationPolicy(self.required, duration_ns(self.activation_timeout_s))
 
     def described(self, effects: Mapping[str, Effect[Any, Any]]) -> dict[str, Any]:
-        """The definition that nodes compare."""
+        """The resource's definition as JSON values, which nodes compare to detect mismatched configurations."""
         return {
             "kind": "attached" if self.guarantee is None else "handlers",
             "guarantee": "" if self.guarantee is None else self.guarantee.value,
             "required": self.required,
             "max_attempts": int(self.retry.max_attempts),
             "effects": {name: effect.described() for name, effect in sorted(effects.items())},
-            # Left out by default, so that the definition equals that of versions without the argument.
+            # Omit the default horizon, so that the definition matches that of older versions, which lack this setting.
             **({} if self.horizon_ns == HORIZON_NS else {"horizon_ns": self.horizon_ns}),
         }
 

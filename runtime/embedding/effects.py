@@ -39,7 +39,7 @@ class Effect(Generic[P, R]):
         query: Callable[[EffectContext, P], Any] | None = None,
         on_end: Effect[Any, Any] | OnEnd | None = None,
     ) -> None:
-        """``function`` is None for a declared effect. Raises :class:`ConfigurationError` for non-JSON types."""
+        """Raises :class:`ConfigurationError` for non-JSON types. ``function`` is None if ``Outbox.declare`` is used."""
         self.name = name
         self.resource = resource
         self.payload = payload
@@ -117,12 +117,13 @@ class Effect(Generic[P, R]):
                     raise
                 payload = self._payloads.decode(dumps(raw))  # msgspec cannot convert an ExactNumber.
         except (msgspec.ValidationError, TypeError, ValueError) as error:
-            # Probably submitted by another version of the application, whose nodes can still execute it.
+            # Another version of the application probably submitted this payload. Retry, because a node running that
+            # version may become leader and execute the command.
             raise Retryable(f"its payload does not fit {_name_of(self.payload)} on this node: {error}") from error
         return payload
 
     def described(self) -> dict[str, Any]:
-        """The definition that nodes compare."""
+        """The effect's definition as JSON values, which nodes compare to detect mismatched configurations."""
         described: dict[str, Any] = {"payload": _name_of(self.payload), "result": _name_of(self.result)}
         if self.on_end is not None:
             described["on_end"] = self.on_end
@@ -181,7 +182,7 @@ def result_type_of(function: Callable[..., Any], effect: str) -> Any:
 
 
 def _plain(result: Any) -> Any:
-    """Convert to JSON values if possible. The effect has already succeeded, so this must not fail it."""
+    """Convert a handler's result to JSON values if possible. Never raises, since the effect has already succeeded."""
     try:
         return plain(result)
     except InvalidValue:

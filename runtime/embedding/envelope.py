@@ -33,7 +33,7 @@ class Retention(NamedTuple):
     ids: int = 100_000
     """Maximum number of ids."""
     result_bytes: int = 64 << 20
-    """Maximum total size of their results."""
+    """Maximum total size of the results that are stored with the ids."""
     seconds: int = 86_400
     """Maximum age, in cluster time."""
 
@@ -61,11 +61,11 @@ class Status(IntEnum):
     REUSED = 1
     """The id belongs to another command."""
     EXPIRED = 2
-    """The id has expired, so it may have been applied before."""
+    """The id is too old to be remembered, so the proposal may already have been applied."""
     INVALID = 3
     """The entry did not come from ``Node.propose``, or is listed in ``skip_entries``."""
     RESULT_LOST = 4
-    """Applied, but the result is unavailable."""
+    """The proposal was applied, but its result is unavailable."""
 
 
 class ApplyResult(NamedTuple):

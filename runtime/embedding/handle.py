@@ -20,7 +20,7 @@ R = TypeVar("R")
 
 
 class Handle(Generic[R]):
-    """One command. Dropping the handle does not cancel it."""
+    """The handle of one submitted command. Dropping the handle does not cancel the command."""
 
     def __init__(
         self, submitter: Submissions, command: Command, effect: Effect[Any, R], payload: object = None
@@ -52,9 +52,9 @@ class Handle(Generic[R]):
         try:
             answer = self._sending.result()
         except OperationIdReused:
-            # Earlier versions encoded sets in hash order, so the stored payload may differ only in that order. If it
-            # does, resubmit the stored bytes. The first check fails if the caller has since modified the payload
-            # object.
+            # Earlier versions encoded sets in hash order, so the stored payload may differ from this one only in the
+            # order of set elements. In that case, resubmit the stored bytes. The first check below detects a caller
+            # that has modified the payload object since submitting it.
             if not equal_but_for_set_order(self._payload, self._command.payload):
                 raise
             stored = await self._submitter.stored_payload(self.operation_id)

@@ -15,8 +15,9 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 async def on_loop(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
-    """Execute ``work`` on ``loop`` and wait for it on the current one. Cancellation is passed on."""
-    # A stopped loop would never answer. Run the work here instead, where it reports that the node is closed.
+    """Execute ``work`` on ``loop`` and await it from the current loop. Cancelling the caller cancels ``work``."""
+    # A stopped loop would never run the work. Run the work on the current loop instead, so that it can raise the error
+    # that says that the node is closed.
     if loop is asyncio.get_running_loop() or not loop.is_running():
         return await work
     return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, loop))

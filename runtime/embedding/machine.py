@@ -35,7 +35,7 @@ R_co = TypeVar("R_co", covariant=True)
 
 FORMAT_VERSION = 1
 RESULT_BYTES_MAX = 1 << 20
-"""Larger results are dropped, because a result is stored for every id."""
+"""The size limit for a proposal's result. Larger results are dropped, because a result is stored for every id."""
 _MAGIC = b"fpm" + bytes((FORMAT_VERSION,))
 _IDS_IN_A_CHUNK = 1000
 _DIGEST = struct.Struct(">BQQQQ")
@@ -97,7 +97,7 @@ class EmbeddedMachine(Generic[C, R]):
             self._user_digest = machine.state_digest
         self._skipped = frozenset(skipped)
         self._tracked_from = 0
-        """The first entry that ``_unapplied`` covers; 0 before the first entry after a start or a restore."""
+        """The log index from which ``_unapplied`` is complete; 0 until an entry is applied after a start or restore."""
         self._unapplied: list[int] = []
         """The indexes of repeated and refused proposals, in order. Local to this node, for :meth:`was_applied`."""
 
@@ -173,13 +173,13 @@ class EmbeddedMachine(Generic[C, R]):
         return self.ids.was_applied(envelope.operation_id, index)
 
     def log_starts_at(self, index: int) -> None:
-        """Forget the unapplied indexes that were compacted out of the log."""
+        """Drop the entries of ``_unapplied`` that log compaction has removed."""
         if self._unapplied and self._unapplied[0] < index:
             del self._unapplied[: bisect_left(self._unapplied, index)]
             self._tracked_from = index
 
     def state_digest(self) -> bytes:
-        """Covers the ids, the command count and the application's digest, if it has one."""
+        """A digest of the remembered ids, the number of applied commands and the application's own digest, if any."""
         head = _DIGEST.pack(FORMAT_VERSION, self.applied, len(self.ids), self.ids.last_index, self.ids.forgotten_ns)
         return head if self._user_digest is None else head + self._user_digest()
 
@@ -192,7 +192,7 @@ class EmbeddedMachine(Generic[C, R]):
         head = _MAGIC + msgspec.msgpack.encode(_Head(self.applied, self.ids.forgotten_ns, count))
         chunks = self._machine.snapshot()
         if inspect.isgeneratorfunction(self._machine.snapshot):
-            # A generator has not run yet, and would later see a different state.
+            # Run a generator now. If it ran later, it would see a newer state.
             chunks = list(chunks)
         return chain((head,), _parts(records), chunks)
 
@@ -218,7 +218,7 @@ class EmbeddedMachine(Generic[C, R]):
         return Prepared(Ids(records, head.forgotten_ns), head.applied, state, is_initial=False)
 
     def adopt(self, prepared: Prepared) -> None:
-        """Replace the state, leaving the old ids in ``prepared``. An exception stops the node."""
+        """Replace the state with ``prepared``, and move the old ids into ``prepared``. An exception stops the node."""
         machine = self._machine
         if not prepared.is_initial:
             if isinstance(machine, PreparingMachine):
@@ -235,7 +235,7 @@ class EmbeddedMachine(Generic[C, R]):
 
 @dataclass
 class Prepared:
-    """A snapshot's content; after it is adopted, the ids that it replaced."""
+    """A decoded snapshot. After ``adopt``, this object holds the replaced ids, so another thread can free them."""
 
     ids: Ids
     applied: int
@@ -249,7 +249,7 @@ class Prepared:
 
 
 def _after_plain_log(chunks: list[bytes]) -> Prepared:
-    """Accept the snapshot of a node without a state machine, unless it covers proposals, which would be lost."""
+    """Accept a snapshot from a node that had no state machine, unless its log held proposals, which would be lost."""
     if PlainLog.prepare(chunks):
         raise StorageFormatUnknown(
             "the snapshot covers entries that were proposed while the node had no state machine",

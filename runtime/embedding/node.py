@@ -103,8 +103,8 @@ class Node(Generic[C, R]):
         if machine is not None:
             check_methods(machine)
             own_commands, own_results = (None, None) if commands and results else codecs_of(machine)
-            self._commands: Codec[C] = commands or own_commands  # type: ignore[assignment]  # One of them is set.
-            self._results: Codec[R] = results or own_results  # type: ignore[assignment]  # Likewise.
+            self._commands: Codec[C] = commands or own_commands  # type: ignore[assignment]  # Never None.
+            self._results: Codec[R] = results or own_results  # type: ignore[assignment]  # Never None.
             self._machine = EmbeddedMachine(machine, self._commands, self._results, skip_entries)
         self._running_node: RunningNode | None = None
         self._owner_loop: OwnerLoop | None = None
@@ -160,7 +160,7 @@ class Node(Generic[C, R]):
             if running is not None and self._outbox is not None:
                 self._outbox._release(running.submissions)
             if use is not None and self._machine is not None:
-                # An apply that raised is not counted, but may have changed the state.
+                # If ``apply`` raised, the applied count did not rise, but the machine's state may still have changed.
                 use.release(changed=self._machine.applied > 0 or (running is not None and running.failure is not None))
 
     @on_owner_loop
@@ -274,7 +274,10 @@ class Node(Generic[C, R]):
         holder: str = "",
         timeout_s: Duration | None = None,
     ) -> Campaign:
-        """As :meth:`Client.lead`, on any node. ``holder`` defaults to the node id. The scope is lost if it stops."""
+        """As :meth:`Client.lead`, on any node.
+
+        ``holder`` defaults to the node id. Stopping the node loses the lease.
+        """
         client, holder = self._running.submissions.client, holder or self._configuration.node.id
         return client.lead(
             scope,
@@ -286,8 +289,8 @@ class Node(Generic[C, R]):
 
     @on_owner_loop
     async def backup(self, path: str | os.PathLike[str] | IO[bytes], *, overwrite: bool = False) -> Backup:
-        """As :meth:`Client.backup`, from this node, which need not lead. Encoding the state may take any time."""
-        await self.read(lambda: None)  # Waits through an election.
+        """As :meth:`Client.backup`, from this node, which need not lead. Encoding the state has no time limit."""
+        await self.read(lambda: None)  # The read waits until any election in progress has ended.
         return await save_from_node(self._running.connection.ask, path, overwrite)
 
     # -- members ------------------------------------------------------------------------------------
@@ -311,12 +314,13 @@ class Node(Generic[C, R]):
 
     @on_owner_loop
     async def remove_member(self, node: str, *, timeout_s: Duration | None = None) -> Membership:
-        """As :meth:`Client.remove_member`. It may be this node. On the removed node, :meth:`stopped` returns."""
+        """As :meth:`Client.remove_member`. A node may remove itself. On the removed node, :meth:`stopped` returns."""
         running = self._running
         try:
             return await running.submissions.client.remove_member(node, timeout_s=timeout_s)
         except OutcomeUnknown:
-            # A program closes its node once the node is removed, which may be before the leader's reply arrives.
+            # A program may close a removed node before the leader's reply arrives, so check locally whether the removal
+            # was committed.
             committed = running.server.raft.committed_configuration()
             if node not in committed.retired:
                 raise

@@ -264,7 +264,7 @@ class Outbox:
     ) -> Effect[P, Any]:
         """Declare the types of an effect that its resource implements, such as SQL in the configuration file.
 
-        ``retry`` replaces the resource's policy for this effect, and ``on_end`` its follow-up.
+        ``retry`` overrides the resource's retry policy for this effect. ``on_end`` overrides the effect's follow-up.
         """
         own = None if retry is None else retry.policy()
         effect: Effect[P, Any] = Effect(name, resource, payload, result, retry=own, on_end=on_end)
@@ -360,7 +360,7 @@ class Outbox:
         )
         if metadata is not None:
             check_metadata(metadata)
-            command = with_metadata(command, dict(metadata))  # A copy, because it is sent later.
+            command = with_metadata(command, dict(metadata))  # Copy the metadata, since it is sent later.
         check_command(command)
         return Handle(self._running, with_trace(command, current_trace()), effect, payload)
 
@@ -471,7 +471,7 @@ class Outbox:
         return policies
 
     def _described(self) -> dict[str, Any]:
-        """The definitions that nodes compare, as JSON values by resource name."""
+        """The definitions as JSON values by resource name. Nodes compare them to detect mismatched configurations."""
         described = {name: each.described(self._effects.get(name, {})) for name, each in self._attached.items()}
         for name in self._claims:
             described[name]["claim"] = True

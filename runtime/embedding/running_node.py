@@ -15,7 +15,7 @@ from .watch import Watch
 
 
 class RunningNode:
-    """Bound to the event loop that created it."""
+    """A started embedded node. It may be used only on the event loop that created it."""
 
     def __init__(self, configuration: NodeConfiguration, extensions: Extensions, *, timeout_s: float) -> None:
         """Open the data directory and read the log. Raises the same errors as :class:`Server`."""
@@ -39,7 +39,10 @@ class RunningNode:
         await self.submissions.end(as_error(failure))
 
     async def close(self, *, hand_over: bool) -> None:
-        """Idempotent and bounded. Cancellation leaves nothing open."""
+        """Close the node within a bounded time.
+
+        Safe to call twice. Everything is closed even if the call is cancelled.
+        """
         if self._closed:
             return
         self._closed = True
@@ -47,7 +50,7 @@ class RunningNode:
             if hand_over and not self.server.loop.stopped:
                 await self.server.drain()
         finally:
-            # Stop the loop first: it knows the outcome of each pending request.
+            # Stop the Raft loop first, so that it can fail each pending request with the correct outcome.
             self.server.loop.stop()
             await self.submissions.end(TransportError("the node was closed"))
             if self._guard is not None:

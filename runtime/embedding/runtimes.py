@@ -59,6 +59,6 @@ class LoopRuntime:
         if not self._loop.is_running():
             return
         ending = asyncio.run_coroutine_threadsafe(self._last(), self._loop)
-        with suppress(TimeoutError):  # A handler may be blocking that loop.
+        with suppress(TimeoutError):  # A handler may be blocking the application's loop.
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 await asyncio.wrap_future(ending)

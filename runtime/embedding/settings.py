@@ -35,8 +35,8 @@ _LOG = get_logger("fencepost.embedding")
 class NodeSettings:
     """Settings of one node. Addresses are ``host:port``. Durations are seconds or a ``timedelta``.
 
-    The defaults and rules are those of the configuration file, except that a value with which a node can run, such as
-    a very short retention, is only logged as a warning.
+    The defaults and rules are those of the configuration file. However, an unwise value with which the node can still
+    run, such as a very short retention, causes only a warning.
     """
 
     cluster_id: str
@@ -63,7 +63,7 @@ class NodeSettings:
     ``status.incarnation`` gives it. Read only while the data directory is empty."""
     tls: TlsSettings = field(default_factory=TlsSettings)
     insecure: bool = False
-    """Accept plain connections beyond loopback as safe."""
+    """Declare that connections without TLS are safe even on addresses other than loopback."""
     heartbeat_s: Duration = 0.1
     election_timeout_s: Duration = 1.0
     snapshot_entries: int = 100_000
@@ -75,7 +75,7 @@ class NodeSettings:
     retention_s: Duration = RETENTION_NS / SECOND
     """How long a finished command is remembered; 0 for no limit. The leader's setting applies."""
     retention_count: int = RETENTION_COUNT
-    """Maximum finished commands remembered once ten minutes old; 0 for no limit."""
+    """The most finished commands to remember; 0 for no limit. Those of the last ten minutes are always kept."""
 
 
 def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
@@ -113,13 +113,13 @@ def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
 
 
 def _check(settings: NodeSettings) -> None:
-    """Apply the rules of the configuration file, by writing the settings as its tables."""
+    """Validate the settings by converting them to the tables of a configuration file and checking those."""
     tables: dict[str, Any] = {"peers": dict(settings.peers), "node": {"data_dir": str(Path(settings.data_dir))}}
     for name, (key, written) in _FILE_KEYS.items():
         section, _, leaf = key.partition(".")
         value = getattr(settings, name)
         try:
-            if value not in ("", None):  # Like a key that the file leaves out.
+            if value not in ("", None):  # An empty value is treated as a key that is absent from the file.
                 tables.setdefault(section, {})[leaf] = written(value)
         except (ConfigurationError, TypeError, ValueError, OverflowError) as error:
             raise ConfigurationError(f"{name}: {error}", next_step="correct the NodeSettings") from error

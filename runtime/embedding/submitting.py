@@ -91,7 +91,7 @@ class Submissions:
     def _sent(self, task: asyncio.Task[Answer]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
-            # The handle raises it too, but may have been dropped.
+            # Log the error, because the caller may have dropped the handle that would raise it.
             _LOG.info("submission_failed", error=str(error))
 
     @on_owner_loop
@@ -111,7 +111,7 @@ class Submissions:
         return await self._retry(tries, lambda answer: answer, timeout_s)
 
     async def propose(self, data: bytes, operation_id: str, results: Codec[R], timeout_s: float | None) -> Applied[R]:
-        """``operation_id`` is the id encoded in ``data``. Without one, an unknown outcome is not retried."""
+        """Propose ``data``, which contains ``operation_id``. Without an id, an unknown outcome is not retried."""
         if len(data) > PAYLOAD_BYTES_MAX:
             raise CommandInvalid(f"a command of {len(data)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes")
         tries = _Tries(
@@ -125,7 +125,10 @@ class Submissions:
     # -- one deadline over all tries ----------------------------------------------------------------
 
     async def _retry(self, tries: _Tries, read: Callable[[Answer], R], timeout_s: float | None) -> R:
-        """``read`` returns the result in an answer, or raises the refusal that it holds."""
+        """Send a request until it is answered or times out.
+
+        ``read`` extracts an answer's result or raises its error.
+        """
         deadline = self._loop.time() + (self._timeout_s if timeout_s is None else timeout_s)
         unknown: OutcomeUnknown | None = None
         while True:
@@ -146,11 +149,11 @@ class Submissions:
                     raise
                 unknown = error
             except FencepostError as error:
-                raise after_unknown(unknown, error)  # noqa: B904 - it is the error itself, or has it as its cause
+                raise after_unknown(unknown, error)  # noqa: B904 - the result is ``error`` or is caused by it
             await asyncio.sleep(PAUSE_S)
 
     async def _here(self, tries: _Tries, deadline: float) -> Answer:
-        """Ask this node. Raises the reason for a refusal, or :class:`OutcomeUnknown`."""
+        """Send the request to the local node. Raises the node's refusal, or :class:`OutcomeUnknown`."""
         try:
             async with asyncio.timeout_at(deadline):
                 answer = await tries.here()
@@ -166,7 +169,7 @@ class Submissions:
 class _Tries:
     here: Callable[[], asyncio.Future[Answer]]
     elsewhere: Callable[[float], Awaitable[Answer]]
-    """Takes a timeout in seconds."""
+    """Sends the request to the leader on another node. The argument is a timeout in seconds."""
     operation_id: str
     repeats: bool
     """Whether to retry after an unknown outcome."""

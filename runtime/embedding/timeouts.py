@@ -6,7 +6,7 @@ from ...raft.times import Duration, seconds
 
 
 def optional_seconds(timeout_s: Duration | None, timeout: Duration | None = None) -> float | None:
-    """The seconds given under the argument's current or older name, if any."""
+    """The timeout in seconds, from ``timeout_s`` or its older name ``timeout``. None if neither is given."""
     if timeout is None:
         return None if timeout_s is None else seconds(timeout_s)
     if timeout_s is not None:

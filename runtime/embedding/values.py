@@ -80,7 +80,7 @@ class NodeStatus:
     ready: bool
     """As ``/readyz``: a leader whose required resources are active, or a follower that has caught up."""
     incarnation: int = 1
-    """Raised by each restore or forced recovery. A joining node needs it in its :class:`NodeSettings`."""
+    """Increases with each restore or forced recovery. A joining node needs this value in its :class:`NodeSettings`."""
     removed: bool = False
     """True once this node knows that it was removed from its cluster."""
 

@@ -16,7 +16,7 @@ from .values import Leadership
 
 
 class Watch(LoopObserver):
-    """Wakes waiters, which then read the state themselves, so nothing queues up for a slow one."""
+    """Wakes tasks that wait for a change. They read the state themselves, so no events pile up for a slow task."""
 
     def __init__(self, loop: RaftLoop, incarnation: int, machine: EmbeddedMachine[Any, Any] | None) -> None:
         self._machine = machine
@@ -32,7 +32,7 @@ class Watch(LoopObserver):
         self._check_removal()
 
     def note_removal(self) -> None:
-        """Record the removal. A node that was down when it was removed learns of it when a peer refuses it."""
+        """Record that this node was removed. A node that was down at the time finds out when a peer refuses it."""
         self.removed = True
         self._for_leadership.set()
 

@@ -58,7 +58,7 @@ def guard(connection: object, token: ScopeToken) -> None:
                 if not cursor.fetchall():
                     cursor.execute(scripts.POSTGRES)
                 cursor.execute(_postgres_call(token))
-                cursor.fetchall()  # In pipeline mode, this waits for the answer.
+                cursor.fetchall()  # In psycopg's pipeline mode, fetching waits for the server's answer.
         else:
             raise _unsupported(target, "guard", "await guard_async() for an asyncio driver")
 
@@ -100,7 +100,8 @@ def _sqlite(connection: sqlite3.Connection, token: ScopeToken) -> None:
     with closing(connection.cursor()) as cursor:
         cursor.row_factory = None
         try:
-            # Write first: a transaction that has already read does not wait for the write lock.
+            # Start with a write: in SQLite, a transaction that has already read fails instead of waiting for the write
+            # lock.
             cursor.execute(_SQLITE_WRITE.format("IGNORE"), row)
         except sqlite3.OperationalError as error:
             if not str(error).startswith("no such table"):
@@ -119,14 +120,14 @@ def _postgres_call(token: ScopeToken) -> str:
 
 
 def _redis_commands(pipeline: Any, token: ScopeToken) -> Iterator[tuple[Any, ...]]:
-    """Yields commands to execute immediately, then starts the transaction."""
+    """Yield the Redis commands that check the token, for immediate execution, and then start the transaction."""
     if pipeline.command_stack or pipeline.explicit_transaction:
         raise ConfigurationError("the guard starts the transaction: call it instead of multi(), before any write")
     key = f"fencepost:scope:{{{token.scope}}}"
     check = ("EVAL", scripts.REDIS, 1, key, token.cluster, str(token))
     yield check  # Raising the fence after WATCH would abort this transaction.
     yield "WATCH", key
-    yield check  # A successor may have raised the fence before WATCH.
+    yield check  # Check again: a newer holder may have raised the fence just before WATCH.
     pipeline.multi()
 
 

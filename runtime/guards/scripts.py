@@ -1,6 +1,7 @@
-"""The guards that execute in a server. Python calls the same code that ``fencepost scope script`` prints.
+"""The guard scripts that run inside PostgreSQL and Redis. ``fencepost scope script`` prints the same code.
 
-Both apply the rule of ``check_fence``, and end a refusal with the stored fence in the form of :data:`REFUSAL`.
+Both scripts apply the rule of ``check_fence``. Their error messages end with the stored fence, in the format that
+:data:`REFUSAL` matches.
 """
 
 from __future__ import annotations
@@ -14,8 +15,8 @@ IDLE_TIMEOUT_S = 10
 POSTGRES_INSTALLED = """SELECT 1 FROM pg_catalog.pg_proc JOIN pg_catalog.pg_namespace AS n ON n.oid = pronamespace
     WHERE proname = 'guard' AND nspname = 'fencepost_scopes'"""
 
-# This has a schema of its own, because the ledger's schema belongs to the nodes' database role, which may differ from
-# the application's.
+# The guard has its own PostgreSQL schema. The schema of the resource's tables belongs to the nodes' database role,
+# which may differ from the application's role.
 POSTGRES = rf"""-- BEGIN; SELECT fencepost_scopes.guard(cluster, scope, token); your statements; COMMIT;
 -- Other roles need: GRANT USAGE ON SCHEMA fencepost_scopes TO role;
 DO $install$ BEGIN

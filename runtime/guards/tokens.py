@@ -17,7 +17,7 @@ VARIABLES = ("FENCEPOST_FENCING_CLUSTER", "FENCEPOST_FENCING_SCOPE", "FENCEPOST_
 
 
 def token_fields(token: ScopeToken) -> tuple[str, str, str]:
-    """Cluster, scope and ``incarnation.index``. Raises ``TypeError`` or ``ValueError`` unless it is a scope's token."""
+    """The token's cluster, scope and ``incarnation.index``. Raises ``TypeError`` or ``ValueError`` if it is invalid."""
     if not isinstance(token, ScopeToken):
         raise TypeError(f"a guard takes a scope's token, such as leader.token, not a {type(token).__name__}")
     if not token.cluster or not token.scope:
@@ -59,7 +59,7 @@ def etcd_token(cluster_id: int | str, election: str, create_revision: int | str,
     ``cluster_id`` is that of any response header. ``election`` is the name that all candidates share, and
     ``create_revision`` that of the winner's key. Raise ``incarnation`` after restoring etcd, which lowers revisions.
     """
-    # A fencepost cluster's id cannot contain a colon.
+    # The prefix cannot clash with the id of a fencepost cluster, because those ids never contain a colon.
     token = ScopeToken(f"etcd:{int(str(cluster_id))}", election, incarnation, int(str(create_revision)))
     token_fields(token)
     return token

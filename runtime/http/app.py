@@ -32,7 +32,7 @@ _ROUTES_BY_PATH = {
     )
     for path in (route.path for route in ROUTES)
 }
-"""Ids and names may contain slashes."""
+"""The routes by path. Path parameters match slashes too, because ids and names may contain slashes."""
 
 
 class NodeApp:
@@ -88,7 +88,7 @@ class NodeApp:
         if scope["method"] not in ("GET", "HEAD"):
             raise _wrong_method(scope["method"], {"GET"})
         prefix = path_prefix(scope, headers)
-        if not path:  # The page's URLs are relative.
+        if not path:  # Redirect to add the trailing slash, which the status page's relative URLs need.
             return HttpAnswer(307, headers=(("Location", f"{prefix}/"),))
         if path == "/openapi.json" or path in page.assets():
             self._callers.admit_to_files(scope, headers)
@@ -99,14 +99,15 @@ class NodeApp:
             if path == "/" and prefix:
                 body = body.replace(b'="page/', f'="{prefix}/page/'.encode())
             return HttpAnswer(200, body, content_type, tuple(page.HEADERS.items()))
-        if CONNECTION not in scope:  # A host application may be public.
+        # The app is mounted in a host application, which may be public, so authenticate the caller.
+        if CONNECTION not in scope:
             self._callers.session(scope, headers)
         if path == "/metrics":
             return await self._scraping.run(partial(self._scrape, self._scraped))
         return self._probes.answer(path)
 
     def _scrape(self, outdated: HttpAnswer) -> HttpAnswer:
-        """Requests that waited together share one scrape."""
+        """Collect the metrics, unless another request has already done so while this request was waiting."""
         if self._scraped is outdated:
             text, content_type = scrape(self._node)
             self._scraped = HttpAnswer(200, text + generate_latest(self), content_type)
@@ -127,7 +128,10 @@ class NodeApp:
 
 
 def _route(scope: Scope, path: str) -> tuple[Route, dict[str, str]]:
-    """The route and its path parameters. Starlette's router cannot tell x/cancel from the id x%2Fcancel."""
+    """Find the route and its path parameters.
+
+    Starlette's router is not used, because it cannot tell the path ``x/cancel`` from the escaped id ``x%2Fcancel``.
+    """
     method = "GET" if scope["method"] == "HEAD" else scope["method"]
     for template, (pattern, routes) in _ROUTES_BY_PATH.items():
         if found := pattern.fullmatch(path):
@@ -153,7 +157,7 @@ def _document(prefix: str) -> HttpAnswer:
 
 
 class NodePort(HttpPort):
-    """The port ``node.http``."""
+    """The HTTP port that the setting ``node.http`` configures."""
 
     def __init__(self, node: ConfiguredNode) -> None:
         self._app = NodeApp(node)

@@ -36,10 +36,10 @@ from .pacing import Pacer
 from .watching import Watchers
 
 REQUESTS_MAX = 288
-"""API requests in progress. Below the port's connection limit, so that they cannot lock out the probes."""
+"""The most concurrent API requests. It is below the port's connection limit, so health probes can still connect."""
 READ_TIMEOUT_S = 5.0
 PEER_TIMEOUT_S = 0.8
-"""How long a view of the whole cluster waits for another node."""
+"""How long a request for the status of all members waits for each other node."""
 _IDLE_CLIENTS_MAX = 32
 _CROWD = 16
 _GATHER_S = 0.002
@@ -52,7 +52,7 @@ class Backend:
     def __init__(self, node: ConfiguredNode) -> None:
         self.node = node
         self.parsing, self.parsing_large, self.reading = Pacer(0.5), Pacer(0.25), Pacer(0.25)
-        # Confirmed reads run later, all in one turn of the loop, so their number is limited instead of their time.
+        # Linearizable reads execute later, all in one loop iteration, so a Pacer cannot time them. Limit their number.
         self.confirmed_reads = asyncio.Semaphore(4)
         self.batch_windows = asyncio.Semaphore(16)
         self.in_flight: dict[str, tuple[Session, Command]] = {}
@@ -96,7 +96,7 @@ class Backend:
 
     @asynccontextmanager
     async def client(self, session: Session) -> AsyncIterator[Client]:
-        """The caller's own connection to the other nodes."""
+        """A client that reaches the other nodes with the HTTP caller's identity."""
         self.require_running()
         node, principal = self.node, session.principal
         if (client := self._clients.pop(principal, None)) is None:
@@ -205,7 +205,7 @@ class Session:
     def start(
         self, command: Command, wait: Wait, timeout_s: float, answered: Callable[[Answer | str], None]
     ) -> tuple[float, Callable[[], None]]:
-        """Submit to this node. ``answered`` later gets the answer, or why there is none.
+        """Submit a command to this node. ``answered`` is later called with the answer, or with the reason for none.
 
         Returns the deadline, and a function that stops waiting.
         """
@@ -235,7 +235,7 @@ class Session:
                 return await client.submit(command, wait=wait, timeout_s=max(deadline - loop.time(), 0.001))
         except FencepostError as error:
             unknown = _unknown(command, answer.detail) if answer.status == AnswerStatus.UNKNOWN else None
-            raise after_unknown(unknown, error)  # noqa: B904 - it is the error itself, or has it as its cause
+            raise after_unknown(unknown, error)  # noqa: B904 - the result is ``error`` or is caused by it
 
     def _here(self, request: Request[Any]) -> asyncio.Future[Any]:
         self.backend.require_running()
@@ -269,7 +269,7 @@ class Session:
             raise NoLeader("no leader confirmed the read", next_step="retry, or use ?consistency=stale") from None
 
     async def prefer_leader(self, query: Query[R], own: R) -> R:
-        """The leader's reply to a query that this node has answered with ``own``, or ``own`` if none comes in time."""
+        """Ask the leader a query that this node has already answered with ``own``. Returns ``own`` if that fails."""
         node = self.backend.node
         if node.raft.leader != node.identity.node_id:
             with suppress(FencepostError):

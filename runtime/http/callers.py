@@ -17,7 +17,7 @@ _PROXY_HEADERS = frozenset({b"forwarded", b"x-forwarded-for", b"x-real-ip"})
 
 class Callers:
     def __init__(self, backend: Backend, *, trust_all: bool) -> None:
-        """``trust_all``: the application that mounts the API authenticates its callers."""
+        """With ``trust_all``, every caller is admitted, because the host application does the authentication."""
         configuration = backend.node.configuration
         self._backend = backend
         self._trust_all = trust_all
@@ -33,7 +33,8 @@ class Callers:
         certificate = connection and connection.socket.get_extra_info("certificate")
         token = self._token(headers[b"authorization"]) if b"authorization" in headers else ""
         if not token:
-            # A browser attaches certificates and cookies to any page's requests, but never a token.
+            # A browser attaches certificates and cookies to requests from any site, so check the origin. Requests with
+            # an access token are exempt, because a browser never adds a token by itself.
             _require_same_origin(headers)
             if certificate is None:
                 self._admit_anonymous(scope, headers)
@@ -43,7 +44,10 @@ class Callers:
         return Session(self._backend, principal, handler, host, token, None if token else certificate)
 
     def admit_to_files(self, scope: Scope, headers: dict[bytes, bytes]) -> None:
-        """The page's files hold no data and include the sign-in form, so they are public if signing in is possible."""
+        """Check access to the status page's static files.
+
+        The files hold no data and include the sign-in form, so they are public if signing in is possible.
+        """
         node = self._backend.node
         if node.tls is None and not node.applier.cluster.state.tokens:
             self._admit_anonymous(scope, headers)
@@ -52,7 +56,7 @@ class Callers:
         scheme, _, token = header.decode("latin-1").partition(" ")
         token = token.strip() if scheme.lower() == "bearer" else ""
         if (self._trust_all and not token.startswith(TOKEN_PREFIX)) or (self._insecure and scheme.lower() == "basic"):
-            return ""  # It is the credential of the host application, or of a reverse proxy.
+            return ""  # The header is meant for the host application or a reverse proxy.
         if not token:
             raise Unauthenticated("the Authorization header must be: Bearer TOKEN")
         return token
@@ -66,8 +70,8 @@ class Callers:
                 next_step="send a client certificate, or Authorization: Bearer TOKEN",
             )
         client, server = scope.get("client") or ("",), scope.get("server") or ("",)
-        # Behind a proxy or a published port, remote callers appear to be local. A proxy that adds no header cannot
-        # be recognised, which is what node.http_require_credential is for.
+        # Behind a proxy or a published container port, remote callers appear to be local. A proxy that adds no header
+        # cannot be detected; operators must then set node.http_require_credential.
         exposed = (CONNECTION in scope and scope[CONNECTION].port.exposed) or not _PROXY_HEADERS.isdisjoint(headers)
         if not self._insecure and (exposed or not _is_loopback(client[0])):
             raise Unauthenticated(
@@ -75,7 +79,8 @@ class Callers:
                 next_step="send Authorization: Bearer TOKEN, turn on TLS, or set insecure = true in [node]",
             )
         if _is_loopback(client[0]) or _is_loopback(server[0]):
-            # A foreign page can point its own name at this machine (DNS rebinding), but cannot change the Host.
+            # A malicious site can point its own DNS name at this machine (DNS rebinding), but the Host header then
+            # reveals it.
             host = _host_of(headers.get(b"host", b"localhost"))
             if not (host in ("localhost", self._own_host) or _is_loopback(host)):
                 raise PermissionDenied(

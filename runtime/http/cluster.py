@@ -23,7 +23,7 @@ from .routes import ApiRequest, Input, Route, encode, error_answer
 POLL_S = 0.25
 _POLLS_PER_KEEP_ALIVE = 12
 _EVENT_ID = re.compile(r"([0-9]{1,18})(?:-(\w+)-([0-9]{1,18}))?")
-"""The last log index, then the process and number of the last local event."""
+"""An event id holds the last log index sent, followed by the process id and number of the last local event sent."""
 
 
 class Caller(Struct):
@@ -104,14 +104,14 @@ async def get_events(call: ApiRequest) -> Any:
         raise CommandInvalid("the Last-Event-ID is not the id of an event")
     process = call.backend.node.identity.process
     cursor = {"after_index": int(last[1]), "after_number": int(last[3]) if last[2] == process else 0}
-    # Read before streaming, so that a refusal gets its own status code.
+    # Read the first events before the stream starts, so that an error can still set the HTTP status code.
     first = await _new_events(call.session, process, cursor)
     stream = () if call.scope["method"] == "HEAD" else _stream(call.session, process, cursor, first)
     return StreamingResponse(stream, media_type="text/event-stream", headers={"X-Accel-Buffering": "no"})
 
 
 async def _stream(session: Session, process: str, cursor: dict[str, int], first: bytes) -> AsyncIterator[bytes]:
-    """Each poll is authorized again, so revoking a credential ends its streams."""
+    """Stream events by polling. Each poll is authorized again, so revoking a credential ends the caller's streams."""
     yield b"retry: 1000\n\n" + first
     try:
         for polls in count(1):

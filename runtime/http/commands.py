@@ -46,16 +46,19 @@ from .routes import (
 
 BATCH_LINES_MAX = 10_000
 _WINDOW = 256
-"""Lines of a batch that are in flight together."""
+"""How many commands of one batch request may be in flight at a time."""
 WAITS = {None: Wait.COMMITTED, "accepted": Wait.ACCEPTED, "committed": Wait.COMMITTED, "done": Wait.DONE}
 _REREAD_S = 1.0
-"""A waiting read is repeated this often, since this node may be partitioned or catch up from a snapshot."""
+"""How often a request that waits for a command to finish reads the command again.
+
+A notification may never come if this node is partitioned or catches up from a snapshot.
+"""
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 Name = Annotated[str, Meta(min_length=1, max_length=codec.NAME_BYTES_MAX)]
 Time = Annotated[datetime, Meta(tz=True)]
 QueryTime = Annotated[str, Meta(extra_json_schema={"format": "date-time"})]
-"""A string, because the lenient decoding of a query would take "null" or any number for a time."""
+"""A time in a query string. It is typed as text, or msgspec would accept "null" or any number as a time."""
 
 
 class Submission(Input, frozen=True):
@@ -186,7 +189,7 @@ def key_of(header: bytes | None) -> str | None:
 
 
 def trace_of(call: ApiRequest) -> dict[str, str]:
-    """An invalid trace context is ignored, as its standard asks."""
+    """The trace context from the request's headers. An invalid context is ignored, as the W3C standard requires."""
     if b"traceparent" not in call.headers:
         return {}
     states = b",".join(value for name, value in call.scope["headers"] if name == b"tracestate")
@@ -299,7 +302,7 @@ async def list_commands(call: ApiRequest) -> Any:
 
 
 def _query_time_ns(text: str | None) -> int:
-    # The + of an offset arrives as a space unless the caller escaped it.
+    # The "+" of a time zone offset arrives as a space unless the caller escaped it.
     given = re.sub(r" (?=\d\d:\d\d$)", "+", text or "")
     try:
         return 0 if text is None else moment_ns(convert(given, Time), 0)

@@ -21,7 +21,10 @@ from ..assembly import VERSION, WiredNode
 from ..logs import dropped_lines
 
 ELSEWHERE = "(elsewhere)"
-"""The label for resources that this node does not define. Clients choose those names, so their number is unbounded."""
+"""The Prometheus label value shared by all resources that this node does not define.
+
+Clients can submit any resource name, so using those names would create unlimited time series.
+"""
 
 
 class _Family(Metric):

@@ -13,7 +13,7 @@ _BURST_S = 0.005
 
 
 class Pacer:
-    """Runs functions in order of arrival, with pauses that keep their part of the time below ``share``."""
+    """Runs functions in order of arrival, pausing so that they take at most the fraction ``share`` of the time."""
 
     def __init__(self, share: float) -> None:
         self._share = share

@@ -1,7 +1,8 @@
 """The fast path for a connection that submits again with the same headers.
 
-ASGI costs as much per request as committing and executing the command. A repeated head has already been parsed, routed
-and authenticated, so only its key and body are read. The gate still authorizes every command.
+Passing a request through ASGI costs as much as committing and executing the command. Repeated headers have already been
+parsed, routed and authenticated, so only the idempotency key and the body are read. The access gate still authorizes
+every command.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ class PreparedSubmission:
         self._wait, self._timeout_s = WAITS[call.query.wait], seconds(call.query.timeout)
 
     def __call__(self, key: bytes | None, body: bytes) -> bool:
-        """Returns False, having done nothing, to leave the request to the application."""
+        """Handle one submission. Returns False, having done nothing, if the ASGI application must handle it instead."""
         backend = self._backend
         try:
             command = command_of(key_of(key), self._generate_id, self._trace, body)

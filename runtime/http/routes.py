@@ -28,14 +28,14 @@ from .backend import Backend, Session
 T = TypeVar("T")
 
 BODY_BYTES_MAX = 4 << 20
-"""Applies to a compressed body both before and after it is unpacked."""
+"""The size limit for a request body. A compressed body must meet the limit both before and after decompression."""
 _INLINE_BYTES = 1 << 10
 _ON_LOOP_BYTES = 64 << 10
-"""Larger bodies are parsed on a thread: a megabyte of numbers takes longer than a heartbeat."""
+"""Larger bodies are parsed on a thread, since parsing a megabyte of numbers would delay Raft's heartbeats."""
 
 LINES = "application/x-ndjson"
 BYTES = "application/octet-stream"
-"""Accepted for JSON lines, because generated clients can send nothing else."""
+"""This content type is also accepted for JSON lines, because clients generated from OpenAPI can send no other."""
 _MEDIA_TYPES = {JSON: (JSON,), LINES: (LINES, "application/jsonl", BYTES)}
 _GZIP_MAGIC = b"\x1f\x8b"
 _PREFIX = re.compile(rb"(/[\w.~%@:+=-]+)*")
@@ -97,7 +97,7 @@ class Route:
     method: str
     path: str
     handler: Callable[[ApiRequest], Awaitable[Any]]
-    """Returns a struct, :class:`Json` or an ASGI response. Its name and docstring are published."""
+    """Returns a struct, :class:`Json` or an ASGI response. The handler's name and docstring appear in OpenAPI."""
     returns: Any
     query: type[Input] = Input
     body: type[Input] | None = None
@@ -106,7 +106,7 @@ class Route:
     """Request headers and their descriptions."""
     statuses: tuple[int, ...] = (200,)
     streams: bool = False
-    """It can also respond with server-sent events."""
+    """Whether the route can also respond with server-sent events."""
 
 
 @dataclass(slots=True)
@@ -162,7 +162,7 @@ async def read_body(backend: Backend, route: Route, headers: dict[bytes, bytes],
         size, more = size + len(parts[-1]), message.get("more_body", False)
         if size > BODY_BYTES_MAX:
             raise Refusal(413, "TOO_LARGE", f"the body is longer than {BODY_BYTES_MAX} bytes")
-    # A browser sends these types to another origin only after a preflight, which is never granted.
+    # Require a content type that browsers send cross-origin only after a CORS preflight, which this API never allows.
     given = headers.get(b"content-type", b"").partition(b";")[0].strip().lower().decode("latin-1")
     if (size or given) and given not in _MEDIA_TYPES[route.media_type]:
         hint = "send JSON lines to /v1/batch" if given in _MEDIA_TYPES[LINES] else "set that header"
@@ -191,8 +191,8 @@ def _unpack(data: bytes) -> bytes:
 def decode(data: bytes, model: type[T]) -> T:
     try:
         value = values.parse(data)
-        # Only the slower parser detects duplicate keys. It is needed if re-encoding loses a colon, or if the input may
-        # contain an escaped colon.
+        # Only the slower parser detects duplicate keys. A duplicate key disappears in parsing, so the re-encoded value
+        # has fewer colons than the input. Escaped colons would spoil that count, so they need the slower parser too.
         if b"\\u003" in data or encode(value).count(b":") != data.count(b":"):
             value = values.parse(data, unique_keys=True)
         return msgspec.convert(value, model)

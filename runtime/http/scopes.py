@@ -93,7 +93,7 @@ async def renew_scope(call: ApiRequest) -> Json:
     200 with the token, 202 while queued, or 409 LEASE_LOST: stop working, then release it.
     """
     given = await call.parameters()
-    # The leader reports only what differs from the token it is sent, and "?" always differs.
+    # The leader reports a lease only if its token differs from the token sent. Sending "?" forces a report.
     return _lease(given, *_reported(await call.session.ask(RenewLeases(_session(given), [(0, "?")]))))
 
 

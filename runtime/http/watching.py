@@ -12,7 +12,7 @@ from ...raft.outbox.changes import Changes
 
 
 class Watchers(LoopObserver):
-    """Follows the entries that this node applies, from its first use on. Used on the node's loop."""
+    """Watches the entries that this node applies, starting when the first request waits. Used on the node's loop."""
 
     def __init__(self, loop: RaftLoop) -> None:
         self._loop = loop

@@ -45,7 +45,7 @@ from .writer import Writer
 _LOG = get_logger("fencepost.proxy")
 
 OWN_PATH = "/.fencepost/"
-"""The proxy's own endpoints, which are never forwarded."""
+"""The path prefix of the proxy's own endpoints. Requests under it are never forwarded."""
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 
 _TOKEN = re.compile(r"([0-9]{1,19})\.([0-9]{1,19})")
@@ -57,7 +57,7 @@ _HOP_BY_HOP = frozenset(
 )
 _DROPPED_FROM_ANSWERS = _HOP_BY_HOP | {"content-type", "date", "server", PROXY_HEADER.lower()}
 _KEPT = frozenset({"authorization", "content-type", "content-encoding", "idempotency-key"})
-"""Headers that a caller cannot remove by naming them in Connection: that would change the request."""
+"""These headers are forwarded even if the Connection header lists them, since they define the request's meaning."""
 _NO_ANSWER = "it was sent, but no complete response arrived: the API may have executed it, or still may"
 
 
@@ -75,11 +75,11 @@ class FencedProxy:
         self._durably = Writer(store)
         self._under_way: dict[FenceHeaders, set[asyncio.Future[None]]] = {}
         self._sent: set[str] = set()
-        """The operation ids that this process has marked as sent, and whose outcome it has not stored yet."""
+        """The operation ids of requests that this process has recorded as sent, and whose outcome is not yet stored."""
         self._stopping = False
 
     async def drain(self, within_s: float) -> None:
-        """Refuse new writes and finish those in flight, which would otherwise stay in doubt."""
+        """Refuse new writes, and wait for the writes in flight, which would otherwise be left in doubt."""
         self._stopping = True
         if self._under_way:
             await asyncio.wait(set().union(*self._under_way.values()), timeout=within_s)
@@ -95,7 +95,7 @@ class FencedProxy:
             if request.path.startswith(OWN_PATH):
                 return await self._own(request)
             if not {".", ".."}.isdisjoint(request.path.split("/")):
-                # The API would resolve it to a path outside the upstream URL.
+                # The API could resolve "." or ".." to a path outside the configured upstream URL.
                 raise CommandInvalid("a path with . or .. is not forwarded")
             if request.method in SAFE_METHODS:
                 return await self._pass(request)
@@ -103,11 +103,11 @@ class FencedProxy:
         except FencepostError as error:
             if isinstance(error, FenceError):
                 _LOG.warning("refused at the fence", code=error.code, method=request.method, reason=error.message)
-                with contextlib.suppress(sqlite3.Error):  # It is refused whether or not it can be counted.
+                with contextlib.suppress(sqlite3.Error):  # Refuse the request even if counting it fails.
                     await self._durably(self._store.refused)
             return _refusal(error)
         except sqlite3.Error as error:
-            # Nothing was sent: storage errors after sending become OutcomeUnknown.
+            # The request was not forwarded. A storage error after forwarding is raised as OutcomeUnknown instead.
             _LOG.error("fence_file_failed", error=str(error))
             return _refusal(ResourceUnavailable(f"the proxy cannot write its fence file, nothing was sent: {error}"))
 
@@ -159,8 +159,8 @@ class FencedProxy:
                 )
             await self._durably(lambda: self._store.unfenced(time.time_ns()))
             return await self._pass(request)
-        # Register the request before marking it. A claim with a higher token then either comes first, and the request
-        # is refused, or waits for the request.
+        # Register the request as in flight before checking its token. If a claim with a higher token comes before the
+        # check, the request is refused. If the claim comes after the check, the claim waits for the request.
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         requests = self._under_way.setdefault(sender, set())
         requests.add(done)
@@ -194,7 +194,7 @@ class FencedProxy:
             self._sent.discard(operation_id)
 
     async def _forward(self, request: HttpRequest, operation_id: str) -> HttpAnswer:
-        """Forward a marked request, and store its outcome before responding."""
+        """Forward a request that is already recorded as sent, and store its outcome before responding."""
         settle: Callable[[], None]
         try:
             reply = await self._send(request)
@@ -206,7 +206,7 @@ class FencedProxy:
             raise OutcomeUnknown(f"{_NO_ANSWER} ({error})", next_step="ask the API whether it was applied") from error
         stored = self._stored(reply)
         if reply.status in (401, 407) or is_busy(reply):
-            # Not executed, so the same id may be sent again.
+            # The API did not execute the request, so the same operation id may be sent again.
             settle = partial(self._store.released, operation_id)
         elif self._keyed and (reply.status == 409 or reply.status >= 500):
             # The API deduplicates, so a retry is safe and may get a final response.
@@ -220,12 +220,15 @@ class FencedProxy:
         try:
             await self._durably(settle)
         except sqlite3.Error as error:
-            # It stays marked but is not in flight, so a retry finds it in doubt.
+            # The file still records the request as sent without an outcome, so a retry will find the request in doubt.
             _LOG.error("outcome_not_stored", operation=operation_id, error=str(error))
             raise OutcomeUnknown(f"the outcome of {operation_id!r} could not be stored: {error}") from error
 
     async def _wait_for_lower_tokens(self, sender: FenceHeaders) -> None:
-        """Wait for requests in flight with lower tokens. Each has a timeout, and the fence refuses new ones."""
+        """Wait for the requests in flight that carry lower tokens.
+
+        The wait is bounded, because each request has a timeout and the fence refuses new requests with those tokens.
+        """
         scope, token = sender.scope, sender.token
         lower = [requests for each, requests in self._under_way.items() if each.scope == scope and each.token < token]
         if lower:
@@ -292,9 +295,9 @@ def _answer_of(stored: StoredResponse, *, replayed: bool = False) -> HttpAnswer:
 
 
 def _fence_headers(request: HttpRequest) -> FenceHeaders | None:
-    """None without token headers. Raises :class:`CommandInvalid` if they are incomplete or malformed."""
+    """Parse the token headers; None if there are none. Raises :class:`CommandInvalid` if they are invalid."""
     shown = [request.header(f"x-fencepost-{name}") for name in ("cluster", "token", "holder")]
-    scope = quote(unquote_to_bytes(request.header("x-fencepost-scope").encode("latin-1")))  # One spelling per scope.
+    scope = quote(unquote_to_bytes(request.header("x-fencepost-scope").encode("latin-1")))  # Normalise escaping.
     if scope and shown[2]:
         raise CommandInvalid("send X-Fencepost-Scope with a scope's token, or X-Fencepost-Holder with an executor's")
     shown[2] = shown[2] or scope

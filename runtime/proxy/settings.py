@@ -82,7 +82,7 @@ class ProxySettings(TlsFiles):
 
     @property
     def tls(self) -> ClientTls:
-        """For the connections to the API. Raises :class:`ConfigurationError`."""
+        """The TLS settings for connections to the API. Raises :class:`ConfigurationError`."""
         return self.client_tls(self.resource, encrypted=uses_tls(self.upstream))
 
 

@@ -1,7 +1,7 @@
-"""The proxy's fence file: the fence, and each forwarded request with its response.
+"""The proxy's fence file, which stores the fence and each forwarded request with its response.
 
-One durable transaction checks the token, deduplicates the request and marks it as sent. A request that is still marked
-at startup is in doubt, since the API may have executed it. Only one process may hold the file.
+One durable transaction checks the token, deduplicates the request and records it as sent. At startup, a request that
+was sent but has no outcome is in doubt, since the API may have executed it. Only one process may hold the file.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ _SCHEMA = (
         answered_ns INTEGER NOT NULL DEFAULT 0
     ) WITHOUT ROWID""",
     "CREATE INDEX IF NOT EXISTS proxy_operations_by_state ON proxy_operations (state) WHERE state <> 'answered'",
-    # A counter, because count(*) would read every stored response.
+    # Keep the number of stored responses in a counter, because count(*) would read every one of them.
     "CREATE TABLE IF NOT EXISTS proxy_answers (one INTEGER PRIMARY KEY CHECK (one = 1), answered INTEGER NOT NULL)",
     """INSERT INTO proxy_answers SELECT 1, count(*) FROM proxy_operations WHERE state = 'answered'
         AND NOT EXISTS (SELECT 1 FROM proxy_answers) HAVING NOT EXISTS (SELECT 1 FROM proxy_answers)""",
@@ -63,10 +63,10 @@ _SCHEMA = (
 
 class MarkState(StrEnum):
     MARKED = "marked"
-    """Forwarded, and awaiting the response."""
+    """The request was recorded as sent, and its response has not been stored yet."""
     ANSWERED = "answered"
     DOUBT = "doubt"
-    """Forwarded, and the response is lost."""
+    """The request was forwarded, but its response was lost."""
 
 
 class StoredResponse(NamedTuple):
@@ -84,14 +84,20 @@ class FenceHeaders(NamedTuple):
     token: FencingToken
     holder: str
     scope: str = ""
-    """Empty for the outbox's executor. Each scope has its own fence, and its name stands in for the holder."""
+    """The scope whose lease the sender holds; empty if the sender is a cluster's leader executing a command.
+
+    Each scope has its own fence, which records the scope's name as its holder.
+    """
 
 
 class ProxyStore:
-    """Used on one thread. Call its methods through :meth:`run_batch`, which makes them durable."""
+    """The open fence file, used on one thread. Call methods through :meth:`run_batch`, which commits their changes."""
 
     def __init__(self, path: Path, *, resource: str, cluster: str, upstream: str, mode: FenceMode, now_ns: int) -> None:
-        """Raises :class:`ConfigurationError` if the file is in use, is another API's, or has a stricter mode."""
+        """Open the file.
+
+        Raises :class:`ConfigurationError` if it is in use, or is for another API or a stricter mode.
+        """
         self._resource = resource
         self._cluster = cluster
         self.mode = mode
@@ -237,7 +243,11 @@ class ProxyStore:
         )
 
     def released(self, operation_id: str) -> None:
-        """Record that this attempt was not executed. The request is forgotten, or in doubt if it was sent before."""
+        """Record that the API did not execute this attempt.
+
+        The request's record is deleted. If an earlier attempt may have been executed, the request stays in doubt
+        instead.
+        """
         self._connection.execute("DELETE FROM proxy_operations WHERE operation_id = ? AND sent = 1", (operation_id,))
         self.lost(operation_id)
 
@@ -288,7 +298,10 @@ class ProxyStore:
         return StoredFence(self._resource, self._cluster, FencingToken(row[0], row[1]), row[2])
 
     def _pass(self, stored: StoredFence | None, sender: FenceHeaders, now_ns: int, *, strictly: bool) -> None:
-        """Check and raise the fence. Observe mode only counts a stale token, but still refuses another cluster's."""
+        """Check the token and raise the fence.
+
+        In observe mode, a stale token is counted instead of refused. Another cluster's token is refused in every mode.
+        """
         known = stored or StoredFence(self._resource, self._cluster, FencingToken(0, 0), "")
         try:
             rises = check_fence(self._resource, known, sender.cluster, sender.token, sender.holder)

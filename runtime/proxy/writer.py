@@ -1,4 +1,4 @@
-"""Group commit for the fence file: calls that arrive during one transaction share the next."""
+"""Group commit for the fence file: calls that arrive during one transaction share the next transaction."""
 
 from __future__ import annotations
 

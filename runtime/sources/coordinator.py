@@ -31,7 +31,10 @@ class Source(NamedTuple):
 
 
 class SourceCoordinator(LoopObserver):
-    """The relays have their own thread, because effects may run on the node's loop or block the effects loop."""
+    """Starts and stops the relays.
+
+    Relays have their own thread, because effect handlers may block the node's loop or the effects loop.
+    """
 
     def __init__(
         self, sources: Mapping[str, Source], cluster_id: str, effects: EffectsCoordinator, service: ClientService
@@ -45,14 +48,14 @@ class SourceCoordinator(LoopObserver):
         self._replacements_seen = -1
         self._known_effects: set[str] = set()
         self._stops: dict[str, Future[None]] = {}
-        """Cancelling one stops that source's relay."""
+        """A future for each source. Cancelling the future stops that source's relay."""
         self._progress: dict[str, Progress] = {}
         self._health: dict[str, SourceHealth] = {}
         self._assess_at_ns = 0
         self._relayed_before: Counter[str] = Counter()
 
     def redefine(self, sources: Mapping[str, Source | None]) -> None:
-        """Add or replace sources, or with None remove them. A relay may be interrupted at any step."""
+        """Add or replace sources; a value of None removes the source. Interrupting a running relay is always safe."""
         for name, source in sources.items():
             self._stop(name)
             if source is None:

@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 class Database(NamedTuple):
     sqlite: bool
-    """Otherwise it is PostgreSQL."""
+    """True for SQLite, False for PostgreSQL."""
     autocommit: bool
     """Whether a statement would commit by itself."""
 
@@ -92,7 +92,7 @@ def _open(target: Any) -> tuple[Database, Callable[[str, Sequence[Any]], Sequenc
 
 
 def _autocommits(driver: Any) -> bool:
-    """A PostgreSQL connection in autocommit mode may still be in an explicit transaction."""
+    """Whether a statement would commit by itself: autocommit is on, and no explicit transaction is open."""
     return bool(driver.autocommit) and not getattr(getattr(driver, "info", None), "transaction_status", 0)
 
 
@@ -104,7 +104,7 @@ def _in_style(sql: str, paramstyle: str) -> str:
 
 
 def _tuples(rows: Sequence[Any]) -> list[tuple[Any, ...]]:
-    """The application may have set a row factory that makes dicts, or a text factory that makes bytes."""
+    """Normalise rows to tuples of plain values, since the application's connection may return dicts or bytes."""
     cells = (row.values() if isinstance(row, Mapping) else row for row in rows)
     return [tuple(each.decode() if isinstance(each, bytes) else each for each in row) for row in cells]
 

@@ -87,7 +87,10 @@ def _command(
     deadline: datetime | timedelta | None,
     metadata: Mapping[str, str] | None,
 ) -> codec.Command:
-    """Checked here, because a row that the relay refuses would block its lane after the transaction has committed."""
+    """Build and validate the command before its row is inserted.
+
+    The relay would refuse an invalid row only after the application has committed, and the row would block its lane.
+    """
     for what, name in (("resource", resource), ("effect", effect), ("lane", "" if lane is None else lane)):
         if not isinstance(name, str):
             raise CommandInvalid(f"the {what} is {type(name).__name__}, not a string")

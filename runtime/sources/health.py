@@ -10,7 +10,7 @@ REFUSED_REMEDY = "in fencepost_outbox, correct each refused row and set its erro
 
 
 class SourceHealth:
-    """A source is failing while it cannot be read, and degraded while it has refused rows."""
+    """A source is failing while its table cannot be read, and degraded while the table holds rows that were refused."""
 
     def __init__(self, name: str, progress: Progress, now_ns: int) -> None:
         self._tracker = HealthTracker(name, now_ns, subject="source")

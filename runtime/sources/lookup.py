@@ -17,7 +17,7 @@ from .coordinator import Source, SourceCoordinator, refused_row
 from .health import REFUSED_REMEDY
 
 LOOKUPS_MAX = 2
-"""Each opens a connection to the application's database, and scans the table."""
+"""The most concurrent lookups. Each lookup opens a connection to the application's database and scans the table."""
 TIMEOUT_S = 5.0
 
 
@@ -56,7 +56,7 @@ async def _search(name: str, source: Source, operation_id: str, found: WaitingRo
         async with asyncio.timeout(TIMEOUT_S):
             if rows := await table.find(operation_id):
                 found.rows.append(_explained(name, rows))
-    except Exception as error:  # The other sources may still have it.
+    except Exception as error:  # Continue, because another source may have the row.
         found.errors[name] = text_of(error)
     finally:
         await table.close()

@@ -48,14 +48,14 @@ __all__ = ["MIGRATION", "SCHEMA", "PostgresTable"]
 STATEMENT_TIMEOUT_S = 30
 _IDLE_AFTER_READS = 3
 _UNNOTIFIED_POLL_S = 0.016
-"""The poll interval while an open transaction or blocked rows keep the relay from becoming idle."""
+"""The poll interval while the relay cannot rely on NOTIFY, because of an open transaction or blocked rows."""
 _BECOME_IDLE = f"SELECT 1 WHERE pg_try_advisory_lock({IDLE_LOCK})"
 _FIRST, _LAST = -(2**63) + 1, 2**63 - 1
 
-# Applications add columns and change types. So columns are cast to text, and names from outside the table are
-# qualified, because a new column with the same name would shadow them.
+# Applications may add columns to the table or change column types. So the queries cast every column to text. They also
+# qualify names from outside the table, which a new column of the same name would otherwise shadow.
 _NAMES = "(SELECT json_array_elements_text($1::text::json))"
-"""A subquery is hashed, whereas an array would be searched for every row."""
+"""Names are passed as a subquery because PostgreSQL hashes a subquery, but would scan an array for every row."""
 # "id + 0" keeps the planner from choosing the primary key, here and below.
 _READY = f"""error IS NULL AND resource NOT IN {_NAMES}
     AND resource || chr(10) || lane NOT IN {_NAMES}
@@ -67,14 +67,17 @@ _FILES = """coalesce(pg_relation_filenode('fencepost_outbox')::bigint,
     (SELECT sum(pg_relation_filenode(relid)::bigint)::bigint FROM pg_partition_tree('fencepost_outbox')), 0)"""
 _DOUBTS = """to_regclass('fencepost_outbox') <> 'fencepost_outbox'::regclass,
     current_setting('transaction_read_only') = 'on' OR row_security_active('fencepost_outbox')"""
-"""The inputs of :meth:`PostgresTable._verify`. The cast is resolved once, ``to_regclass`` on every execution."""
+"""Selects the arguments of :meth:`PostgresTable._verify`.
+
+The ``::regclass`` cast is resolved once but ``to_regclass`` every time, so they differ if another table takes the name.
+"""
 _IS_MIGRATED = f"""(SELECT count(*) = {len(ADDED_COLUMNS)} FROM pg_attribute
     WHERE attrelid = 'fencepost_outbox'::regclass AND attname IN {ADDED_COLUMNS})"""
 _ADDED = f""" extract(epoch FROM not_before) AS not_before, extract(epoch FROM deadline) AS deadline,
     left(metadata::text, {METADATA_CHARACTERS_MAX + 1}) AS metadata,"""
 
-# One statement, because all of it must come from one snapshot. The fingerprint changes when a lane is repaired, the
-# table or one of its partitions is replaced, or the server restarts.
+# The read is a single statement, so that all its results come from one database snapshot. The fingerprint changes when
+# a refused row is repaired, when the table or a partition is replaced, and when the server restarts.
 _READ = f"""
 WITH state AS MATERIALIZED (
     SELECT pg_current_snapshot() AS now, $2::text::pg_snapshot AS before,
@@ -142,9 +145,9 @@ class PostgresTable:
         self._notify = notify
         self._notified = asyncio.Event()
         self._idle: Session | None = None
-        """The session that holds the idle lock."""
+        """The database session that holds the advisory lock which tells writers that the relay is idle."""
         self._quiet_reads = _IDLE_AFTER_READS
-        """Consecutive reads that saw no new row, ready or not."""
+        """The number of consecutive reads that found no new row at all."""
         self._migrated = False
         self._snapshot: str | None = None
         self._fingerprint = self._next_id = 0
@@ -169,7 +172,8 @@ class PostgresTable:
         read = _read(await self._connection.text_format(), self._migrated)
         [result] = await self._connection.fetch(read, _json(paused), self._snapshot, self._fingerprint, self._next_id)
         self._snapshot, self._fingerprint, written, owner, migrated, *doubts, more, found = result
-        if migrated != self._migrated:  # Rows that were read without their times would be executed too early.
+        # The table's columns have changed. Read again, or rows could be executed before their ``not_before`` time.
+        if migrated != self._migrated:
             self._migrated = migrated
             self.rewind()
             return await self.read(paused)
@@ -223,7 +227,7 @@ class PostgresTable:
             if self._quiet_reads >= _IDLE_AFTER_READS and await self._connection.fetch(_BECOME_IDLE):
                 await session.driver.add_listener("fencepost_outbox", self._wake)
                 self._idle = session
-                return  # Rows may have committed since the last read.
+                return  # Read once more, since rows may have been committed before listening began.
         with suppress(TimeoutError):
             async with asyncio.timeout(delay_s):
                 await self._notified.wait()

@@ -16,7 +16,7 @@ class SourceConnection(PostgresConnection):
     _encoding = ""
 
     async def _prepare(self, connection: Any) -> None:
-        """On a direct connection, apply the settings to the whole session, so that :meth:`fetch` can rely on them."""
+        """If no pooler is in between, apply the settings once per session, so that :meth:`fetch` need not."""
         self._encoding = connection.get_settings().server_encoding
         if self._direct:
             settings = self._local_settings(default_transaction_isolation="'read committed'")
@@ -52,7 +52,7 @@ class SourceConnection(PostgresConnection):
         """Turn the columns selected with :meth:`text_format` into text. Bad bytes become lone surrogates."""
         if self._encoding == "UTF8":
             return rows
-        if self._encoding == "SQL_ASCII":  # It stores any bytes, and converts none.
+        if self._encoding == "SQL_ASCII":  # This encoding stores arbitrary bytes, which the server cannot convert.
             return [[decode_text(cell) if type(cell) is bytes else cell for cell in row] for row in rows]
         stored = {cell for row in rows for cell in row if type(cell) is bytes}
         texts = {cell: cell.decode("ascii", "surrogateescape") for cell in stored}
@@ -63,7 +63,10 @@ class SourceConnection(PostgresConnection):
 
 
 async def _convert(session: Session, stored: list[bytes], texts: dict[bytes, str]) -> None:
-    """Convert on the server, whose codecs differ from Python's. On failure, bisect to skip the invalid values."""
+    """Convert text to UTF-8 on the server, whose codecs differ from Python's.
+
+    If the conversion fails, split the list in halves to find and skip the invalid values.
+    """
 
     async def convert_all() -> None:
         texts.update((cell, converted.decode()) for cell, converted in await session.fetch(_TO_UTF8, stored))

@@ -49,8 +49,8 @@ _READ_PATH = """SELECT quote_ident(schema), to_regclass(format('%I.fencepost_out
     FROM unnest(current_schemas(false)) AS schema"""
 _LEDGER_SCHEMA = "fencepost"
 
-# A policy's condition cannot be tested on rows that it hides, so every condition but the constant true is assumed to
-# hide rows.
+# There is no way to test whether a row security policy hides rows. So any policy whose condition is not the constant
+# true is assumed to hide rows.
 _READ_RESTRICTED = """SELECT DISTINCT name
     FROM unnest(ARRAY['fencepost_outbox', 'fencepost_source']) AS name, unnest(ARRAY['r', 'w', 'd']) AS command
     WHERE row_security_active(name) AND (name, command) <> ('fencepost_source', 'd') AND (
@@ -62,11 +62,15 @@ _READ_RESTRICTED = """SELECT DISTINCT name
 
 
 async def create_tables(session: Session, source: str, schema: str) -> Location:
-    """Create or migrate the tables. An existing table is never shadowed, unless ``schema`` asks for that."""
+    """Create or migrate the tables.
+
+    If the search path already has an outbox table, use it unless ``schema`` is given.
+    """
     path = await session.fetch(_READ_PATH)
     names = {quoted: name for quoted, _, name in path}
     found = next((quoted for quoted, has_outbox, _ in path if has_outbox), "")
-    # For a role named fencepost the path starts with the ledger's schema, where the application does not look.
+    # Skip the schema of the resource's own tables. It comes first in the search path of a role named fencepost, but the
+    # application does not look there.
     first = next((quoted for quoted in names if quoted != _LEDGER_SCHEMA), "")
     target = found or first
     if schema:
@@ -78,7 +82,7 @@ async def create_tables(session: Session, source: str, schema: str) -> Location:
             )
     if target != found or not await session.fetchval(_HAS_TABLES):
         await session.execute("SELECT set_config('search_path', $1, true)", target)
-        await session.execute(SCHEMA)  # Only if necessary: even IF NOT EXISTS would lock out the application.
+        await session.execute(SCHEMA)  # Run only when needed: even IF NOT EXISTS takes a lock that blocks writers.
     if migrate := needs_migration(source, await session.fetch(POSTGRES_ADDED)):
         await session.execute(MIGRATION)
     skipped = "" if schema or target in (first, _LEDGER_SCHEMA) else names[first]
@@ -95,7 +99,7 @@ async def check_tables(session: Session, source: str, place: str) -> None:
             f"source {source!r}: fencepost.fencepost_outbox hides {schemas[1]}.fencepost_outbox in its search_path",
             next_step="move its rows to the table that the application uses, and drop it with its fencepost_source",
         )
-    # Without this privilege rows would be executed, and then again after the retention.
+    # Check the DELETE privilege. A row that cannot be deleted would be executed again once the cluster forgets its id.
     await session.execute("DELETE FROM fencepost_outbox WHERE false RETURNING id")
     if restricted := await session.fetch(_READ_RESTRICTED):
         table = restricted[0][0]

@@ -34,7 +34,7 @@ _GATHER_PER_ROW_S, _GATHER_MAX_S = 0.002, 0.1
 
 @dataclass
 class Progress:
-    """Written by a relay, and read on the node's loop."""
+    """A relay's counters and last error. The relay writes them, and the node's loop reads them."""
 
     state: str = "waiting"
     last_error: str = ""
@@ -43,7 +43,7 @@ class Progress:
     reads: int = 0
     relayed: int = 0
     errors: int = 0
-    """Refused rows and failed reads."""
+    """The number of refused rows plus the number of failed reads."""
     survey: Survey | None = None
 
 
@@ -69,7 +69,10 @@ class Relay:
         self._unmarked: set[str] = set()
         """Lanes with a refused row whose error could not be stored."""
         self._undeleted: set[Hashable] = set()
-        """Committed rows that could not be deleted. They are not resubmitted, since their ids may have expired."""
+        """Rows that were committed to the log but could not be deleted from the table.
+
+        They are never resubmitted: the cluster may have forgotten their ids, and would then execute them again.
+        """
         self._stranded = False
 
     async def run(self) -> None:
@@ -119,8 +122,8 @@ class Relay:
             self._undeleted.add(row[:2])
         self._window.pause(outcome.busy)
         if not more:
-            # Delay the delete. This lets the effects run first and makes the next batch larger, which reduces the load
-            # on the application's database.
+            # Wait briefly before deleting the rows. The commands can start executing meanwhile, and more rows gather
+            # for the next batch, which reduces the load on the application's database.
             await asyncio.sleep(min((len(rows) + 1) * _GATHER_PER_ROW_S, _GATHER_MAX_S, self._table.poll_s))
         done = [row for row in rows if row[:2] in self._undeleted]
         settled = await self._table.settle(done, outcome.refused) if done or outcome.refused else set()
@@ -152,7 +155,7 @@ class Relay:
         """Periodically count the rows, and detect ready rows that reads skipped, such as locked or edited ones."""
         while True:
             started, before, survey = time.monotonic(), self.progress.survey, None
-            with suppress(Exception):  # The relay reports outages, and must outlive them.
+            with suppress(Exception):  # The relay's main loop reports outages. This task only has to survive them.
                 survey = await self._survey_table.survey(list(self._window.paused))
             self.progress.survey = survey
             if survey and before and survey.first_ready is not None and survey.first_ready == before.first_ready:

@@ -14,7 +14,7 @@ from .table import METADATA_CHARACTERS_MAX, Row
 
 _UNDECODED = re.compile(r"[\udc80-\udcff]")
 _UNIX_SECONDS = re.compile(r"\d{9,10}(\.\d+)?|\d+\.\d+")
-"""Without a fraction, eight digits are a date."""
+"""Matches a Unix timestamp. An integer needs nine or ten digits, because eight digits are a date such as 20260131."""
 
 
 def command_of(row: Row) -> Command:
@@ -56,7 +56,10 @@ def _time_ns(column: str, text: str | None) -> int:
 
 
 def _metadata(text: str | None) -> dict[str, str] | None:
-    """Null values are left out, because SQL's JSON functions produce one for each NULL argument."""
+    """Parse the metadata column.
+
+    Null values are dropped, since SQL's JSON functions emit one for each NULL argument.
+    """
     if not text or text.isspace():
         return None
     if len(text) > METADATA_CHARACTERS_MAX:

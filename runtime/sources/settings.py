@@ -35,7 +35,7 @@ class SourceSettings(ABC):
         yield from ()
 
     def warnings(self, environment: Mapping[str, str]) -> Iterator[str]:
-        """For ``check-config``: what is missing here, but may be present where the node runs."""
+        """Warnings for ``check-config`` about things that are missing on this machine but may exist on the node's."""
         try:
             self.connector(environment)
         except ConfigurationError as error:
@@ -45,7 +45,7 @@ class SourceSettings(ABC):
         return str(import_module(f".{self.kind}", __package__).SCHEMA)
 
     def migration(self) -> str:
-        """The SQL for a table that a version before 0.3.0 created."""
+        """The SQL that upgrades a table created by a version before 0.3.0."""
         return str(import_module(f".{self.kind}", __package__).MIGRATION)
 
 
@@ -96,7 +96,7 @@ KINDS: dict[str, type[SourceSettings]] = {"postgres": PostgresSource, "sqlite": 
 
 
 def read_sources(document: Document) -> dict[str, SourceSettings]:
-    """Adds any problems to ``document``."""
+    """Read the ``[sources.NAME]`` tables, and record any problems in ``document``."""
     tables, sources = document.table(document.root, ["sources"]), {}
     for name in tables:
         path = ["sources", name]

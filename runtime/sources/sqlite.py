@@ -1,7 +1,7 @@
 """The outbox table in SQLite.
 
-SQLite has one writer at a time, so ids rise in commit order and a read can continue where the last one ended. Triggers
-count the edits that make it start over.
+SQLite has one writer at a time, so ids rise in commit order and a read can continue where the last read ended. Triggers
+count edits to existing rows. When that count changes, reading starts again from the first row.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ _SURVEY = f"""SELECT count(*), coalesce(max((julianday() - julianday(min(created
 
 class _Connection(SqliteConnection):
     def _make_tables(self, connection: sqlite3.Connection) -> None:
-        """A source has no ledger."""
+        """Create nothing: unlike a resource, a source needs no table of applied commands."""
         connection.text_factory = decode_text
 
 
@@ -200,7 +200,7 @@ class SqliteTable:
         except ResourceUnavailable as error:
             if primary_code(error.__cause__ or error) != sqlite3.SQLITE_BUSY:
                 raise
-            return set()  # A writer has locked every row. Reads continue.
+            return set()  # Another writer holds the database lock, so no row was changed.
 
     async def wait(self, empty_reads: int) -> None:
         await asyncio.sleep(poll_delay_s(empty_reads, self.poll_s))

@@ -23,7 +23,11 @@ Batch = Sequence[tuple[Row, Submission | FencepostError]]
 
 
 class Outcome(NamedTuple):
-    """A row in neither list stays in the table, because its lane has a refused row or its resource is busy."""
+    """The result of submitting a batch.
+
+    A row that is neither committed nor refused stays in the table. Either an earlier row of its lane was refused, or
+    its resource is busy.
+    """
 
     committed: list[tuple[Row, int]]
     """Each committed row, with its log index."""
@@ -40,7 +44,8 @@ class BatchSubmitter:
     async def submit(self, batch: Batch) -> Outcome | None:
         """Commit the acceptable rows. Returns None if the same batch has to be submitted again.
 
-        The rows form one proposal, so the log always keeps a prefix of them, and repeating the batch preserves order.
+        The rows are appended to the log together and in order. A failure can therefore lose only the last rows, and
+        resubmitting the batch preserves the order.
         """
         if not self._leading():
             return None
@@ -52,12 +57,12 @@ class BatchSubmitter:
             if blocked and (row.resource, row.lane) in blocked:
                 continue
             if isinstance(submission, Submission) and self._service.is_archived(submission.command.operation_id):
-                await asyncio.sleep(0)  # At most one disk read for each iteration of the node's loop.
+                await asyncio.sleep(0)  # Yield, so that each loop iteration does at most one disk read.
             # Check for refusals before submitting. If the log refused a command instead, the later commands of its lane
             # would already be committed.
             error = submission if isinstance(submission, FencepostError) else None
             if isinstance(submission, Submission) and not (error := self._service.refusal(submission.command)):
-                # Times and metadata are not part of a command's identity.
+                # Compare only the first five fields: a repeat with other times or metadata is still the same command.
                 if by_id.setdefault(row.operation_id, submission.command)[:5] == submission.command[:5]:
                     requests.append(SubmitRequest(number, Wait.COMMITTED, submission.data))
                 else:

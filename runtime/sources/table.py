@@ -13,17 +13,23 @@ BATCH_ROWS = 1000
 BATCH_BYTES = 4 << 20
 """A batch ends with the row that reaches this size."""
 TEXT_BYTES_MAX = 8 * PAYLOAD_BYTES_MAX
-"""Longer payloads are not read. Whitespace and escapes make the text longer than the canonical payload."""
+"""The longest payload text that is read from a row.
+
+The limit exceeds the payload limit, because whitespace and escapes make the text longer than the canonical JSON.
+"""
 METADATA_CHARACTERS_MAX = 8 * BYTES_MAX
-"""One character more is read, to tell that the text is too long."""
+"""The longest metadata text. Queries read one more character than this, to detect text that is too long."""
 REFUSED_SHOWN = 10
 
 ADDED_COLUMNS = ("not_before", "deadline", "metadata")
-"""Added in 0.3.0. They are read only if a table has all three, because a single one may be the application's own."""
+"""The columns added in 0.3.0.
+
+They are read only if a table has all three, because an application may have its own column with one of these names.
+"""
 SQLITE_ADDED = f"SELECT name FROM pragma_table_info('fencepost_outbox') WHERE lower(name) IN {ADDED_COLUMNS}"
 POSTGRES_ADDED = f"""SELECT attname::text FROM pg_attribute
     WHERE attrelid = to_regclass('fencepost_outbox') AND attname IN {ADDED_COLUMNS}"""
-"""These two queries list those of the added columns that the table has."""
+"""``SQLITE_ADDED`` and ``POSTGRES_ADDED`` are queries that list which of ``ADDED_COLUMNS`` the table has."""
 
 UNDEFINED = f"error LIKE '{NotFound.code}:%'"
 OWNER_COLUMNS = """\
@@ -36,11 +42,11 @@ CLAIM = """INSERT INTO fencepost_source AS s (id, cluster, incarnation, term) VA
     ON CONFLICT (id) DO UPDATE SET incarnation = $2, term = $3
     WHERE s.cluster = $1 AND (s.incarnation, s.term) < ($2, $3)"""
 REFUSED_COLUMNS = {"operation_id": 256, "resource": 128, "lane": 512, "error": 1000}
-"""What is shown of a refused row after its id, with the maximum length."""
+"""The columns that are shown for a refused row in addition to its id, each with its maximum length."""
 
 
 class Owner(NamedTuple):
-    """The table's fence: only this leader reads, deletes or marks rows."""
+    """The leader that holds the table's fence. Only this leader may read rows, delete them or store errors in them."""
 
     cluster: str
     incarnation: int
@@ -63,13 +69,13 @@ class Owner(NamedTuple):
 class Row(NamedTuple):
     id: int
     version: Hashable
-    """Differs once the row is edited, or its id belongs to another row."""
+    """A value that changes when the row is edited, or when another row reuses its id."""
     operation_id: str
     resource: str
     effect: str
     lane: str
     payload: str | bytes | None
-    """None if it is longer than ``TEXT_BYTES_MAX``."""
+    """The payload, or None if its text is longer than ``TEXT_BYTES_MAX``."""
     not_before: str | None = None
     deadline: str | None = None
     metadata: str | None = None
@@ -93,12 +99,12 @@ class Survey(NamedTuple):
 
 
 def qualified(resource: str, name: str) -> str:
-    """One string for a lane or effect of a resource. Valid names contain no line break."""
+    """Join a resource name and a lane or effect name with a line break, which valid names never contain."""
     return f"{resource}\n{name}"
 
 
 def decode_text(data: bytes) -> str:
-    """Text that is not UTF-8 must fail its own row, not the whole read."""
+    """Decode UTF-8 without raising, so that invalid text fails only its own row and not the whole read."""
     return data.decode("utf-8", "surrogateescape")
 
 
@@ -122,7 +128,10 @@ def read_by_operation_id(text: str) -> str:
 
 
 def needs_migration(name: str, added: Sequence[Sequence[Any]]) -> bool:
-    """``added`` has a row for each added column that exists. Raises :class:`ConfigurationError` if only some do."""
+    """Whether the table lacks ``ADDED_COLUMNS``. ``added`` has one row for each of those columns that exists.
+
+    Raises :class:`ConfigurationError` if the table has only some of the columns.
+    """
     if 0 < len(added) < len(ADDED_COLUMNS):
         raise ConfigurationError(
             f"source {name!r}: fencepost_outbox has its own column {added[0][0]}, which a migration would put to use",
@@ -153,8 +162,8 @@ class Table(Protocol):
     async def read(self, paused: Collection[str]) -> tuple[list[Row], bool]:
         """The next ready rows in id order, and whether there may be more.
 
-        It need not return to rows that an earlier call returned or skipped as paused. It does return to rows that
-        committed late, and to lanes that were repaired.
+        A read may skip rows that an earlier read returned or left out as paused. It must include rows whose transaction
+        committed late, and rows of lanes whose refused row has been repaired.
         """
 
     def rewind(self) -> None:
@@ -167,17 +176,17 @@ class Table(Protocol):
         """Pause until it is worth reading again, after this many consecutive empty reads."""
 
     async def survey(self, paused: Collection[str]) -> Survey:
-        """Scan the whole table. Needs no claim."""
+        """Scan the whole table to count its rows. Works without calling :meth:`claim` first."""
 
     async def find(self, operation_id: str) -> Sequence[Sequence[Any]]:
         """The first row with this operation id, then the first refused row ahead of it in its lane, if they exist.
 
-        Each has its id and ``REFUSED_COLUMNS``. Scans the table, and needs no claim.
+        Each result has the row's id and ``REFUSED_COLUMNS``. Scans the table, and works without :meth:`claim`.
         """
 
     async def close(self) -> None: ...
 
 
 def poll_delay_s(empty_reads: int, poll_s: float) -> float:
-    """A table that had rows a moment ago is polled more often."""
+    """The delay before the next read. The delay is short just after rows were found, and grows up to ``poll_s``."""
     return min(poll_s, 0.001 * (1 << min(empty_reads, 30)))

@@ -22,14 +22,18 @@ LANE_COMMANDS_MAX = 2000
 LANE_COMMANDS_FIRST = 8
 RESOURCE_COMMANDS_MAX = 20_000
 COMMAND_BYTES = 4096
-"""A command's weight in the window is 1, plus 1 for each this many bytes of payload."""
+"""Large commands count more towards the limits: a command counts once, plus once per this many payload bytes."""
 _GROWTH = 16
 _PATIENCE_S = 0.25
 _REFILL_S = 3.0
 
 
 class Window:
-    """Tracks the load by key. A key is a resource name, or the :func:`~.table.qualified` name of a lane."""
+    """Tracks the unfinished commands of each resource and lane.
+
+    The *load* is their number, with large commands counting several times (see ``COMMAND_BYTES``). A *key* is a
+    resource name, or the :func:`~.table.qualified` name of a lane.
+    """
 
     def __init__(
         self,
@@ -39,15 +43,18 @@ class Window:
         self._pending = pending
         self._unfinished = unfinished
         self._commands: defaultdict[str, dict[int, tuple[str, int]]] = defaultdict(dict)
-        """Lane and weight, by resource and log index. Finished commands are removed only when a limit is reached."""
+        """The lane and size-adjusted count of each submitted command, by resource and log index.
+
+        Finished commands are removed only when a limit is reached.
+        """
         self._load: Counter[str] = Counter()
         self._grown: dict[str, int] = {}
         self._counted_at = self._refilled_at = 0.0
         self.paused: dict[str, int] = {}
-        """Keys whose rows must stay in the table, with their load when they were paused."""
+        """The resources and lanes whose rows must stay in the table, each with its load at the time it was paused."""
 
     async def admit(self, rows: Sequence[Row]) -> list[Row]:
-        """The rows that fit. The lanes or resources of the others are paused."""
+        """Return the rows that fit within the limits, and pause the lanes or resources of the other rows."""
         for resource in {row.resource for row in rows}.difference(self._commands):
             self._inherit(resource, await self._pending(resource))
         fitting, full = self._fit(rows)
@@ -75,7 +82,7 @@ class Window:
                 self.add(operation, operation.index)
 
     def pause(self, resources: Iterable[str]) -> None:
-        """Leave the rows of these resources in the table for a while, although they fit."""
+        """Leave the rows of these resources in the table for a while, even if the limits are not reached."""
         self.paused |= {resource: self._load[resource] for resource in resources}
 
     def _fit(self, rows: Sequence[Row]) -> tuple[list[Row], dict[str, int]]:
@@ -108,7 +115,8 @@ class Window:
             return False
         await self._recount()
         resumed = {key for key, load in self.paused.items() if self._load[key] <= load // 2}
-        if now >= self._refilled_at + _REFILL_S:  # More than half of a resource's commands may be stuck.
+        # Also resume after a delay, since stuck commands may keep the load from ever halving.
+        if now >= self._refilled_at + _REFILL_S:
             self._refilled_at = now
             resumed |= {key for key in self._commands if key in self.paused and self._load[key] < RESOURCE_COMMANDS_MAX}
         if len(self._grown) > RESOURCE_COMMANDS_MAX:
@@ -118,7 +126,7 @@ class Window:
         return bool(resumed)
 
     async def _recount(self) -> Counter[str]:
-        """Remove finished commands, and return their load."""
+        """Stop tracking finished commands, and return how much load they accounted for."""
         finished: Counter[str] = Counter()
         for resource, commands in self._commands.items():
             unfinished = await self._unfinished(resource, list(commands))

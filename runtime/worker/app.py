@@ -126,7 +126,8 @@ class Worker:
                 self._background[1].start()
             loop = self._background[0]
         work = self._calls.answer(environ["REQUEST_METHOD"], header, body)
-        # With the request's context, Django would send an async handler's queries to this thread, which is blocked.
+        # Run in an empty context. In the request's context, Django would send an async handler's queries to this
+        # thread, which is blocked waiting for the handler.
         return contextvars.Context().run(lambda: asyncio.run_coroutine_threadsafe(work, loop)).result()
 
 
@@ -135,4 +136,4 @@ def _run(loop: asyncio.AbstractEventLoop) -> None:
         try:
             return loop.run_forever()
         except (SystemExit, KeyboardInterrupt):
-            continue  # asyncio lets these escape from any task that a handler has started. Only that task has failed.
+            continue  # A task started by a handler raised this, and asyncio let it escape. Keep the loop running.

@@ -47,8 +47,8 @@ class CallHandler:
             self._runners.popitem()[1].stop()
 
     async def answer(self, method: str, header: Callable[[str], str], body: bytes) -> HttpAnswer:
-        """``header`` returns the value of a request header, or an empty string."""
-        if method in ("GET", "HEAD"):  # A balancer's health check.
+        """Answer one HTTP request. ``header(name)`` returns the value of a request header, or an empty string."""
+        if method in ("GET", "HEAD"):  # A load balancer's health check.
             return HttpAnswer(200, b'{"worker":"ready"}' if method == "GET" else b"")
         status = 200
         try:
@@ -84,12 +84,16 @@ class CallHandler:
         return call
 
     def _runner(self, call: WorkerCall) -> HandlerRunner | None:
-        """Created on first use, so that handlers may be registered after the worker, and threads start after a fork."""
+        """The runner for the call's resource, or None if this worker does not serve that resource.
+
+        Runners are created on first use, so handlers can be registered late and threads start only after a server has
+        forked.
+        """
         guarantee = self._outbox._guarantees().get(call.resource)
         if guarantee is None:
             return None
         if _WEAKEST_FIRST.index(guarantee) < _WEAKEST_FIRST.index(call.guarantee):
-            # The cluster would repeat effects that these handlers cannot repeat safely.
+            # The cluster assumes a stronger guarantee than the handlers declare, so it would retry effects unsafely.
             raise _Refused(
                 409, f"the cluster takes the resource for {call.guarantee}, but its handlers are {guarantee}"
             )
@@ -138,7 +142,7 @@ def _attempt_of(call: WorkerCall) -> Attempt:
 async def _execute(runner: HandlerRunner, leader: Leader, attempt: Attempt, timeout_s: float) -> Reply:
     began = time.monotonic()
     outcome = await runner.earlier_outcome(leader, attempt, timeout_s)
-    # The leader waits only for timeout_s, so a wait for an earlier call is taken from the handler's time.
+    # The leader waits only timeout_s in total, so subtract the time spent waiting for an earlier call.
     outcome = outcome or await runner.execute(leader, attempt, timeout_s - round(time.monotonic() - began, 1))
     if outcome.status is AttemptStatus.SUCCEEDED:
         return Reply(outcome="done", result=msgspec.Raw(outcome.result))

@@ -20,7 +20,7 @@ _LOG = get_logger("fencepost.worker")
 
 
 class WorkerSecrets:
-    """From the arguments, or else from the environment. A file is read again while the worker runs."""
+    """The accepted secrets, from the arguments or else the environment. A secret file is reread while running."""
 
     def __init__(self, secret: str | None = None, file: Path | str | None = None) -> None:
         """Raises :class:`ConfigurationError`."""
@@ -38,7 +38,7 @@ class WorkerSecrets:
             raise ConfigurationError(f"the worker's secret is unusable: {error}", next_step=HOW_TO_SET) from None
 
     def current(self) -> tuple[str, ...]:
-        """Empty if none was set. A file that has become unusable leaves its previous secrets in force."""
+        """The accepted secrets, if any. If the secret file has become unusable, its previous secrets stay valid."""
         if self._file is not None and time.monotonic() - self._read_at >= REREAD_S:
             self._read_at = time.monotonic()
             try:

@@ -22,7 +22,10 @@ from ..embedding.outbox import Outbox
 from .app import Worker
 
 KEEP_ALIVE_S = 620
-"""Longer than common load balancers keep an idle connection: a call that races a close has an unknown outcome."""
+"""The idle timeout is longer than that of common load balancers, so that the balancer closes a connection first.
+
+If the worker closed a connection just as a call arrived, the call's outcome would be unknown.
+"""
 CONNECTIONS_EXPECTED = 2048
 
 _LOG = get_logger("fencepost.worker")
@@ -56,7 +59,7 @@ def load_outbox(target: str) -> Outbox:
 class _Server(uvicorn.Server):
     @contextmanager
     def capture_signals(self) -> Iterator[None]:
-        """uvicorn's own handler would raise the signal again after a clean stop, which changes the exit code."""
+        """Disable uvicorn's handler, which re-raises the signal after a clean stop, changing the exit code."""
         yield
 
 
@@ -70,7 +73,7 @@ async def run_worker(outbox: Outbox, listen: str) -> int:
         listening = socket.create_server(address, family=family)
     except (OSError, UnicodeError) as error:
         raise ConfigurationError(f"cannot listen on {listen}: {error}", next_step="choose another --listen") from error
-    listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Accepted sockets inherit it.
+    listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Accepted sockets inherit the option.
     config = uvicorn.Config(
         worker.asgi(),
         lifespan="off",

@@ -192,23 +192,31 @@ class AdminClient:
     async def retry(
         self, operation_id: str | UUID, *, note: str = "", timeout_s: Duration | None = None
     ) -> dict[str, Any]:
-        """Skip the backoff of a command and of its resource. ``did`` is ``unchanged`` if there was none.
-        A pause, the rate limit and the order of its lane still apply. Raises what :meth:`cancel` does."""
+        """Skip the backoff of a command and of its resource.
+
+        If there was no backoff to skip, the reply's ``did`` field is ``unchanged``. A pause, the rate limit and the
+        order of the command's lane still apply. Raises what :meth:`cancel` does.
+        """
         return await self._decide(RetryCommand(id_text(operation_id), note), timeout_s)
 
     async def redrive(
         self, operation_id: str | UUID, *, note: str = "", not_applied: bool = False, timeout_s: Duration | None = None
     ) -> dict[str, Any]:
-        """Retry a dead letter or a failed command under its id, at the end of its lane. ``not_applied`` asserts that
-        no earlier attempt took effect. If the resource reports a dead letter as applied, ``did`` is ``resolved``.
-        Raises what :meth:`cancel` does."""
+        """Retry a dead letter or a failed command under its id, at the end of its lane.
+
+        ``not_applied`` asserts that no earlier attempt took effect. If the resource reports that a dead letter was
+        applied after all, the reply's ``did`` field is ``resolved``. Raises what :meth:`cancel` does.
+        """
         return await self._decide(RedriveCommand(id_text(operation_id), note, not_applied), timeout_s)
 
     async def resolve(
         self, operation_id: str | UUID, outcome: str, *, note: str, result: str = "", timeout_s: Duration | None = None
     ) -> dict[str, Any]:
-        """Record the outcome (``done`` or ``failed``) of a command in doubt. ``note`` says who checked and where;
-        ``result`` is JSON. A dead letter can be ``done`` too. Raises what :meth:`cancel` does."""
+        """Record the outcome (``done`` or ``failed``) of a command in doubt.
+
+        ``note`` says who checked and where; ``result`` is JSON. A dead letter can also be resolved as ``done``. Raises
+        what :meth:`cancel` does.
+        """
         return await self._decide(
             ResolveCommand(id_text(operation_id), note, finding=outcome, result=result), timeout_s
         )
@@ -231,12 +239,16 @@ class AdminClient:
         leader: bool = True,
         timeout_s: Duration | None = None,
     ) -> R:
-        """Send a request of ``fencepost.raft.api`` and return its typed reply: from ``endpoint`` if given, from the
-        leader, or with ``leader=False`` from the first node that answers. Raises what :meth:`call` does."""
+        """Send a request of ``fencepost.raft.api`` and return its typed reply.
+
+        The request goes to ``endpoint`` if given, and otherwise to the leader. With ``leader=False``, any node may
+        answer. Raises what :meth:`call` does.
+        """
         limit_s, rule = self._limit_s(timeout_s), request.rule()
         parameters = to_wire(request)
         if isinstance(request, Timed) and not request.timeout_s:
-            # The node gives up a little earlier, so that its reason for a timeout arrives here.
+            # Give the node a shorter timeout than the client's, so that the node's explanation of a timeout arrives in
+            # time.
             parameters["timeout_s"] = min(0.9 * limit_s, TIMEOUT_MAX_S)
         call = RetryingCall(self._engines.current(), rule.name, parameters, limit_s, rule.idempotent, rule.writes)
         return request.parse_reply(await call.send(endpoint, leader))

@@ -182,7 +182,7 @@ class Client(AdminClient):
         ``timeout_s`` limits the wait; 0 tries once, and None also waits through outages. Raises :class:`ScopeHeld`,
         :class:`NoLeader` or :class:`NoEndpoint` at the timeout, and :class:`Busy` at the limit of leases or waiters.
         """
-        from .channel import session_of  # Imported here, because most programs hold no scope.
+        from .channel import session_of  # Imported here, because most programs never use leases.
         from .holder import Campaign
         from .lease import lease_options
 
@@ -193,7 +193,10 @@ class Client(AdminClient):
 
 
 def _checked_proposal(data: object) -> bytes:
-    """Raise :class:`CommandInvalid` for invalid data, which would make other requests in the same frame fail too."""
+    """Raise :class:`CommandInvalid` if ``data`` is not a valid proposal.
+
+    If the client sent invalid data, the other requests in the same frame would fail too.
+    """
     if type(data) is not bytes:
         if not isinstance(data, bytes | bytearray | memoryview):
             raise CommandInvalid(f"a proposal is bytes, not {type(data).__name__}")

@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 _R = TypeVar("_R")
 
 TRIES = 3
-"""Attempts for a part that did not arrive, or at a busy node."""
+"""How often a request is tried if the node is busy, or if a part of the backup does not arrive."""
 PAUSE_S = 1.0
 END_TIMEOUT_S = 2.0
-"""How long to wait for the node to end the session. It also expires by itself."""
+"""How long to wait for the node to end the backup session. A session that is not ended expires by itself."""
 
 
 class Ask(Protocol):
@@ -44,7 +44,7 @@ class Backup:
     """A backup that was saved completely."""
 
     path: Path
-    """The file, or ``-`` if an open file was given."""
+    """The path of the backup file, or ``-`` if the backup was written to an open file object."""
     cluster_id: str
     incarnation: int
     index: int

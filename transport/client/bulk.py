@@ -1,4 +1,4 @@
-"""Submits many commands through a bounded window, without a task per command."""
+"""Submits many commands with a limit on how many are in flight, without creating a task per command."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class _Window:
     def __init__(self, start: Start, size: int) -> None:
         self._start = start
         self._size = max(1, size)
-        # A request keeps its slot until its result is read, so a slow reader slows the source.
+        # A request counts as in flight until the caller reads its result, so a slow caller slows down submission.
         self.pending: dict[asyncio.Future[Answer], Any] = {}
         self.ended: deque[asyncio.Future[Answer]] = deque()
         self.exhausted = False

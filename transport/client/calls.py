@@ -16,7 +16,7 @@ from .uncertainty import after_unknown
 
 
 class _NoReply(Exception):
-    """The endpoint did not reply, and it is safe to try another."""
+    """The endpoint did not reply, and it is safe to try another endpoint."""
 
 
 @dataclass
@@ -28,9 +28,9 @@ class RetryingCall:
     parameters: dict[str, Any]
     timeout_s: float
     idempotent: bool = True
-    """Whether it may be resent after a lost connection."""
+    """Whether the call may be resent after a lost connection."""
     writes: bool = False
-    """Whether an unanswered attempt makes the outcome unknown."""
+    """Whether the call changes state, so that its outcome is unknown if no reply arrives."""
     _unanswered: bool = False
 
     async def send(self, endpoint: str | None, leader: bool) -> Any:
@@ -63,7 +63,7 @@ class RetryingCall:
                     try:
                         return await self._ask(endpoint)
                     except NotLeader as error:
-                        raise self._failure(error)  # noqa: B904 - it is the error itself, or has it as its cause
+                        raise self._failure(error)  # noqa: B904 - the result is ``error`` or is caused by it
                     except (_NoReply, FencepostError) as error:
                         if not isinstance(error, _NoReply) and error is not endpoint.refusal:
                             raise
@@ -87,9 +87,10 @@ class RetryingCall:
 
     async def _ask(self, endpoint: Endpoint) -> Any:
         engine = self.engine
-        # The endpoint may have been removed since this call began. A new link to it would never be closed.
+        # The endpoint may have been removed since this call began. Nothing would close a new link to a removed
+        # endpoint.
         if endpoint.link is None and not engine.closed and endpoint in engine.endpoints:
-            # Other callers share the attempt, so waiting must not cancel it.
+            # Other callers share this connection attempt. Unlike ``await``, ``asyncio.wait`` never cancels the attempt.
             await asyncio.wait({engine.search.connect(endpoint)})
         if engine.closed:
             raise self._failure(closed_error())
@@ -103,7 +104,7 @@ class RetryingCall:
         except NotLeader:
             raise
         except FencepostError as error:
-            raise self._failure(error)  # noqa: B904 - it is the error itself, or has it as its cause
+            raise self._failure(error)  # noqa: B904 - the result is ``error`` or is caused by it
         except asyncio.CancelledError:
             self._unanswered = True
             if self.writes:

@@ -60,7 +60,7 @@ def id_text(operation_id: object) -> str:
         return str(operation_id)
     if not isinstance(operation_id, str):
         raise CommandInvalid(f"an operation id is a string or a UUID, not {type(operation_id).__name__}")
-    return str.__str__(operation_id)  # The plain value of a subclass, such as an enum member.
+    return str.__str__(operation_id)  # Converts a str subclass, such as an enum member, to a plain string.
 
 
 def converted(command: codec.Command) -> codec.Command:

@@ -8,7 +8,7 @@ from ...raft.core.errors import Busy, FencepostError, HandshakeRefused, TlsFaile
 from .link import ClientOptions, Endpoint
 
 ENDPOINTS_MAX = 64
-"""Includes discovered endpoints, because their addresses come from the network and must be bounded."""
+"""The most endpoints that a client keeps. Nodes report further addresses, so the list could otherwise grow forever."""
 
 
 class Endpoints:
@@ -37,14 +37,18 @@ class Endpoints:
         return endpoint
 
     def learn(self, address: str, cluster_id: str) -> Endpoint | None:
-        """Add an address reported by a node. From this host it may lead to another cluster, so pin the cluster id."""
+        """Add an address that a node reported.
+
+        From the client's host, the address might lead to a different cluster, so the endpoint must present
+        ``cluster_id``.
+        """
         endpoint = self.at(address)
         if endpoint is not None and not endpoint.listed:
             endpoint.cluster_id = cluster_id
         return endpoint
 
     def learn_members(self, members: Mapping[str, str], cluster_id: str, *, complete: bool) -> None:
-        """Add ``members`` (node id to address). If the list is ``complete``, forget former members that are gone."""
+        """Add ``members``, which maps node ids to addresses. If the list is ``complete``, forget members not in it."""
         for endpoint in self:
             in_use = endpoint.listed or endpoint.link or endpoint.connecting or endpoint is self.target
             if complete and not in_use and endpoint.address not in members.values():
@@ -55,7 +59,10 @@ class Endpoints:
                 learned.node_id = node_id
 
     def learn_from(self, other: Endpoints) -> None:
-        """Copy what another loop's engine knows. Only reads ``other``, which may be in use on its own thread."""
+        """Copy the endpoints of another event loop's engine.
+
+        ``other`` is only read, since its thread may be using it.
+        """
         for known in other:
             endpoint = self.learn(known.address, known.cluster_id)
             if endpoint is not None and known is other.target:
@@ -74,13 +81,13 @@ class Endpoints:
         return None
 
     def rotation(self) -> list[Endpoint]:
-        """Every endpoint once, beginning with the target."""
+        """All endpoints in the order to try them, beginning with the presumed leader."""
         endpoints = list(self._by_address.values())
         at = endpoints.index(self.target)
         return endpoints[at:] + endpoints[:at]
 
     def move_on_from(self, endpoint: Endpoint) -> None:
-        """If ``endpoint`` is the target, advance to the next one."""
+        """If ``endpoint`` is the presumed leader, presume the next endpoint to be the leader instead."""
         if endpoint is self.target:
             order = self.rotation()
             self.target = order[1 % len(order)]
@@ -100,5 +107,5 @@ class Endpoints:
         return refusal if refusal and refusal.exit_code == TlsFailed.exit_code else None
 
     def tried(self) -> list[str]:
-        """One line for each endpoint that was given or tried."""
+        """The ``tried`` list of an error: one line for each endpoint that was configured or contacted."""
         return [e.line() for e in self._by_address.values() if e.listed or e.last_status != "not tried"]

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from .session import Session
 
 FLUSH_REQUESTS = 256
-"""A queue of this length is sent immediately, so that the cluster works while the client prepares more."""
+"""Once this many requests are queued they are sent at once, so the cluster works while the client prepares more."""
 BATCH_BYTES_MAX = 2 * 1024 * 1024
 TIMEOUT_S_MAX = 1e9
 """Longer timeouts, such as ``math.inf``, are capped at this value."""
@@ -71,7 +71,7 @@ class Engine:
         self._wake_alarm = Alarm(self._now, self._wake)
         self._sweep_alarm = Alarm(self._now, self._sweep)
         self._link_check_at_ns = 0
-        """The next link check. A deadline may trigger a sweep before then."""
+        """When the links are next checked for silence. ``_sweep`` runs earlier if a request's deadline comes first."""
         self.reroutes = Reroutes()
         self.session: Session | None = None
         self._incarnation = 0
@@ -80,13 +80,13 @@ class Engine:
         self.endpoints = self.search.endpoints
 
     def learn_from(self, other: Engine) -> None:
-        """Start with what the same client's engine on another loop knows about the cluster."""
+        """Copy what is known about the cluster from ``other``, the same client's engine on another event loop."""
         self.endpoints.learn_from(other.endpoints)
         self.reroutes = other.reroutes
         self._incarnation = other._incarnation
 
     def start(self, wait: int, data: bytes, operation_id: str, timeout_s: float) -> asyncio.Future[Answer]:
-        """Queue a request: a proposal if ``operation_id`` is empty. The future completes within the timeout."""
+        """Queue a command, or a proposal if ``operation_id`` is empty. The future completes within the timeout."""
         if self.closed:
             raise closed_error()
         loop = self._loop
@@ -114,13 +114,13 @@ class Engine:
         return bool(self._waiting)
 
     def may_send(self) -> None:
-        """Schedule a flush."""
+        """Schedule the sending of queued requests."""
         if not self._flush_scheduled and self._waiting and self._loop is not None and not self.closed:
             self._flush_scheduled = True
             self._loop.call_soon(self._flush)
 
     def _flush(self) -> None:
-        """Send queued requests to the presumed leader, or search for one."""
+        """Send queued requests to the presumed leader, or start searching for a leader."""
         self._flush_scheduled = False
         if self.closed or not self._waiting:
             return
@@ -140,7 +140,7 @@ class Engine:
                 self._table.pop(request.request_id, None)
                 continue
             if request.last_code and too_late(request, self._now()):
-                continue  # It stays in the table until it expires.
+                continue  # The request is not resent, and will fail at its deadline.
             request.link = link
             request.sweeps = 0
             if request.proposal:
@@ -174,7 +174,10 @@ class Engine:
                 self._fail(request, failure_of(request, self.endpoints.tried()))
 
     def welcomed(self, link: ClientLink, welcome: Welcome) -> None:
-        """Check a node's handshake. If it has a newer cluster incarnation, drop the links to older ones."""
+        """Check a node's handshake.
+
+        If the node has a newer incarnation, disconnect from nodes with older incarnations.
+        """
         check_welcome_to_client(self.options.cluster_id, welcome, incarnation=self._incarnation)
         link.incarnation = welcome.incarnation
         if welcome.incarnation > self._incarnation:
@@ -232,7 +235,8 @@ class Engine:
             request.why = f"{link.endpoint.address} does not know: {answer.detail or answer.code}"
             in_doubt = answer.state == "in-doubt"  # No node knows the outcome, so resending would not help.
             if not in_doubt:
-                # The node is deposed or partitioned. A resend would wait there again for an outcome it never learns.
+                # The node may be deposed or partitioned and never learn the outcome, so resend the request to another
+                # node.
                 self.endpoints.move_on_from(link.endpoint)
             if in_doubt or request.proposal:
                 self._fail(request, failure_of(request, self.endpoints.tried()))
@@ -261,7 +265,7 @@ class Engine:
         self._flush()
 
     def _watch(self, at_ns: int) -> None:
-        """Sweep no later than ``at_ns``, keeping the regular interval for link checks."""
+        """Schedule ``_sweep`` for ``at_ns``, or for the next regular link check if that is earlier."""
         if self._sweep_alarm.at_ns == NEVER:
             self._link_check_at_ns = self._now() + int(self.options.sweep_s * _S)
         self._sweep_alarm.set(min(at_ns, self._link_check_at_ns))
@@ -287,7 +291,7 @@ class Engine:
                 self._fail(request, expiry_of(request, self.endpoints))
             elif request.deadline_ns < next_at:
                 next_at = request.deadline_ns
-        # Without a leader nothing is flushed, so expired requests would accumulate here.
+        # While there is no leader the queue is never sent, so expired requests must be removed from it here.
         self._waiting = [request for request in self._waiting if not request.future.done()]
         if self._table or self.search.awaits_answers:
             self._sweep_alarm.set(next_at)
@@ -314,7 +318,7 @@ class Engine:
         self._table.pop(request.request_id, None)
         if not request.future.done():
             request.future.set_exception(error)
-        # The request may still be in a queue, where it is skipped because its future is done.
+        # The request may still be in the send queue. ``_flush`` skips requests whose future is done.
 
     async def close(self) -> None:
         """Fail all requests and close all connections."""

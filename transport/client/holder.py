@@ -32,13 +32,16 @@ class LeaseView:
 
     @property
     def token(self) -> ScopeToken:
-        """Pass it to a guard with every write: a process can pause between reading ``state`` and writing."""
+        """The lease's fencing token. Pass the token to a guard with every write.
+
+        Checking ``state`` is not enough, because the process can pause between the check and the write.
+        """
         incarnation, index = self._lease.token.split(".")
         return ScopeToken(self.cluster_id, self.scope, int(incarnation), int(index))
 
     @property
     def checkpoint(self) -> bytes:
-        """What this holder or a predecessor saved last. Empty if there is none."""
+        """The checkpoint that this holder or an earlier holder saved last. Empty if there is none."""
         return self._lease.checkpoint
 
     @property
@@ -53,7 +56,10 @@ class LeaseView:
 
     @property
     def expires_in_s(self) -> float:
-        """Seconds until a successor may start. After a loss, this is the time left for stopping."""
+        """Seconds until another process may acquire the scope.
+
+        Once the lease is lost, this is the time left to stop.
+        """
         elapsed_s = (self._session.now_ns() - self._lease.renewed_ns) / 1e9
         return max(self._lease.options.ttl_ms / 1000 * (1 - DRIFT) - elapsed_s, 0.0)
 
@@ -71,7 +77,7 @@ class Leader(LeaseView):
     _saved = 0
 
     async def ready(self) -> None:
-        """Call before each piece of work: waits while the lease is in jeopardy. Raises :class:`LeaseLost`."""
+        """Call before each piece of work. Waits while the lease's renewal is overdue. Raises :class:`LeaseLost`."""
         await asyncio.sleep(0)  # Lets renewals run even if the caller awaits nothing else.
         while (state := self.state) is LeaseState.JEOPARDY:
             await self._lease.changed()
@@ -79,10 +85,11 @@ class Leader(LeaseView):
             raise self._loss()
 
     async def save(self, checkpoint: bytes) -> None:
-        """Store up to 4 KiB for later holders of the scope. It is kept until ``b""`` is saved.
+        """Store up to 4 KiB for later holders of the scope. The checkpoint is kept until ``b""`` is saved.
 
-        After a loss it is tried once, and succeeds if the scope has not passed on yet. Raises :class:`LeaseLost` (it
-        may have been stored), :class:`CommandInvalid` or :class:`TooLarge` (the cluster holds too many checkpoints).
+        If the lease is already lost, the save is tried once, and succeeds only if the scope has not yet passed to
+        another holder. Raises :class:`LeaseLost` (the checkpoint may still have been stored), :class:`CommandInvalid`
+        or :class:`TooLarge` (the cluster holds too many checkpoints).
         """
         given: object = checkpoint
         if not isinstance(given, bytes) or len(given) > CHECKPOINT_BYTES_MAX:
@@ -107,10 +114,13 @@ class Leader(LeaseView):
 
 
 class Campaign:
-    """Waits for a scope, cancels the body if it is lost, and releases it after the body has ended."""
+    """The context manager that ``lead`` returns.
+
+    It waits for the scope, cancels the ``async with`` body if the lease is lost, and releases the scope afterwards.
+    """
 
     def __init__(self, session: Callable[[], Session], options: LeaseOptions, answer_timeout_s: float) -> None:
-        """``answer_timeout_s`` limits a single try (``options.timeout_s`` of 0)."""
+        """If ``options.timeout_s`` is 0 (do not queue), ``answer_timeout_s`` limits the wait for the leader's reply."""
         self._session = session
         self._options = options
         self._timeout_s = answer_timeout_s if options.timeout_s == 0 else options.timeout_s
@@ -159,7 +169,8 @@ class Campaign:
 
     def _cancel_body(self) -> None:
         assert self._task is not None
-        if self._task is not asyncio.current_task():  # It is the current task if the body itself closed the client.
+        # The body may itself have closed the client, and must not cancel itself.
+        if self._task is not asyncio.current_task():
             self._cancelled = self._task.cancel()
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, _: object) -> None:

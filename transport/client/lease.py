@@ -17,7 +17,7 @@ from ...raft.core.errors import CommandInvalid, FencepostError
 from ...raft.times import Duration
 
 DRIFT = 0.01
-"""The fraction of the TTL by which the leader's clock may run ahead of the holder's within the safety margin."""
+"""The clock drift that the safety margin must cover between leader and holder, as a fraction of the TTL."""
 
 
 class LeaseState(StrEnum):
@@ -37,7 +37,10 @@ class LeaseOptions(NamedTuple):
     margin_s: float
     timeout_s: float | None
     usable_ns: int
-    """The TTL less the margin. Renewal is due after a third of it, and jeopardy begins after three quarters."""
+    """The TTL minus the safety margin.
+
+    A renewal is due after a third of this time. The lease enters the state ``JEOPARDY`` after three quarters.
+    """
 
 
 def lease_options(
@@ -75,16 +78,19 @@ class Lease:
     options: LeaseOptions
     number: int
     owner: object = None
-    """The task or thread that asked for it."""
+    """The task or thread that asked for the lease."""
     queued: bool = False
     """The leader has confirmed that the lease exists."""
     has_news: bool = False
     token: str = ""
     checkpoint: bytes = b""
     renewed_ns: int = 0
-    """When the last confirmed renewal was sent. The leader starts the TTL later, so the holder expires first."""
+    """When the last confirmed renewal was sent.
+
+    The leader counts the TTL from a later moment, so the holder considers the lease expired before the leader does.
+    """
     lost: str = ""
-    """Why it was lost."""
+    """Why the lease was lost; empty if it was not."""
     refusal: FencepostError | None = None
     on_lost: Callable[[], None] | None = None
     _waiting: tuple[asyncio.Future[None], ...] = ()

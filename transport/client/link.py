@@ -22,11 +22,11 @@ from ..wire.handshake import hello_of_client
 _ANSWER = int(FrameType.ANSWER)
 
 UNSENT_BYTES_MAX = 4 * 1024 * 1024
-"""The write buffer size above which requests stay queued."""
+"""While the write buffer holds more bytes than this, further requests stay in the client's queue."""
 
 
 class ClientOptions(NamedTuple):
-    """The arguments of :class:`~.api.Client` that its parts share."""
+    """The arguments of :class:`~.api.Client` that its internal components need."""
 
     cluster_id: str
     connect_timeout_s: float
@@ -39,7 +39,7 @@ class ClientOptions(NamedTuple):
 
 
 class LinkLost(TransportError):
-    """The connection ended while a call was under way on it; never seen outside the client."""
+    """The connection ended during a call. The client handles this error internally, so users never see it."""
 
     code = "CONNECTION_LOST"
 
@@ -67,15 +67,15 @@ class ClientLink(OutgoingConnection):
         self._owner = owner
         self.cluster_id = cluster_id
         self.outstanding = 0
-        """Unanswered requests and calls. Silence counts only while there are some."""
+        """The number of unanswered requests and calls. A silent link is treated as broken only while this is not 0."""
         self.calls: dict[int, asyncio.Future[Any]] = {}
         self.incarnation = 0
         self.supported_level = 1
-        """The highest feature level of the node's version. Versions before 0.3.0 do not tell clients."""
+        """The highest feature level that the node supports. Versions before 0.3.0 do not report it to clients."""
         self.to_follower = False
         """The node last said that it is not the leader."""
         self.leader_term = 0
-        """The term in which the node last said that it leads; 0 if it said that it does not."""
+        """The term in which the node last reported being the leader; 0 if it last reported another role."""
 
     def received(self, frame_type: int, body: Any) -> None:
         if not self.ready.done():
@@ -149,7 +149,7 @@ class Endpoint:
         parse_address(address)
         self.address = address
         self.listed = listed
-        """Given by the user, rather than learned from an answer."""
+        """Whether the user configured this address. If not, the client learned the address from a node."""
         self.link: ClientLink | None = None
         self.last_status = "not tried"
         """The last response or failure, as shown in the ``tried`` list of an error."""
@@ -159,10 +159,10 @@ class Endpoint:
         self.failures = 0
         self.node_id = ""
         self.not_before_ns = 0
-        """Until this time, do not reconnect or follow hints to this endpoint."""
+        """Until this time, the client does not reconnect to this endpoint, even if another node names it as leader."""
         self.attempt_since_ns = 0
         self.probed_term: object = None
-        """The term of the status that ``last_status`` comes from."""
+        """The Raft term that the node reported when the client last asked for its status."""
         self.backoff = Backoff(options.randomness)
         self._attempt: asyncio.Task[ClientLink] | None = None
         self._options = options
@@ -179,7 +179,7 @@ class Endpoint:
     def connect(
         self, owner: LinkOwner, finished: Callable[[Endpoint, BaseException | None], None]
     ) -> asyncio.Task[ClientLink]:
-        """Start or join a connection attempt. ``finished`` runs before any waiter on the task."""
+        """Start a connection attempt, or return the running one. ``finished`` is called before any waiter resumes."""
         if self._attempt is not None:
             return self._attempt
         options = self._options
@@ -219,7 +219,7 @@ class Endpoint:
         self.not_before_ns = self._options.now_ns() + int(self.backoff.next_s() * 1e9)
 
     def abort(self) -> list[asyncio.Future[Any]]:
-        """Abort the link and any connection attempt. The returned futures do not depend on the remote end."""
+        """Abort the link and any connection attempt. The returned futures complete even if the node is unresponsive."""
         ending: list[asyncio.Future[Any]] = []
         if self._attempt is not None:
             self._attempt.cancel()

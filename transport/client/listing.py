@@ -1,4 +1,4 @@
-"""Follows the pages of ``command.list``."""
+"""Iterates over the paginated replies of the admin method ``command.list``."""
 
 from __future__ import annotations
 

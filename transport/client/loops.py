@@ -13,15 +13,18 @@ from .requests import closed_error
 
 
 class Engines:
-    """Each loop's entry is added only by its own thread. This avoids a lock, which a fork could leave held."""
+    """A client's engines, one for each event loop.
+
+    Only a loop's own thread adds that loop's engine. So no lock is needed, which a fork could leave locked.
+    """
 
     def __init__(self, make: Callable[[], Engine]) -> None:
         self._make = make
         self._closed = False
-        # The process id covers servers that fork from C and skip Python's fork hooks.
+        # The key includes the process id, because some servers fork from C code and skip Python's fork hooks.
         self._engines: dict[tuple[int, asyncio.AbstractEventLoop], tuple[Engine, AsyncGenerator[None, None]]] = {}
         self.latest = make()
-        """The newest engine, from which the next one copies its endpoints. The initial one never connects."""
+        """The newest engine, whose endpoints the next engine copies. The first engine is only a template."""
         _ALL.add(self)
 
     def current(self) -> Engine:
@@ -42,7 +45,7 @@ class Engines:
         return engine
 
     async def close(self) -> None:
-        """Close every engine of this process, and wait for that of the running loop."""
+        """Close every engine of this process. Waits only for the engine of the running event loop."""
         if self._closed:
             return
         self._closed = True
@@ -52,7 +55,7 @@ class Engines:
             if loop is asyncio.get_running_loop():
                 await guard.aclose()
             else:
-                with suppress(RuntimeError):  # That loop is closed already.
+                with suppress(RuntimeError):  # That engine's event loop is already closed.
                     loop.call_soon_threadsafe(engine.abort)
 
     def after_fork(self) -> None:
@@ -63,7 +66,10 @@ class Engines:
 
 
 def _close_with_loop(engine: Engine) -> AsyncGenerator[None, None]:
-    """A suspended async generator is asyncio's only shutdown hook: ``asyncio.run`` closes it before the loop."""
+    """Close ``engine`` when its event loop shuts down.
+
+    asyncio has no shutdown hook, but ``asyncio.run`` closes suspended async generators before it closes the loop.
+    """
 
     async def hold() -> AsyncGenerator[None, None]:
         try:
@@ -84,5 +90,8 @@ def _after_fork() -> None:
 
 _ALL: weakref.WeakSet[Engines] = weakref.WeakSet()
 _INHERITED: list[object] = []
-"""Never freed: finalising a parent's loop would unregister its sockets from the poller that both processes share."""
+"""Objects inherited from the parent process in a fork, kept here so that they are never freed.
+
+Freeing the parent's event loop would unregister its sockets from the poller that both processes share.
+"""
 os.register_at_fork(after_in_child=_after_fork)

@@ -30,7 +30,7 @@ from .link import ClientLink
 from .uncertainty import after_unknown
 
 LAST_TRY_S = 0.25
-"""No retry starts this close to the deadline. Capped at a fifth of the timeout."""
+"""A request is not retried within this time of its deadline (or within a fifth of its timeout, if that is less)."""
 
 
 class Request(Struct, eq=False):
@@ -47,9 +47,9 @@ class Request(Struct, eq=False):
     link: ClientLink | None = None
     """The link on which the request was sent and may still be answered."""
     sweeps: int = 0
-    """The number of sweeps since the request was sent."""
+    """The number of periodic link checks since the request was sent."""
     uncertain: bool = False
-    """The request may have been executed. Never reset, because a later refusal does not cover an earlier try."""
+    """Whether the request may have been executed. Never reset: refusing a retry says nothing about earlier tries."""
     why: str = ""
     tries: int = 0
     last_code: str = ""
@@ -57,13 +57,19 @@ class Request(Struct, eq=False):
 
 
 def too_late(request: Request, now_ns: int) -> bool:
-    """A retry just before the deadline could turn "not executed" into an unknown outcome."""
+    """Whether the deadline is too close for a retry.
+
+    A retry that times out would turn a definite "not executed" into an unknown outcome.
+    """
     last_s = min(LAST_TRY_S, request.timeout_s / 5)
     return not request.uncertain and now_ns > request.deadline_ns - int(last_s * 1_000_000_000)
 
 
 def drop_trace(request: Request, address: str) -> FencepostError | None:
-    """Prepare a request for a node that cannot decode metadata. Returns an error if it has more than a trace."""
+    """Remove the trace context from a request, for an older node that cannot decode metadata.
+
+    Returns an error if the request carries any other metadata.
+    """
     if request.proposal or not request.data.startswith(METADATA_HEAD):
         return None
     command = decode_submission(request.data)

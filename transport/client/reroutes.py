@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 class Reroutes:
-    """Counts and times changes of the answering node.
+    """Counts how often the answering node changes, and measures the gap in service each time.
 
     A gap starts at the old node's last answer or at the next request, whichever is later, and ends at the new node's
     first answer. It covers detection, election, activation and the search for the leader, but no idle time.

@@ -21,11 +21,14 @@ from .requests import last_leader_of
 
 SWEEP_S = 0.25
 SILENT_SWEEPS = 4
-"""A link with pending requests is dropped after this many silent sweeps: a paused node keeps its sockets open."""
+"""A link with pending requests is dropped after this many consecutive link checks without incoming data.
+
+Waiting for a disconnect is not enough, because a paused node keeps its sockets open.
+"""
 HEDGE_S = 0.3
-"""If connecting takes longer, the next endpoint is tried in parallel."""
+"""If connecting to an endpoint takes longer than this, the next endpoint is tried in parallel."""
 LATE_SWEEPS = 4
-"""After this many sweeps without an answer to a request, the client checks that the node is still the leader."""
+"""If a request is unanswered after this many periodic link checks, the client asks whether the node still leads."""
 PROBE_PAUSE_S = 0.1
 """The pause between rounds of probes while a call waits for a leader."""
 FULL_PAUSE_S = 0.5
@@ -40,7 +43,7 @@ _S = 1_000_000_000
 
 
 class SearchOwner(LinkOwner, Protocol):
-    """The engine, as the search sees it."""
+    """The interface that :class:`LeaderSearch` needs from the client's engine."""
 
     closed: bool
 
@@ -58,7 +61,7 @@ class SearchOwner(LinkOwner, Protocol):
 
 
 class LeaderSearch:
-    """Tracks the presumed leader. Sets ``wake`` to the time of the next attempt."""
+    """Tracks the presumed leader. Sets the alarm ``wake`` to the time at which the search should continue."""
 
     def __init__(self, addresses: Sequence[str], owner: SearchOwner, options: ClientOptions, wake: Alarm) -> None:
         self._owner = owner
@@ -70,10 +73,13 @@ class LeaderSearch:
         self._redirects = 0
         self._leaderless_sweeps = 0
         self._trusted_sweeps = 0
-        """The number of sweeps before a late answer triggers another probe."""
+        """The number of link checks to wait before a late answer may trigger another status request."""
         self._refresh_at_ns = 0
         self._probing: dict[Endpoint, bool] = {}
-        """The endpoints being probed. True means: probe all others if this one is not a confirmed leader."""
+        """The endpoints whose status is being requested.
+
+        If the value is True and the endpoint turns out not to be the leader, all other endpoints are asked next.
+        """
         self._found: asyncio.Future[Endpoint] | None = None
 
     def link(self) -> ClientLink | None:
@@ -112,7 +118,7 @@ class LeaderSearch:
             self._wake_alarm.set(min(later))
 
     def connect(self, endpoint: Endpoint) -> asyncio.Task[ClientLink]:
-        """Start or join a connection attempt, ignoring backoff."""
+        """Start a connection attempt even during backoff, or return the attempt that is already running."""
         return endpoint.connect(self._owner, self._connected)
 
     def _connected(self, endpoint: Endpoint, error: BaseException | None) -> None:
@@ -138,7 +144,7 @@ class LeaderSearch:
         self.endpoints.move_on_from(endpoint)
 
     def lost(self, link: ClientLink) -> bool:
-        """Handle the end of a link. Returns False if its endpoint had already dropped it."""
+        """Handle the end of a link. Returns False if the link was no longer its endpoint's current link."""
         endpoint = link.endpoint
         if endpoint.link is not link:
             return False
@@ -153,11 +159,11 @@ class LeaderSearch:
             if link is None:
                 continue
             if link.outstanding <= 0:
-                link.heard = True  # An idle link may be silent.
+                link.heard = True  # Silence is normal on a link without pending requests.
             silent = link.sweep()
             if silent >= SILENT_SWEEPS:
                 link.abort(f"no answer for {sweep_s * SILENT_SWEEPS:g} s")
-                # asyncio would report the aborted connection only in the next loop iteration.
+                # Report the loss now. asyncio would report the aborted connection only in the next loop iteration.
                 self._owner.link_lost(link)
                 # Followers that have not noticed the failure may still name this node as the leader.
                 endpoint.not_before_ns = self._now() + 2 * _S
@@ -170,7 +176,7 @@ class LeaderSearch:
         return any(endpoint.link is not None and endpoint.link.outstanding for endpoint in self.endpoints)
 
     def executed_by(self, endpoint: Endpoint, now: int) -> None:
-        """A successful answer from the target ends the search."""
+        """Record a successful answer. If the answer came from the presumed leader, the search is over."""
         if endpoint is self.endpoints.target:
             self._redirects = 0
             self._leaderless_sweeps = 0
@@ -180,18 +186,18 @@ class LeaderSearch:
                 self._leave_followers()
 
     def _leave_followers(self) -> None:
-        """Close the idle links left from the search, or each client would occupy a connection on every node."""
+        """Close idle links to followers, so that a client does not occupy a connection on every node."""
         for endpoint in self.endpoints:
             link = endpoint.link
             if link is not None and link.to_follower and not link.outstanding and endpoint is not self.endpoints.target:
                 endpoint.abort()
 
     def not_the_leader(self, link: ClientLink, answer: Answer) -> None:
-        """Follow the hint, unless it leads in circles or to an endpoint that has just failed."""
+        """Switch to the leader that a follower names, unless redirects form a cycle or that leader has just failed."""
         endpoint, hint = link.endpoint, answer.detail
         link.to_follower = True
         self._refresh_at_ns = 0
-        if endpoint.probed_term != answer.term:  # Keep the more detailed text from a probe.
+        if endpoint.probed_term != answer.term:  # A status reply from the same term is more detailed, so keep it.
             term = f" in term {answer.term}" if answer.term else ""
             endpoint.last_status = f"up, not the leader{term}, " + (f"names {hint}" if hint else "knows no leader")
         if endpoint is not self.endpoints.target or self._hold_until_ns:
@@ -199,7 +205,8 @@ class LeaderSearch:
         now = self._now()
         leader = self.endpoints.named = self.endpoints.learn(hint, link.cluster_id) if hint else None
         if leader is not None and leader.busy is not None:
-            # There is no election to watch. Polling the followers would only add to the overload.
+            # The leader is known but at its connection limit. Wait for it, since polling the followers would only add
+            # load.
             self.endpoints.target = leader
             self._hold_until_ns = max(leader.not_before_ns, now + int(PROBE_PAUSE_S * _S))
             return
@@ -230,10 +237,10 @@ class LeaderSearch:
         return None
 
     def sweep_requests(self, *, late: bool) -> None:
-        """Probe if queued requests have no leader, or if an answer is ``late``.
+        """Ask nodes for their status if queued requests have no leader, or if an answer is ``late``.
 
-        Pings are not enough, because a leader that is cut off from its peers still answers them. A late answer usually
-        means a slow effect, so only the leader is probed at first.
+        Pings are not enough, because a leader that is cut off from its peers still answers pings. A late answer usually
+        means a slow effect, so only the leader is asked at first.
         """
         leaderless = (self._owner.waiting or self._hold_until_ns) and not self.endpoints.leader_is_full
         self._leaderless_sweeps = self._leaderless_sweeps + 1 if leaderless else 0
@@ -266,7 +273,10 @@ class LeaderSearch:
             self._probe_all()
 
     def heard(self, link: ClientLink, status: dict[str, Any]) -> bool:
-        """Learn members and leader from a node's status. Returns whether it is the leader and hears a quorum."""
+        """Learn the members and the leader from a node's status.
+
+        Returns whether the node leads and reaches a quorum.
+        """
         endpoint = link.endpoint
         role, term, leader = status.get("role"), status.get("term", 0), status.get("leader")
         endpoint.probed_term = term

@@ -28,13 +28,16 @@ from .requests import closed_error
 _LOG = get_logger("fencepost.client")
 
 ATTEMPT_S = 3.0
-"""An unanswered call is repeated after this long, and sooner for the keep-alive of a short lease."""
+"""An unanswered call is repeated after this long. The renewal of a short lease is repeated sooner."""
 RELEASE_NS = 3_000_000_000
-"""How long a holder waits for its release. After that, the release continues in the background."""
+"""How long a holder waits for the leader to confirm a release. After that, the release continues in the background."""
 WITHDRAW_S = 0.5
-"""How long a contender that gives up waits to leave the queue, since its process may be about to exit."""
+"""How long a caller that stops waiting for a scope waits to be removed from the scope's queue.
+
+The removal cannot be left to the background, because the process may be about to exit.
+"""
 CHECK_NS = 250_000_000
-"""The longest sleep while there are leases. The event loop's timers do not count a suspend of the host."""
+"""The longest sleep between checks of the leases. Event loop timers stop while the host is suspended."""
 STEP_NS = 5_000_000
 
 _REASONS: dict[str, str] = {LeaseStatus.RESIGNED: "an operator resigned it, or the cluster was restored"}
@@ -79,11 +82,14 @@ class Session:
         self._listening = False
 
     def request(self, options: LeaseOptions, owner: object = None) -> Lease:
-        """Ask for a lease, which is notified once it has a token or is lost. The caller must always release it."""
+        """Ask for a lease.
+
+        The returned object signals when it is granted or lost. The caller must always release it.
+        """
         if self.closed:
             raise closed_error()
         if owner and options.timeout_s is None and (held := self._held.get(options.scope)) and held.owner is owner:
-            # Not an error: a pool's thread may have acquired it for another request.
+            # Only warn: in a thread pool, the same thread may have acquired the scope for another request.
             _LOG.warning(
                 "scope_already_held", reason="scopes are not reentrant, so this may wait forever", scope=options.scope
             )
@@ -93,7 +99,7 @@ class Session:
         return lease
 
     async def release(self, lease: Lease) -> None:
-        """Takes at most ``RELEASE_NS``, and continues in the background if it is cancelled."""
+        """Release a lease, waiting at most ``RELEASE_NS``. If the caller is cancelled, the release still continues."""
         self._lose(lease, "it was released")
         if self.closed or (lease.refusal is not None and not lease.queued):
             return
@@ -101,7 +107,7 @@ class Session:
         await (lease.changed() if lease.token else asyncio.wait([lease.changed()], timeout=WITHDRAW_S))
 
     def close(self) -> list[asyncio.Task[None]]:
-        """Lose all leases. They are not released, because their holders may still be working."""
+        """Treat all leases as lost. They are not released, because their holders may still be working."""
         self.closed = True
         self._alarm.close()
         for lease in [*self._leases.values(), *self._revokes.due]:
@@ -162,14 +168,16 @@ class Session:
         except FencepostError as error:
             if error.outcome is not Outcome.REFUSED:
                 raise
-            if len(leases) > 1:  # A scope that this client may not lead must not fail the others.
+            if len(leases) > 1:  # One forbidden scope fails the whole batch, so retry each half separately.
                 await self._grant(leases[: len(leases) // 2])
                 await self._grant(leases[len(leases) // 2 :])
             elif leases:
                 self._refuse(leases[0], error)
             return
         for lease in leases:
-            if lease.lost:  # The lease was released during this call, and the release may have overtaken the grant.
+            # The lease was released during this call. The leader may have seen the release before the grant, so release
+            # again.
+            if lease.lost:
                 self._start_release(Lease(lease.options, lease.number, queued=True))
         self._confirm(leases, reply, sent_ns)
         for lease in leases:
@@ -183,7 +191,8 @@ class Session:
     async def _keep_alive(self, leases: list[Lease]) -> None:
         due = self._keep_alives.due
         for lease in leases:
-            del due[lease]  # Remove it before the call, so that a change during the call triggers another renewal.
+            # Remove the lease before the call, so that a change during the call schedules another renewal.
+            del due[lease]
         timeout_s = min(min(lease.options.usable_ns for lease in leases) / 3e9, ATTEMPT_S)
         sent_ns = self.now_ns()
         try:
@@ -222,7 +231,7 @@ class Session:
                     if (lease := self._leases.get(number)) and lease.queued:
                         self._enqueue(self._keep_alives, lease)
                     elif lease:
-                        lease.has_news = True  # Renewing now could overtake the reply to its request.
+                        lease.has_news = True  # The request for this lease is still unanswered, so renew it later.
         finally:
             self._listening = False
 
@@ -304,7 +313,7 @@ class Session:
         for lease in self._timetable.take_due(now, BATCH_MAX):
             if lease in self._revokes.due:
                 lease.notify()
-                if not lease.queued:  # Otherwise attempts during an outage would accumulate without limit.
+                if not lease.queued:  # Stop releasing an unconfirmed lease, or these pile up in an outage.
                     self._released(lease)
             elif lease.token and lease.state(now) is LeaseState.LOST:
                 self._lose(lease, lease.lost)

@@ -116,8 +116,8 @@ def resolve(
     layers = [("flag --{key}", flags, folder), ("environment FENCEPOST_{KEY}", variables, folder)]
     context = str(flags.get("context") or environment.get("FENCEPOST_CONTEXT") or "")
     layers += _file_layers(context, folder, environment, any("endpoints" in layer for _, layer, _ in layers))
-    # The identity comes from a single layer, so that a reader's token is never combined with an administrator's
-    # certificate from the file.
+    # All credentials come from one source (flags, environment or file). Otherwise a read-only token could be combined
+    # with an administrator's certificate from the file.
     identified = False
     for name, layer, base in layers:
         for key, (attribute, described) in settings.items():
@@ -140,15 +140,18 @@ def resolve(
 def _file_layers(
     context: str, folder: Path, environment: Mapping[str, str], has_endpoints: bool
 ) -> list[tuple[str, Mapping[str, Any], Path]]:
-    """The context and the file, as layers. A context is a name in the file, or a separate file."""
+    """The settings of the selected context and of the client file, in order of precedence.
+
+    A context is either a named table in the client file or a separate file.
+    """
     layers: list[tuple[str, Mapping[str, Any], Path]] = []
     as_file = folder / context if context and ("/" in context or context.endswith(".toml")) else None
     if as_file is not None:
         _contexts, client = _read(as_file)
         layers.append((str(as_file), client, as_file.parent))
     known: dict[str, Mapping[str, Any]] = {}
-    # An unreadable file is skipped only if the endpoints are given elsewhere. Otherwise the command would silently go
-    # to the default endpoints.
+    # An unreadable file is skipped only if the endpoints are given elsewhere. Otherwise requests would silently go to
+    # the default endpoints.
     optional = as_file is not None or (has_endpoints and not context)
     for path in _default_files(folder, environment):
         # Unlike Path.is_file, this does not raise in a directory that the user may not search.

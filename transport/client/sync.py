@@ -131,7 +131,7 @@ class SyncClient:
         holder: str = "",
         timeout_s: Duration | None = None,
     ) -> AbstractContextManager[SyncLeader]:
-        """As :meth:`Client.lead`, except that a loss cannot interrupt the body: see :class:`SyncLeader`."""
+        """As :meth:`Client.lead`, except that losing the lease cannot interrupt the body: see :class:`SyncLeader`."""
         campaign = self._client.lead(scope, ttl_s=ttl_s, margin_s=margin_s, holder=holder, timeout_s=timeout_s)
         return lead_blocking(campaign, lambda work: self._worker().submit(work))
 
@@ -177,7 +177,7 @@ class SyncClient:
 
     def _worker(self) -> _Worker:
         pid = os.getpid()
-        # setdefault is atomic, so no lock is needed that a fork could leave held.
+        # setdefault is atomic, so no lock is needed. A fork could leave a lock held forever.
         return self._workers.get(pid) or self._workers.setdefault(pid, _Worker(self._client))
 
 
@@ -187,7 +187,7 @@ def _stop(workers: dict[int, _Worker]) -> None:
 
 
 class _Worker(threading.Thread):
-    """The event loop of one process, started by its first request."""
+    """The thread that runs a process's event loop. The first request starts the thread."""
 
     def __init__(self, client: Client) -> None:
         super().__init__(name="fencepost-client", daemon=True)
@@ -202,7 +202,8 @@ class _Worker(threading.Thread):
                 work.close()
                 raise closed_error()
             if self._loop is None:
-                # Not the program's loop policy: asyncio's own loop leaves no native state behind in a fork.
+                # Use asyncio's own loop even if the program chose another, since other loops have native state that a
+                # fork breaks.
                 self._loop = asyncio.SelectorEventLoop()
                 try:
                     self.start()

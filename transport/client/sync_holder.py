@@ -65,7 +65,7 @@ def lead_blocking(campaign: Campaign, submit: Submit) -> Iterator[SyncLeader]:
         return SyncLeader(await acquiring[0], submit)
 
     async def release() -> None:
-        # After a KeyboardInterrupt the scope may be acquired although the caller never saw it.
+        # After a KeyboardInterrupt, the scope may have been acquired without the caller knowing, so release it here.
         for task in acquiring:
             task.cancel()
         for result in await asyncio.gather(*acquiring, return_exceptions=True):

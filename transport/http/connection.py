@@ -40,26 +40,32 @@ if TYPE_CHECKING:
     from .port import HttpPort
 
 HEAD_BYTES_MAX = 16 << 10
-"""Request line and headers of one request."""
+"""The size limit for the request line and headers of one request."""
 HEADERS_MAX = 100
 REQUEST_TIMEOUT_S = 10.0
-"""The time allowed for sending a request, from its first byte, or for reading a response."""
+"""The time that a client has to send a request, counted from its first byte, or to read a response."""
 IDLE_TIMEOUT_S = 60.0
 LINGER_S = 2.0
-"""How long input is discarded after a rejection. Closing at once could reset the connection and lose the response."""
+"""After rejecting a request, the server reads and discards input for this long before closing.
+
+Closing at once could reset the connection, and the client would lose the response.
+"""
 _CHUNK_LINES_PER_TURN = 64
 _ONCE = frozenset({b"host", b"content-length", b"content-type", b"authorization", b"idempotency-key"})
 """Headers that a request may have once only, because duplicates would be ambiguous."""
 _PREPARED_BYTES_MAX = 2 << 10
 _VARYING = re.compile(rb"\n((?i:content-length|idempotency-key)): ([ -~]*)\r(?=\n)")
 _UPGRADE = re.compile(rb"\r\nupgrade:[^\r\n]*", re.IGNORECASE)
-"""Removed, because uvicorn drops the body of a request that offers an upgrade, as Java's client does by default."""
+"""The Upgrade header is removed from requests, because uvicorn drops the body of a request that has one.
+
+Java's HTTP client sends the header by default.
+"""
 _OWN_HEADER = re.compile(
     rb"\n(x-fencepost-\w+|content-type|content-length|cache-control|connection|allow|retry-after|idempotent-replayed):"
 )
 _LOG = get_logger("fencepost.http")
 _SILENT = logging.Logger("uvicorn", logging.CRITICAL)
-"""uvicorn would log every malformed request, through the host program's handlers."""
+"""A logger that discards everything. Otherwise uvicorn would log every malformed request in the host program's log."""
 
 
 def last_response(answer: HttpAnswer) -> bytes:
@@ -89,7 +95,8 @@ class _Wire:
             self.flush(data)
             return
         connection.responded = True
-        # Scripts match the headers of the probes and the proxy by case, and uvicorn sends lower case.
+        # uvicorn sends header names in lower case. Capitalise them for health probes and the proxy, because scripts
+        # match those headers case-sensitively.
         is_api = connection.trusted and connection.port.public
         self._head = data if is_api else _OWN_HEADER.sub(lambda found: found[0].title(), data)
 
@@ -123,7 +130,7 @@ class HttpConnection(HttpToolsProtocol):
 
     @property
     def idle(self) -> bool:
-        """Whether the connection has no complete request that is being answered."""
+        """Whether the connection is not currently answering a fully received request."""
         return self._receiving or not self._serving
 
     @property
@@ -132,7 +139,7 @@ class HttpConnection(HttpToolsProtocol):
         return isinstance(self.socket, ServerLayer) and self.socket.stage == 1
 
     def trust(self) -> None:
-        """The request is from an authorized caller: do not throttle it or the next one."""
+        """Record that the caller is authorized, so that this request and the next are not throttled."""
         self.trusted = True
         if isinstance(self.socket, ServerLayer):
             self.socket.authenticated()
@@ -164,7 +171,7 @@ class HttpConnection(HttpToolsProtocol):
         self._resume()
 
     def eof_received(self) -> bool:  # type: ignore[override]  # uvicorn's returns None
-        """A half-closed client may still wait for its response."""
+        """Keep the connection open: a client that has closed its sending side may still await its response."""
         self._eof = True
         return not self._ending and (bool(self._buffer) or not self.idle)
 
@@ -229,7 +236,7 @@ class HttpConnection(HttpToolsProtocol):
                 self._reject(400, "the request is empty")
 
     def _read_chunks(self) -> None:
-        """A chunked body ends at the end of a line, so feeding lines never starts the next request."""
+        """Feed a chunked body to the parser line by line, so that the parser never reads into the next request."""
         buffer, start = self._buffer, 0
         for _ in range(_CHUNK_LINES_PER_TURN):
             end = buffer.find(b"\n", start) + 1 or len(buffer)
@@ -250,9 +257,10 @@ class HttpConnection(HttpToolsProtocol):
     # -- prepared requests --------------------------------------------------------------------------
 
     def prepare(self, handler: Callable[[bytes | None, bytes], bool]) -> None:
-        """Offer further requests with the current head to ``handler(idempotency_key, body)``.
+        """Pass later requests that repeat the current request line and headers to ``handler(idempotency_key, body)``.
 
-        Only the key and the length may differ. If the handler returns True, it must later call :meth:`respond`.
+        Only Idempotency-Key and Content-Length may differ. If the handler returns True, it must later call
+        :meth:`respond`.
         """
         self._template = _VARYING.split(self._head)
         self._names = [name.lower() for name in self._template[1::3]]
@@ -288,12 +296,13 @@ class HttpConnection(HttpToolsProtocol):
         super().on_headers_complete()
         self.headers = []  # Trailers must not become headers.
         self._receiving = self._serving = True
-        # Restored once the body has arrived. If the response comes earlier, the connection must close.
+        # Turn keep-alive off until the whole body has arrived. If the response is sent earlier, the connection must
+        # close.
         self._keeps, self.cycle.keep_alive = self.cycle.keep_alive, False
 
     def _check_head(self) -> None:
         values, version = dict(self.headers), self.parser.get_http_version()
-        # Clients never send fragments, and an upstream could truncate the path there.
+        # Reject a URL with "#": real clients never send one, and an API behind the proxy could cut the path there.
         if version not in ("1.1", "1.0") or self.url[:1] != b"/" or b"#" in self.url or not self.url.isascii():
             self._stop_parser(400, "the request line is not METHOD /path HTTP/1.1")
         if len(values) < len(self.headers):
@@ -387,7 +396,7 @@ class HttpConnection(HttpToolsProtocol):
         self.socket.abort()
 
     def sweep(self, now: float) -> None:
-        # A disconnected client looks like a half-closed one, so stop waiting for the response soon.
+        # The client has closed its sending side and may be gone entirely, so wait only briefly for the response.
         if self._eof and self.on_lost is not None:
             self._stalls = min(self._stalls, now + LINGER_S)
         if now >= self._expires and not self._ending and (self._buffer or self._receiving):

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 JSON = "application/json"
 PROBLEM = "application/problem+json"
 CONNECTION = "fencepost.connection"
-"""The key of the ``HttpConnection`` in an ASGI scope. Absent under another server."""
+"""The key of the ``HttpConnection`` in an ASGI scope. The key is absent if another ASGI server runs the app."""
 
 _CONTROLS = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]")
 
@@ -28,7 +28,7 @@ class HttpRequest(NamedTuple):
     target: str
     """Path and query as they were sent."""
     headers: list[tuple[str, str]]
-    """In order; names in lower case."""
+    """The headers in the order received, with names in lower case."""
     body: bytes
 
     def header(self, name: str) -> str:
@@ -52,7 +52,7 @@ class HttpAnswer(NamedTuple):
         return headers
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        status = self.status if self.status < 600 else 502  # An upstream may invent one.
+        status = self.status if self.status < 600 else 502  # An API behind the proxy may send an invalid status.
         await send({"type": "http.response.start", "status": status, "headers": self.raw_headers(scope["method"])})
         await send({"type": "http.response.body", "body": b"" if status in (204, 304) else self.body})
 
@@ -74,7 +74,7 @@ def buffered(handler: Callable[[HttpRequest], Awaitable[HttpAnswer]]) -> ASGIApp
 
 
 def idempotency_key(header: str) -> str:
-    """The value of an Idempotency-Key, with or without the quotes that its draft asks for."""
+    """The value of an Idempotency-Key header. The quotes that the IETF draft requires are optional."""
     value = header.strip()
     if len(value) >= 2 and value[0] == value[-1] == '"':
         return value[1:-1].replace('\\"', '"').replace("\\\\", "\\")
@@ -86,12 +86,12 @@ def json_answer(body: Any, status: int = 200) -> HttpAnswer:
 
 
 def problem(status: int, code: str, detail: str, **more: Any) -> HttpAnswer:
-    """An error with a stable ``code``; ``more`` are further members of the object."""
+    """An error response with a stable ``code``. ``more`` adds further fields to the JSON object."""
     body = {"type": f"urn:fencepost:error:{code}", "title": code, "status": status, "detail": detail, "code": code}
     return HttpAnswer(status, msgspec.json.encode({**body, **more}) + b"\n", PROBLEM)
 
 
 def problem_of(error: FencepostError, status: int, **more: Any) -> HttpAnswer:
-    """The same object that the command line prints, as an answer with ``status``."""
+    """An error response with ``status``. The body is the JSON object that the command line prints for ``error``."""
     told = error.as_dict()
     return problem(status, error.code, error.message, outcome=told["outcome"], next=told["next"], **more)

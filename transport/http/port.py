@@ -22,12 +22,18 @@ from .messages import problem_of
 CONNECTIONS_MAX = 320
 SWEEP_S = 0.5
 UNTRUSTED_RATE_MAX = 500
-"""The limit per second on reads from untrusted connections, and on accepting replacements for closed ones."""
+"""The most reads per second from unauthenticated connections.
+
+The same rate limits how fast new connections are accepted after unauthenticated ones close.
+"""
 
 _BURST_S = 0.25
 _PAUSE_S = 0.01
 _NEWCOMERS = 32
-"""Up to this many untrusted connections are kept at the connection limit; an idle one is evicted instead."""
+"""Decides which connection is closed when the port is over its connection limit.
+
+With more unauthenticated connections than this, the oldest of them is closed. Otherwise an idle connection is.
+"""
 _LOG = get_logger("fencepost.http")
 
 
@@ -57,7 +63,7 @@ class HttpPort(Acceptor):
         self.body_bytes_max = body_bytes_max
         self.public = public
         self.exposed = False
-        """Whether it is bound to a non-loopback address."""
+        """Whether the port is bound to a non-loopback address."""
         # log_config=None leaves the host program's logging alone.
         self.config = Config(
             app, http=HttpConnection, ws="none", lifespan="off", interface="asgi3", log_config=None, workers=1
@@ -88,7 +94,7 @@ class HttpPort(Acceptor):
         await self._wait_closed([*(connection.over for connection in self.open), *self.state.tasks])
 
     def _accept(self, listening: socket.socket) -> None:
-        """Leave a flood in the kernel's queue. Otherwise its connections would evict each other before being served."""
+        """Accept connections, but pause during a flood. Otherwise new connections would evict each other unserved."""
         loop, full = asyncio.get_running_loop(), len(self.open) + len(self._connecting) >= self._connections_max
         if loop.time() < self._accept_at or (full and any(each.awaits_handshake for each in self.open)):
             loop.remove_reader(listening.fileno())
@@ -99,7 +105,8 @@ class HttpPort(Acceptor):
     def entered(self, connection: HttpConnection) -> None:
         self.open[connection] = None
         if len(self.open) > self._connections_max:
-            # Evict the oldest, so that open sockets cannot lock out health probes or authorized callers.
+            # Close the oldest expendable connection, so that idle sockets cannot lock out health probes or authorized
+            # callers.
             untrusted = [each for each in self.open if not each.trusted]
             victim = untrusted[0] if len(untrusted) > _NEWCOMERS else next(each for each in self.open if each.idle)
             self.log.warning("connection_limit_reached", port="http", limit=self._connections_max)

@@ -17,7 +17,7 @@ class LeaderInfo(NamedTuple):
     leader_address: str
     """The leader's client address; empty if it is not known."""
     leads: bool
-    """This node leads, and a quorum has followed it within its lease."""
+    """Whether this node is the leader and has heard from a quorum within the leader's lease."""
 
 
 class NodeView(Protocol):
@@ -33,7 +33,8 @@ class Probes:
     def answer(self, path: str) -> HttpAnswer:
         leader_info = self._view.leader_info()
         if path == "/livez":
-            # Answering shows that the loop runs. No quorum is required: a restart would not restore one.
+            # Any response proves that the event loop runs. Liveness ignores the quorum, since a restart would not
+            # restore a quorum.
             return json_answer({"live": True, "node": leader_info.node})
         if path == "/leader":
             return _leader(leader_info)

@@ -26,8 +26,10 @@ _log = get_logger("fencepost.transport")
 
 
 class PeerIdentities:
-    """``remember_instance(node_id, instance_id)`` persists a new instance before the peer is admitted. ``on_failure``
-    is called if that fails with a disk error.
+    """Checks the identity of each peer in a handshake, and detects copied or replaced data directories.
+
+    ``remember_instance(node_id, instance_id)`` stores a peer's new instance id before the peer is admitted. If a disk
+    error prevents that, ``on_failure`` is called.
     """
 
     def __init__(
@@ -42,12 +44,12 @@ class PeerIdentities:
         self._remember_instance = remember_instance
         self._on_failure = on_failure
         self._processes: dict[tuple[str, str], tuple[int, str]] = {}
-        """By node and instance: the highest boot number seen, and its process."""
+        """For each node id and instance id: the highest boot number seen, and the id of the process that sent it."""
         self._reported: set[tuple[str, str]] = set()
         self._connections: dict[str, list[FramedConnection]] = {}
-        """By node: the connections on which its current process was admitted."""
+        """For each node id: the connections on which that node's current process was admitted."""
         self._copies: dict[str, set[str]] = {}
-        """By node: the processes that appeared while an earlier one was proved to be running."""
+        """For each node id: the processes known to be copies, since they connected while the original still ran."""
         self.peers: Collection[str] = ()
         """The ids in this node's list of peers."""
         self.retired: frozenset[str] = frozenset()
@@ -93,7 +95,8 @@ class PeerIdentities:
         if earlier:
             raise TransportError(f"an earlier process of node {peer} is still connected")
         if peer in self._copies and peer in self.peers and not dialled:
-            # A supervisor may restart the copy while the original is down.
+            # Refuse incoming connections from this node id: a supervisor may restart the copy while the original is
+            # down.
             raise TransportError(f"node {peer} has been copied; only the process at its configured address is admitted")
 
     def _report_copy(self, peer: str, process: str, error: DirectoryCopied) -> DirectoryCopied:
@@ -104,7 +107,7 @@ class PeerIdentities:
 
     def _check_process(self, peer: str, instance_id: str, boot: int, process: str, *, dialled: bool) -> None:
         if not process:
-            return  # Older versions do not send it.
+            return  # Older versions do not send a process id.
         if process in self._copies.get(peer, ()):
             running = AlreadyRunning(
                 f"node {peer} is already running; process {process} was started on a copy of its data directory",

@@ -39,14 +39,14 @@ class PeerLimits(NamedTuple):
     missed_pings_max: int = 4
     """The link is closed after this many consecutive ping intervals without a byte from the peer."""
     queue_bytes_max: int = 24 * 1024 * 1024
-    """More than the core keeps in flight, so that a burst to a healthy follower is not dropped."""
+    """The send queue's limit. It exceeds what Raft keeps in flight, so bursts to a healthy follower are not dropped."""
     queue_count_max: int = 1024
     write_buffer_bytes: int = 1024 * 1024
-    """Above this, messages wait in the queue."""
+    """While the socket's write buffer holds more than this, messages wait in the send queue."""
     backoff_first_s: float = 0.05
     backoff_most_s: float = 1.0
     connections_max: int = 128
-    """On the peer port, including unfinished handshakes."""
+    """The most connections on the peer port, including unfinished handshakes."""
     handshake_sweeps: int = 6
     """Ping intervals allowed for an incoming handshake."""
 
@@ -63,7 +63,7 @@ class LinkStatus(NamedTuple):
     since_ns: int
     """Monotonic nanoseconds at which ``connected`` last changed."""
     dropped: int
-    """Messages dropped while disconnected or on overflow."""
+    """The number of messages dropped because the peer was disconnected or the send queue was full."""
     queued_bytes: int
     last_error: str
 
@@ -87,7 +87,7 @@ class LinkOwner(Protocol):
 
 
 class DialledConnection(OutgoingConnection):
-    """Carries this node's messages, and the peer's if the peer has no link to this node."""
+    """A connection that this node opened to a peer. The peer sends on it too if it cannot dial this node."""
 
     def __init__(self, link: PeerLink, address: str) -> None:
         hello = hello_to_peer(link.owner.node, link.peer, address, unexpected=address != link.known[-1])
@@ -124,7 +124,10 @@ class DialledConnection(OutgoingConnection):
 
 
 class PeerLink:
-    """Sends to one peer without blocking. Starts dialling at once; the owner must watch ``task``."""
+    """Sends to one peer without blocking.
+
+    Dialling starts at once, in ``task``, which the owner must check for errors.
+    """
 
     def __init__(
         self,
@@ -138,7 +141,10 @@ class PeerLink:
     ) -> None:
         self.peer = peer
         self.known = known
-        """The addresses to try. The last is the recorded one: from the log if it has one, otherwise from the file."""
+        """The addresses to try.
+
+        The last one is the peer's address in the Raft log, or else in the configuration file.
+        """
         self.address = known[0]
         """The address of the latest connection, or the first to try."""
         self.advertised = ""
@@ -155,7 +161,7 @@ class PeerLink:
         self.dropped = 0
         self.last_error = ""
         self._errors: dict[str, str] = {}
-        """By address: why it could not be reached since the latest connection."""
+        """For each address: why connecting to it has failed since the last successful connection."""
         self._now = now_ns
         self._resolver = resolver
         self._since_ns = now_ns()
@@ -186,11 +192,14 @@ class PeerLink:
         if silent >= self.limits.missed_pings_max:
             connection.abort(f"{silent} pings in a row without an answer")
         elif not connection.full:
-            # A ping would only add to a full buffer.
+            # Ping only if the write buffer has room.
             connection.queues.ping()
 
     def stop(self, why: str) -> DialledConnection | None:
-        """Cancel the task. Returns the connection that is still flushing, if any, which the caller must sweep."""
+        """Stop dialling.
+
+        If a connection is still sending its last data, return it: the caller must call its ``sweep``.
+        """
         connection, self.connection = self.connection, None
         self.task.cancel()
         if connection is not None:
@@ -222,7 +231,7 @@ class PeerLink:
                     await asyncio.shield(connection.over)
                     self._retry_now.clear()
                     if self._now() - connected_ns > self.limits.backoff_first_s * 1e9:
-                        continue  # Find out at once whether the peer's process has died.
+                        continue  # Redial without backoff, to find out at once whether the peer's process has died.
                 with suppress(TimeoutError):
                     async with asyncio.timeout(self._backoff.next_s()):
                         await self._retry_now.wait()
@@ -232,8 +241,9 @@ class PeerLink:
 
     def _candidates(self) -> list[str]:
         found, hello = [self.address, *self.known], self.hello
-        # Also try the address that the peer advertises, unless the peer already advertised it while we reached it at
-        # another one. In that case it has not moved, but is behind a proxy or NAT, which must not be bypassed.
+        # Also try the address that the peer advertises, since the peer may have moved. There is one exception: the peer
+        # already advertised that address when this node last reached it at a different address. Then the peer has not
+        # moved, but is behind a proxy or NAT, which must not be bypassed.
         if hello is not None and hello.peer_address and (hello.explicit or hello.peer_address != self.advertised):
             found.append(hello.peer_address)
         return list(dict.fromkeys(found))
@@ -245,7 +255,7 @@ class PeerLink:
         self._errors = {address: why for address, why in self._errors.items() if address in addresses}
         for address in addresses:
             try:
-                # An invalid address from a membership change counts as a peer that is down.
+                # If a membership change gave an invalid address, the peer is treated as being down.
                 make = partial(DialledConnection, self, address)
                 connection = await dial(address, make, self._resolver, timeout_s, credentials)
                 self._connected(connection, address)

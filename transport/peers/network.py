@@ -29,11 +29,11 @@ from .port import PeerConnection
 
 
 class Sighting(NamedTuple):
-    """A node is connected at an address other than the one on record."""
+    """Reports that a node is reachable at an address other than its recorded address."""
 
     address: str
     advertised: bool
-    """Whether the node advertises this address itself. If not, it is only one peer's route to the node."""
+    """Whether the node advertises this address itself. If not, the address may work for only one peer."""
 
 
 class PeerTransport:
@@ -92,11 +92,11 @@ class PeerTransport:
         )
         self._links: dict[str, PeerLink] = {}
         self._leaving: list[DialledConnection] = []
-        """Connections to former peers that are still flushing."""
+        """Connections to former peers that are still sending their buffered data."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._arrived: dict[str, PeerConnection] = {}
         self._turned_away: dict[str, AcknowledgedLost] = {}
-        """The error for each peer's next handshake."""
+        """For each peer that must be refused: the error to send in reply to its next handshake."""
         self._timer: asyncio.TimerHandle | None = None
         self._closing = False
         self._encoded: Message | None = None
@@ -121,12 +121,13 @@ class PeerTransport:
                 return
             path = arrived
         if type(message) is InstallSnapshot:
-            path.send_bulk(encode_message(message))  # Not cached: it is large and has one recipient.
+            # The encoding is not cached: a chunk is large and has one recipient.
+            path.send_bulk(encode_message(message))
             return
         if type(message) is StateDigest and not path.takes_digests:
             return  # An older peer would reject the frame.
         if not path.takes_clocks and type(message) in (ClockQuery, ClockReading):
-            if type(message) is ClockQuery:  # Answer for an older peer, so that the node does not wait for it.
+            if type(message) is ClockQuery:  # An older peer cannot answer this query, so answer in its place.
                 self.handler.receive(to, ClockReading(message.sent_at, None))
             return
         if message is not self._encoded:
@@ -184,7 +185,7 @@ class PeerTransport:
         for task in tasks:
             task.cancel()
         if tasks:
-            # The tasks only abort their sockets; the timeout is a safeguard.
+            # Cancelled tasks only abort their sockets, so they end quickly. The timeout is a safeguard.
             await asyncio.wait(tasks, timeout=2.0)
         await self._port.close()
 
@@ -302,7 +303,7 @@ class PeerTransport:
             self.on_removed()
 
     def turn_away(self, peer: str, error: AcknowledgedLost) -> None:
-        """Disconnect a peer and refuse its next handshake with ``error``, which makes it stop. Applies once."""
+        """Disconnect a peer, and refuse only its next handshake with ``error``, which makes the peer stop."""
         self._turned_away[peer] = error
         link, arrived = self._links.get(peer), self._arrived.get(peer)
         if link is not None and link.connection is not None:
@@ -315,7 +316,7 @@ class PeerTransport:
         before = self._arrived.get(connection.peer)
         self._arrived[connection.peer] = connection
         if before is not None:
-            # Half-open: the peer would not have dialled again if it still used the old one.
+            # The previous connection must be dead, or the peer would not have dialled again.
             before.abort(f"{connection.peer} dialled again")
         link = self._links.get(connection.peer)
         if link is not None:
@@ -328,11 +329,13 @@ class PeerTransport:
             del self._arrived[connection.peer]
 
     def dial_refused(self, peer: str) -> None:
-        # A firewall can refuse too, but it leaves the peer's own connection open here.
+        # A refused connection suggests that the peer's process has died. But if the peer is still connected to this
+        # node, the refusal came from something else, such as a firewall.
         if peer not in self._arrived and not self._closing:
             self.handler.peer_down(peer)
 
     def link_broke(self, peer: str) -> None:
         if not self._closing:
-            # Not from within ``send``: the node is in the middle of executing effects there.
+            # Notify later: this may run inside ``send``, while the node is still processing the outputs of the Raft
+            # core.
             asyncio.get_running_loop().call_soon(self.handler.unreachable, peer)

@@ -37,7 +37,7 @@ class PeerConnection(AcceptedConnection):
         self._receive = owner.handler.receive
         self._limits = limits
         self._queues: SendQueues | None = None
-        """Created by the first send."""
+        """The send queues, which are created when this node first sends on the connection."""
         self.peer = ""
         self.client_address = ""
         self.takes_clocks = False
@@ -52,7 +52,8 @@ class PeerConnection(AcceptedConnection):
             raise FrameInvalid(f"unexpected {FrameType(frame_type).name} frame on the peer port")
 
     def _check(self, hello: Hello) -> None:
-        # Check the certificate first: the other checks reveal the cluster id in errors, and persist the instance.
+        # Check the certificate first, because the other checks reveal the cluster id in errors and store the peer's
+        # instance id on disk.
         if self._server.tls is not None and self.encrypted:
             self._server.tls.check_node(self.certificate, hello.node_id)
         self._owner.greeted(hello)

@@ -65,14 +65,17 @@ class Wire(Protocol):
 
 
 class SendQueues:
-    """Both send queues of one connection. The connection must forward ``drained`` and ``ponged`` to this object."""
+    """A connection's two send queues: one for urgent frames and one for snapshot chunks.
+
+    The connection must forward ``drained`` and ``ponged`` to this object.
+    """
 
     def __init__(self, wire: Wire, *, bytes_max: int, count_max: int) -> None:
         self._wire = wire
         self.urgent = FrameQueue(bytes_max=bytes_max, count_max=count_max)
         self._bulk: bytes | None = None
         self._unread_until = 0
-        """The number of the ping after the last chunk; 0 once it is answered."""
+        """The number of the ping sent after the last snapshot chunk; 0 once its pong shows that the chunk was read."""
         self.pings = 0
 
     def send(self, frame: bytes, *, heartbeat: bool) -> int:
@@ -83,7 +86,7 @@ class SendQueues:
         return self.urgent.add(frame, heartbeat=heartbeat)
 
     def send_bulk(self, frame: bytes) -> int:
-        """Write or queue a snapshot chunk. Returns 1 if it replaced a queued one."""
+        """Write or queue a snapshot chunk. Returns the number of frames dropped: 1 if it replaced a queued chunk."""
         dropped = int(self._bulk is not None)
         self._bulk = frame
         self._write_bulk()

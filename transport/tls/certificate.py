@@ -16,7 +16,7 @@ def certificate_of(decoded: Mapping[str, Any]) -> Certificate:
     """Convert the result of ``getpeercert``."""
     names = [value for part in decoded.get("subject", ()) for key, value in part if key == "commonName"]
     roles = roles_in(value for kind, value in decoded.get("subjectAltName", ()) if kind == "URI")
-    serial = decoded["serialNumber"].removeprefix("-")  # Some authorities issue negative ones.
+    serial = decoded["serialNumber"].removeprefix("-")  # Some CAs issue negative serial numbers.
     return Certificate(", ".join(names), serial, roles, ssl.cert_time_to_seconds(decoded["notAfter"]))
 
 

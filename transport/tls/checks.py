@@ -1,4 +1,4 @@
-"""Checks a process's own certificate, to find problems before another process refuses it."""
+"""Checks a process's own certificate, to find problems before another process rejects the certificate."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ DAY_S = 86_400
 def handshake_in_memory(server: ssl.SSLContext, client: ssl.SSLContext, host: str | None = None) -> Certificate:
     """Verify certificates as a real connection would, and return the client's. Raises ``ssl.SSLError``.
 
-    This is also the only public way to make ``ssl`` decode a certificate that is not an authority.
+    A handshake is also the only public way to make ``ssl`` decode a certificate that is not a CA certificate.
     """
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     dialling, accepting = client.wrap_bio(down, up, server_hostname=host), server.wrap_bio(up, down, server_side=True)
@@ -28,7 +28,7 @@ def handshake_in_memory(server: ssl.SSLContext, client: ssl.SSLContext, host: st
 
 
 def authorities_of(files: Files) -> list[Certificate]:
-    """The trusted authorities, and the intermediates that follow the certificate in its file."""
+    """The trusted CA certificates, and the intermediate certificates in the process's own certificate file."""
     found = [certificate_of(each) for file in (files.ca, files.cert) if file for each in authorities_in(file)]
     return list(dict.fromkeys(found))
 
@@ -49,12 +49,12 @@ def chain_warnings(own: Certificate | None, authorities: Iterable[Certificate], 
 
 
 def client_warnings(files: Files, now_s: float) -> list[str]:
-    """Warnings for a client's certificate, intermediates and trusted authorities that expire soon."""
+    """Warnings for those of a client's certificates that expire soon: its own, intermediates and trusted CAs."""
     own = None
     if files.cert:
         client = files.context(server=False)
-        # A client's certificate is not valid for the server side of this handshake.
+        # The in-memory server presents the client's certificate, which is not valid for servers, so do not verify it.
         client.check_hostname, client.verify_mode = False, ssl.CERT_NONE
-        with suppress(ssl.SSLError):  # A node that refuses the certificate gives the reason.
+        with suppress(ssl.SSLError):  # If the certificate is invalid, the node that rejects it will report why.
             own = handshake_in_memory(files.context(server=True), client)
     return chain_warnings(own, authorities_of(files), now_s)

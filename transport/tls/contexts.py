@@ -55,7 +55,7 @@ class Files(NamedTuple):
         context.minimum_version = VERSIONS[min_version]
         context.hostname_checks_common_name = False
         context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
-        # Trust an intermediate without its root, which may sign for others too.
+        # Allow trusting an intermediate CA without its root CA, which may also sign unrelated certificates.
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         if server:
             context.verify_mode = ssl.CERT_OPTIONAL  # A client may have a token instead.
@@ -70,7 +70,7 @@ class Files(NamedTuple):
 
 
 def authorities_in(cert: Path | str) -> list[dict[str, object]]:
-    """The authorities in a PEM file."""
+    """The CA certificates in a PEM file."""
     store = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     with _reading(f"the certificate file {cert}"):
         store.load_verify_locations(cert)

@@ -20,7 +20,7 @@ from .checks import client_warnings
 from .contexts import Files
 from .layer import ClientLayer
 
-if TYPE_CHECKING:  # That module imports structlog, which takes longer than the rest of a client.
+if TYPE_CHECKING:  # At run time this import would load structlog, which is slower to import than the whole client.
     from .node import NodeTls
 
 TOKEN_LENGTH_MAX = 1024
@@ -92,7 +92,7 @@ def _checked(token: str) -> str:
 
 
 def _read_token(path: Path) -> str:
-    """The messages omit the path, in case the token itself was given in its place."""
+    """Read an access token from a file. Errors omit the path, in case the user passed the token itself as the path."""
     try:
         data = path.read_bytes()
     except OSError as error:
@@ -104,7 +104,10 @@ def _read_token(path: Path) -> str:
 
 
 class NodeCredentials(Credentials):
-    """For a node that dials node ``to``, or any node: as itself, or with the token or certificate of a caller."""
+    """The credentials with which a node connects as a client to node ``to``, or to any node.
+
+    The node acts as itself, or on behalf of a caller whose token or certificate is given.
+    """
 
     def __init__(
         self, tls: NodeTls | None, to: str = "", *, token: str = "", on_behalf_of: Certificate | None = None

@@ -9,13 +9,13 @@ from __future__ import annotations
 from io import BytesIO
 
 FALLBACK_CURVE = "prime256v1"
-"""Mandatory for every implementation (RFC 8446, section 9.1)."""
+"""The curve that every TLS 1.3 implementation must support (RFC 8446, section 9.1)."""
 
 _SUPPORTED_GROUPS, _KEY_SHARE = b"\x00\x0a", b"\x00\x33"
 _CURVES = {b"\x00\x17", b"\x00\x18", b"\x00\x1d"}
 """P-256, P-384 and X25519. OpenSSL prefers them to any finite field for which the client has sent no key share."""
 _FINITE_FIELD = 1
-"""The first byte of such a group's number."""
+"""The first byte of the two-byte code of every finite-field group."""
 
 
 def leads_to_a_curve(received: bytes | bytearray) -> bool:

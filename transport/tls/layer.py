@@ -26,9 +26,10 @@ _WRITE_BYTES = 256 * 1024
 
 
 class TlsLayer(asyncio.Protocol, asyncio.Transport):
-    """The socket's protocol, and the transport of ``inner``. It buffers no writes, so flow control passes through.
+    """Sits between a socket and the protocol ``inner``, acting as the socket's protocol and as ``inner``'s transport.
 
-    ``get_extra_info`` has ``certificate`` (verified, or None) and ``ssl_object`` (None on a plain connection).
+    The layer buffers no writes, so flow control passes through. ``get_extra_info`` has ``certificate`` (verified, or
+    None) and ``ssl_object`` (None on a plain connection).
     """
 
     _socket: asyncio.Transport
@@ -62,7 +63,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         parts: list[bytes] = []
         failure: FencepostError | None = None
         try:
-            # Each read takes one whole record, so nothing stays inside OpenSSL.
+            # Each read returns one whole TLS record, so no decrypted data is left buffered in OpenSSL.
             while self._incoming.pending:
                 if not (part := self._ssl.read(_RECORD_BYTES)):
                     raise ssl.SSLZeroReturnError
@@ -146,7 +147,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
 
 
 class ClientLayer(TlsLayer):
-    """The dialling end. ``inner`` is connected, and so can send, only once the server has passed ``check``."""
+    """The client side of TLS. ``inner`` is connected, and can send, only after the server has passed ``check``."""
 
     _remote_certificate = "the node's certificate"
 
@@ -190,7 +191,10 @@ class ClientLayer(TlsLayer):
 
 
 def _plain_reply(data: bytes) -> FencepostError:
-    """The error for a plaintext reply. It is unauthenticated, so its text and all codes except BUSY are ignored."""
+    """The error for a plaintext reply to a TLS hello.
+
+    The reply is unauthenticated, so its text is ignored, and so is any error code except BUSY.
+    """
     with suppress(FrameInvalid):
         for frame in FrameDecoder().feed(data):
             if frame.type == FrameType.REFUSE and isinstance(error_of(decode_body(*frame)), Busy):

@@ -1,4 +1,4 @@
-"""A node's certificate and trusted authorities: checked when loaded, and reloaded when their files change."""
+"""A node's certificate and trusted CAs. They are checked when loaded, and reloaded when their files change."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class _Loaded(NamedTuple):
 
 
 class NodeTls:
-    """Serves all ports of a node, and is its credential towards other nodes. Raises :class:`TlsFailed`."""
+    """A node's TLS state, used for all its ports and for connections to other nodes. Raises :class:`TlsFailed`."""
 
     def __init__(
         self,
@@ -142,7 +142,10 @@ class NodeTls:
                     _LOG.warning(event, reason=warning)
 
     async def reload(self) -> None:
-        """Use the files if they have changed. While they are invalid, or half replaced, keep the previous ones."""
+        """Reload the certificate files if they have changed.
+
+        If they are invalid or half replaced, keep the old ones.
+        """
         stamp = await asyncio.to_thread(self._files.stamp)
         if stamp == self._stamp and not self._reload_error:
             return
@@ -157,7 +160,7 @@ class NodeTls:
         self._loaded, self._stamp, self._reload_error = loaded, stamp, ""
         _LOG.info("certificates_reloaded", serial=loaded.certificate.serial, authorities=len(loaded.authorities))
         if distrusted:
-            # Before Python 3.13, ssl does not say which authority verified a connection.
+            # Close all TLS connections, because before Python 3.13 ssl cannot say which CA verified a connection.
             for session in list(self.sessions):
                 session.fail(TransportError("an authority is no longer trusted"))
 
@@ -173,7 +176,7 @@ class NodeTls:
         return chain_warnings(self._loaded.certificate, self._loaded.authorities, self._now_s())
 
     def _client_warnings(self) -> list[str]:
-        """Programs do not check their own certificates, so the node does it for those that are connected."""
+        """Expiry warnings for the certificates of connected clients, since client programs do not check their own."""
         connected = {session.certificate for session in self.sessions}
         return [
             warning
@@ -183,7 +186,10 @@ class NodeTls:
         ]
 
     def _host_warnings(self) -> list[str]:
-        """Nodes verify each other by id, so a missing host would otherwise go unnoticed until this node leads."""
+        """Warnings for host names that clients use but that this node's certificate does not cover.
+
+        Nodes verify each other by id, so a missing host name would otherwise go unnoticed until this node leads.
+        """
         return [
             f"its certificate is not valid for {host}, so clients will refuse this node when it leads; "
             f"fencepost cert renew {self._node_id} --host {host}"
@@ -199,7 +205,7 @@ class NodeTls:
                 loaded.valid_hosts[host] = True
             except ssl.SSLError as error:  # Other failures, such as expiry, have their own warnings.
                 loaded.valid_hosts[host] = getattr(error, "verify_code", 0) not in WRONG_HOST_CODES
-            except (ValueError, TypeError):  # It is not a host name.
+            except (ValueError, TypeError):  # The host is not a valid host name.
                 loaded.valid_hosts[host] = False
         return loaded.valid_hosts[host]
 

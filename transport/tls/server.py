@@ -20,9 +20,9 @@ HANDSHAKE_BYTES_MAX = 32 * 1024
 _STEP_BYTES = 8 * 1024
 _USUAL_STEPS = 5
 HANDSHAKE_SHARE = 0.1
-"""The part of the loop's time that one port spends on unknown clients."""
+"""The fraction of the event loop's time that one port may spend on unauthenticated clients."""
 BURST_S = 0.1
-"""Unused handshake time accumulates up to this much."""
+"""The most unused CPU budget, in seconds, that can be saved up for a burst of handshakes."""
 
 
 class HandshakeQueue:
@@ -32,7 +32,7 @@ class HandshakeQueue:
         self._cpu_s = cpu_s
         self._by_host: dict[str, deque[ServerLayer]] = {}
         self._paid_at_s = float("-inf")
-        """The loop time at which the budget covers all work done so far."""
+        """The event loop time at which the CPU budget will have caught up with the handshake work done so far."""
         self._scheduled = False
 
     def add(self, layer: ServerLayer) -> None:
@@ -47,7 +47,10 @@ class HandshakeQueue:
             del self._by_host[layer.host]
 
     def refund(self, layer: ServerLayer) -> None:
-        """Return an authenticated client's cost to the budget, since all clients reconnect at once after a failover."""
+        """Return the CPU time spent on a client to the budget once the client has authenticated.
+
+        Otherwise the budget would delay legitimate clients, which all reconnect at once after a failover.
+        """
         self._paid_at_s -= layer.cost_s / HANDSHAKE_SHARE
         layer.cost_s = 0.0
 
@@ -80,7 +83,7 @@ class HandshakeQueue:
 
 
 class ServerLayer(TlsLayer):
-    """``inner`` is connected at once, so its limits on time and number cover the TLS handshake too."""
+    """The server side of TLS. ``inner`` is connected at once, so its timeout and limits cover the TLS handshake too."""
 
     _remote_certificate = "the client's certificate"
 
@@ -189,7 +192,8 @@ class ServerLayer(TlsLayer):
         if isinstance(error, TlsFailed):
             self._log.warning("tls_failed", remote=self.host, reason=error.message, next_step=error.next_step)
         if self._failure is None and self._outgoing.pending and not self.established:
-            # The client's first request is on its way. Closing now would reset the connection and lose the alert.
+            # Do not close yet. The client's first request is on its way, so closing would reset the connection, and the
+            # client would never see the TLS alert.
             self._failure = error
             self._flush()
         else:

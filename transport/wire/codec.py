@@ -44,7 +44,7 @@ class FrameType(IntEnum):
     READ_INDEX = 25
     READ_INDEX_RESPONSE = 26
     STATE_DIGEST = 27
-    """Sent only to peers that announced support in the handshake."""
+    """This frame type is sent only to peers that announced support for it in the handshake."""
     CLOCK_QUERY = 28
     CLOCK_READING = 29
     SUBMIT = 32
@@ -71,14 +71,17 @@ class Hello(msgspec.Struct, frozen=True):
     """The intended recipient; empty if a client accepts any node."""
     client_address: str = ""
     bootstrap_digest: str = ""
-    """Digest of a peer's initial voters; empty if it joined later."""
+    """A digest of the cluster's initial voters as the sender knows them; empty if the sender joined later."""
     boot: int = 0
     process: str = ""
     """See :class:`~.handshake.LocalNode`. Clients and older peers send neither ``boot`` nor ``process``."""
     supported_level: int = 1
     level: int = 1
     level_needs: str = ""
-    """The sender's highest supported feature level, its cluster's level, and the version that this level needs."""
+    """The fencepost version required by ``level``, the feature level of the sender's cluster.
+
+    ``supported_level`` is the highest feature level that the sender supports.
+    """
     state_digests: bool = False
     """Whether the sender accepts ``StateDigest``."""
     clocks: bool = False
@@ -101,7 +104,10 @@ class Hello(msgspec.Struct, frozen=True):
 
 
 class Welcome(msgspec.Struct, frozen=True):
-    """Accepts a :class:`Hello`, with the same fields. Clients get only the required ones and ``supported_level``."""
+    """The reply that accepts a :class:`Hello`. Its fields have the same meanings.
+
+    A client is sent only the required fields and ``supported_level``.
+    """
 
     version: int
     cluster_id: str
@@ -136,7 +142,7 @@ class Ping(NamedTuple):
 
 
 class Pong(NamedTuple):
-    """Answers a ping. Number 0 is unsolicited: a long frame is still arriving."""
+    """The reply to a ping. A pong with number 0 is sent unasked, to show liveness while a long frame is arriving."""
 
     number: int
 
@@ -196,8 +202,10 @@ _DECODE: dict[int, Any] = {int(t): msgspec.msgpack.Decoder(body).decode for t, b
 _decode_plain_reply = _DECODE[FrameType.REPLY]
 
 _LONG_NUMBERS = "long_numbers"
-"""msgpack has no integers beyond 64 bits and no exact decimals. A reply carries them as strings, which is what older
-clients show, and lists their paths under this key of its body."""
+"""The key under which a reply lists the paths of the numbers that it carries as strings.
+
+msgpack has no integers beyond 64 bits and no exact decimals. Older clients ignore the key and show the strings.
+"""
 
 
 def _numbers_as_strings(value: Any, path: Path, paths: list[Path]) -> Any:
@@ -234,7 +242,7 @@ _ANSWER = int(FrameType.ANSWER)
 
 
 def decode_body(frame_type: int, body: bytes) -> Any:
-    """The typed body of a frame. Raises :class:`FrameInvalid` for an unknown type or another shape."""
+    """The typed body of a frame. Raises :class:`FrameInvalid` for an unknown frame type or a malformed body."""
     decode = _DECODE.get(frame_type)
     if decode is None:
         raise FrameInvalid(
@@ -314,7 +322,7 @@ def error_of(body: ErrorBody) -> FencepostError:
     """Convert an error sent by the other end to the exception class for its code."""
     kind = all_errors().get(body.code)
     if kind is None:
-        # A code from a newer version. Its outcome still applies.
+        # The error code is unknown here and comes from a newer version. The error's ``outcome`` field is still valid.
         return FencepostError(
             f"{body.code}: {body.message}", tried=body.tried, next_step=body.next, outcome=body.outcome
         )

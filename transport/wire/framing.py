@@ -26,12 +26,12 @@ from ...raft.core.errors import FrameInvalid
 
 FRAME_VERSION = 1
 HANDSHAKE_BODY_BYTES_MAX = 16 * 1024
-"""Bounds the memory of a connection before its handshake."""
+"""The largest frame body before the handshake, which limits the memory of an unauthenticated connection."""
 BODY_BYTES_MAX = 64 * 1024 * 1024
-"""The limit after the handshake."""
+"""The largest frame body after the handshake."""
 
 TRUNCATED = 0x100
-"""Added to the type of an oversized frame of which only the head was kept. Never on the wire."""
+"""A flag that the decoder adds to the type of an oversized frame whose body it truncated. It is never sent."""
 
 HEADER_BYTES = 16
 _MAGIC = b"FP"
@@ -41,7 +41,7 @@ _CHECKED = Struct(">2sBBII")
 _CHECKED_BYTES = 12
 _CHECKSUM = Struct(">I")
 
-# The C function itself: the package's own wrapper module re-exports it untyped.
+# Use the C function directly, because the package's Python wrapper has no type annotations.
 _crc_of = google_crc32c.value
 _crc_extend = google_crc32c.extend
 
@@ -52,13 +52,13 @@ class Frame(NamedTuple):
 
 
 def encode_frame(frame_type: int, body: bytes) -> bytes:
-    """The bytes of one frame of group 0."""
+    """Encode one frame. The group field of the header is always 0."""
     head = _CHECKED.pack(_MAGIC, FRAME_VERSION, frame_type, 0, len(body))
     return head + _CHECKSUM.pack(_crc_extend(_crc_of(head), body)) + body
 
 
 class _Oversized:
-    """A frame over the limit while it arrives: all of it is checksummed, only its head is kept."""
+    """Receives a frame that exceeds the size limit. The whole frame is checksummed, but only its start is kept."""
 
     def __init__(self, header: bytes, head_bytes: int) -> None:
         _, _, self._type, _, self.missing, self._expected = _HEADER.unpack(header)
@@ -67,7 +67,7 @@ class _Oversized:
         self.head = bytearray()
 
     def take(self, data: bytes) -> bytes:
-        """Returns the bytes that follow the frame."""
+        """Consume the part of ``data`` that belongs to this frame, and return the rest."""
         part = data[: self.missing]
         self.missing -= len(part)
         self._checksum = _crc_extend(self._checksum, part)
@@ -96,7 +96,7 @@ class FrameDecoder:
         self._oversized: _Oversized | None = None
         self.failure: FrameInvalid | None = None
         self.frames = 0
-        """Completed frames, to distinguish a busy stream from a stuck one."""
+        """The number of frames decoded so far, used to distinguish a busy stream from a stuck one."""
         self._held = bytearray()
         self._needed = 0
 
@@ -149,7 +149,10 @@ class FrameDecoder:
         return frames
 
     def _cut(self, data: bytes, start: int) -> Frame | _Oversized | None:
-        """The frame at ``start``, or None when more bytes are needed (``_needed`` from ``start`` on)."""
+        """The frame at offset ``start``.
+
+        If it is incomplete, returns None and sets ``_needed`` to the size required.
+        """
         available = len(data) - start
         if available < HEADER_BYTES:
             self._needed = HEADER_BYTES if available >= len(_START) else available + 1
@@ -190,7 +193,7 @@ def _check_start(start: bytes) -> None:
 
 
 def _guess(start: bytes) -> str:
-    """Guess the protocol, for the log."""
+    """Guess which other protocol the invalid bytes belong to, for the log message."""
     if start[:1] == b"\x16":
         return " (looks like a TLS hello)"
     if any(method.startswith(start) for method in (b"GET", b"POST", b"PUT", b"HEAD", b"PRI", b"OPTIONS", b"DELETE")):

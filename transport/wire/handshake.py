@@ -37,7 +37,7 @@ the duration of a vote to responses. Older peers cannot decode these and are ref
 CLIENT_VERSION = 1
 """Independent of the peer version, so that peer protocol changes do not break clients."""
 NODE_ID_BYTES_MAX = 255
-"""In UTF-8. Limited by the vote record of the log."""
+"""The longest node id in UTF-8 bytes. The limit comes from the format in which the log stores a vote."""
 
 PEER = "peer"
 CLIENT = "client"
@@ -69,9 +69,9 @@ class LocalNode(NamedTuple):
     bootstrap_voters: tuple[str, ...] = ()
     """The initial voters; empty for a node that joined."""
     boot: int = 0
-    """How often its data directory has been opened."""
+    """How many times the node's data directory has been opened."""
     process: str = ""
-    """A random process id. Two processes with the same instance and boot reveal a copied directory."""
+    """A random id for this process. If two processes have the same ``instance_id`` and ``boot``, one runs on a copy."""
     levels: KnownLevels | None = None
     peer_address: str = ""
     """``host:port`` where peers reach this node; empty if it only knows a wildcard."""
@@ -193,9 +193,10 @@ def check_client_hello(local: LocalNode, hello: Hello) -> None:
 
 
 def check_welcome_to_client(cluster_id: str, welcome: Welcome, *, incarnation: int = 0) -> None:
-    """Raises :class:`HandshakeRefused`. An empty ``cluster_id`` accepts any cluster.
+    """Check the ``Welcome`` that a client received. Raises :class:`HandshakeRefused`.
 
-    ``incarnation`` is the highest seen so far. An older incarnation may still have a leader, whose commits are lost.
+    An empty ``cluster_id`` accepts any cluster. ``incarnation`` is the highest that the client has seen. A node of an
+    older incarnation is refused: it may still act as leader, but what it commits is lost.
     """
     _check_version(welcome.version, CLIENT_VERSION)
     if cluster_id and welcome.cluster_id != cluster_id:
@@ -270,7 +271,7 @@ def _check_instance(
 
 
 def _check_bootstrap(local: LocalNode, node_id: str, digest: str) -> None:
-    """Nodes that joined, and older versions, have no digest."""
+    """Check that both nodes have the same initial voters. Older versions and nodes that joined later are exempt."""
     own = local.bootstrap_digest
     if own and digest and own != digest:
         raise BootstrapMismatch(
