@@ -15,7 +15,7 @@ _DOWN = ("connection refused", "no answer")
 
 
 def advise(error: FencepostError, endpoints: Sequence[str], folders: Iterable[Path]) -> None:
-    """If ``error`` shows that a majority is down, suggest starting a node. ``folders`` are searched for its file."""
+    """If ``error`` shows that a majority is down, suggest starting a node whose configuration is in ``folders``."""
     answers = dict(line.split("  ", 1) for line in error.tried if "  " in line)
     down = [address for address in endpoints if answers.get(address, "").startswith(_DOWN)]
     need = len(endpoints) // 2 + 1
@@ -30,7 +30,7 @@ def advise(error: FencepostError, endpoints: Sequence[str], folders: Iterable[Pa
 def _files_of(addresses: Sequence[str], folders: Iterable[Path]) -> Iterable[Path]:
     """Configuration files of nodes whose client address is one of these."""
     for folder in folders:
-        for name in sorted(glob.glob("*.toml", root_dir=folder)):  # Empty if the folder is unreadable.
+        for name in sorted(glob.glob("*.toml", root_dir=folder)):  # glob finds nothing in an unreadable folder.
             path = folder / name
             try:
                 node = tomllib.loads(read_file_text(path)).get("node")

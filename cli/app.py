@@ -1,4 +1,4 @@
-"""Shared by all commands: global options, help with examples, exit codes, signals and the event loop."""
+"""Shared by all subcommands: global options, help with examples, exit codes, signals and the event loop."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class UsageProblem(FencepostError):
 
 
 class Signalled(BaseException):
-    """A signal ended the command: the exit code is 128 + its number."""
+    """A signal ended the program. The exit code is 128 plus the signal's number."""
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -62,7 +62,7 @@ class Signalled(BaseException):
 
 
 class Session:
-    """One run of the command: its settings and its renderer."""
+    """One run of the ``fencepost`` program, with its settings and its renderer."""
 
     def __init__(self, settings: ClientSettings) -> None:
         self.settings = settings
@@ -107,7 +107,7 @@ class Session:
 
 
 def current_session() -> Session:
-    """The session of the running command. Raises ConfigurationError for invalid settings."""
+    """The session of the running subcommand. Raises ConfigurationError for invalid settings."""
     return session_of(click.get_current_context())
 
 
@@ -150,7 +150,7 @@ def _global_options() -> list[click.Option]:
 
 
 class _Documented(click.Command):
-    """A command whose help opens with two examples, and that takes the global options."""
+    """A click command whose help opens with two examples, and that takes the global options."""
 
     def __init__(self, *arguments: Any, examples: Sequence[str] = (), **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
@@ -179,13 +179,14 @@ class _Documented(click.Command):
 
 
 class FencepostCommand(_Documented):
-    """A leaf command."""
+    """A subcommand that does the work itself, as opposed to a group of subcommands."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         try:
             return super().parse_args(ctx, list(args))
         except click.NoSuchOption:
-            # Generated operation ids may start with a dash. After "--", any id works.
+            # A generated operation id may start with a dash and look like an option. Parse again with the first
+            # argument moved after "--".
             first, *rest = args
             takes_id = isinstance(self.params[0], click.Argument) and self.params[0].name == "operation_id"
             if not takes_id or not re.match(r"-[^-].", first):
@@ -209,7 +210,7 @@ class FencepostCommand(_Documented):
 
 
 def subcommand(name: str | None = None, **attributes: Any) -> Callable[[Callable[..., Any]], click.Command]:
-    """Declare a leaf command. Its function takes the session first, may be async, and may return an exit code."""
+    """Declare a subcommand. Its function takes the session first, may be async, and may return an exit code."""
 
     def declare(function: Callable[..., Any]) -> click.Command:
         @functools.wraps(function)
@@ -223,7 +224,7 @@ def subcommand(name: str | None = None, **attributes: Any) -> Callable[[Callable
 
 
 class FencepostGroup(_Documented, click.Group):
-    """A group that imports each command on first use, to keep start-up fast."""
+    """A group that imports each subcommand on first use, to keep start-up fast."""
 
     def __init__(self, *arguments: Any, lazy: Mapping[str, str | click.Command] | None = None, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
@@ -282,7 +283,7 @@ class RootGroup(FencepostGroup):
             error_renderer(arguments).error(error)
             return error.exit_code
         except click.exceptions.NoArgsIsHelpError as error:
-            # A group without a command prints only its help.
+            # A group that is called without a subcommand prints only its help.
             click.echo(error.format_message(), err=True)
             return UsageProblem.exit_code
         except click.UsageError as error:
@@ -350,8 +351,8 @@ def run_async(
     *,
     loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None,
 ) -> T:
-    """Run a coroutine. The first SIGINT or SIGTERM cancels it, so that it can report what it knows, and
-    :class:`Signalled` is raised. The second exits immediately."""
+    """Run a coroutine. The first SIGINT or SIGTERM cancels the coroutine, which can then report its progress, and
+    :class:`Signalled` is raised. A second signal exits immediately."""
     with asyncio.Runner(loop_factory=loop_factory) as runner:
         return runner.run(_until_signal(make))
 
@@ -394,7 +395,7 @@ async def _until_signal(make: Callable[[], Coroutine[Any, Any, T]]) -> T:
 
 @asynccontextmanager
 async def in_background(work: Coroutine[Any, Any, None]) -> AsyncIterator[asyncio.Task[None]]:
-    """Run ``work`` until the block ends."""
+    """Run ``work`` as a background task until the ``async with`` block ends."""
     task = asyncio.create_task(work)
     try:
         yield task

@@ -1,4 +1,4 @@
-"""Payload files and standard input as text: gzip or plain, in any Unicode encoding, and never read without a bound."""
+"""Reads payload files and standard input as text, with a size limit. Input may be gzipped, in any Unicode encoding."""
 
 from __future__ import annotations
 
@@ -34,7 +34,8 @@ _OTHER_FORMATS = {
 
 
 class _PolledInput(io.FileIO):
-    """Waits in short steps, since a signal that arrives just before a blocking read would not interrupt it."""
+    """A file that polls before it reads, since a signal that arrives just before a blocking read would not interrupt
+    it."""
 
     def readinto(self, buffer: Any) -> int:
         while not select.select([self], [], [], 0.1)[0]:
@@ -51,7 +52,7 @@ def open_source(source: str, stack: ExitStack) -> IO[bytes]:
             # Use a separate reader that is never closed. A thread may hold the reader's lock when the interpreter
             # exits, and for sys.stdin that is a fatal error.
             return io.BufferedReader(_PolledInput(sys.stdin.fileno(), closefd=False))
-        except (OSError, ValueError):  # not a real stream
+        except (OSError, ValueError):  # sys.stdin has been replaced by an object without a file descriptor.
             return io.BufferedReader(sys.stdin.buffer)  # type: ignore[type-var]
     try:
         return stack.enter_context(open(source[1:], "rb"))

@@ -236,8 +236,8 @@ def fencepost() -> None:
 
 def main() -> NoReturn:
     """The console script. Ends the process with an exit code that ``fencepost --help`` lists."""
-    # Most of a short command's objects are modules and classes, which live until the end. Searching them for cycles,
-    # while they are imported and again at exit, would take a quarter of its time.
+    # Run the garbage collector less often. Most objects in a short run are modules and classes, which live until the
+    # end. Scanning them during imports and again at exit would take a quarter of the run time.
     gc.set_threshold(50_000)
     code = fencepost.main(standalone_mode=False)
     gc.freeze()

@@ -36,7 +36,7 @@ class SavedState(NamedTuple):
     """The snapshot's metadata. Its size and checksum are not filled in."""
     contents: Iterator[bytes]
     last_index: int
-    """The end of the log. Entries after the label were not known to be committed."""
+    """The index of the last log entry. The entries after ``label.last_index`` were not known to be committed."""
 
 
 class ApplicationState:
@@ -49,7 +49,7 @@ class ApplicationState:
         self._plain = PlainLog()
         self._chunks: list[bytes] = []
         self.summary: dict[str, int] | None = None
-        """None for a plain log."""
+        """A summary of the application's stored state, or None if the node uses the default plain log."""
 
     def apply(self, entry: Entry) -> bytes:
         if decode_envelope(entry.data) is not None:
@@ -73,7 +73,7 @@ class ApplicationState:
 
 
 def machines() -> tuple[OutboxMachine, ApplicationState, Applier]:
-    """Empty state machines for the data of any node."""
+    """Create empty state machines that can load any node's data, whether or not it embeds an application."""
     machine, application = OutboxMachine(), ApplicationState()
     return machine, application, Applier({EntryKind.OUTBOX: machine, EntryKind.EMBEDDED: application})
 
@@ -117,7 +117,7 @@ def committed_state(path: Path) -> tuple[Identity, SavedState]:
 
 
 def surviving_outbox(path: Path, last_index: int) -> OutboxMachine:
-    """The outbox after the log up to ``last_index``, committed or not, as a forced recovery would keep it."""
+    """Rebuild the outbox as a forced recovery would, from all entries up to ``last_index``, even uncommitted ones."""
     disk = RealDisk()
     _, log, file = _read_directory(disk, path.absolute())
     machine, _, applier = machines()

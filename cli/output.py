@@ -42,7 +42,7 @@ PARTLY_COMMITTED = "partly committed"
 
 @dataclass(frozen=True)
 class Column:
-    """A table column. ``read`` extracts the cell from a row, which is a dict or a reply."""
+    """A table column. ``read`` extracts the column's value from a row, which is a dict or a reply."""
 
     title: str
     read: Callable[[Any], Any]
@@ -77,13 +77,16 @@ class Renderer:
 
     @property
     def machine(self) -> bool:
-        """Whether a program reads the output."""
+        """Whether the output format is JSON or JSON lines."""
         return self.format in ("json", "jsonl")
 
     # -- results ------------------------------------------------------------------------------------
 
     def show(self, kind: str, body: Document, columns: Columns, *, rows: str = "", footer: Sequence[str] = ()) -> None:
-        """Print a document. ``rows`` names its list of table rows; by default it is one row, shown vertically."""
+        """Print a result. ``rows`` names the field of ``body`` that holds the table's rows.
+
+        Without ``rows``, the whole body is one row, shown vertically.
+        """
         found = list(getattr(body, rows) if isinstance(body, Struct) else body[rows]) if rows else [body]
         if self.format == "json":
             self._out(dumps({"apiVersion": API_VERSION, "kind": kind, **to_wire(body)}, indent=2))
@@ -103,7 +106,7 @@ class Renderer:
                 self._out(line)
 
     def show_text(self, kind: str, body: Document, lines: Sequence[str]) -> None:
-        """Print a document, or ``lines`` in place of its table."""
+        """Print ``lines`` if the format is table, and ``body`` in any other format."""
         self.show(kind, body, () if self.format == "table" else list(to_wire(body)), footer=lines)
 
     def stream(self, kind: str, row: Document) -> None:
@@ -257,7 +260,7 @@ def committed(error: FencepostError) -> str:
 
 
 def _about_a_command(error: FencepostError) -> bool:
-    """Whether to report the commit status, which is irrelevant after a usage error."""
+    """Whether the error's report should say if anything was committed. That is irrelevant after a usage error."""
     if isinstance(error, (NotFound, ChangeRefused, NotCaughtUp, TransferRefused)):
         return False
     return isinstance(error, (ClientError, TransportError)) or type(error) is FencepostError
@@ -300,5 +303,5 @@ def retention_text(window_ns: int, ended_max: int) -> str:
 
 
 def token_text(token: Token | Mapping[str, str] | None) -> str:
-    """A token, or its JSON, in the form ``1.7``."""
+    """Format a fencing token, given as an object or as its JSON fields, like ``1.7``."""
     return "{incarnation}.{term}".format_map(to_wire(token)) if token else ""

@@ -38,9 +38,10 @@ def _format_hint(text: str) -> str:
 
 
 class ReplayingRounded:
-    """A submitter that recognises a command which an earlier version stored with its long decimals rounded.
+    """A submitter that recognises replays of commands whose long decimals an earlier version rounded when storing.
 
-    The log does not say whether a stored number was rounded or written that way, so each such replay is reported.
+    The log does not say whether a stored number was rounded or was submitted that way, so the user is told of each such
+    replay.
     """
 
     def __init__(self, client: Client, warn: Callable[[str], None]) -> None:

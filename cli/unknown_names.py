@@ -1,6 +1,7 @@
 """Warns when the leader does not define a resource or effect.
 
-Such a command is committed and waits, because a deployment may be about to define the name. Usually it is a typo.
+A command with such a name is committed and waits, because a deployment may be about to define the name. But usually the
+name is a typo.
 """
 
 from __future__ import annotations
@@ -19,13 +20,16 @@ from ..transport.client.api import Client
 from .app import Session, UsageProblem, in_background
 
 _LOOKUP_S = 2.0
-"""The longest that the check delays a submission or its exit."""
+"""The longest time for which looking up the names may delay a submission or the program's exit."""
 _PATIENCE_S = 0.1
-"""A command that is executed within this time has valid names, so nothing is looked up."""
+"""The lookup starts only after this delay. A command that has been executed by then must have valid names."""
 
 
 def confirm_at_terminal(session: Session, resource: str, effect: str) -> None:
-    """If a person can answer, ask before an unknown name is committed. Raises :class:`UsageProblem` unless yes."""
+    """On a terminal, ask before submitting to an unknown resource or effect.
+
+    Raises :class:`UsageProblem` unless the user agrees.
+    """
     if session.render.machine or not _interactive():
         return
 
@@ -40,10 +44,10 @@ def confirm_at_terminal(session: Session, resource: str, effect: str) -> None:
 async def warning_if_unknown(
     session: Session, resource: str, effect: str, cancel: str, *, linger: bool
 ) -> AsyncIterator[None]:
-    """Warn of unknown names while the block submits.
+    """Check the resource and effect names in the background while the ``async with`` block submits.
 
-    With ``linger``, wait briefly for the check after the block ends, since a block that does not wait for execution may
-    end first.
+    With ``linger``, wait briefly for the check after the block ends. A submission that does not wait for execution may
+    otherwise end before the warning is printed.
     """
 
     async def warn() -> None:
@@ -64,11 +68,11 @@ async def _problem(client: Client, resource: str, effect: str, timeout_s: float 
     try:
         resources = (await client.ask(GetStatus(), timeout_s=timeout_s)).resources
     except FencepostError:
-        return ""  # The submission reports an unreachable cluster.
+        return ""  # Stay silent: if the cluster is unreachable, the submission itself reports that.
     if resource not in resources:
         return f"the leader has no resource {resource!r}{_hint(resource, list(resources))}"
     effects = resources[resource].effects
-    if effects is UNSET or effect in effects:  # Older nodes do not list them.
+    if effects is UNSET or effect in effects:  # Older nodes do not list a resource's effects.
         return ""
     return f"resource {resource!r} has no effect {effect!r}{_hint(effect, effects)}"
 
@@ -82,4 +86,5 @@ def _interactive() -> bool:
     try:
         return sys.stderr.isatty() and os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
     except (OSError, ValueError, AttributeError):
-        return sys.stdin is not None and sys.stdin.isatty()  # not the controlling terminal
+        # stdin is not the controlling terminal, so reading it cannot stop this job.
+        return sys.stdin is not None and sys.stdin.isatty()

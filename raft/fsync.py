@@ -16,7 +16,8 @@ def fsync(descriptor: int) -> None:
             fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
             return
         except OSError as error:
-            # Only a file system without the call falls back: after an I/O error a second sync could succeed falsely.
+            # Fall back to plain fsync only if the file system does not support the full flush. After a real I/O error,
+            # a second sync could falsely report success.
             if error.errno not in _UNSUPPORTED:
                 raise
     os.fsync(descriptor)

@@ -56,7 +56,7 @@ class EffectContext:
     index: int
     """The command's log index."""
     entry_term: int
-    """The term of its log entry. Use ``token`` for fencing."""
+    """The term of the command's log entry. Do not use it for fencing; use ``token``."""
     token: FencingToken
     """The executing leader's fencing token. Pass it to targets that check tokens."""
     attempt: int
@@ -68,7 +68,7 @@ class EffectContext:
     effect: str = ""
     lane: str = ""
     holder: str = ""
-    """Identifies the executing leader. One token from two holders is a DUPLICATE_GENERATION error."""
+    """Identifies the executing leader. Two different holders with the same token are a DUPLICATE_GENERATION error."""
     cluster_id: str = ""
     """The cluster that issued the token. Tokens of different clusters are not comparable."""
     metadata: Mapping[str, str] = field(default_factory=dict, hash=False)

@@ -15,7 +15,7 @@ import structlog
 from structlog.typing import EventDict, FilteringBoundLogger
 
 Sink = Callable[[str, EventDict], None]
-"""Takes the name of the level and the fields of an event."""
+"""A function that receives each log event, as the name of its level and its fields."""
 
 LEVELS = {name.lower(): number for name, number in logging.getLevelNamesMapping().items()}
 
@@ -44,7 +44,7 @@ def current_route() -> tuple[Sink | None, str]:
 def _emit(logger: logging.Logger, level: str, fields: EventDict) -> EventDict:
     sink, lowest = _route
     if LEVELS[level] >= LEVELS[lowest]:
-        # Tests, those of users' handlers included, read events with structlog.testing.capture_logs.
+        # Support structlog.testing.capture_logs, which our tests and users' tests use to read log events.
         for processor in structlog.get_config()["processors"]:
             if type(processor) is structlog.testing.LogCapture:
                 processor(logger, level, fields)
@@ -61,7 +61,7 @@ def _emit(logger: logging.Logger, level: str, fields: EventDict) -> EventDict:
 
 
 def _host_uses_structlog(logger: logging.Logger) -> bool:
-    """True if the host has configured structlog, unless it has also given our ``logging`` loggers a handler."""
+    """Whether the application has configured structlog and has not added a handler to our ``logging`` loggers."""
     if not structlog.is_configured():
         return False
     while logger.parent is not None:
@@ -72,12 +72,14 @@ def _host_uses_structlog(logger: logging.Logger) -> bool:
 
 
 def _to_structlog(logger: logging.Logger, level: str, fields: EventDict) -> None:
-    fields = structlog.processors.format_exc_info(logger, level, fields)  # As a string, for the reason below.
+    # Pass the traceback as a string, so that error trackers cannot read the frames' local variables.
+    fields = structlog.processors.format_exc_info(logger, level, fields)
     getattr(structlog.get_logger(logger.name), level)(fields.pop("event", None), **fields)
 
 
 def _to_logging(logger: logging.Logger, level: str, fields: EventDict) -> None:
-    # The traceback is passed as a string: given exc_info, rich and error trackers read the frames' locals.
+    # Pass the traceback as a string. Given exc_info, the rich library and error trackers would read the frames' local
+    # variables, which may hold secrets.
     fields = structlog.processors.format_exc_info(logger, level, fields)
     pairs = (f" {key}={value!r}" for key, value in fields.items() if key not in ("event", "exception"))
     trace = f"\n{fields['exception']}" if "exception" in fields else ""

@@ -1,4 +1,4 @@
-"""A command's metadata: a small map of strings that is not part of its identity (docs/metadata.md)."""
+"""A command's metadata: a small map of strings that is ignored when commands are compared (docs/metadata.md)."""
 
 from __future__ import annotations
 
@@ -20,15 +20,18 @@ BYTES_MAX = 4096
 NO_METADATA: Mapping[str, str] = MappingProxyType({})
 
 TRACE_KEYS = frozenset({"traceparent", "tracestate"})
-"""The W3C trace context. It is added automatically, so it is dropped if it would cause a refusal."""
+"""The keys of the W3C trace context.
 
-# Version ff and ids of only zeros are invalid. Versions after 00 may append fields.
+They are added automatically, so they are dropped rather than allowed to get a command refused.
+"""
+
+# In a W3C traceparent, version ff and all-zero ids are invalid. Versions after 00 may append fields.
 _TRACEPARENT = re.compile(r"(?!ff)([0-9a-f]{2})(-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2})(-.*)?")
 _TRACESTATE = re.compile(r"[ -~]{1,512}")
 
 
 class CarriesMetadata:
-    """Gives a named tuple the attribute ``metadata``. It is not an item, so unpacking and comparing ignore it."""
+    """Adds a ``metadata`` attribute to a named tuple. Unpacking and comparing the tuple ignore the attribute."""
 
     metadata: Mapping[str, str] = NO_METADATA
 
@@ -66,7 +69,7 @@ def check_metadata(metadata: object) -> None:
 
 
 def plain_metadata(metadata: Mapping[str, str]) -> dict[str, str]:
-    """A dict of exact strings, which any encoder takes, even if the keys or values were enum members."""
+    """Copy metadata into a dict of plain ``str``, because some encoders reject subclasses such as enum members."""
     return {str.__str__(key): str.__str__(value) for key, value in metadata.items()}
 
 
@@ -82,7 +85,7 @@ def trace_context(source: Mapping[str, str]) -> dict[str, str]:
 
 
 def add_trace(metadata: Mapping[str, str], trace: Mapping[str, str]) -> Mapping[str, str]:
-    """Add a trace context, unless the metadata has its own or would then be refused."""
+    """Add a trace context to metadata, unless the metadata already has one or would then exceed its limits."""
     if not trace or "traceparent" in metadata:
         return metadata
     merged = {**metadata, **trace}

@@ -15,7 +15,7 @@ from .core.token import FencingToken
 from .metadata import NO_METADATA, CarriesMetadata
 from .values import json_or_text
 
-if TYPE_CHECKING:  # Clients import this module too, and should not wait for the core.
+if TYPE_CHECKING:  # Clients import this module too, and importing the Raft core would slow their start.
     from .core.entry import Entry, Snapshot
     from .core.events import Persist
     from .core.messages import Message
@@ -59,7 +59,7 @@ class LogStore(Protocol):
         """
 
     def close(self) -> None:
-        """Write and sync the queue, then close. Blocks until the writer has stopped."""
+        """Write and sync all queued writes, then close. Blocks until the writer thread has stopped."""
 
 
 class Erasure(NamedTuple):
@@ -67,12 +67,15 @@ class Erasure(NamedTuple):
 
     done: bool
     compact_to: int = 0
-    """The log must first be compacted up to this index. 0 means that it only waits for its next write."""
+    """The index up to which the log must be compacted first.
+
+    If it is 0, erasing only waits for the log's next write.
+    """
 
 
 class ErasableLog(Protocol):
     def erase_through(self, index: int) -> Erasure:
-        """Ask that no file hold the entries up to ``index``, which are committed. Does not block."""
+        """Start erasing the committed entries up to ``index`` from all files, and report progress. Does not block."""
 
 
 class SnapshotStore(Protocol):
@@ -85,13 +88,16 @@ class SnapshotStore(Protocol):
         """The newest complete, durable snapshot. Does not block."""
 
     def write(self, label: Snapshot, chunks: Iterable[bytes]) -> Snapshot:
-        """Publish a snapshot durably, and return its label with size and checksum.
+        """Publish a snapshot durably, and return its metadata with the size and checksum filled in.
 
-        The newest two stay readable, because a leader may still be sending the previous one.
+        The newest two snapshots stay readable, because a leader may still be sending the previous one.
         """
 
     def delete_before(self, index: int) -> bool:
-        """Delete the snapshots that end before ``index``, except the newest. False if a reader still needs a part."""
+        """Delete the snapshots that end before ``index``, except the newest.
+
+        Returns False if some of their files must stay because a reader still needs them.
+        """
 
     def read(self, snapshot: Snapshot, offset: int, length: int) -> bytes:
         """Read up to ``length`` bytes. Raises :class:`NotFound` if the snapshot was deleted."""
@@ -132,11 +138,11 @@ class Wait(IntEnum):
     """How long a submission waits for its answer."""
 
     ACCEPTED = 0
-    """The leader has appended it to its log. It may still be lost."""
+    """The leader has appended the command to its log. The entry may still be lost."""
     COMMITTED = 1
-    """It is committed and will be executed."""
+    """The command is committed and will be executed."""
     DONE = 2
-    """It was executed and the outcome is committed."""
+    """The command was executed and its outcome is committed."""
 
 
 class SubmitRequest(NamedTuple):
@@ -172,7 +178,7 @@ class _AnswerFields(NamedTuple):
     state: str
     result: bytes
     code: str
-    """An error code for every status but DONE, and for DONE of a command that FAILED or is DEAD."""
+    """An error code. With the status DONE, it is set only if the command is FAILED or DEAD."""
     detail: str
     """For NOT_LEADER, the leader's client address if known. Otherwise an error message."""
 
@@ -234,13 +240,13 @@ class Machine(Protocol):
     """
 
     def apply(self, entry: Entry) -> Any:
-        """Apply a committed entry and return its result. Raising stops the node before the entry."""
+        """Apply a committed entry and return its result. An exception stops the node, with the entry not applied."""
 
     def snapshot(self) -> Iterable[bytes]:
         """Capture the current state. The chunks may be read on another thread while later entries are applied."""
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the state. An exception must leave it unchanged, and stops the node."""
+        """Replace the state. If this raises, the state must be unchanged, and the node stops."""
 
 
 # -- resources --------------------------------------------------------------------------------------
@@ -264,7 +270,7 @@ class Attempt(NamedTuple):
     index: int  # type: ignore[assignment]  # shadows tuple.index, which is unused
     """The command's log index, which orders it within its lane."""
     entry_term: int
-    """The term of its log entry. Do not use it as a fencing token."""
+    """The term of the command's log entry. Do not use it as a fencing token."""
     effect: str
     lane: str
     payload: bytes
@@ -272,7 +278,10 @@ class Attempt(NamedTuple):
     number: int
     """The attempt number, starting at 1."""
     age_ns: int = 0
-    """Cluster time since the first attempt (after a redrive, if any); 0 if no earlier attempt can have been applied."""
+    """The cluster time elapsed since the first attempt, or since the first attempt after a redrive.
+
+    It is 0 if no earlier attempt can have been applied.
+    """
 
     @property
     def metadata(self) -> Mapping[str, str]:
@@ -301,7 +310,8 @@ class AttemptStatus(IntEnum):
     UNKNOWN = 4
     """May have been applied."""
     DOUBT = 5
-    """May have been applied. Not retried, because a retry would not settle it or could apply it twice."""
+    """May have been applied. It is not retried, because a retry would not reveal the outcome or could apply it
+    twice."""
 
 
 class AttemptOutcome(NamedTuple):
@@ -313,7 +323,10 @@ class AttemptOutcome(NamedTuple):
     error: str
     """A readable error message; empty when SUCCEEDED."""
     replayed: bool
-    """This is the stored outcome of an earlier attempt. With FAILED, no attempt was applied."""
+    """Whether the resource returned the stored outcome of an earlier attempt.
+
+    If that outcome is FAILED, no attempt was applied.
+    """
     pause_ns: int = 0
     """The delay that the target requested before a retry (Retry-After), or 0."""
 
@@ -383,8 +396,10 @@ class Resource(Protocol):
 
     @property
     def guarantee(self) -> Guarantee:
-        """The current guarantee. ``open`` and ``claim`` may change it, and explain a weaker one in the optional
-        attribute ``guarantee_reason``."""
+        """The current guarantee. ``open`` and ``claim`` may change it.
+
+        If they weaken it, they can give the reason in the optional attribute ``guarantee_reason``.
+        """
 
     @property
     def kind(self) -> str:
@@ -406,7 +421,9 @@ class Resource(Protocol):
     async def close(self) -> None:
         """Release connections and threads. Called when the node stops, even if ``open`` never was."""
 
-    if not TYPE_CHECKING:  # Subclasses have always inherited these two, but a type checker must not demand them.
+    # Subclasses inherit the two members below at run time. They are hidden from type checkers, which would otherwise
+    # require every resource to define them.
+    if not TYPE_CHECKING:
         dedupes_by_place = property(lambda self: False, doc="The older name of ``dedupes_by_position``.")
         refusal_tells = property(lambda self: False, doc="The older name of ``refusal_is_definite``.")
 
@@ -425,8 +442,11 @@ class QueryableResource(Resource, Protocol):
 
     @property
     def absence_is_final(self) -> bool:
-        """Whether NOT_APPLIED after a claim stays true for all attempts under lower tokens. Otherwise one may still
-        arrive, and the command must not be repeated or abandoned on that answer."""
+        """Whether an answer of NOT_APPLIED after a claim is final for all attempts with lower tokens.
+
+        If not, such an attempt may still reach the target later. The command must then be neither repeated nor
+        abandoned because of that answer.
+        """
 
     async def query(self, attempt: Attempt) -> Answered:
         """Whether any attempt up to ``attempt`` was applied; UNKNOWN if that cannot be determined. Read-only.
@@ -449,7 +469,10 @@ class PrunableResource(Resource, Protocol):
 
 
 def is_queryable(resource: Resource) -> TypeGuard[QueryableResource]:
-    """Unlike ``isinstance``, this does not require the optional members of :class:`Resource`."""
+    """Whether the resource supports ``query``.
+
+    Unlike ``isinstance``, this check does not require the optional members of :class:`Resource`.
+    """
     return hasattr(resource, "query") and hasattr(resource, "absence_is_final")
 
 
@@ -459,7 +482,10 @@ def is_prunable(resource: Resource) -> TypeGuard[PrunableResource]:
 
 @runtime_checkable
 class ReleasableResource(Protocol):
-    """A resource whose ledger can change owner. Called on the effects loop, after ``open``, without a claim."""
+    """A resource whose stored fence and command records (its ledger) can pass to another cluster.
+
+    Its methods are called on the effects loop after ``open``, and need no claim.
+    """
 
     async def foreign_fence(self) -> StoredFence | None:
         """The stored fence if another cluster owns the ledger, otherwise None. Writes nothing."""
@@ -477,11 +503,11 @@ class FenceMode(StrEnum):
     """How a resource treats other programs' writes, which carry no token. Tokens are checked in every mode."""
 
     OFF = "off"
-    """They are not tracked."""
+    """Writes without a token are not tracked."""
     OBSERVE = "observe"
-    """They are applied and counted."""
+    """Writes without a token are applied and counted."""
     ENFORCE = "enforce"
-    """They are refused."""
+    """Writes without a token are refused."""
 
     @property
     def rank(self) -> int:
@@ -497,14 +523,14 @@ class ModeReport(NamedTuple):
     observed_ns: int
     """When observation began."""
     unfenced: int
-    """Writes applied without a token: rows, statements or requests, depending on the kind."""
+    """How many writes were applied without a token. The unit is rows, statements or requests, depending on the kind."""
     would_reject: int
     """Applied writes that ``enforce`` would have refused."""
     last_unfenced_ns: int
     guarded: list[str]
-    """The tables, or their equivalent, that are tracked."""
+    """The tables, or their equivalent, in which writes without a token are detected."""
     unguarded: list[str]
-    """Those that effects write to but that cannot be tracked."""
+    """The tables that effects write to, but in which writes without a token cannot be detected."""
 
 
 OFF = ModeReport(FenceMode.OFF, 0, 0, 0, 0, 0, [], [])
@@ -521,5 +547,8 @@ class ModalResource(Protocol):
     async def mode(self) -> ModeReport: ...
 
     async def set_mode(self, token: FencingToken, holder: str, mode: FenceMode, quiet_ns: int) -> ModeReport:
-        """Advance to the next mode. Raises as ``execute`` does, or :class:`ModeRefused` for going back, skipping a
-        mode, or enforcing within ``quiet_ns`` of a write without a token."""
+        """Advance to the next mode.
+
+        Raises the same errors as ``execute``. It also raises :class:`ModeRefused` for going back, for skipping a mode,
+        and for enforcing less than ``quiet_ns`` after a write without a token.
+        """

@@ -38,10 +38,10 @@ class Certificate(NamedTuple):
 
     name: str
     serial: str
-    """Hexadecimal."""
+    """The serial number, in hexadecimal."""
     roles: tuple[str, ...]
     expires_s: int = 0
-    """Unix time."""
+    """When the certificate expires, in Unix time."""
 
 
 class Principal(NamedTuple):
@@ -60,7 +60,10 @@ class Principal(NamedTuple):
         return f"{self.kind} {self.name}".strip()
 
     def may(self, right: str, name: str | None = None) -> bool:
-        """Whether it has ``right`` for the resource or scope ``name``, or without one, for all of them."""
+        """Whether the caller has ``right`` for the resource or scope ``name``.
+
+        Without a name, the caller must have the right for all resources or scopes.
+        """
         roles = self.roles
         # A peer can write the log directly, so withholding a right from it would protect nothing.
         if right in roles or PEER in roles or f"{right}:*" in roles or (right == READ and OPERATE in roles):
@@ -81,7 +84,7 @@ ANONYMOUS = Principal("anonymous", "", ADMIN_ROLES)
 
 
 def parse_roles(roles: Iterable[str]) -> tuple[str, ...]:
-    """Raises :class:`CommandInvalid`."""
+    """Validate a list of roles. Raises :class:`CommandInvalid`."""
     unique = tuple(dict.fromkeys(roles))
     choices = "use read, submit, submit:PATTERN, scope, scope:PATTERN or operate"
     for role in unique:
@@ -114,5 +117,5 @@ def without_tokens(text: str) -> str:
 
 
 def token_hash(token: str) -> str:
-    """A fast hash suffices, because a token has 256 random bits."""
+    """Hash an access token. A fast hash suffices, because a token has 256 random bits."""
     return hashlib.sha256(token.encode(errors="replace")).hexdigest()

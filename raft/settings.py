@@ -1,7 +1,7 @@
 """Reads TOML into frozen dataclasses. It parses units, suggests corrections, and reports all problems together.
 
-A setting is defined once, by a dataclass field made with :func:`setting`. The field gives its key in the file, its
-kind, its default and its help. The environment variable and the ``--set`` flag are derived from it.
+A setting is defined once, by a dataclass field made with :func:`setting`. The field gives the setting's key in the
+file, its type, its default and its help text. The environment variable and the ``--set`` flag are derived from the key.
 """
 
 from __future__ import annotations
@@ -47,15 +47,21 @@ def read_file_text(path: Path) -> str:
 
 @dataclass(frozen=True)
 class Kind:
-    """One kind of value. ``parse`` takes what TOML gave and the folder of the file, and raises
-    ValueError with a sentence that continues "key: "."""
+    """The type of a setting's value, such as a duration or a path.
+
+    ``parse`` takes the TOML value and the folder of the file. For an invalid value it raises ValueError, whose message
+    is shown after the setting's key.
+    """
 
     name: str
     parse: Callable[[Any, Path], Any]
     text: bool = True
-    """Whether an override (environment, flag) is taken as a string rather than as a TOML value."""
+    """Whether a value from an environment variable or flag is taken as a string, rather than parsed as TOML."""
     from_file: Kind | None = None
-    """For a secret's setting ``NAME_env``: the kind of the setting ``NAME_file``, which fills the same field."""
+    """A secret can be set by ``NAME_env`` or by ``NAME_file``.
+
+    On the type of the first, this is the type of the second.
+    """
 
 
 def parse_duration(value: Any) -> int:
@@ -221,14 +227,17 @@ class Setting:
 
 
 def setting(key: str, kind: Kind, help: str, **default: Any) -> Any:
-    """A dataclass field that is a setting. ``default=`` is the value as code sees it; without one
-    the setting is required. Returns Any, as ``dataclasses.field`` does for type checkers."""
+    """Declare a dataclass field as a setting.
+
+    ``default=`` takes an already parsed value; without it the setting is required. The return type is Any so that type
+    checkers accept the field's annotation, as with ``dataclasses.field``.
+    """
     described = Setting(key, kind, help, "default" not in default, default.get("default"))
     return dataclasses.field(default=default.get("default", dataclasses.MISSING), metadata={"setting": described})
 
 
 def settings_of(section: type) -> dict[str, tuple[str, Setting]]:
-    """By key in the file: the dataclass field's name and its setting."""
+    """Map each key in the file to the name of its dataclass field and its :class:`Setting`."""
     found: dict[str, tuple[str, Setting]] = {}
     for field in dataclasses.fields(section):
         described = field.metadata.get("setting")
@@ -251,7 +260,7 @@ def show(value: Any) -> str:
 
 
 def did_you_mean(word: str, known: Iterable[str]) -> str:
-    import difflib  # Only errors need it, and every command imports this module.
+    import difflib  # Imported late: only error messages need it, and every CLI run imports this module.
 
     close = difflib.get_close_matches(word, list(known), n=1, cutoff=0.6)
     return f"; did you mean {close[0]!r}?" if close else ""
@@ -264,7 +273,10 @@ class Problem:
     key: str
     text: str
     fatal: bool = True
-    """False if a node could run with the value. A file is refused either way; ``NodeSettings`` only warns."""
+    """False if a node could run with the value anyway.
+
+    Then ``NodeSettings`` only warns, but a configuration file is still refused.
+    """
 
     def __str__(self) -> str:
         return f"{self.where}: {self.key}: {self.text}" if self.key else f"{self.where}: {self.text}"
@@ -303,7 +315,7 @@ class Document:
         return {}
 
     def named_table(self, parent: Mapping[str, Any], path: Sequence[str]) -> dict[str, Any]:
-        """:meth:`table`, where the user chooses the key, which must be a valid name."""
+        """Like :meth:`table`, for a table whose key the user chooses. The key must be a valid name."""
         table = self.table(parent, path)
         try:
             parse_name(path[-1])
@@ -328,10 +340,10 @@ class Document:
         also: Iterable[str] = (),
         **given: Any,
     ) -> T | None:
-        """``table`` as a ``section``, or None when something it needs is missing or wrong.
+        """Read ``table`` into the dataclass ``section``. Returns None if a required setting is missing or invalid.
 
-        ``overrides`` are raw strings by key, each with the name of the flag or variable it came
-        from. ``also`` are keys that the caller reads. ``given`` are fields that no key fills.
+        ``overrides`` are raw strings by key, each with the name of the flag or variable it came from. ``also`` lists
+        further allowed keys, which the caller reads itself. ``given`` supplies the fields that are not settings.
         """
         settings = settings_of(section)
         self.unknown_keys(table, [*settings, *also], path)

@@ -20,8 +20,9 @@ _MICROSECOND = timedelta(microseconds=1)
 
 
 def seconds(duration: Duration) -> float:
-    """Raises :class:`ConfigurationError` for anything but a number or a ``timedelta``."""
-    if type(duration) is float and 0 <= duration <= _FOREVER_S:  # Every request's timeout passes through here.
+    """Convert a duration to seconds. Raises :class:`ConfigurationError` unless it is a number or a ``timedelta``."""
+    # A fast path, since every request's timeout is converted.
+    if type(duration) is float and 0 <= duration <= _FOREVER_S:
         return duration
     try:
         value = duration.total_seconds() if isinstance(duration, timedelta) else duration
@@ -47,4 +48,4 @@ def moment_ns(moment: datetime | timedelta | None, now_ns: int) -> int:
         raise CommandInvalid(f"{moment!r} is not a time", next_step="give a datetime, or a timedelta from now")
     if moment.utcoffset() is None:
         raise CommandInvalid(f"{moment} has no time zone", next_step="set its tzinfo, or call astimezone()")
-    return max((moment - _EPOCH) // _MICROSECOND * 1000, 1)  # 0 would mean that there is no such time.
+    return max((moment - _EPOCH) // _MICROSECOND * 1000, 1)  # Return at least 1, because 0 stands for None.

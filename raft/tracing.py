@@ -51,7 +51,7 @@ def parent_of(trace: Mapping[str, str]) -> Context:
 
 @contextmanager
 def continuing(metadata: Mapping[str, str]) -> Iterator[None]:
-    """Put the spans that the body starts, and the commands that it submits, into this command's trace."""
+    """Make the spans started and the commands submitted inside the ``with`` block part of this command's trace."""
     trace = trace_context(metadata)
     with ExitStack() as stack:
         stack.callback(_HANDLED.set, _HANDLED.get())
@@ -63,5 +63,7 @@ def continuing(metadata: Mapping[str, str]) -> Iterator[None]:
         try:
             yield
         except GeneratorExit:
-            stack.pop_all()  # An abandoned task is being garbage-collected, in a context that is not its own.
+            # Skip the cleanup. The task was abandoned and is being garbage-collected, so the current context belongs to
+            # other code and must not be reset.
+            stack.pop_all()
             raise

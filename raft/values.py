@@ -1,7 +1,7 @@
-"""The one model of payloads and results: a value is kept exactly, or :class:`InvalidValue` names it.
+"""Parses and encodes payloads and results. A value is kept exactly, or is rejected with :class:`InvalidValue`.
 
-A value is ``None``, a ``bool``, ``int``, ``float``, :class:`ExactNumber` or ``str``, or a list or dict of values.
-A float stands for the decimal number that ``repr`` prints. This module is pure, and any module may import it.
+A value is ``None``, a ``bool``, ``int``, ``float``, :class:`ExactNumber` or ``str``, or a list or dict of values. A
+float stands for the decimal number that ``repr`` prints. This module is pure, and any module may import it.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from typing import Any
 import msgspec
 
 DEPTH_MAX = 512
-"""Levels of nesting. A recursive function over a value may use one stack frame per level."""
+"""The deepest nesting allowed. It is low enough for a recursive function to use one stack frame per level."""
 DIGITS_MAX = 4300
-"""Digits of an integer (Python's own limit), and zeros after a decimal point."""
+"""The most digits that an integer may have (Python's own limit), and the most zeros after a decimal point."""
 
 UNPRINTABLE = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff\ufeff]")
 """Controls, line breaks, direction overrides and surrogates. Unlike ``str.isprintable`` this allows the spaces and
@@ -47,7 +47,10 @@ class NotJson(InvalidValue):
 
 
 class ExactNumber(Decimal):
-    """A JSON number that a float would change. It is encoded as a number; any other ``Decimal`` as a string."""
+    """A JSON number that a float cannot hold exactly.
+
+    It is encoded as a JSON number, whereas any other ``Decimal`` is encoded as a string.
+    """
 
     __slots__ = ()
 
@@ -67,7 +70,7 @@ def parse(data: bytes | str, *, unique_keys: bool = False) -> Any:
         try:
             value = _FAST_DECODER.decode(data)
         except (ValueError, msgspec.DecodeError, RecursionError):
-            pass  # The parser below says what is wrong, and where.
+            pass  # Fall through to the slower parser below, which reports what is wrong and where.
         else:
             if _may_be_too_deep(data):
                 _check(value)
@@ -105,7 +108,7 @@ def check_limits(data: bytes) -> None:
 
 
 def json_or_text(data: bytes) -> Any:
-    """Stored bytes for display: their value if they have one, else their text; None if empty. Never raises."""
+    """Decode stored bytes for display: as JSON if possible, otherwise as text, and None if empty. Never raises."""
     try:
         return parse(data) if data else None
     except InvalidValue:
@@ -139,7 +142,7 @@ def dumps(value: Any, **layout: Any) -> str:
         parts = json.dumps(value, ensure_ascii=False, default=default, **layout).split(f'"{marker}"')
         if len(parts) == len(numbers) + 1:
             return "".join(part + number for part, number in zip(parts, [*numbers, ""], strict=True))
-        marker *= 2  # The value itself contains the marker.
+        marker *= 2  # The value happens to contain the marker string, so try again with a longer marker.
         numbers.clear()
 
 
@@ -161,7 +164,7 @@ def rounded(data: bytes) -> bytes:
 
 
 def equal_but_for_set_order(source: Any, stored: bytes) -> bool:
-    """Whether ``stored`` encodes ``source`` with its sets in any order, as earlier versions did."""
+    """Whether ``stored`` encodes ``source``, ignoring the order within sets. Earlier versions did not sort sets."""
     value, sets = _plain_unsorted(source)
     unordered = set(map(id, sets))
 
@@ -171,7 +174,8 @@ def equal_but_for_set_order(source: Any, stored: bytes) -> bool:
         if not (isinstance(ours, list | tuple) and isinstance(theirs, list) and len(ours) == len(theirs)):
             return encode(ours) == encode(theirs)
         if id(ours) in unordered:
-            # Members may hold sets themselves, so they are paired by a key that no reordering changes.
+            # A set's members may contain sets too. So match up the members of both sides by sorting them with a key
+            # that ignores the order of nested items.
             ours, theirs = (
                 sorted(each, key=lambda one: (sorted(data := encode(one)), data)) for each in (ours, theirs)
             )
@@ -181,7 +185,10 @@ def equal_but_for_set_order(source: Any, stored: bytes) -> bool:
 
 
 def _plain_unsorted(source: Any) -> tuple[Any, list[list[Any]]]:
-    """:func:`plain` with sets in iteration order, and the lists in it that came from sets, innermost first."""
+    """Like :func:`plain`, but leaves sets unsorted.
+
+    Also returns the lists that were made from sets, innermost first.
+    """
     try:
         value = msgspec.to_builtins(source, str_keys=True, builtin_types=(ExactNumber, _Refused), enc_hook=_other)
     except RecursionError:
@@ -193,7 +200,7 @@ def _plain_unsorted(source: Any) -> tuple[Any, list[list[Any]]]:
 
 
 def typed_decoder(type_: Any) -> msgspec.json.Decoder[Any]:
-    """A decoder into ``type_``. Where the type leaves a number open, it is parsed as by :func:`parse`."""
+    """A JSON decoder for ``type_``. Numbers without a declared type are parsed exactly, as by :func:`parse`."""
     return msgspec.json.Decoder(type_, float_hook=_number)
 
 
@@ -208,14 +215,18 @@ def shown(value: Any) -> str:
 
 
 def suggested(command: str, name: str, options: str = "") -> str:
-    """A command line to suggest about an id or name, quoted for a shell. One with a leading dash goes after ``--``."""
+    """Build a shell command for an error message to suggest, with ``name`` quoted as its argument.
+
+    A name that starts with a dash is placed after ``--``.
+    """
     words = (options, "--", shlex.quote(name)) if name.startswith("-") else (shlex.quote(name), options)
     return " ".join(filter(None, ("fencepost", command, *words)))
 
 
 def text_encoding(head: bytes) -> str:
     """The codec for a text file that starts with these four bytes. It drops a byte order mark."""
-    # JSON's rule (a mark, or the zero bytes of a first ASCII character) fits TOML, SQL and CSV as well.
+    # JSON's detection looks for a byte order mark, or for the zero bytes around a first ASCII character. That works for
+    # TOML, SQL and CSV as well.
     return json.detect_encoding(head)
 
 
@@ -260,14 +271,14 @@ def _check(value: Any, path: Path = ()) -> None:
 
 
 def _sets(source: Any, value: Any, path: Path) -> Iterator[list[Any]]:
-    """Walk an object and its conversion side by side."""
+    """Yield the lists in ``value`` that were converted from sets in ``source``, by walking both side by side."""
     if not isinstance(value, dict | list | tuple):
         return
     keys = list(value) if isinstance(value, dict) else range(len(value))
     if isinstance(source, dict | list | tuple | set | frozenset):
         if len(source) != len(value):
             raise InvalidValue("two keys become the same string", path)
-        # dict.values: msgspec ignores the order that a subclass keeps.
+        # Use dict.values to get the order that msgspec used, which ignores any order that a dict subclass keeps.
         children = list(dict.values(source) if isinstance(source, dict) else source)
     elif isinstance(source, msgspec.Struct):
         fields = {field: getattr(source, name) for field, name in _field_names(source, isinstance(value, dict))}

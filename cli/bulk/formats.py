@@ -22,12 +22,12 @@ _CHUNK = 1 << 16
 _ARRAY = re.compile(r"\s*\[\s*(\{|\]|$)")
 _INDENTED = re.compile(r'\s*\{\s*"')
 _SEPARATORS = re.compile(r"[\s,]*")
-# Only finds where an element ends; the value model parses it.
+# This decoder only finds where a JSON element ends. The element is then parsed exactly by raft.values.
 _SCANNER = json.JSONDecoder(parse_float=str, parse_int=str)
 
 
 def records(stream: IO[bytes], id_field: str, *, allow_sums: bool = False) -> Generator[Record, None, None]:
-    """The records of a stream. A problem that makes the rest unreadable is the last record."""
+    """Yield the records of a stream. If the rest of the stream is unreadable, the last record carries that error."""
     number = 0
     try:
         with as_text(stream, errors="surrogateescape") as text:
@@ -48,7 +48,7 @@ def _by_format(text: IO[str], id_field: str, allow_sums: bool) -> Iterator[Recor
             if opening := line.strip() == "{":
                 head.append(next(lines, ""))
             start = "".join(head)
-            # With an id field such as "0", each line is an array of its own.
+            # A numeric id field such as "0" means that each line is an array, rather than the file being one array.
             if _INDENTED.match(start) if opening else _ARRAY.match(start) and not id_field.split(".")[0].isdigit():
                 return enumerate(_elements(start, text), 1)
             return _json_lines(chain(head, lines))
@@ -76,12 +76,13 @@ def _json_lines(lines: Iterator[str]) -> Iterator[Record]:
             rest = line
             while not rest.endswith(("\n", "\r")):
                 rest = next(lines, "\n")
-        elif record := line.lstrip("\ufeff").strip():  # Concatenated files have a byte order mark each.
+        elif record := line.lstrip("\ufeff").strip():
+            # Each of several concatenated files may start with a byte order mark.
             yield number, record
 
 
 def _elements(buffer: str, text: IO[str]) -> Iterator[str]:
-    """The elements of top-level arrays, and top-level objects."""
+    """Yield the JSON text of each element of a top-level array, and of each top-level object."""
     at, in_array = 0, False
     while True:
         at = separators.end() if (separators := _SEPARATORS.match(buffer, at)) else at

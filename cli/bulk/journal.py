@@ -1,7 +1,7 @@
 """The resume file: an append-only list, in JSON lines, of the commands that have finished.
 
-It only saves time, since a finished command would be replayed anyway. So lines are not synced one by one, and a
-partial last line is dropped.
+The file only saves time: resubmitting a finished command would just return its original outcome. So lines are not
+synced one by one, and a partial last line is dropped.
 """
 
 from __future__ import annotations
@@ -22,9 +22,10 @@ _HEAD = {"fencepost": "bulk-journal", "version": 1}
 
 
 class Journal:
-    """Holds the file's lock until ``stack`` closes.
+    """An open resume file, which stays locked until ``stack`` closes.
 
-    Entries are keyed by operation id and digest, so a changed line is resubmitted and its conflict reported.
+    Entries are keyed by operation id and digest. So an input line that has changed is submitted again, and the cluster
+    reports the conflict.
     """
 
     def __init__(self, path: Path, warn: Callable[[str], None], stack: ExitStack) -> None:

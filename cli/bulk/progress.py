@@ -21,7 +21,7 @@ LINE_EVERY_S = 2.0
 def progress_display(
     render: Renderer, summary: Summary, stream: IO[bytes], id_field: str = "id", *, line_every_s: float = LINE_EVERY_S
 ) -> AbstractAsyncContextManager[object]:
-    """Show ``summary`` as it grows, on stderr, until the block ends. Silent with ``-q``."""
+    """Show the progress in ``summary`` on stderr until the ``async with`` block ends. Silent with ``-q``."""
     if render.quiet:
         return nullcontext()
     total = _count(stream, id_field)
@@ -62,7 +62,7 @@ async def _on_terminal(render: Renderer, summary: Summary, total: int | None) ->
 
 
 def _count(stream: IO[bytes], id_field: str) -> int | None:
-    """The number of records in a regular file; None for a pipe, or if the file has an unreadable or oversized one."""
+    """The number of records in a regular file. Returns None for a pipe, or if a record is unreadable or too large."""
     try:
         if not stat.S_ISREG(os.fstat(stream.fileno()).st_mode):
             return None

@@ -37,7 +37,7 @@ class Refusal:
 
 @dataclass(frozen=True, slots=True)
 class Fields:
-    """Dotted paths into a record. A number indexes a list."""
+    """Where a command's fields are found in an input record, as dotted paths. A number in a path indexes a list."""
 
     operation_id: str
     lane: str = ""
@@ -46,7 +46,7 @@ class Fields:
     lane_required: bool = False
     metadata: tuple[str, ...] = ()
     shared_metadata: dict[str, str] = field(default_factory=dict)
-    """Values, not paths, that every command gets. The same goes for ``trace``."""
+    """Metadata that every command gets. Like ``trace``, this field holds literal values rather than paths."""
     trace: dict[str, str] = field(default_factory=dict)
 
 
@@ -77,7 +77,10 @@ def parse_row(line: int, text: str | CommandInvalid, resource: str, effect: str,
 
 
 def find(value: Any, path: str) -> Any:
-    """The value at a dotted path, or ``_MISSING``. Keys may contain dots; ``a.b`` first means ``b`` inside ``a``."""
+    """The value at a dotted path, or ``_MISSING``.
+
+    For ``a.b``, the key ``b`` inside ``a`` is tried first, and then a key that is literally ``a.b``.
+    """
     parts = path.split(".")
     for count in range(1, len(parts) + 1):
         key = ".".join(parts[:count])

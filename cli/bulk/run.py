@@ -1,7 +1,8 @@
 """Bulk submission: lanes run concurrently, each in file order.
 
-The next command of a lane is sent only once the previous one is committed, so order survives retries and failovers.
-Execution is then awaited by submitting the same id again. A command without a definite answer blocks its lane.
+The next command of a lane is sent only once the previous one is committed, so order survives retries and failovers. To
+wait for a command's execution, the same id is then submitted again. A command without a definite answer blocks its
+lane.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from .rows import Refusal, Row
 PROBLEMS_MAX = 1000
 _CONFLICTS = (errors.OperationIdReused, errors.OperationIdExpired)
 _REFUSALS = (*_CONFLICTS, errors.CommandInvalid, errors.TooLarge)
-"""Errors about one command. Any other concerns the cluster or the connection, and stops the run."""
+"""Errors that concern only one command. Any other error concerns the cluster or the connection, and stops the run."""
 
 
 class Fate(StrEnum):
@@ -52,9 +53,9 @@ class Summary:
     conflicts: int = 0
     """Refused lines whose id belongs to another command, or has expired."""
     reroutes: int = 0
-    """How often the answering node changed."""
+    """How often the client switched to another node."""
     longest_reroute_s: float = 0.0
-    """The longest pause that a reroute caused."""
+    """The longest delay that a switch to another node caused."""
     stopped: str = ""
     """Why the run stopped early, if it did."""
     fates: Counter[Fate] = field(default_factory=Counter)
@@ -77,7 +78,11 @@ class Summary:
 
     @property
     def exit_code(self) -> int:
-        """The first that applies: 5 unknown; 3 or 4 cluster unavailable; 6 conflict; 8 failed; 2 refused; 0."""
+        """The exit code for the most serious result of any line.
+
+        In order: 5 for an unknown outcome, 3 or 4 for an unavailable cluster, 6 for an id conflict, 8 for a failed
+        command, and 2 for a refused line.
+        """
         if self.fates[Fate.UNKNOWN]:
             return 5
         if self.first_error is not None:
@@ -112,7 +117,7 @@ class BulkRun:
         self._journal = journal
         self._on_problem = on_problem
         self._stop_line = 0
-        # For each lane, a future that its latest row resolves with whether the next row may be sent.
+        # For each lane, the future of its latest row. The future's result says whether the next row may be sent.
         self._lane_tail: dict[str, asyncio.Future[bool]] = {}
 
     async def run(self, rows: AsyncIterator[Row | Refusal]) -> None:
@@ -132,7 +137,10 @@ class BulkRun:
                     group.create_task(self._one(row)).add_done_callback(lambda _: room.release())
 
     def _stopped_before(self, line: int) -> bool:
-        """Whether the run has stopped before this line. A bad line stops later lines; an outage stops all."""
+        """Whether this line must not be sent because the run has stopped.
+
+        An invalid line stops only the lines after it, whereas an outage stops all lines.
+        """
         return bool(self.summary.stopped) and line > self._stop_line
 
     async def _one(self, row: Row) -> None:
@@ -161,13 +169,14 @@ class BulkRun:
 
     async def _submit(self, row: Row, settled: asyncio.Future[bool]) -> None:
         command = row.command
-        # Without a lane nothing waits for the commit, so one request is enough.
+        # In a lane, wait for the commit first, so that the next row can be sent. Without a lane, a single request can
+        # wait for the final answer.
         first_wait = Wait.COMMITTED if command.lane else self._wait
         try:
             answer = await self._client.submit(command, wait=first_wait)
         except FencepostError as error:
             if isinstance(error, _REFUSALS):
-                settled.set_result(True)  # A definite refusal cannot reorder the lane.
+                settled.set_result(True)  # A refused command never runs, so the lane's next row may be sent.
             self._end(row.line, command.operation_id, _fate(error), error)
             return
         settled.set_result(True)
@@ -176,7 +185,7 @@ class BulkRun:
             try:
                 answer = await self._client.submit(command, wait=Wait.DONE)
             except FencepostError as error:
-                # It is committed; only its outcome is unknown.
+                # The command is committed, and only its outcome is unknown.
                 self._end(row.line, command.operation_id, Fate.UNKNOWN, error)
                 return
         if answer.code:

@@ -14,7 +14,7 @@ Cells = dict[str, str]
 CsvRow = tuple[int, Cells | CommandInvalid]
 
 HELD_MAX = 100
-"""The most rows that are held back because they may be totals at the end of the file."""
+"""The most rows whose submission is delayed because they may be totals at the end of the file."""
 
 _WORDS = """
 total totals subtotal subtotals sum sums grandtotal totale totali totaux totales totais totaal subtotaal eindtotaal
@@ -32,8 +32,9 @@ _GROUPING = re.compile(r"['\u2019\s]")
 def without_sums(rows: Iterator[CsvRow], id_field: str) -> Iterator[CsvRow]:
     """Replace sum rows with refusals.
 
-    A row that is labelled as a sum and also adds up is refused anywhere in the file. A row that only looks like a sum
-    is held back: it is submitted if an ordinary row follows, and refused if none does. No other row is delayed.
+    A row that has a word such as "total" and also equals the sum of earlier rows is refused anywhere in the file. A row
+    that only resembles a sum is held back. It is submitted if an ordinary row follows, and refused otherwise. No other
+    row is delayed.
     """
     above = _RowsAbove(id_field)
     held: list[tuple[int, Cells]] = []
@@ -75,7 +76,7 @@ def _words(cell: str) -> list[str]:
 
 
 def _amount(cell: str, point: str) -> float:
-    """The value of a cell such as ``$1,220.25`` or ``1.220,25 €``, given the decimal mark. NaN if it has none."""
+    """The number in a CSV field such as ``$1,220.25`` or ``1.220,25 €``, or NaN. ``point`` is the decimal mark."""
     if not (found := _AMOUNT.fullmatch(cell.strip())):
         return math.nan
     digits = _GROUPING.sub("", found[2]).replace("," if point == "." else ".", "").replace(point, ".")
@@ -90,7 +91,7 @@ class _RowsAbove:
         self._id_field = id_field
         self._count = 0
         self._numbered = True
-        """Whether each id contains a digit."""
+        """Whether every id so far has contained a digit."""
         self._filled: list[str] = []
         """The columns that no row has left empty."""
         self._sums: dict[tuple[str, str], float] = {}
@@ -110,7 +111,7 @@ class _RowsAbove:
                 del self._sums[name, point]
 
     def is_subtotal(self, cells: Cells) -> bool:
-        """Whether the row is labelled as a sum, and is the sum of the rows since the last such row."""
+        """Whether the row has a word such as "total", and equals the sum of the rows since the previous subtotal."""
         if self._is_labelled(cells) and self._adds_up(cells, self._at_subtotal):
             self._at_subtotal = dict(self._sums)
             return True
@@ -143,7 +144,10 @@ class _RowsAbove:
         return not all(cells[name].strip() for name in self._filled)
 
     def _adds_up(self, cells: Cells, since: dict[tuple[str, str], float]) -> bool:
-        """Whether a cell equals its column's sum. Displayed amounts are rounded, so it may be off by a cent."""
+        """Whether any field of the row equals its column's sum.
+
+        Amounts are rounded, so a cent's difference is allowed.
+        """
         sums = ((name, point, total - since.get((name, point), 0)) for (name, point), total in self._sums.items())
         return any(
             total and math.isclose(_amount(cells[name], point), total, abs_tol=0.011) for name, point, total in sums

@@ -1,4 +1,4 @@
-"""``fencepost cert issue|renew|show``: certificates from a development authority. No cluster is contacted."""
+"""``fencepost cert issue|renew|show``: certificates from a CA for development. No cluster is contacted."""
 
 from __future__ import annotations
 

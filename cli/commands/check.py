@@ -31,7 +31,7 @@ def _row(name: str, ok: bool, found: str, **more: Any) -> Row:
 
 
 def _show(session: Session, check: str, rows: Sequence[Row], failed: str, next_step: str) -> None:
-    """Print the rows. Raises CheckFailed, naming those that failed."""
+    """Print the results of the checks. If any check failed, raise CheckFailed with the names of the failed checks."""
     bad = [row["name"] for row in rows if not row["ok"]]
     session.render.show("Check", {"check": check, "ok": not bad, "items": list(rows)}, _COLUMNS, rows="items")
     if bad:

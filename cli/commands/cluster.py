@@ -1,4 +1,4 @@
-"""``fencepost cluster init``: one TOML file per node, and a client file that finds them."""
+"""``fencepost cluster init``: writes one TOML file per node, and a client file with the nodes' addresses."""
 
 from __future__ import annotations
 
@@ -131,7 +131,7 @@ def parse_nodes(text: str, *, tls: bool = False, http: bool = False) -> dict[str
 
 
 def _read_resources(path: Path) -> str:
-    """The text of the file, which becomes the end of each node's file. Raises UsageProblem."""
+    """Read the file of resource definitions, which is appended to each node's file. Raises UsageProblem."""
     try:
         text = read_file_text(path)
         others = [key for key in tomllib.loads(text) if key not in ("resources", "sources")]

@@ -18,9 +18,10 @@ Answers = Mapping[str, Status | FencepostError]
 
 
 class LeaderView(Struct):
-    """The leader that the nodes name.
+    """The leader according to the nodes' statuses.
 
-    ``agree`` of the ``voters`` name it. ``gone`` is true if it is unreachable or a higher term has begun.
+    ``agree`` out of ``voters`` nodes report this leader. ``gone`` is true if the leader is unreachable or a higher term
+    has begun.
     """
 
     node: str
@@ -42,7 +43,7 @@ class LeaderView(Struct):
 
 
 def _checks_of_old_node(status: Status) -> dict[str, Check]:
-    """Nodes before version 0.3.0 do not send their checks."""
+    """Derive the readiness checks from the status, for a node older than 0.3.0, which does not send them."""
     return {
         f"resource.{name}": resource_check(
             each.activation, each.last_error, required=each.required, leads=not each.reloading
@@ -70,7 +71,7 @@ def members_in(status: Status) -> list[str]:
 
 
 def part_of(status: Status, newest: Status) -> str:
-    """The label shown instead of the role of a node that is not a voter; otherwise empty."""
+    """For a node that is not a voter, the word to show in place of its Raft role. Empty for a voter."""
     if not members_in(status):
         return "waiting"
     if not members_in(newest) or status.role == "leader":
@@ -91,7 +92,7 @@ def leader_of(answers: Answers) -> LeaderView | None:
     agree = {each.node_id for each in nodes if (each.term, each.leader) == (term, node)}
     superseded = any(each.term > term for each in nodes)
     own = [each for each in nodes if (each.node_id, each.role, each.term) == (node, "leader", term)]
-    # The leader is confirmed if a majority names it, or if it reports that it holds its lease.
+    # The leader is confirmed if a majority reports it as leader, or if it reports that it holds the leader's lease.
     named = all(len(agree & set(part)) > len(part) // 2 for part in (newest.voters, newest.outgoing) if part)
     confirmed = bool(own) and not superseded and (named or any(each.confirmed for each in own))
     gone = not own and (superseded or isinstance(answers.get(address), FencepostError))
@@ -105,14 +106,17 @@ def failure_text(endpoint: str, error: FencepostError) -> str:
 
 
 def _refusal(answer: object) -> FencepostError | None:
-    """The error of a node that is running, but is full or rejects the client's credentials."""
+    """The error, if it shows that the node is running but is at its connection limit or rejects the credentials."""
     if isinstance(answer, Busy) or (isinstance(answer, FencepostError) and answer.exit_code == TlsFailed.exit_code):
         return answer
     return None
 
 
 def require_answer(answers: Mapping[str, object]) -> None:
-    """Raise a refusal or NoEndpoint if every answer is an error."""
+    """Raise if no node gave a proper answer.
+
+    The error is a node's refusal if there is one, and otherwise NoEndpoint.
+    """
     if not reached(answers):
         raise next(filter(None, map(_refusal, answers.values())), None) or NoEndpoint(
             "no node could be reached; nothing was sent",
@@ -122,7 +126,7 @@ def require_answer(answers: Mapping[str, object]) -> None:
 
 
 def require_leader(answers: Answers) -> LeaderView:
-    """Raises NoEndpoint or NoLeader."""
+    """Return the leader according to the answers. Raises NoEndpoint or NoLeader."""
     require_answer(answers)
     leader = leader_of(answers)
     if leader and (refusal := _refusal(answers.get(leader.address or ""))):

@@ -68,7 +68,7 @@ def _past_time(ctx: click.Context, param: click.Parameter, text: str | None) -> 
 
 
 def filter_options(states: Collection[str], *, limit: int | None = None) -> Callable[[Any], Any]:
-    """The options that select commands: ``state``, and the keyword arguments of :func:`find_commands`."""
+    """Add the options that select commands. They arrive as ``state`` and as arguments for :func:`find_commands`."""
     options = (
         click.option("--state", type=click.Choice([str(state) for state in states]), help="Only this state."),
         click.option("--resource", help="Only this resource.", shell_complete=resource_names),
@@ -95,12 +95,12 @@ async def find_commands(
     """The matching commands, and the index to continue after if ``limit`` ended the search."""
     wanted = tuple(map(CommandState, states))
     given = {key: value for key, value in fields.items() if value is not None}
-    # Older nodes know only "state".
+    # Send a single state as "state", because older nodes do not know the "states" parameter.
     query = ListCommands(state=wanted[0], **given) if len(wanted) == 1 else ListCommands(states=wanted, **given)
     if query.order == "newest" and (await client.ask(GetStatus())).supported_level < 2:
         raise LevelTooLow(f"the leader lists only the oldest first; upgrade it to {FIRST_VERSIONS[2]} or later")
     found = [row async for row in Listing(client.ask, query, limit)]
-    return found, query.after_index or None  # The listing has advanced the query.
+    return found, query.after_index or None  # Listing has moved query.after_index to where the next page starts.
 
 
 @subcommand(
@@ -118,7 +118,7 @@ def list_commands(session: Session, state: str | None, **filters: Any) -> None:
     body = {"items": found, "next_after_index": following}
     render.show("CommandList", body, LIST_COLUMNS, rows="items", footer=footer)
     if more and render.format in ("tsv", "jsonl"):
-        # These formats have no footer.
+        # TSV and JSON lines have no footer, so print the hint as a notice.
         render.notice(footer[0])
 
 
@@ -144,19 +144,20 @@ def show(session: Session, operation_id: str, history: bool) -> None:
 
 
 async def _get(client: Client, operation_id: str) -> CommandDetail:
-    """Get a command. If it is not in the log, search the sources to say in the error where it waits."""
+    """Get a command. If it is not in the log, search the sources' tables, so that the error can say where it waits."""
     try:
         return await client.ask(GetCommand(operation_id))
     except NotFound as missing:
         try:
             waiting = await client.ask(FindRows(operation_id))
-        except FencepostError:  # An older leader, or a caller who may only submit.
+        except FencepostError:  # The leader is too old to search sources, or the caller lacks the right.
             raise missing from None
     for row in waiting.rows[:1]:
         where = f"{operation_id!r} is not in the log yet; it is row {row.id} of source {row.source!r}"
         raise NotFound(f"{where}: {row.explanation}", next_step=row.remedy)
     try:
-        return await client.ask(GetCommand(operation_id))  # Its row may have been relayed just before the search.
+        # Ask again, because the row may have moved from its source into the log just before the search.
+        return await client.ask(GetCommand(operation_id))
     except NotFound as missing:
         missing.tried = tuple(f"source {name!r} could not be searched: {why!r}" for name, why in waiting.errors.items())
         raise
@@ -178,7 +179,7 @@ async def watch(session: Session, operation_id: str) -> None:
         async with asyncio.timeout(None if limit_ns is None else limit_ns / 1e9), session.client() as client:
             while not render.closed:
                 found = await client.ask(GetCommand(operation_id))
-                # A long history is trimmed, so positions do not identify rows.
+                # Find new rows by comparing values. Positions are unreliable, because long histories are trimmed.
                 render.follow("CommandStep", [row for row in found.history if row not in seen], _HISTORY_COLUMNS)
                 seen, last = found.history, found.state
                 if last in TERMINAL:

@@ -19,7 +19,10 @@ from .cert import find_certificate, folder_option
 from .upgrade import ask_upgraded_leader
 
 _SERIAL = r"(?i)(0x|serial=)[0-9a-f:]+|[0-9a-f:]{12,}"
-"""A serial number needs a prefix or 12 digits. Otherwise a name such as db1 would be "revoked" as a number."""
+"""Matches a serial number, which needs a prefix or at least 12 digits.
+
+Otherwise a name such as db1 would be mistaken for a hexadecimal serial number.
+"""
 
 
 @subcommand(

@@ -1,6 +1,7 @@
 """``fencepost debug storage-workload|storage-recover``: crash tests of the storage layer.
 
-An external tool interrupts the first command; the second checks what is left. Both import the test harness lazily.
+An external tool interrupts ``storage-workload``, and ``storage-recover`` then checks what is left on disk. Both import
+the test harness lazily.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ def storage_workload(directory: Path, seed: int, steps: int, thread: bool) -> No
 
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
         raise UsageProblem(f"{directory} is not an empty directory; nothing was done", next_step="name a missing one")
-    # click.echo flushes, which matters because the reader may crash this process after any line.
+    # click.echo flushes each line. That matters because the tool reading the output may kill this process at once.
     live_on(directory, seed, steps, click.echo, threaded=thread)
 
 

@@ -59,7 +59,8 @@ _SAMPLE_PAYLOAD = '{"account": "alice", "cents": 250}'
     help=f"A loopback address. Clients use the port {CLIENT_PORT_OFFSET} above, and the page {HTTP_PORT_OFFSET} above.",
 )
 def dev(session: Session, path: Path | None, address: str) -> int:
-    # Drop settings meant for a real node, which could point this one at that node's data or resources.
+    # Ignore environment variables meant for a real node. They could point the development node at real data or
+    # resources.
     prefixes = tuple(f"FENCEPOST_{section.upper()}_" for section in SECTIONS)
     for name in [name for name in os.environ if name.startswith(prefixes)]:
         del os.environ[name]
@@ -86,8 +87,9 @@ def _write_node_file(folder: Path, address: str, definitions: Path) -> Path:
             raise ValueError("this node has no authentication, so it listens only on loopback")
     except ValueError as error:
         raise UsageProblem(f"--address: {error}") from error
-    # Databases outlive this node, and keep its cluster id and token. So every run is a later incarnation of the same
-    # cluster: it takes over from earlier runs, and is refused by a database that belongs to a real cluster.
+    # The user's databases outlive this node, and remember its cluster id and token. So every run acts as a later
+    # incarnation of the same cluster. A run can then take over a database from earlier runs, but is refused by a
+    # database that belongs to a real cluster.
     tables = node_tables(
         CLUSTER_ID,
         "n1",
@@ -129,14 +131,14 @@ class DevNode:
 
     async def _watch_definitions(self, configuration: NodeConfiguration, payload: str) -> None:
         """Print how to use the node, then reload it whenever the definitions change."""
-        # A real node reloads on SIGHUP. This one should end with its terminal.
+        # A real node reloads on SIGHUP, but a development node should stop when its terminal closes.
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, signal.raise_signal, signal.SIGTERM)
         self._announce(configuration, payload)
         previous = self._loaded
         while True:
             await asyncio.sleep(WATCH_S)
             current = self._read()
-            # Wait for two equal readings, because an editor may be halfway through saving.
+            # Reload only once two polls in a row see the same files, because an editor may be halfway through saving.
             if current == previous and current != self._loaded:
                 self._loaded = current
                 await self._reload(configuration.node.client)

@@ -56,7 +56,8 @@ async def events(session: Session, follow: bool, last: int, interval: int) -> No
 def merged(answers: Mapping[str, Events | FencepostError]) -> dict[tuple[Any, ...], Row]:
     """The events of all nodes in time order, keyed so that --follow can recognise new ones.
 
-    Events from the log appear once. Of an election that was recorded again with more stages, the newest record wins.
+    An event from the log appears once, although every node reports it. An election may be recorded again as it
+    completes more stages, and then only the newest record is kept.
     """
     replies = reached(answers)
     recorded = sorted((each for reply in replies for each in reply.elections), key=lambda each: each.index)

@@ -14,7 +14,7 @@ _ERROR_LENGTH_MAX = 300
 
 
 class Reading(NamedTuple):
-    """``health`` is None if the node does not lead, or is older than 0.3.0."""
+    """The health of one resource or source. ``health`` is None if the node does not lead, or is older than 0.3.0."""
 
     subject: str
     name: str
@@ -30,7 +30,7 @@ class Reading(NamedTuple):
         return f"{self.state} (stale)" if self.health and self.health.stale else str(self.state)
 
     def summary(self, render: Renderer) -> str:
-        """The state, since when, and the reason."""
+        """Describe the health state, when it began, and its reason."""
         if pause := self.pause:
             return f"paused {render.time(pause.since_ns)} by {pause.by}" + (f": {pause.note!r}" if pause.note else "")
         if (health := self.health) is None:

@@ -1,4 +1,4 @@
-"""``fencepost lead`` and ``fencepost lock``: run a command while holding a scope."""
+"""``fencepost lead`` and ``fencepost lock``: run a program while holding a scope."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class _Campaign:
     def __init__(self, session: Session, command: Sequence[str], linger_ns: int, *, repeat: bool) -> None:
         typed = typed_arguments()
         if typed[-len(command) - 1 :] != ["--", *command]:
-            # Otherwise the -q of "grep -q" would silently be taken as ours.
+            # Require "--". Without it, an option of the child program, as in "grep -q", would be taken as ours.
             raise click.UsageError("put -- between the scope and the command")
         self._session = session
         self._command = command
@@ -83,7 +83,8 @@ class _Campaign:
 
     async def run(self, scope: str, ttl_ns: int, holder: str, *, wait: bool = True) -> int:
         settings, render = self._session.settings, self._session.render
-        # Only the --timeout flag limits the wait. A default from the environment or a context must not end a standby.
+        # Only an explicit --timeout flag limits the wait for the lease. A default timeout from the environment or a
+        # client context must not make a standby process give up.
         timeout_s = settings.timeout_s(0) if settings.sources.get("timeout", "").startswith("flag") else None
         if render.machine:
             self._session.log_to_stderr("warning")
@@ -124,7 +125,7 @@ class _Campaign:
             self._pass_on_interrupt()
 
     def _pass_on_interrupt(self) -> None:
-        """If Ctrl-C ended the command, die of SIGINT too, so that a calling shell script stops.
+        """If Ctrl-C ended the child process, die of SIGINT too, so that a calling shell script stops.
 
         A shell abandons its script only if it gets SIGINT itself and the program it waits for dies of that signal.
         """
@@ -164,7 +165,7 @@ class _Campaign:
 
 
 def _check_program(program: str) -> None:
-    """Fail now if the program cannot be executed, rather than when this standby finally gets the lease."""
+    """Fail now if the program cannot be executed, rather than after waiting for the lease."""
     if shutil.which(program) is None:
         code = errno.EACCES if "/" in program and os.path.exists(program) else errno.ENOENT
         raise NotStarted(program, OSError(code, os.strerror(code)))

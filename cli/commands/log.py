@@ -27,7 +27,7 @@ POLL_S = 0.2
 _INDEX = Column("index", lambda row: f"{row['index']}{'' if row['committed'] else '?'}")
 _FIELDS = ("term", "time=time_ns", "kind=entry_kind", "bytes")
 Batches = AsyncGenerator[list[dict[str, Any]], None]
-"""The last entries, then each batch of new ones."""
+"""Yields the last entries of the log first, and then each batch of new entries."""
 
 
 # -- verify -----------------------------------------------------------------------------------------
@@ -127,12 +127,13 @@ async def _tail_node(session: Session, number: int) -> Batches:
 
 
 def _rows(entries: Sequence[Entry]) -> list[dict[str, Any]]:
-    """Rows for entries from a node, which returns only committed ones."""
+    """Convert entries fetched from a node to rows. A node returns only committed entries."""
     return [{**entry_json(entry), "committed": True} for entry in entries]
 
 
 async def _tail_directory(path: Path, number: int) -> Batches:
-    stamp, log = _stamp(path), read_log(path)  # stamp first, so that no write is missed
+    # Take the stamp before reading the log, so that a write during the read is noticed at the next poll.
+    stamp, log = _stamp(path), read_log(path)
     after = max(log.last_index - number, 0)
     uncommitted: set[tuple[int, int]] = set()
     while True:

@@ -88,13 +88,13 @@ async def members_of(client: Client) -> MemberList:
 
 def _last_heard(row: Member) -> str | None:
     if row.behind is None:
-        return None  # This is the leader, or the answer came from a follower.
+        return None  # There is no contact to report: the member is the leader itself, or a follower answered.
     return "never" if row.last_contact_s is None else f"{row.last_contact_s:.1f} s ago"
 
 
 def _state_of(body: MemberList) -> list[str]:
     configuration = body.configuration
-    # Only the leader reports lag, so that shows whether this answer came from the leader.
+    # Only the leader reports the members' lag, so any lag in the answer shows that the leader sent it.
     from_leader = any(row.behind is not None for row in body.members)
     silent = [row.node for row in body.members if not is_responsive(row)]
     lines = [_tolerance_text(configuration, silent) if from_leader else _quorum_text(configuration)]
@@ -210,7 +210,8 @@ def remove(session: Session, node: str, dry_run: bool, yes: bool) -> None:
         session.render.warning(warning)
     if not yes:
         confirm(f"Remove {node}")
-        deadline = session.deadline(CHANGE_TIMEOUT_S)  # Time at the prompt does not count.
+        # Start the timeout now, so that time spent at the prompt is not counted.
+        deadline = session.deadline(CHANGE_TIMEOUT_S)
     if any(row.leader and row.node == node for row in members):
         moved = change(session, TransferLeader(), deadline)
         session.render.notice(f"{moved.leader} leads now, in term {moved.term}")

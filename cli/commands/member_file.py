@@ -28,7 +28,7 @@ from ..app import PATH, Session, UsageProblem, subcommand
 from .member import check_new_node, members_of
 
 OWN_TABLES = frozenset({"cluster", "node", "peers", "tls"})
-"""The tables that differ between nodes. The rest is copied verbatim, with comments."""
+"""The TOML tables that differ between nodes. The rest of the file is copied verbatim, with comments."""
 
 _HEADER = re.compile(r"\s*\[\[?\s*(?P<first>[A-Za-z0-9_-]+|\"[^\"]*\")[^\n]*")
 
@@ -73,7 +73,8 @@ def config(session: Session, node: str, address: str, like: Path, out: Path, cli
     http = ""
     with suppress(ValueError):
         if example.tls.enabled and example.node.http == client_address(example.node.peer, HTTP_PORT_OFFSET):
-            http = client_address(address, HTTP_PORT_OFFSET)  # As cluster init --tls does.
+            # Choose the HTTP port in the same way as cluster init --tls.
+            http = client_address(address, HTTP_PORT_OFFSET)
     shared = example.node.definitions
     own = node_tables(
         example.cluster.id,
@@ -103,12 +104,15 @@ def config(session: Session, node: str, address: str, like: Path, out: Path, cli
 
 
 def shared_tables(path: Path) -> str:
-    """A node's file without :data:`OWN_TABLES`. Raises ConfigurationError if cutting them out changes the rest."""
+    """The text of a node's file without :data:`OWN_TABLES`.
+
+    Raises ConfigurationError if removing those tables would change the meaning of the remaining text.
+    """
     text = read_file_text(path)
     kept: list[str] = []
     own = True  # keys before the first table header are not copied
     waiting: list[str] = []
-    """Comments and blank lines belong to the table that follows them."""
+    """Comments and blank lines that are held until the next line shows which table they belong to."""
     for line in text.splitlines(keepends=True):
         header = _HEADER.fullmatch(line.rstrip("\n"))
         if header is not None:
@@ -131,7 +135,7 @@ def shared_tables(path: Path) -> str:
 
 
 def _moved(example: NodeConfiguration, out: Path) -> list[str]:
-    """Warnings about relative paths that resolve differently from the new file."""
+    """Warnings about relative paths that would point elsewhere when resolved from the new file's directory."""
     return [
         f"resource {name} of the new node is at {path}, that of the others at {before}"
         for name, resource in load(out, environment={}).resources.items()

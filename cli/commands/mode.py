@@ -38,7 +38,7 @@ def mode(session: Session, name: str, wanted: str | None, after: int) -> None:
 
 
 def _summary(row: ResourceMode) -> str:
-    """A summary that shows whether the next mode is safe."""
+    """A summary of writes without a token, from which an operator can tell whether it is safe to advance the mode."""
     if row.mode == "off":
         return "writes without a token are not monitored"
     quiet_ns = row.now_ns - (row.last_unfenced_ns or row.observed_ns or row.now_ns)

@@ -74,7 +74,7 @@ def serve(session: Session, configuration: NodeConfiguration, run_node: Callable
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """Use uvloop if it is installed. Other commands run on the default loop."""
+    """Use uvloop for a node if it is installed. Other subcommands run on the default event loop."""
     try:
         import uvloop
     except ImportError:

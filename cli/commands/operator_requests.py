@@ -31,7 +31,7 @@ _STATES = {
     "resolve": ("in-doubt", "dead", "retry-wait"),
     "discard": ("dead",),
 }
-"""The values of ``--state`` for each request."""
+"""The values that ``--state`` accepts, for each subcommand."""
 
 _COLUMNS = ("id", "answer=did", "definite", "state", "attempt", "error")
 
@@ -44,7 +44,7 @@ _note = click.option("--note", default="", metavar="TEXT", help="The reason, rec
 
 
 def _selection(command: Callable[..., None]) -> Callable[..., None]:
-    """Add the parameters that :func:`_run` takes."""
+    """Add the click arguments and options that select commands, which are passed on to :func:`_run`."""
     for add in (
         yes_option,
         dry_run_option,
@@ -163,7 +163,8 @@ def _run(
     filtered = everything or any(value is not None for value in (state, *filters.values()))
     if filtered == (operation_id is not None):
         raise click.UsageError("give either an ID, or filters or --all")
-    if "" in filters.values():  # Probably an unset shell variable, which must not widen the selection.
+    # An empty filter is probably an unset shell variable. Ignoring it would select too many commands.
+    if "" in filters.values():
         raise click.UsageError("a filter is empty")
     states = [state] if state else states or _STATES[verb]
     if operation_id is None:

@@ -13,7 +13,7 @@ from ..app import PATH
 
 
 class SettingType(click.ParamType[Any]):
-    """A click type from a kind of setting: durations become nanoseconds, sizes bytes."""
+    """A click type that parses an option like a setting. Durations become nanoseconds, and sizes become bytes."""
 
     def __init__(self, kind: Kind) -> None:
         self.kind = kind

@@ -65,7 +65,8 @@ def recover(
     inherited = restore_warnings(surviving_outbox(data_dir, plan.last_index))
     warnings = consequences(plan) + ([] if plan.resumed else inherited.lines)
     if not dry_run:
-        # Files that root creates are handed to the directory's owner, but other users cannot do that.
+        # Only the directory's owner or root may recover. Root can give the new files to the owner, but files created by
+        # any other user would keep the wrong owner.
         if os.geteuid() not in (0, owner := (data_dir / IDENTITY).stat().st_uid):
             raise UsageProblem(
                 f"{data_dir} belongs to user {owner}, who could not use the files that you create; nothing was changed",

@@ -58,7 +58,7 @@ async def reload(session: Session, nodes: tuple[str, ...], dry_run: bool) -> Non
 
 
 async def _find(client: Client, wanted: Sequence[str]) -> tuple[dict[str, str], list[str]]:
-    """The addresses of the wanted nodes that answer, and the names of the others."""
+    """The addresses of the wanted nodes that answer, and the names of the wanted nodes that do not."""
     answers = await client.ask_all(GetStatus(), discover=True, timeout_s=DISCOVERY_S)
     statuses = {address: each for address, each in answers.items() if not isinstance(each, FencepostError)}
     if not statuses:

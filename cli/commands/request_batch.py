@@ -19,7 +19,10 @@ MakeRequest = Callable[[str], CommandRequest]
 
 
 class RequestBatch:
-    """``rows`` must be in log order. ``answers`` is kept current, so it is accurate even after an interrupt."""
+    """Sends the requests for ``rows``, which must be in log order.
+
+    ``answers`` is updated after each request, so it is accurate even after an interrupt.
+    """
 
     def __init__(self, verb: str, rows: Sequence[CommandSummary], request: MakeRequest) -> None:
         self.answers: dict[str, dict[str, Any]] = {
@@ -62,7 +65,7 @@ class RequestBatch:
                 answer.update(did="refused", definite=True)
             if isinstance(error, WrongState | NotFound):
                 self.errors.append(error)
-            else:  # any other error would hit the remaining commands too
+            else:  # Stop the batch, because any other error would also affect the remaining commands.
                 self.errors.insert(0, error)
                 self._stopped = True
             return False

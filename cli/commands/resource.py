@@ -14,7 +14,7 @@ from .completers import resource_names
 from .status_notes import guarantee_warnings
 
 RELEASE_TIMEOUT_S = 300.0
-"""Deleting a large ledger is slow."""
+"""A release deletes the previous cluster's command records from the resource, which is slow if there are many."""
 
 _COLUMNS = ("resource=name", "kind", "guarantee", "token", "holder", "activation", "error")
 
@@ -56,7 +56,7 @@ def list_resources(session: Session) -> None:
     render, readings = session.render, health_notes.of_resources(status)
     labels = {each.name: each.label for each in readings}
     columns: list[Column | str] = list(_LIST_COLUMNS)
-    # Scripts read TSV by position, so the newer column comes last there.
+    # Scripts read TSV columns by position, so in TSV the health column, which was added later, comes last.
     columns.insert(len(columns) if render.format == "tsv" else 3, Column("health", lambda row: labels[row["name"]]))
     footer = list(health_notes.trouble_lines(readings, render))
     render.show("ResourceList", {"items": rows}, columns, rows="items", footer=footer)

@@ -94,7 +94,8 @@ def resign(session: Session, scope: str, dry_run: bool) -> None:
     if token is None:
         raise WrongState(f"scope {scope!r} has no holder", next_step="fencepost scope list")
     if not dry_run:
-        session.ask(ResignScope(scope, token))  # with the token, a retry cannot depose the next holder
+        # Name the current holder's token, so that a retried request cannot make the next holder resign.
+        session.ask(ResignScope(scope, token))
     line = f"{holder} {'would resign' if dry_run else 'is resigning'} from {scope} (token {token})"
     body = {"scope": scope, "holder": holder, "token": token, "dry_run": dry_run}
     session.render.show_text("ScopeResignation", body, [line])

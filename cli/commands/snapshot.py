@@ -25,7 +25,7 @@ from .cluster import parse_nodes
 from .parameters import data_dir_option, incarnation_option
 
 SAVE_TIMEOUT_S = 30.0
-"""The limit for each call; a large snapshot takes many."""
+"""The timeout for each call to the node. Saving a large snapshot takes many calls."""
 _APPLICATION = "the application's own: {size_bytes:,} bytes"
 
 
@@ -65,7 +65,7 @@ def save(session: Session, file: str, source: str | None, data_dir: Path | None,
 
 
 def _is_stdout(file: str) -> bool:
-    """Also recognises /dev/stdout and /dev/fd/1."""
+    """Whether the file name means standard output. That includes /dev/stdout and /dev/fd/1."""
     with suppress(OSError):
         return file == "-" or (file.startswith("/dev/") and os.path.samestat(os.stat(file), os.fstat(1)))
     return False
@@ -108,7 +108,7 @@ def _save_offline(session: Session, target: Path | IO[bytes], data_dir: Path, fo
 
 
 def _open(file: str) -> tuple[Disk, BackupFile]:
-    """Open a backup, or standard input for ``-``, until the command ends."""
+    """Open a backup file, or standard input for ``-``. It stays open until the subcommand ends."""
     source = _not_a_terminal(sys.stdin.buffer, "< FILE") if file == "-" else Path(file)
     return click.get_current_context().with_resource(open_backup(source))
 

@@ -77,7 +77,7 @@ def show(render: Renderer, answers: Answers, own_warnings: Sequence[str] = ()) -
 
 
 def summarise(answers: Answers) -> dict[str, Any]:
-    """The document of ``status``: a row per endpoint, and the leader as far as it is confirmed."""
+    """The result that ``status`` prints: a row per endpoint, the leader, and whether the leader is confirmed."""
     nodes = reached(answers)
     newest = best_informed(nodes) if nodes else None
     members = {part: getattr(newest, part, []) for part in ("voters", "outgoing", "learners")}
@@ -164,5 +164,5 @@ def _last_election(nodes: Sequence[Status]) -> Election | None:
 
 
 def _outbox(nodes: Sequence[Status]) -> Outbox | None:
-    """Retention counts from the node that has applied the most."""
+    """The counts of remembered commands, from the node with the highest applied index."""
     return max(nodes, key=lambda each: each.applied_index).outbox if nodes else None

@@ -30,7 +30,8 @@ _SHARED_SETTINGS: dict[str, Callable[[Status], str]] = {
     "the nodes' [outbox] retention differs, and the leader's applies": lambda each: retention_text(
         each.retention_wanted.window_ns, each.retention_wanted.ended_max
     ),
-    # A leader's lease lasts for its own election timeout. A node with a shorter one could be elected meanwhile.
+    # A leader's lease lasts for the leader's own election timeout. A node with a shorter timeout could be elected
+    # before that lease ends.
     "the nodes' [raft] times differ, so a leader's lease may outlast the others' election timeout": lambda each: (
         f"{format_duration(each.timing.election_timeout_ns)} with heartbeats of "
         f"{format_duration(each.timing.heartbeat_ns)}"
@@ -69,7 +70,7 @@ def stages_text(election: Election) -> str:
 
 
 def _blocked(resources: Mapping[str, ResourceStatus]) -> tuple[int, list[tuple[str, BlockedLane]]]:
-    """The number of blocked lanes over all resources of a node, and those that it lists."""
+    """The total number of blocked lanes on a node, and the blocked lanes that its status lists by name."""
     found = {name: each.blocked_lanes for name, each in resources.items() if each.blocked_lanes}
     lanes = [(name, lane) for name, each in found.items() for lane in each.lanes]
     return sum(each.count for each in found.values()), lanes
@@ -123,7 +124,8 @@ def source_lines(sources: Mapping[str, SourceStatus]) -> Iterator[str]:
         yield line if each.health else f"{line}: {each.last_error}".removesuffix(": ")
         for row in each.refused_rows:
             yield f"  row {row.id}, lane {row.lane!r}: {row.error[:_ERROR_LENGTH_MAX]!r}"
-        if each.refused and not each.health:  # Otherwise the remedy is shown with the health.
+        # If the source reports its health, the health note already includes this advice.
+        if each.refused and not each.health:
             yield "  in fencepost_outbox, correct each row and set its error to NULL, or delete it"
 
 

@@ -103,19 +103,20 @@ def submit(session: Session, resource: str, effect: str, payload: str, bulk: boo
     if names := ", ".join(sorted(param.opts[0] for param in ctx.command.params if param.name in given)):
         raise UsageProblem(f"{names}: only {'without' if bulk else 'with'} --bulk; nothing was sent")
     if options["operation_id"] == "":
-        # Probably an unset shell variable. With a generated id, a retry would execute twice.
+        # An empty --id is probably an unset shell variable. If an id were generated instead, running the script again
+        # would execute the command twice.
         raise UsageProblem("--id is empty; nothing was sent", next_step="omit --id to generate one")
     if bulk:
         if payload != "-" and not payload.startswith("@"):
             raise UsageProblem("--bulk reads a file: give @FILE, or - for stdin; nothing was sent")
         confirm_at_terminal(session, resource, effect)
-        from ..bulk.submit import submit_bulk  # Not loaded for a single command, whose start-up time matters.
+        from ..bulk.submit import submit_bulk  # Imported late, so that submitting a single command starts quickly.
 
         return run_async(lambda: submit_bulk(session, resource, effect, payload, wait, options))
     operation_id = new_operation_id() if options["operation_id"] is None else options["operation_id"]
     times = time_option("--not-before", options["not_before"]) or 0, time_option("--deadline", options["deadline"]) or 0
     if ctx.get_parameter_source("payload") is click.core.ParameterSource.DEFAULT and stdin_has_input():
-        # The input is left unread, because it may belong to a shell loop around this command.
+        # Do not read standard input, because it may be meant for a shell loop that calls this program.
         session.render.warning(
             "standard input is ignored and the payload is {}; pass - to read it, or '{}' if intended"
         )
@@ -154,7 +155,7 @@ async def _submit_one(session: Session, command: Command, wait: Wait) -> None:
 
 
 async def _with_state(client: Client, command: Command, error: OutcomeUnknown) -> OutcomeUnknown:
-    """``error``, refined with the command's state if the leader has it."""
+    """Return ``error``, with the command's current state added if the leader knows the command."""
     identity = command.operation_id
     try:
         found = await client.ask(GetCommand(identity), timeout_s=LOOKUP_TIMEOUT_S)
@@ -168,7 +169,7 @@ async def _with_state(client: Client, command: Command, error: OutcomeUnknown) -
 
 
 def describe(command: Command, answer: Answer, wait: Wait) -> dict[str, Any]:
-    """The document of one submission."""
+    """The result that is printed for one submission."""
     return {
         "id": command.operation_id,
         "resource": command.resource,

@@ -51,7 +51,7 @@ def ask_upgraded_leader(session: Session, request: Request[R]) -> R:
 
 
 def level_lines(status: Status) -> Iterator[str]:
-    """What ``status`` says while the leader supports a higher level than the cluster has."""
+    """The lines that ``status`` prints if the leader supports a higher feature level than the cluster uses."""
     level, supported = status.feature_level, status.supported_level
     if level < supported:
         yield f"feature level {level} of {supported}; once every member is upgraded:  fencepost cluster upgrade"

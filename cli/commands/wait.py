@@ -21,7 +21,7 @@ from .member import is_responsive, members_of
 
 POLL_S = 0.1
 ROUND_S = 3.0
-"""A node has caught up when it is less than this far behind the leader."""
+"""A node has caught up when it lags the leader by less than this many seconds."""
 
 Probe = Callable[["Client"], Awaitable[tuple[bool, str]]]
 """Checks a condition once. Returns whether it holds, and a description of what was found."""
@@ -126,8 +126,8 @@ async def _applied(client: Client, index: int) -> tuple[bool, str]:
 class CaughtUp:
     """Whether a member is up and keeps pace with the leader.
 
-    The commit index moves under load, so progress is judged in rounds (Raft thesis §4.2.1): the member must reach the
-    index at which a round began within :data:`ROUND_S`.
+    The commit index moves under load, so progress is judged in rounds (Raft thesis §4.2.1). Each round notes the
+    current commit index, and the member must reach that index within :data:`ROUND_S`.
     """
 
     def __init__(self, node: str, now: Callable[[], float] = time.monotonic) -> None:
@@ -139,7 +139,8 @@ class CaughtUp:
     async def __call__(self, client: Client) -> tuple[bool, str]:
         node = self._node
         if self._now() - self._began > ROUND_S:
-            await members_of(client)  # A new leader knows the commit index only once it can serve a read.
+            # Make a linearizable read first, because until then a new leader's commit index may be outdated.
+            await members_of(client)
             self._target = (await client.ask(GetStatus())).commit_index
             self._began = self._now()
         elapsed_s = self._now() - self._began

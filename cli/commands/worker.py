@@ -30,6 +30,7 @@ def worker(session: Session, target: str, listen: str) -> int:
     from ...runtime.worker.serving import load_outbox, run_worker
 
     session.log_to_stderr("info", server=True)
-    outbox = load_outbox(target)  # before the loop starts: Django refuses queries on a loop's thread
+    # Load the user's module before the event loop starts, because Django refuses queries on a running loop.
+    outbox = load_outbox(target)
     with exporting_spans():
         return run_async(lambda: run_worker(outbox, listen))

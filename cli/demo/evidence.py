@@ -1,4 +1,4 @@
-"""The files of a finished demo: the ledger, the nodes' logs and the client's journal."""
+"""The files of a finished demo: the payments database, the nodes' logs and the client's journal."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from .payments import JOURNAL_FILE, LEDGER_FILE, Payment
 class Evidence:
     submitted: list[Payment]
     answers: dict[str, str]
-    """State by operation id, as the client was told."""
+    """The state that the client was told for each payment, by operation id."""
     errors: dict[str, str]
     expectations: list[dict[str, Any]]
     """The checks that this scenario asks for."""

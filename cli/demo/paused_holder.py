@@ -1,4 +1,4 @@
-"""The scenario in which a scope's holder pauses past its lease, and its proof."""
+"""The scenario in which a scope's holder is paused until its lease has expired, and the check of the result."""
 
 from __future__ import annotations
 

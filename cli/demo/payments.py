@@ -1,4 +1,4 @@
-"""The demo's client. It records each submission and answer in a journal, which the proof compares with the ledger."""
+"""The demo's client. It records each submission and answer in a journal, for comparison with the database later."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The verdict, computed only from the files on disk."""
+"""Decides whether a demo run was correct, using only the files on disk."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def money(cents: int) -> str:
 
 
 def _exactly_once(evidence: Evidence) -> Finding:
-    """Check the application's own table, so that the result does not rely on fencepost's records."""
+    """Check that each payment was applied once. This reads the application's own table, not fencepost's records."""
     counts = Counter(entry.operation_id for entry in evidence.entries)
     by_id = {entry.operation_id: entry for entry in evidence.entries}
     problems = []
@@ -111,7 +111,7 @@ def _stopped(evidence: Evidence) -> Finding:
 
 
 def _late_write(evidence: Evidence, machine: OutboxMachine, row: dict[str, str]) -> Finding:
-    """The frozen leader's write was really attempted after it woke, and really refused."""
+    """Check that the frozen leader really attempted its write after it woke, and that the write was refused."""
     name, node = row["operation_id"], row["node"]
     operation = machine.commands.get(name)
     tried_under = {
@@ -147,7 +147,7 @@ def _logged_refusal(evidence: Evidence, node: str, token: FencingToken) -> bool:
 
 
 def _recognised(evidence: Evidence, machine: OutboxMachine, row: dict[str, str]) -> Finding:
-    """The leader died after the effect but before committing its outcome, and its successor retried."""
+    """Check that the next leader retried a payment whose first attempt was applied but had no committed outcome."""
     name = row["operation_id"]
     operation = machine.commands.get(name)
     accepted = next((each for each in evidence.ledger.operations if each.operation_id == name), None)
@@ -164,7 +164,7 @@ def _recognised(evidence: Evidence, machine: OutboxMachine, row: dict[str, str])
 
 
 def _tried_again(evidence: Evidence, machine: OutboxMachine, row: dict[str, str]) -> Finding:
-    """The leader died before the effect, and its successor executed it."""
+    """Check that the next leader executed a payment which the killed leader had not yet applied."""
     name = row["operation_id"]
     operation = machine.commands.get(name)
     accepted = next((each for each in evidence.ledger.operations if each.operation_id == name), None)

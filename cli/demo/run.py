@@ -27,7 +27,7 @@ async def run(
     *,
     show_page: bool = False,
 ) -> int:
-    """Returns the exit code. ``command`` replaces the command that starts a node."""
+    """Run a scenario and return the exit code. ``command`` overrides the command line that starts a node."""
     chosen = SCENARIOS[scenario]
     with ExitStack() as stack:
         folder = _folder(keep, stack)

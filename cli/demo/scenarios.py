@@ -1,4 +1,4 @@
-"""The scenarios. Each injects faults while payments continue, and notes what the proof must find."""
+"""The demo's scenarios. Each injects faults while payments continue, and records what the final check must find."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from .proof import Finding, prove
 from .stage import Stage
 
 WARM_UP = 40
-"""Payments answered before the first fault."""
+"""How many payments are answered before the first fault is injected."""
 CATCH_TRIES = 5
 
 STAGES = {
@@ -268,7 +268,7 @@ async def _follows(stage: Stage, node: str) -> None:
 
 
 async def _replaced(stage: Stage, leader: Status, payment: Payment, what: str) -> Status:
-    """Wait for a killed leader's successor to finish the payment, then restart the node."""
+    """Wait for a killed leader's successor to finish the payment, then restart the killed node."""
     tell = stage.narrator
     successor = await stage.elected(besides=[leader.node_id])
     await stage.reached("succeeded", successor.node_id, payment)
@@ -285,6 +285,6 @@ async def _replaced(stage: Stage, leader: Status, payment: Payment, what: str) -
 
 def _tell_election(stage: Stage, status: Status) -> None:
     record = status.last_election
-    assert record is not None  # Stage.elected has waited for it.
+    assert record is not None  # Stage.elected has already waited for the election's record.
     stage.narrator.fact(f"{status.node_id} leads in term {record.token.term}. The failover took:")
     stage.narrator.rows([(row.stage, f"{row.seconds:.3f} s", STAGES.get(row.stage, "")) for row in record.stages])

@@ -1,4 +1,4 @@
-"""The cluster, ledger and client that a scenario acts on."""
+"""The cluster, payments database and client that a scenario acts on."""
 
 from __future__ import annotations
 
@@ -46,7 +46,10 @@ class Stage:
 
     @asynccontextmanager
     async def running(self, view: str | None = None) -> AsyncIterator[Stage]:
-        """Start the nodes, and kill any that remain when the block ends. Opens ``view`` of the status page, if any."""
+        """Start the nodes, and kill any that still run when the ``async with`` block ends.
+
+        If ``view`` is given, open that part of the status page in a browser.
+        """
         viewer = self._viewer = None if view is None else Viewer(self.narrator, self._healthy)
         page = viewer.serving(self.cluster) if viewer else nullcontext()
         async with page, self._network, self.cluster, self.cluster.client() as self._client:
@@ -137,7 +140,10 @@ class Stage:
         return any(row.operation_id == payment.operation_id for row in operations)
 
     async def refusal(self, payment: Payment, *, within_s: float) -> Refusal | None:
-        """Wait for the ledger to record that it refused a payment; None if it does not in time."""
+        """Wait for the database to record that it refused a payment.
+
+        Returns None after ``within_s`` without a record.
+        """
 
         async def look() -> Refusal | None:
             refusals = read_ledger(self.folder / LEDGER_FILE).refusals
@@ -148,7 +154,7 @@ class Stage:
         return None
 
     async def elected(self, besides: Sequence[str] = (), *, first_effect: bool = True) -> Status:
-        """Wait for a leader with every resource active, and its election timings."""
+        """Wait until a leader has activated every resource and has recorded the timings of its election."""
         status = await self.ready(besides)
         node, term = status.node_id, str(status.term)
 

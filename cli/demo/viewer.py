@@ -19,7 +19,7 @@ VISIT_TIMEOUT_S = 15.0
 
 
 class Viewer:
-    """Relays each TCP connection to the HTTP port of the first of ``healthy()`` that accepts it."""
+    """A TCP proxy that relays each connection to the HTTP port of the first reachable node in ``healthy()``."""
 
     def __init__(self, narrator: Narrator, healthy: Callable[[], list[str]]) -> None:
         self._narrator = narrator
@@ -29,7 +29,7 @@ class Viewer:
 
     @asynccontextmanager
     async def serving(self, cluster: LocalCluster) -> AsyncIterator[None]:
-        """Enter before the nodes start: it adds an HTTP address to their files."""
+        """Run the proxy. Enter this before the nodes start, because it adds an HTTP address to their configuration."""
         with ExitStack() as stack:
             self._addresses = free_peer_addresses(cluster.nodes, reserved=stack)
             for node, address in self._addresses.items():
@@ -70,7 +70,7 @@ class Viewer:
             loop.remove_reader(0)
 
     def disconnect(self, node: str) -> None:
-        """Close the connections to a node. Browsers repeat their reads on a new one."""
+        """Close the connections to a node. The browser then repeats its requests on a new connection."""
         for relay, target in self._relays.items():
             if target == node:
                 relay.cancel()

@@ -16,12 +16,15 @@ from ...transport.client.sync import SyncClient
 SCOPE = "invoices"
 TTL_S = 3
 INTERVAL_S = 0.05
-# No unique key: nothing in this table keeps a number from being used twice.
+# The table deliberately has no unique key, so only fencing keeps an invoice number from being used twice.
 SCHEMA = "CREATE TABLE invoices(number INTEGER, worker TEXT, token TEXT)"
 
 
 def work(name: str, path: str, *endpoints: str) -> None:
-    """Runs until it is killed. After SIGUSR1 it stops itself at the worst moment: between its check and its write."""
+    """Number invoices until killed.
+
+    After SIGUSR1, the process suspends itself at the worst moment: between checking its lease and writing.
+    """
     pause = threading.Event()
     signal.signal(signal.SIGUSR1, lambda *_: pause.set())
 

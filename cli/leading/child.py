@@ -33,7 +33,7 @@ GRACE_SHARE = 0.75
 
 
 class NotStarted(Exception):
-    """The command cannot be executed. The exit codes are those of a shell."""
+    """The child program cannot be executed. The exit code is the one that a shell would give."""
 
     def __init__(self, program: str, error: OSError) -> None:
         super().__init__(f"cannot execute {program!r}: {error.strerror}")
@@ -41,7 +41,7 @@ class NotStarted(Exception):
 
 
 class Child:
-    """One execution of a command."""
+    """One run of the program that is executed while the lease is held."""
 
     def __init__(self, command: Sequence[str], leader: Leader, linger_s: float) -> None:
         self._command = command
@@ -52,19 +52,20 @@ class Child:
         self.process: subprocess.Popen[bytes] | None = None
         self.had_terminal = False
         self.linger_s = linger_s
-        """How long the rest of the group may run after the command has exited."""
+        """How long other processes in the child's process group may run after the child has exited."""
         self.cut_short = False
         """True if processes were still running when ``linger_s`` ran out."""
 
     async def run(self) -> int:
-        """The command's exit code. However this ends, the whole group has ended or been sent SIGKILL.
+        """Run the child program and return its exit code.
 
-        Raises :class:`NotStarted` or :class:`LeaseLost`.
+        Even if this raises, the child's whole process group has ended or been sent SIGKILL. Raises :class:`NotStarted`
+        or :class:`LeaseLost`.
         """
         program = [sys.executable, "-I", "-S", watchdog.__file__, str(self._grace_s)]
         pipe = subprocess.PIPE
-        # Not an asyncio subprocess: asyncio would kill the watchdog on cleanup, before it has ended the group. Popen
-        # blocks only until exec.
+        # Use Popen, because asyncio would kill the watchdog on cleanup, before the watchdog has ended the child's
+        # process group. Popen blocks the loop only until exec.
         with subprocess.Popen(program, 0, stdin=pipe, stdout=pipe, start_new_session=True) as watcher:  # noqa: ASYNC220
             assert watcher.stdin
             assert watcher.stdout
@@ -90,10 +91,10 @@ class Child:
         return 128 - code if code < 0 else code
 
     async def _linger(self, watcher: subprocess.Popen[bytes]) -> None:
-        """Keep the lease while processes that the command left behind still run, such as gzip in ``tee >(gzip)``."""
+        """Keep the lease while processes that the child left behind still run, such as gzip in ``tee >(gzip)``."""
         process, since = self.process, now_s()
         if process is None or process.returncode is None or process.returncode < 0:
-            return  # The job was ended by a signal or lost its lease, so the rest of it ends too.
+            return  # The child was ended by a signal or the lease was lost, so do not wait for the remaining processes.
         while watcher.poll() is None and not self._is_running() and has_members(process.pid):
             if now_s() - since >= self.linger_s:
                 self.cut_short = self.linger_s > 0
@@ -102,9 +103,9 @@ class Child:
             await asyncio.sleep(POLL_S)
 
     def watch_descendants(self) -> None:
-        """Tell the watchdog of groups that the command has started.
+        """Tell the watchdog about process groups that the child's descendants have started.
 
-        Call it before sending a signal that may end the command, because its orphans could not be traced afterwards.
+        Call this before sending a signal that may end the child, because its orphans could not be traced afterwards.
         """
         for group in descendant_groups({self.process.pid}) if self.process else ():
             self._order(b"group %d\n" % group)
@@ -115,7 +116,8 @@ class Child:
                 self._orders.write(line)
 
     def _extend(self) -> None:
-        now, remaining = now_s(), self._leader.remaining_s  # clock first: a pause can then only shorten the deadline
+        # Read the clock before the remaining time. A pause between the two reads then only makes the deadline earlier.
+        now, remaining = now_s(), self._leader.remaining_s
         if remaining > 0 and now + remaining > self._deadline + 0.01:
             self._deadline = now + remaining
             self._order(b"deadline %f\n" % self._deadline)
@@ -125,21 +127,24 @@ class Child:
             self.process = subprocess.Popen(
                 command,
                 env=inherited_environment() | dict(zip(VARIABLES, token_fields(self._leader.token), strict=True)),
-                close_fds=False,  # Descriptors from the caller's shell are meant for the command.
+                close_fds=False,  # The child inherits the file descriptors that the caller's shell passed in.
                 process_group=0,
-                # The child reports itself before it executes the command, so it never runs unwatched.
+                # The child sends its process group to the watchdog before exec, so the program never runs unwatched.
                 preexec_fn=lambda: os.write(orders, b"group %d\n" % os.getpid()),
             )
         except OSError as error:
             if error.errno != errno.ENOEXEC:
                 raise NotStarted(command[0], error) from error
-            # A script without a #! line, which execvp() and cron give to the shell.
+            # The program is a script without a #! line. Run it with the shell, as execvp() and cron do.
             self._start(["/bin/sh", shutil.which(command[0]) or command[0], *command[1:]], orders)
         else:
             offer_terminal(self.process.pid)
 
     def _is_running(self, options: int = os.WUNTRACED) -> bool:
-        """Whether the command still runs. Also reaps its orphans, which process 1 of a container inherits."""
+        """Whether the child still runs.
+
+        Also reaps the child's orphans, which we inherit if we are PID 1 in a container.
+        """
         if (process := self.process) is None:
             return False
         with contextlib.suppress(ChildProcessError):
@@ -153,7 +158,10 @@ class Child:
         return process.poll() is None
 
     async def _end(self, watcher: subprocess.Popen[bytes]) -> None:
-        """Wait for the watchdog to end the group. If the watchdog dies or is late, kill the group from here."""
+        """Wait for the watchdog to end the child's process group.
+
+        If the watchdog dies or is late, kill the group here.
+        """
         limit = min(now_s(), self._deadline) + self._grace_s
         cancelled = None
         while watcher.poll() is None or self._is_running(0):
@@ -163,7 +171,8 @@ class Child:
             watcher.send_signal(signal.SIGCONT)
             try:
                 await asyncio.sleep(EXIT_POLL_S)
-            except asyncio.CancelledError as error:  # The lease must not be released while the group runs.
+            except asyncio.CancelledError as error:
+                # Keep waiting: the lease must not be released while child processes run.
                 cancelled = error
         if self.process:
             if watcher.returncode not in (0, watchdog.EXPIRED):

@@ -10,7 +10,7 @@ from .watchdog import signal_group
 
 
 def _move_terminal(to: int, *owners: int) -> bool:
-    """Put the group ``to`` in the foreground, if there is a terminal and one of ``owners`` has it."""
+    """Move the process group ``to`` to the foreground, if one of the groups in ``owners`` is in the foreground now."""
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
     try:
         with contextlib.suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:
@@ -23,14 +23,17 @@ def _move_terminal(to: int, *owners: int) -> bool:
 
 
 def has_terminal() -> bool:
-    """False if this process never had a controlling terminal, or it has hung up."""
+    """Whether this process has a controlling terminal that has not hung up."""
     with contextlib.suppress(OSError), open("/dev/tty", "rb", buffering=0):
         return True
     return False
 
 
 def offer_terminal(group: int) -> None:
-    """Give the child the terminal, except in a pipeline, where it gets it only once it tries to use it."""
+    """Put the child in the foreground, unless stdin or stdout is redirected.
+
+    In that case the child is put in the foreground only when it tries to use the terminal.
+    """
     if os.isatty(0) and os.isatty(1):
         _move_terminal(group, os.getpgrp())
 
@@ -45,11 +48,15 @@ def in_foreground() -> bool:
 
 
 def child_stopped(group: int, number: int) -> None:
-    """Handle a stopped child: give it the terminal if it needs that, or else stop this job until it is continued."""
+    """Handle a child that a signal has suspended.
+
+    If the child was suspended for using the terminal, put it in the foreground. Otherwise suspend this process too,
+    until the shell continues it.
+    """
     if number not in (signal.SIGTTIN, signal.SIGTTOU) or not _move_terminal(group, os.getpgrp(), group):
         had_terminal = reclaim_terminal(group)
         if number == signal.SIGSTOP and not had_terminal:
-            return  # the process that stopped it will also continue it
+            return  # Another process sent the child SIGSTOP, and is expected to send it SIGCONT too.
         handler = signal.signal(signal.SIGTSTP, signal.SIG_DFL)
         os.kill(0 if had_terminal else os.getpid(), signal.SIGTSTP)
         signal.signal(signal.SIGTSTP, handler)

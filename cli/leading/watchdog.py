@@ -1,7 +1,8 @@
 """A program that ends process groups at a deadline, even if the process that holds the lease is killed or stopped.
 
-It reads lines of ``deadline SECONDS`` and ``group PID``. At the deadline or the end of its input it sends SIGTERM, and
-SIGKILL after the grace period in its argument. It imports only the standard library.
+The program reads lines of ``deadline SECONDS`` and ``group PID``. At the deadline, or when its input ends, it sends
+SIGTERM to the groups. SIGKILL follows after the grace period given as its argument. It imports only the standard
+library.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from collections.abc import Iterator
 POLL_S = 0.05
 """Timeouts do not advance while the machine is suspended, so the clock is read this often."""
 EXIT_POLL_S = 0.01
-"""No system call waits for a whole process group to end, so that is polled."""
+"""The interval for polling whether a process group has ended, since no system call can wait for that."""
 EXPIRED = 3
 """The exit code if the deadline passed."""
 
@@ -36,7 +37,7 @@ def signal_group(group: int, number: int) -> bool:
 
 
 def descendant_groups(groups: set[int]) -> set[int]:
-    """``groups``, plus the groups that their descendants have started (``timeout`` starts one). Needs /proc."""
+    """``groups``, plus the process groups that their descendants have started, as timeout(1) does. Needs /proc."""
     children: dict[int, list[tuple[int, int]]] = {}
     found: list[tuple[int, int]] = []
     for pid, _, parent, group in _processes() if groups and _has_own_proc() else ():
@@ -47,7 +48,7 @@ def descendant_groups(groups: set[int]) -> set[int]:
 
 
 def has_members(group: int) -> bool:
-    """Whether a process of the group is alive. Zombies do not count, since not every process 1 reaps them."""
+    """Whether any process of the group is alive. Zombies are ignored, since a container's init may never reap them."""
     if not signal_group(group, 0):
         return False
     return not _has_own_proc() or any(each == group and state != b"Z" for _, state, _, each in _processes())
@@ -72,8 +73,8 @@ def _signal_all(groups: set[int], number: int) -> set[int]:
 
 
 def main(grace_s: float) -> int:
-    # Ignore signals: a service manager sends them to all of a service's processes, and this one must outlive the
-    # command.
+    # Ignore signals. A service manager sends them to all of a service's processes, and the watchdog must outlive the
+    # program that it watches.
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(number, signal.SIG_IGN)
     with contextlib.suppress(BrokenPipeError):
@@ -96,7 +97,8 @@ def main(grace_s: float) -> int:
     ended = now_s()
     groups = _signal_all(descendant_groups(_signal_all(groups, 0)), signal.SIGTERM)
     _signal_all(groups, signal.SIGCONT)
-    limit = min(ended, deadline) + grace_s - (now_s() - ended)  # leave time to search /proc again
+    # End the grace period early by the time that the scan of /proc took, because another scan precedes SIGKILL.
+    limit = min(ended, deadline) + grace_s - (now_s() - ended)
     while (groups := _signal_all(groups, 0)) and now_s() < limit:
         time.sleep(EXIT_POLL_S)
     _signal_all(descendant_groups(groups), signal.SIGKILL)

@@ -1,1 +1,1 @@
-"""The admin API. Each method is defined once, in the module of its topic; :mod:`.method` says how."""
+"""The admin API. Each method is defined once, in the module of its topic. :mod:`.method` explains the format."""

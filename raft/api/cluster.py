@@ -1,4 +1,4 @@
-"""Leadership, the feature level, and the events of both."""
+"""Admin methods that change the leader, raise the feature level, and list recent events."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from .method import Consistency, Int64, Query, QueryReply, Timed, Token, change,
 
 
 class Leader(Struct, omit_defaults=True):
-    """`drained` says whether the running effects finished before a transfer."""
+    """The leader after a transfer or step-down. `drained` says whether the running effects finished first."""
 
     leader: str
     term: Int64
@@ -74,7 +74,7 @@ class RefusedAttempt(Struct):
 
 
 class NodeEvent(Struct, omit_defaults=True):
-    """Something that one node saw. Which of the optional fields it has depends on `event`."""
+    """An event that one node observed. The value of `event` determines which optional fields are set."""
 
     number: Int64
     time_ns: Int64
@@ -100,7 +100,8 @@ class Events(QueryReply):
 
 @method("events", READ, Consistency.STALE, while_cut_off=True)
 class GetEvents(Query[Events]):
-    """Show recent elections and activations after a log index, and this node's own events after a number."""
+    """Show the elections and activations after a given log index, and this node's own events after a given event
+    number."""
 
     after_index: int = 0
     after_number: int = 0

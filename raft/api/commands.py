@@ -1,4 +1,4 @@
-"""Reading commands, and an operator's decisions about them."""
+"""Admin methods that read commands, and that let an operator cancel, retry, redrive, discard or resolve them."""
 
 from __future__ import annotations
 
@@ -50,7 +50,10 @@ class Transition(Struct):
 
 
 class FollowUpLink(Struct):
-    """The follow-up command for one ending of a command. `ending` is the state that it reports, `state` its own."""
+    """A link from a command to the follow-up that reports how the command ended.
+
+    `ending` is the reported state of the original command, and `state` is the follow-up's own state.
+    """
 
     id: str
     ending: CommandState
@@ -60,8 +63,10 @@ class FollowUpLink(Struct):
 
 
 class CommandDetail(CommandSummary, kw_only=True):
-    """A command with its payload, as text, and its history. If it is a follow-up, `follows` is the id of the command
-    whose ending it reports."""
+    """A command with its payload, as text, and its history.
+
+    If the command is a follow-up, `follows` is the id of the command whose outcome it reports.
+    """
 
     payload: str
     not_before_ns: Int64 | None
@@ -70,13 +75,19 @@ class CommandDetail(CommandSummary, kw_only=True):
     cancel_asked_ns: Int64 | None = None
     may_have_been_applied: bool
     redrivable: bool = False
-    """It is a dead letter, or it has failed and may be sent again."""
+    """Whether the command can be redriven: it is a dead letter, or it has failed and may be sent again."""
     waiting_reason: str
     explanation: str = ""
-    """Why it is unfinished and when it is tried next. `waiting_reason` has only reasons outside the queue."""
+    """Why the command is unfinished and when it is tried next.
+
+    Unlike `waiting_reason`, this also covers ordinary waiting in the queue.
+    """
     metadata: dict[str, str] = {}
     earliest_try_ns: Int64 | None = None
-    """`next_try_ns`, or later if its resource holds it back. Unset if it waits for something other than time."""
+    """The earliest time of the next attempt: `next_try_ns`, or later if calls to the resource are being delayed.
+
+    It is unset if the command waits for something other than time.
+    """
     history: list[Transition]
     follows: str | None = None
     follow_ups: list[FollowUpLink] = []
@@ -85,7 +96,7 @@ class CommandDetail(CommandSummary, kw_only=True):
 
 @method("command.get", READ, Consistency.LINEARIZABLE)
 class GetCommand(Query[CommandDetail]):
-    """Show a command with its history. The right to submit to its resource is enough."""
+    """Show a command with its history. A caller that may submit to the command's resource needs no other right."""
 
     id: str
 
@@ -99,7 +110,10 @@ class GetCommand(Query[CommandDetail]):
 
 
 class CommandPage(QueryReply):
-    """A page may be short or empty. The list continues after the index `next_after`, unless that is 0."""
+    """One page of commands, which may be short or empty even if more follow.
+
+    The next page starts after the log index `next_after`, which is 0 on the last page.
+    """
 
     commands: list[CommandSummary]
     next_after: int
@@ -107,8 +121,10 @@ class CommandPage(QueryReply):
 
 @method("command.list", READ, Consistency.LINEARIZABLE)
 class ListCommands(Query[CommandPage], kw_only=True):
-    """List commands. `search` is a part of the id and `error` a part of the error, in any letter case. The command
-    was submitted from `since_ns` on and before `until_ns`."""
+    """List commands. `search` matches a substring of the id and `error` a substring of the error, ignoring case.
+
+    `since_ns` (inclusive) and `until_ns` (exclusive) limit the time of submission.
+    """
 
     state: CommandState | None = None
     states: tuple[CommandState, ...] = ()
@@ -133,7 +149,7 @@ class ListCommands(Query[CommandPage], kw_only=True):
         return in_time and self.error.casefold() in error.casefold()
 
     def matches(self, row: CommandSummary) -> bool:
-        """Clients check each row, because older nodes ignore the filters that they do not know."""
+        """Whether a row passes the filters. Clients check this too, because older nodes ignore unknown filters."""
         return (
             row.state in (self.wanted_states or (row.state,))
             and self.effect in ("", row.effect)
@@ -143,7 +159,10 @@ class ListCommands(Query[CommandPage], kw_only=True):
 
 
 class Decision(Struct, omit_defaults=True):
-    """`definite` is false if a cancellation was only requested, because an attempt may be running."""
+    """The result of an operator's request about a command.
+
+    `definite` is false if a cancellation is still pending because an attempt may be running.
+    """
 
     id: str
     did: str
@@ -166,7 +185,10 @@ class CancelCommand(CommandRequest):
 
 @change("command.retry", idempotent=True)
 class RetryCommand(CommandRequest):
-    """Skip the backoff of a command and of its resource. `did` is `unchanged` if there was none."""
+    """Retry a command now, skipping its own backoff and its resource's.
+
+    `did` is `unchanged` if there was no backoff to skip.
+    """
 
 
 @change("command.redrive", idempotent=False)
@@ -183,7 +205,7 @@ class DiscardCommand(CommandRequest):
 
 @change("command.resolve", idempotent=False)
 class ResolveCommand(CommandRequest, kw_only=True):
-    """Record a command in doubt as `done` or `failed`. It needs a note. `result` is JSON, as text or bytes."""
+    """Record a command in doubt as `done` or `failed`. A note is required. `result` is JSON, as text or bytes."""
 
     finding: str = field(name="as")
     result: Any = b""

@@ -18,7 +18,7 @@ class HealthState(StrEnum):
     FAILING = "failing"
     """Nothing gets through."""
     PAUSED = "paused"
-    """An operator has paused it."""
+    """An operator has paused the resource."""
 
 
 class Health(Struct, kw_only=True):

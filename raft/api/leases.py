@@ -1,7 +1,8 @@
 """The calls of a lease's holder.
 
-A client has one *session*, a random secret, and numbers its leases. Repeating a call is therefore harmless. The log
-holds only a hash of the secret, so no other client can renew or release those leases.
+A client has one *session*, identified by a random secret, and gives each of its leases a number. A repeated call names
+the same lease, so repeating is harmless. The log holds only a hash of the secret, so no other client can renew or
+release those leases.
 """
 
 from __future__ import annotations
@@ -32,14 +33,14 @@ class SessionRequest(Request[R]):
         return ()
 
     def scopes(self, leases: Mapping[bytes, Lease]) -> list[str]:
-        """Knowing the secret is not enough: the caller also needs the right to the scope of each lease."""
+        """The scopes of the named leases. The caller needs the right to each scope, even if it knows the secret."""
         session = session_hash(self.session)
         return [lease.scope for number in self.numbers() if (lease := leases.get(lease_key(session, number)))]
 
 
 @method("lease.grant", SCOPE, audited=True, by_scope=True)
 class GrantLeases(SessionRequest[Reports]):
-    """Ask for leases, each with number, scope, TTL, holder, and whether to queue if the scope is held."""
+    """Request leases. Each item is (lease number, scope, TTL, holder, whether to queue if the scope is held)."""
 
     leases: Annotated[list[tuple[Number, str, TtlMs, str, bool]], Meta(max_length=BATCH_MAX)]
 
@@ -47,13 +48,17 @@ class GrantLeases(SessionRequest[Reports]):
         return (lease[0] for lease in self.leases)
 
     def scopes(self, leases: Mapping[bytes, Lease]) -> list[str]:
-        # A number that is in use renews that lease, whichever scope the request names.
+        # Reusing a lease number renews the existing lease, whichever scope the request names. So the caller also needs
+        # the right to the existing lease's scope.
         return [lease[1] for lease in self.leases] + super().scopes(leases)
 
 
 @method("lease.keep_alive", SCOPE, by_scope=True)
 class RenewLeases(SessionRequest[Reports]):
-    """Renew leases, each with its number and the token that the client knows. Only differences are reported."""
+    """Renew leases. Each item is a lease number and the token that the client has for that lease.
+
+    The reply lists only the leases whose state differs from what the client knows.
+    """
 
     leases: Annotated[list[tuple[Number, str]], Meta(max_length=BATCH_MAX)]
 
@@ -63,7 +68,7 @@ class RenewLeases(SessionRequest[Reports]):
 
 @method("lease.revoke", SCOPE, audited=True, by_scope=True)
 class RevokeLeases(SessionRequest[Empty]):
-    """Release leases, or leave their queues."""
+    """Release leases. A lease that is still waiting for its scope is removed from the queue."""
 
     leases: Annotated[list[Number], Meta(max_length=BATCH_MAX)]
 
@@ -86,4 +91,4 @@ class SaveCheckpoint(SessionRequest[Empty]):
 
 @method("lease.wait", SCOPE, by_scope=True)
 class WaitForLeases(SessionRequest[News]):
-    """Reply with the numbers of the session's leases that have changed, once there are any or after 30 s."""
+    """Wait up to 30 s for any of the session's leases to change, and reply with the numbers of the changed leases."""

@@ -37,7 +37,7 @@ class GetEntries(Request[LogPage]):
 
 
 class Capture(Struct):
-    """A session for downloading the state at `last_index`, and the label of that snapshot."""
+    """Identifies a download of the state at `last_index`, and carries the metadata of that snapshot."""
 
     node_id: str
     cluster_id: str
@@ -53,7 +53,7 @@ class Capture(Struct):
 
 @method("snapshot.begin", OPERATE, audited=True)
 class BeginSnapshot(Request[Capture]):
-    """Capture the state, with every acknowledged command."""
+    """Capture the state for a backup. The capture includes every command that has been acknowledged."""
 
 
 class Part(Struct):
@@ -64,7 +64,7 @@ class Part(Struct):
 
 @method("snapshot.next", OPERATE)
 class NextPart(Request[Part]):
-    """Fetch the next part of a capture, counted from 0, or the latest one again."""
+    """Fetch a part of a capture. Parts are numbered from 0; only the next part or the latest one can be fetched."""
 
     session: str
     sequence: int
@@ -72,6 +72,6 @@ class NextPart(Request[Part]):
 
 @method("snapshot.end", OPERATE)
 class EndSnapshot(Request[Empty]):
-    """Drop a capture."""
+    """End a download, so that the node can free the captured state."""
 
     session: str

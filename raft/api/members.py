@@ -23,7 +23,7 @@ class Membership(Struct):
 
     @classmethod
     def of(cls, given: Configuration) -> Membership:
-        """The description of the Raft core's configuration."""
+        """Convert the Raft core's configuration to its form in the API."""
         nodes = given.voters, given.outgoing, given.learners, given.learners_next, given.retired
         voters, outgoing, learners, learners_next, retired = map(list, nodes)
         addresses = dict(given.addresses)
@@ -44,7 +44,7 @@ class Member(Struct):
 
 
 class MemberList(QueryReply):
-    """The members in the latest configuration, and whether that is committed."""
+    """The members in the latest configuration, and whether that configuration is committed."""
 
     members: list[Member]
     incarnation: int
@@ -59,7 +59,7 @@ class ListMembers(Query[MemberList]):
 
 
 class MemberChange(Struct, kw_only=True, omit_defaults=True):
-    """The configuration after a change, and its log entry. A dry run has only the configuration."""
+    """The configuration after a change, and the log entry that made the change. A dry run has no log entry."""
 
     node: str = ""
     index: int = 0

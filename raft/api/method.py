@@ -1,7 +1,8 @@
-"""How a method is defined. Router, gate, clients, HTTP and the reference pages all read these definitions.
+"""How an admin method is defined. The router, access checks, clients, HTTP API and docs all use the definitions.
 
-A method is a :class:`Request` subclass, which names its reply type, under :func:`method` or :func:`change`. Both
-travel as maps and unknown keys are ignored, so a field that is added later needs a default.
+A method is a :class:`Request` subclass that names its reply type and is decorated with :func:`method` or
+:func:`change`. Requests and replies are sent as maps and unknown keys are ignored, so a field that is added later needs
+a default.
 """
 
 from __future__ import annotations
@@ -32,10 +33,10 @@ _ENUMERATIONS = ("consistency", "state", "order")
 Int64 = Annotated[int, Meta(extra_json_schema={"format": "int64"})]
 
 Reply = Callable[[R | None, BaseException | None], None]
-"""How a handler answers: with the reply or with an error, now or later, on the node's loop."""
+"""The callback through which a handler sends its reply or error. It is called on the node's loop, now or later."""
 
 View = Callable[[dict[str, Any]], dict[str, Any]]
-"""Reduces a reply as it is sent, or raises ``PermissionDenied``."""
+"""A function that removes from a reply whatever the caller may not see, or raises ``PermissionDenied``."""
 
 
 class Consistency(StrEnum):
@@ -44,25 +45,28 @@ class Consistency(StrEnum):
     LINEARIZABLE = "linearizable"
     """Confirmed by a quorum after the read arrived."""
     LEASE = "lease"
-    """From the leader's lease where the node's options allow it, else as LINEARIZABLE."""
+    """Relies on the leader's lease if the node's options allow lease reads. Otherwise the same as LINEARIZABLE."""
     STALE = "stale"
-    """The local state, unconfirmed."""
+    """The local state, without checking that it is current."""
 
 
 class Method(NamedTuple):
     name: str
     right: str
     consistency: Consistency | None = None
-    """The default of a :class:`Query`. Other methods have none."""
+    """The default consistency if the method is a :class:`Query`, and None for other methods."""
     audited: bool = False
     writes: bool = False
     """Whether the method changes state, so that an unanswered call leaves the outcome unknown."""
     idempotent: bool = True
     """Whether a client may repeat an unanswered call."""
     by_scope: bool = False
-    """Whether the right to each scope that a request concerns is enough."""
+    """Whether a caller may use the method if it has rights to just the scopes that the request names."""
     while_cut_off: bool = False
-    """Served even by a node that may have missed a revocation, so that an outage can be diagnosed."""
+    """Whether a node serves the method even if it is too far behind to know of recently revoked credentials.
+
+    Operators need such methods to diagnose an outage.
+    """
 
 
 class Request(Struct, Generic[R], omit_defaults=True):
@@ -73,7 +77,10 @@ class Request(Struct, Generic[R], omit_defaults=True):
 
     @classmethod
     def parse(cls, parameters: dict[str, Any]) -> Self:
-        """Raises :class:`CommandInvalid`. Null stands for the default, and so does "" for an enumeration."""
+        """Build the request from its parameters, or raise :class:`CommandInvalid`.
+
+        A null parameter takes its default, and so does an empty string for an enumeration.
+        """
         given = {k: v for k, v in parameters.items() if v is not None and (v != "" or k not in _ENUMERATIONS)}
         try:
             return msgspec.convert(given, cls, strict=False)
@@ -89,15 +96,18 @@ class Request(Struct, Generic[R], omit_defaults=True):
         return reply
 
     def rule(self) -> Method:
-        """The definition that applies to this request. It differs from ``method`` if a parameter makes it a read."""
+        """The definition that is used to authorize and audit this request.
+
+        It differs from ``method`` if the parameters make the request read-only.
+        """
         return self.method
 
     def scopes(self, leases: Mapping[bytes, Lease]) -> list[str]:
-        """The scopes that it concerns, given the cluster's leases."""
+        """The scopes that this request concerns. ``leases`` is used to look up the scope of a lease."""
         return []
 
     def view_for(self, principal: Principal) -> View | None:
-        """What a caller that lacks the right may still see of the reply, if anything."""
+        """A filter that gives a caller without the method's right a reduced reply, or None to deny the call."""
         return None
 
     def sent_by(self, principal: Principal) -> None:
@@ -111,7 +121,7 @@ class Query(Request[R], kw_only=True):
 
 
 class Timed(Request[R], kw_only=True):
-    """A request for which the node waits at most ``timeout_s``. 0 stands for the default."""
+    """A request for which the node waits at most ``timeout_s``. A value of 0 selects the default timeout."""
 
     timeout_s: Annotated[float, Meta(ge=0, le=TIMEOUT_MAX_S)] = 0
 

@@ -8,8 +8,11 @@ from .method import Request, change
 
 
 class Reloaded(Struct):
-    """Parts are named as in the file, such as `resources.payments`. The resources in `draining` still wait for running
-    calls, and change as soon as those end. The settings in `needs_restart` differ in the file and were not applied."""
+    """What a reload changed. Items are named as in the configuration file, such as `resources.payments`.
+
+    The resources in `draining` will change as soon as their running calls end. The settings in `needs_restart` differ
+    in the file but were not applied.
+    """
 
     node_id: str
     dry_run: bool
@@ -24,6 +27,6 @@ class Reloaded(Struct):
 
 @change("node.reload", idempotent=True)
 class ReloadNode(Request[Reloaded]):
-    """Make the node that is asked read its configuration again. An invalid file changes nothing."""
+    """Make the receiving node reread its configuration. If the file is invalid, nothing changes."""
 
     dry_run: bool = False

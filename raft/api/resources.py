@@ -36,7 +36,7 @@ class Claimed(Struct):
 
 @change("resource.claim", idempotent=True)
 class ClaimResource(Request[Claimed]):
-    """Claim a resource's fence again, for example after it was restored."""
+    """Claim a resource's fence again, for example after the resource was restored from a backup."""
 
     name: str
 
@@ -61,7 +61,10 @@ class ResourceMode(Mode):
 
 @change("resource.mode", idempotent=True)
 class SetMode(Request[ResourceMode]):
-    """Set a fence's mode to `observe` or `enforce`. Without `mode` it only reads, and needs the right `read`."""
+    """Set a fence's mode to `observe` or `enforce`.
+
+    Without `mode`, the call only reports the current mode and needs only the right `read`.
+    """
 
     resource: str
     mode: str = ""
@@ -83,7 +86,10 @@ class Release(Struct):
 
 @change("resource.release", idempotent=True)
 class ReleaseResource(Request[Release]):
-    """Take a resource over from the cluster `owner`. Without `owner` it only reads, and needs the right `read`."""
+    """Take over a resource from the cluster `owner`.
+
+    Without `owner`, the call only reports the current owner and needs only the right `read`.
+    """
 
     resource: str
     owner: str = ""
@@ -93,7 +99,11 @@ class ReleaseResource(Request[Release]):
 
 
 class Paused(Struct):
-    """`in_flight` attempts had already started, and `in_flight_ids` names the first hundred of them."""
+    """The reply to a pause or resume.
+
+    `in_flight` counts the attempts that are still running, and `in_flight_ids` lists the operation ids of the first
+    hundred.
+    """
 
     resource: str
     paused: bool
@@ -115,7 +125,7 @@ class PauseRequest(Timed[Paused]):
 
 @change("resource.pause", idempotent=True)
 class PauseResource(PauseRequest):
-    """Start no more attempts at a resource, on any leader. Submissions are still accepted."""
+    """Stop starting attempts on a resource, even after a change of leader. Submissions are still accepted."""
 
 
 @change("resource.resume", idempotent=True)

@@ -15,7 +15,7 @@ PageSize = Annotated[int, Meta(ge=1, le=PAGE_MAX)]
 
 
 class Scope(Struct):
-    """`state` is free, held or resigning."""
+    """A scope and its holder. `state` is free, held or resigning."""
 
     scope: str
     state: str
@@ -34,7 +34,7 @@ class ScopeDetail(Scope):
 
 
 class ScopePage(QueryReply):
-    """The list continues after the scope `next`, unless that is null."""
+    """One page of scopes. The next page starts after the scope named in `next`, which is null on the last page."""
 
     scopes: list[Scope]
     next: str | None
@@ -80,7 +80,7 @@ class Resigned(Struct):
 
 @change("scope.resign", idempotent=False)
 class ResignScope(Timed[Resigned]):
-    """Stop renewing the holder's lease. With `token`, only that grant resigns."""
+    """Stop renewing the lease of a scope's holder. If `token` is given, it must be that holder's token."""
 
     scope: str
     token: str = ""

@@ -1,4 +1,4 @@
-"""Rows that are still in a source."""
+"""The admin method that finds rows which the leader has not yet taken from a source's table."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from .method import Request, method
 
 
 class WaitingRow(Struct):
-    """A row of an outbox table that is not in the log yet, and why."""
+    """A row of an outbox table that is not in the log yet, and the reason why it is waiting."""
 
     source: str
     id: int
@@ -20,7 +20,7 @@ class WaitingRow(Struct):
 
 
 class WaitingRows(Struct):
-    """`errors` has the sources that could not be searched."""
+    """The rows that were found. `errors` lists the sources that could not be searched."""
 
     rows: list[WaitingRow]
     errors: dict[str, str]
@@ -28,6 +28,6 @@ class WaitingRows(Struct):
 
 @method("source.find", READ)
 class FindRows(Request[WaitingRows]):
-    """Find the first row with this operation id in each source. It scans their tables."""
+    """Find the first row with this operation id in each source. The search scans each source's table."""
 
     id: str

@@ -1,4 +1,4 @@
-"""A node's status. Fields with a default are not sent by every version."""
+"""A node's status. A field has a default if some versions do not send it."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Peer(Struct):
 
 
 class BlockedLane(Struct):
-    """A lane, the command at its head, and the number of commands behind that."""
+    """A blocked lane, the command that blocks it, and the number of commands waiting after that command."""
 
     lane: str
     reason: str
@@ -51,9 +51,10 @@ class BlockedLanes(Struct):
 
 
 class BacklogStatus(Struct, kw_only=True):
-    """A resource's unfinished commands. Those that were scheduled for later are counted apart, against the same limits.
+    """A resource's unfinished commands. Commands scheduled for later are counted separately, with the same limits.
 
-    `used` is the highest share of a limit. From 0.75 `warning` is set, and from 1 new commands are refused as BUSY.
+    `used` is the largest fraction of any limit that is in use. At 0.75 `warning` is set, and at 1 new commands are
+    refused as BUSY.
     """
 
     commands: int
@@ -72,7 +73,7 @@ class ResourceStatus(Struct, kw_only=True):
     guarantee_reason: str
     effects: list[str] | UnsetType = UNSET
     missing_effects: list[str] | UnsetType = UNSET
-    """Present on the leader if the resource's service lacks some of its effects."""
+    """The resource's effects for which its workers have no handler. Only the leader reports this field."""
     activation: str
     required: bool
     token: Token | None
@@ -86,10 +87,10 @@ class ResourceStatus(Struct, kw_only=True):
     fence_mode: Mode | None
     last_error: str
     health: Health | None = None
-    """Only the leader has a reading."""
+    """Only the leader measures a resource's health. Other nodes report None."""
     pause: Pause | None = None
     reloading: bool = False
-    """It is being drained or activated because its definition or secret has changed."""
+    """Whether the resource is being drained or activated because its definition or secret has changed."""
     states: dict[str, int] | None = None
     """The number of remembered commands in each state."""
 
@@ -115,7 +116,7 @@ class SourceStatus(Struct):
 
 
 class Tls(Struct, omit_defaults=True):
-    """`mode` is off, optional or required. Without TLS, only that and `warnings` are sent."""
+    """The node's TLS status. `mode` is off, optional or required. If it is off, only `mode` and `warnings` are sent."""
 
     mode: str = ""
     serial: str = ""
@@ -136,7 +137,11 @@ class Disk(Struct):
 
 
 class Clocks(Struct):
-    """Each member's clock minus the majority's, the members beyond the limit, and the lead of cluster time."""
+    """How far the members' clocks disagree.
+
+    `skew_s` is each member's clock minus the majority's time, and `skewed` lists the members whose skew exceeds the
+    limit. `ahead_s` is how far cluster time is ahead of the majority's time.
+    """
 
     skew_s: dict[str, float]
     skewed: list[str]
@@ -180,8 +185,11 @@ class Timing(Struct):
 
 
 class ConfigurationStatus(Struct):
-    """What is wrong with the running definitions, which settings differ in the file as of the last reload, and why the
-    last reload was refused."""
+    """Problems with a node's configuration.
+
+    It lists faults in the running definitions, the settings in the file that the last reload did not apply, and the
+    error if the last reload was refused.
+    """
 
     problems: list[str] = []
     needs_restart: list[str] = []
@@ -202,8 +210,11 @@ def resource_check(activation: str, last_error: str, *, required: bool, leads: b
 
 
 class Status(QueryReply, kw_only=True):
-    """One node's view. `leader` is empty if it knows none, and `confirmed` means that it holds the leader's lease.
-    `undefined` counts the commands that wait for a resource that this node lacks."""
+    """One node's view of the cluster.
+
+    `leader` is empty if the node knows no leader. `confirmed` means that the node holds the leader's lease. `undefined`
+    counts the commands that wait for a resource that this node does not define.
+    """
 
     node_id: str
     cluster_id: str
@@ -251,7 +262,8 @@ class Status(QueryReply, kw_only=True):
 
 @method("status", READ, Consistency.STALE, while_cut_off=True)
 class GetStatus(Query[Status]):
-    """Show one node's status. With `probe`, a caller without the right gets just enough to find the leader."""
+    """Show one node's status. With `probe`, a caller that may not read the status still gets the fields that it needs
+    to find the leader."""
 
     probe: bool = False
 

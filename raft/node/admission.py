@@ -1,6 +1,6 @@
-"""Refuses new commands while their resource has too many unfinished ones, because every node holds those in memory.
+"""Refuses new commands for a resource with too many unfinished commands, since every node keeps those in memory.
 
-Only the leader decides this, before it proposes. Nothing is replicated, so nodes may have different limits.
+Only the leader makes this check, before it proposes. Nothing is replicated, so nodes may have different limits.
 """
 
 from __future__ import annotations
@@ -14,16 +14,22 @@ from ..outbox.codec import Command
 from ..outbox.state import OutboxState
 
 UNDEFINED_NAMES_MAX = 1000
-"""How many resources that the leader does not define may have unfinished commands. They share the default limits."""
+"""The most resource names that may have unfinished commands without being defined on the leader.
+
+All such resources together share one set of default limits.
+"""
 UNDEFINED = ""
 
 _Pool = tuple[str, bool]
-"""A resource or :data:`UNDEFINED`, and whether the commands are scheduled."""
+"""A group of commands that share a limit.
+
+It consists of a resource name (or :data:`UNDEFINED`) and whether the commands are scheduled for later.
+"""
 
 
 @dataclass(slots=True)
 class _Room:
-    """A pool's free capacity, and how much of it the current frame has taken."""
+    """How many more commands and bytes fit under one limit, and how many of them the current frame has taken."""
 
     commands: int
     payload_bytes: int
@@ -35,25 +41,27 @@ _Reservation = dict[_Pool, _Room]
 
 
 class Admission:
-    """``limits`` returns None for a resource that this node does not define."""
+    """Enforces the limits on unfinished commands. ``limits(name)`` is None for a resource that is not defined here."""
 
     def __init__(self, state: OutboxState, limits: Callable[[str], Limits | None]) -> None:
         self._state = state
         self._limits = limits
         self._proposed: Counter[_Pool] = Counter()
         self._proposed_bytes: Counter[_Pool] = Counter()
-        """These two count the commands that are admitted and not yet applied."""
+        """``_proposed`` and ``_proposed_bytes`` count the commands that were admitted but are not yet applied."""
         self._reservations: dict[int, _Reservation] = {}
-        """Keyed by ``id()`` of the frame's last admitted key. Keys can be equal, since a client may repeat a request
-        id.
+        """The capacity reserved for each frame, by the ``id()`` of the key of its last admitted request.
+
+        The key itself would not be unique, because a client may reuse a request id.
         """
         self.refused: Counter[str] = Counter()
-        """By resource or :data:`UNDEFINED`, since the node started."""
+        """The number of commands refused since the node started, by resource or :data:`UNDEFINED`."""
 
     def admit(self, keys: Sequence[object], commands: list[Command | None], now_ns: int) -> dict[int, str]:
-        """Reserve room for a frame until its keys are released. Returns the reason for each refusal, by position.
+        """Reserve capacity for a frame's commands until :meth:`release`. Returns the reasons for refusals, by position.
 
-        None stands for a repeat, which needs no room. After a refusal the rest of its lane is refused too.
+        None in ``commands`` stands for a replay, which needs no capacity. Once a command is refused, the frame's later
+        commands in the same lane are refused too.
         """
         reservation: _Reservation = {}
         refusals: dict[int, str] = {}
@@ -104,7 +112,7 @@ class Admission:
             self._proposed_bytes[pool] += sign * room.taken_bytes
 
     def _full_target(self, effect: tuple[str, str]) -> str:
-        """Why the target of the effect's follow-ups is full, or empty if it has room.
+        """The reason to refuse this effect if its follow-ups go to a resource that is at its backlog limit, else "".
 
         Follow-ups are never refused, so the commands that would cause them are refused instead.
         """
@@ -125,8 +133,9 @@ class Admission:
         due = self._used(name, False)
         if not scheduled:
             return _Room(commands - due[0], payload_bytes - due[1])
-        # A scheduled command that becomes due before it is appended moves to the unscheduled pool, which can then
-        # exceed its limit. Charge that excess to the scheduled pool.
+        # A command that was admitted as scheduled may become due before it is appended. It then counts as unscheduled,
+        # which can push the unscheduled commands over their limit. Subtract that excess from the capacity for scheduled
+        # commands, so that the total stays bounded.
         return _Room(
             *(
                 limit - used - max(others - limit, 0)

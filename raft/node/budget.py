@@ -13,7 +13,11 @@ from collections.abc import Callable, Iterable
 from .handle import LoopHandle
 
 BUDGET_NS = 10_000_000
-"""A node has four budgets: for applying, submissions and proposals, repeats of archived commands, and queries."""
+"""How long one kind of work may run before it yields the loop.
+
+Four kinds have a budget each: applying entries, new submissions and proposals, replays of archived commands, and
+queries.
+"""
 WAITING_BYTES_MAX = 128 << 20
 """The memory that the jobs in one queue may hold."""
 REQUEST_BYTES = 256
@@ -21,10 +25,10 @@ REQUEST_BYTES = 256
 
 
 class Budget:
-    """Adds up the time spent in ``with budget:``. Once it is spent, it is renewed in the next iteration of the loop.
+    """A time budget that is used up inside ``with budget:``, and then renewed in the next iteration of the loop.
 
-    It is not reset in every iteration, because that would cost a callback each time. A lightly loaded node therefore
-    also runs out now and then, and delays some work by one iteration.
+    The budget is not reset in every iteration, because that would cost a callback each time. So even a lightly loaded
+    node uses it up now and then, and delays some work by one iteration.
     """
 
     def __init__(self, loop: LoopHandle, renewed: Callable[[], None]) -> None:
@@ -62,7 +66,10 @@ class WorkQueue:
         self._running = False
 
     def offer(self, job: Callable[[], None], payloads: Iterable[bytes] = ()) -> bool:
-        """Run or queue the job, which holds ``payloads`` while it waits. False if too much is waiting already."""
+        """Run or queue the job, or return False if the queue is at its memory limit.
+
+        ``payloads`` count towards that limit while the job waits.
+        """
         if not self._budget.spent and not self._running:
             self._jobs.append((job, 0))
             self._resume()

@@ -33,11 +33,18 @@ _LOG = get_logger("fencepost.node")
 POLL_NS = 2 * SECOND
 FOLLOWER_POLL_NS = 10 * SECOND
 READING_LIFETIME_NS = 30 * SECOND
-"""Long enough for a failed leader's clock to break a tie between the survivors."""
+"""How long a reading of a peer's clock is used.
+
+It is long enough that a failed leader's last reading still counts in the failover, and can decide between two survivors
+whose clocks disagree.
+"""
 SKEW_MAX_NS = 5 * SECOND
-"""Clocks that differ by more raise the alarm."""
+"""A clock that differs from the majority's by more than this is reported as skewed."""
 SLEW = 100
-"""Cluster time that is ahead of the majority runs slower by one part in this many. Stopping it would stall retries."""
+"""If cluster time is ahead of the majority's clocks, it runs 1/SLEW slower until they catch up.
+
+Stopping cluster time altogether would stall retries.
+"""
 
 
 class _Reading(NamedTuple):
@@ -51,7 +58,8 @@ class _Survey(NamedTuple):
     low: int
     """The offset that a majority of the clocks is known to have reached."""
     high: int
-    """The offset that a majority may have reached, if the silent voters agree with the latest clock."""
+    """The highest offset that a majority may have reached, assuming that unheard voters have the most advanced
+    clock."""
     clocks: int
     """How many voters' clocks were read."""
 
@@ -70,11 +78,14 @@ class ClusterTime:
         self._skewed: list[str] = []
         self._ahead = False
         self.poll_at = 0
-        """When :meth:`poll` is due, monotonic nanoseconds."""
+        """The monotonic time, in nanoseconds, at which :meth:`poll` is due."""
         self.known = False
-        """A majority has been consulted in this term. Until then a leader stamps nothing."""
+        """Whether a majority has answered the clock poll in this term. Until then, the leader timestamps no entries."""
         self.uncertainty_ns = 0
-        """How far this leader may lag real time, because the clocks it could read have disagreed since its election."""
+        """How far cluster time may lag real time.
+
+        It is nonzero if the clocks have disagreed ever since the election.
+        """
 
     def now_ns(self) -> int:
         """Cluster time on a leader, nanoseconds since the Unix epoch. Never decreases within a term."""
@@ -86,7 +97,8 @@ class ClusterTime:
             self._offset = self._floor_ns - self._clock.monotonic_ns()
             self.known = False
             self._advance()
-        # Poll at once, so that a candidate's readings arrive with its votes and do not delay the failover.
+        # Poll the peers' clocks at once. A candidate then gets the readings together with its votes, so they do not
+        # delay the failover.
         self.poll_at = 0
 
     def poll(self, now: int) -> None:
@@ -117,8 +129,11 @@ class ClusterTime:
         self._advance()
 
     def status(self) -> dict[str, Any]:
-        """``skew_s``: each member's clock minus the majority's. ``skewed``: the members beyond the limit.
-        ``ahead_s``: the lead of cluster time over the majority, where that exceeds the limit, else 0."""
+        """The clocks' part of the node's status.
+
+        ``skew_s`` is each member's clock minus the majority's time, and ``skewed`` lists the members beyond the limit.
+        ``ahead_s`` is how far cluster time is ahead of the majority's time, or 0 if that is within the limit.
+        """
         survey = self._survey()
         if survey is None:
             return {"skew_s": {}, "skewed": [], "ahead_s": 0.0}
@@ -136,7 +151,7 @@ class ClusterTime:
         return self._clock.time_ns() - self._clock.monotonic_ns()
 
     def _survey(self) -> _Survey | None:
-        """None unless a majority has answered recently."""
+        """Combine the recent clock readings. Returns None unless a majority has answered recently."""
         configuration, oldest = self._raft.configuration, self._clock.monotonic_ns() - READING_LIFETIME_NS
         members = configuration.members
         heard = {name: each.offset for name, each in self._readings.items() if each.taken_at >= oldest}
@@ -145,10 +160,12 @@ class ClusterTime:
             return None
         offsets = {name: offset for name, offset in heard.items() if offset is not None and name in members}
         clocks = [offset for name, offset in offsets.items() if configuration.is_voter(name)] or [own]
-        # Peers of an older version side with the median of the others, or time would stop during an upgrade.
+        # Peers of an older version answer without a time. Assume the median of the other clocks for them, or cluster
+        # time would stop during an upgrade.
         votes = dict.fromkeys(heard, median_low(clocks)) | offsets
         low = quorum_value(configuration, dict.fromkeys(members, min(clocks)) | votes)
-        # The mirror image of low: the earliest time that a majority is known not to have passed.
+        # Compute high like low, but from the other side: it is the earliest time that a majority of the clocks is known
+        # not to have passed.
         latest = dict.fromkeys(members, max(clocks)) | offsets
         high = -quorum_value(configuration, {name: -offset for name, offset in latest.items()})
         return _Survey(offsets, low, high, len(clocks))

@@ -17,13 +17,13 @@ from .loop import RaftLoop
 from .observers import LoopObserver
 
 LINES_A_TURN = 64
-"""Lines written per turn of the loop."""
+"""The most lines that are written in one turn of the loop."""
 WAITING_MAX = 20_000
 """Lines buffered for a slow log. Further lines are dropped and counted."""
 LINES_A_SECOND = 100
 """The rate limit for successes with ``Lines.SOME``. A line costs the loop about 35 microseconds."""
 LINES_AT_ONCE = 1000
-"""The burst size of that limit."""
+"""How many lines may be written in a burst before ``LINES_A_SECOND`` applies."""
 REPORT_INTERVAL_NS = 10_000_000_000
 """How often the number of dropped lines is logged."""
 
@@ -77,7 +77,7 @@ class CommandLog(LoopObserver):
         """Format the line now, because the command may be redriven before it is written."""
         self._waiting.append(line_of(command))
         if len(self._waiting) == 1:
-            # Later, so that this turn's replies go out first.
+            # Write the lines later, so that this turn's replies are sent first.
             self._loop.soon(self._write)
 
     def _write(self) -> None:
@@ -117,7 +117,10 @@ def line_of(command: CommandRecord) -> dict[str, Any]:
 
 
 def seconds_by_state(command: CommandRecord) -> dict[CommandState, float]:
-    """Time spent in each earlier state. Rows trimmed from a long history count for the state before the gap."""
+    """The time that the command spent in each earlier state.
+
+    If rows were trimmed from a long history, their time is added to the last state before the gap.
+    """
     spent: dict[CommandState, float] = {}
     rows = command.history
     for position in range(len(rows) - 1):

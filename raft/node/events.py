@@ -14,7 +14,7 @@ from .observers import LoopObserver
 
 RECENT_EVENTS_KEPT = 256
 REFUSED_ATTEMPTS_KEPT = 100
-"""Per event. The resource's own ledger has the rest."""
+"""The most refused attempts that one event lists. The resource's own records have the rest."""
 
 
 class RecentEvents(LoopObserver):
@@ -27,8 +27,11 @@ class RecentEvents(LoopObserver):
         stale_refusals: Mapping[str, int],
         refused: Callable[[str], list[tuple[FencingToken, Sequence[Attempt]]]] = lambda resource: [],
     ) -> None:
-        """``time_ns`` is for display only. ``stale_refusals`` counts refusals of this node's token by resource, and
-        ``refused`` gives a resource's list of refused batches, which this object empties."""
+        """``time_ns`` supplies timestamps, which are only displayed.
+
+        ``stale_refusals`` counts how often each resource has refused this node's token. ``refused`` returns a
+        resource's list of refused batches, and this object empties that list.
+        """
         self._refused = refused
         self._node_id = node_id
         self._time_ns = time_ns

@@ -1,4 +1,4 @@
-"""The loop's interface to its components, which cannot import it without a cycle."""
+"""The interface through which components use the node's loop. Importing the loop itself would create a cycle."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ class LogReader:
         self._runner = runner
         self._loop = loop
         self.readings = 0
-        """Reads for followers so far."""
+        """The number of disk reads made for followers so far."""
 
     def for_follower(self, wanted: ReadEntries) -> None:
         """Execute ``Effects.read_entries``, and answer the core with :class:`EntriesRead`."""

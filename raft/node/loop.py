@@ -1,7 +1,7 @@
 """A node's main loop: feeds events to the pure core and has its output executed.
 
-Input is only queued on arrival. One turn drains it all, so a busy node makes one write, one frame per peer and one
-reply per client for many commands, with no task, future or thread hop per command.
+Arriving input is only queued. One *turn* of the loop then processes all queued input. So a busy node makes one write,
+one frame per peer and one reply per client for many commands, with no task, future or thread switch per command.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ _STOPPED = Refused("NOT_LEADER", "", "the node is stopping")
 WRITES_UNDER_WAY_MAX = 2
 """Proposals wait while this many writes are pending (group commit)."""
 DEFERRAL_NS = 10_000_000
-"""How long a deferred proposal waits for another one to share a write with."""
+"""How long a non-urgent proposal may wait so that it can share a disk write with another proposal."""
 
 
 class RaftLoop:
@@ -98,7 +98,8 @@ class RaftLoop:
         self._timer = LoopTimer(loop, clock, self._tick, patience_ns=raft.options.heartbeat_interval // 4)
         self._expire_due = False
         self._current_at: int | None = None
-        """When a follower's state was last known to be current, before any postponed entries."""
+        """When this follower's applied state was last known to be current, before it postponed applying newer
+        entries."""
         self._will_propose = False
         """A turn is running and will still check the proposal buffer, so no wake-up is needed."""
 
@@ -140,7 +141,8 @@ class RaftLoop:
         self.executor.observers.append(observer)
 
     def start(self) -> None:
-        # Called on the log store's thread: one hop per sync, however many entries it covered.
+        # The log store calls back on its own thread. Switch to the node's loop once per sync, however many entries the
+        # sync covered.
         hop = self._call_threadsafe
         self._log_store.start(partial(hop, self._durable), partial(hop, self.storage_failed))
         self.feed(Tick(self._clock.monotonic_ns()))
@@ -182,7 +184,7 @@ class RaftLoop:
 
     @property
     def longest_lag_ns(self) -> int:
-        """The timer's longest delay."""
+        """The longest time by which the loop's timer has fired late."""
         return self._timer.longest_lag_ns
 
     @property
@@ -196,7 +198,7 @@ class RaftLoop:
         def call(*arguments: _P.args, **named: _P.kwargs) -> None:
             try:
                 callback(*arguments, **named)
-            except Exception as error:  # asyncio would only log it.
+            except Exception as error:  # Without this handler, asyncio would only log the exception.
                 _LOG.exception("callback_raised")
                 self.fail(error)
 
@@ -237,7 +239,7 @@ class RaftLoop:
         if self.stopped:
             sink.refused(keys, "NOT_LEADER", "")
         elif self._buffer.client_bytes >= self.raft.options.uncommitted_bytes_max:
-            # Buffered proposals have the same bound as uncommitted entries.
+            # The limit on uncommitted entries also applies to the proposals waiting in the buffer.
             sink.refused(keys, "BUSY", "")
         else:
             self._buffer.add(Proposal(kind, data, sink, keys))
@@ -252,7 +254,10 @@ class RaftLoop:
             self._wake_to_propose()
 
     def propose_deferred(self, kind: int, data: Sequence[bytes], sink: ProposalSink, keys: Sequence[Any]) -> None:
-        """Like :meth:`propose_internal`, for entries that nothing waits for. They join the next write, in order."""
+        """Like :meth:`propose_internal`, for entries that are not urgent.
+
+        They are written with the next proposal, and keep their order.
+        """
         if self.stopped:
             sink.refused(keys, "NOT_LEADER", "")
         else:
@@ -264,7 +269,10 @@ class RaftLoop:
             self.wake()
 
     def read(self, sink: ReadSink, *, lease: bool = False) -> None:
-        """Start a linearizable read (thesis §6.4). ``lease`` skips the quorum if ``Options.lease_reads`` allows."""
+        """Start a linearizable read (thesis §6.4).
+
+        With ``lease``, the leader's lease replaces the round of heartbeats if ``Options.lease_reads`` allows it.
+        """
         if self.stopped:
             sink.refused("")
         else:
@@ -275,7 +283,7 @@ class RaftLoop:
     def change_configuration(
         self, changes: Sequence[Change], sink: ChangeSink, *, transition: Transition = Transition.AUTO
     ) -> None:
-        """Change the membership (thesis chapter 4). An empty list leaves a joint configuration."""
+        """Change the membership (thesis chapter 4). An empty list of changes ends a joint configuration."""
         event = ChangeConfiguration(0, list(changes), transition)
         self._request(partial(self._change, event, sink), sink)
 
@@ -297,7 +305,7 @@ class RaftLoop:
         self.feed(Campaign(self._clock.monotonic_ns()))
 
     def holds_lease(self) -> bool:
-        """Whether this node leads and a quorum has followed it within the election timeout."""
+        """Whether this node is the leader and has heard from a quorum within the election timeout."""
         return not self.stopped and self.raft.holds_lease(self._clock.monotonic_ns())
 
     def soon(self, callback: Callable[[], None]) -> None:
@@ -345,7 +353,7 @@ class RaftLoop:
             self.fail(error)
 
     def _turn(self) -> None:
-        """Messages first, then proposals: a proposal must not be taken in a term that has just ended."""
+        """Process all queued input. Messages go before proposals, because a message may end this leader's term."""
         if self._expire_due:
             self._expire_due = False
             now = self._clock.monotonic_ns()
@@ -396,8 +404,8 @@ class RaftLoop:
     def _proposals_wait(self, now: int) -> bool:
         """Whether proposals stay in the buffer.
 
-        While writes are pending, the next one collects everything that arrives (group commit). Proposals also wait once
-        a transfer's target has been told to campaign, and until a new leader knows the cluster time.
+        While writes are pending, proposals accumulate for the next write (group commit). Proposals also wait after the
+        target of a leadership transfer has been told to campaign, and until a new leader knows the cluster time.
         """
         raft = self.raft
         if raft.role is not Role.LEADER:
@@ -437,7 +445,7 @@ class RaftLoop:
     def _transfer(self, target: str, sink: TransferSink) -> None:
         effects = self.raft.step(TransferLeadership(self.now(), target))
         if isinstance(effects.transfer, TransferBegun):
-            # The new leader's first message may arrive after the transfer's own deadline.
+            # Wait beyond the transfer's deadline, because the new leader's first message may arrive after it.
             self.transfers.begun(sink, effects.transfer.deadline + 2 * self.raft.options.election_timeout)
         else:
             assert isinstance(effects.transfer, Refused)
@@ -455,7 +463,7 @@ class RaftLoop:
     def _tick(self, late: int) -> None:
         now = self._clock.monotonic_ns()
         if late > self.raft.options.stall_bound:
-            # A leader that makes no progress must let another take over.
+            # The loop has stalled for too long. A leader that makes no progress must let another node take over.
             _LOG.warning("event loop stalled", seconds=late / 1e9)
             self._inbox.append(StepDown(now, "event loop stalled"))
         self._inbox.append(Tick(now))

@@ -28,9 +28,10 @@ class NodeMeasures(LoopObserver):
         self.leader_changes = 0
         self.leaderships_lost = 0
         self.leaderships = Seconds(LEADERSHIP_BOUNDS_S)
-        """The durations of past leaderships."""
+        """A histogram of how long this node's past periods as leader lasted."""
         self.least_lease_left_ns: int | None = None
-        """The lowest remaining lease at the end of a turn, in the current or last leadership."""
+        """The least time that was left on the leader's lease at the end of any turn, since this node was last
+        elected."""
         self.unapplied_at_election = 0
         """Entries not yet applied when this node was last elected."""
         self.submitted = 0
@@ -38,7 +39,7 @@ class NodeMeasures(LoopObserver):
         self.ended: dict[str, dict[CommandState, int]] = {}
         """Commands that finished or went in doubt, by resource and state. A redriven command may count twice."""
         self.decisions: dict[tuple[str, str], int] = {}
-        """Commands changed by :data:`INTERVENTIONS`, by resource and intervention."""
+        """The number of commands changed by each of the :data:`INTERVENTIONS`, by resource and intervention."""
         self.transfers_begun = 0
         self._leader = ""
         self._role = Role.FOLLOWER

@@ -20,7 +20,7 @@ class LoopObserver(Protocol):
         return
 
     def commands_changed(self, changes: Changes) -> None:
-        """Follows :meth:`applied` if the entries changed any command."""
+        """Called after :meth:`applied` if the applied entries changed any command."""
         return
 
     def restored(self, snapshot: Snapshot) -> None:
@@ -43,5 +43,5 @@ class LoopObserver(Protocol):
         return
 
     def stopped(self) -> None:
-        """The node has failed or is closing: give up all authority at once."""
+        """The node has failed or is closing. The observer must stop acting as leader at once."""
         return

@@ -18,14 +18,15 @@ class Proposal(NamedTuple):
 
 
 class ProposalBuffer:
-    """Clients' proposals, and the leader's own, which go first and are never refused as BUSY."""
+    """Buffers clients' proposals and the leader's own. The leader's own go first and are never refused as BUSY."""
 
     def __init__(self) -> None:
         self.clients: list[Proposal] = []
         self.internal: list[Proposal] = []
         self.client_bytes = 0
         self.deferred = 0
-        """How many of ``internal`` need no write of their own before ``deferred_until``."""
+        """How many of the ``internal`` proposals are not urgent, and may wait until ``deferred_until`` to be
+        written."""
         self.deferred_until = 0
 
     def defer(self, proposal: Proposal, until: int) -> None:

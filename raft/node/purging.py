@@ -24,7 +24,9 @@ _LOG = get_logger("fencepost.node")
 
 STEP_NS = SECOND // 4
 SLOW_STEP_NS = 30 * SECOND
-"""The pause after ``QUICK_STEPS`` steps. By then something blocks the purge, such as a full disk or a running backup.
+"""The interval between steps once ``QUICK_STEPS`` steps have not finished the purge.
+
+Something is then blocking the purge, such as a full disk or a running backup.
 """
 QUICK_STEPS = 40
 
@@ -55,7 +57,7 @@ class DiskPurger(LoopObserver):
         newest = 0 if raft.snapshot is None else raft.snapshot.last_index
         erasure = self._log.erase_through(purge.log_index)
         if not erasure.done and not erasure.compact_to:
-            # The log acts after its next write, which an idle node would never make.
+            # The log store erases entries only after its next write. Force a write, since an idle node makes none.
             self._loop.feed(CompactLog(now, 0))
         elif newest < max(purge.index, erasure.compact_to):
             self._loop.feed(TakeSnapshot(now))

@@ -25,7 +25,9 @@ def readiness(
         "disk": Check(True, "low on space, see storage.low_space" if disk_low else "enough space"),
     }
     leads = loop.raft.role is Role.LEADER
-    for name, each in resources.items():  # A routine reload must not take the leader out of a load balancer.
+    # A resource that is being reloaded counts as ready, so that a reload does not take the leader out of a load
+    # balancer.
+    for name, each in resources.items():
         checks[f"resource.{name}"] = resource_check(
             each["activation"], each["last_error"], required=each["required"], leads=leads and not each["reloading"]
         )
@@ -42,9 +44,11 @@ def _leader(loop: RaftLoop) -> Check:
 
 def _applied(loop: RaftLoop, keeps_pace: bool) -> Check:
     raft, applied = loop.raft, loop.applier.last_applied
-    # A follower's own commit index never passes the end of its log, so it says nothing about how far behind it is.
+    # Also use the commit index that the leader announced. A follower's own commit index never passes the end of its
+    # log, so it does not show how far behind the follower is.
     committed = max(raft.commit_index, raft.told_commit_index)
-    # Until a leader has applied its no-op, it does not know everything that its predecessors finished. A busy follower
-    # may never have applied everything, and a number of entries says little about how long they take.
+    # A leader is ready once it has applied its no-op, because only then does it know all that earlier leaders
+    # committed. A busy follower may never have applied everything, so it is also ready if it lags by only about a
+    # second. The lag is measured in time because entries differ widely in cost.
     ok = applied >= raft.term_start_index if raft.role is Role.LEADER else keeps_pace or applied >= committed
     return Check(ok, f"{applied} of {committed} committed")

@@ -79,7 +79,7 @@ class _PendingRead:
         raised: BaseException | None = None
         try:
             result = self._query()
-        except Exception as error:  # Fails the read, not the node.
+        except Exception as error:  # An exception in a query fails only that read, and does not stop the node.
             raised = error
         self._done(result, raised)
 

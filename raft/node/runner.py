@@ -31,7 +31,7 @@ class ThreadRunner:
         self._close_timeout_s = close_timeout_s
         self._jobs: SimpleQueue[_Job | None] = SimpleQueue()
         self._closed = False
-        # A daemon: work that hangs must not keep the process from ending.
+        # Use a daemon thread, so that work that hangs cannot keep the process from exiting.
         self._thread = threading.Thread(target=self._main, name=name, daemon=True)
         self._thread.start()
 

@@ -82,9 +82,16 @@ class ClientService(LoopObserver):
         self.router = CallRouter(self.reads, handlers, WorkQueue(loop))
         self.admission = Admission(machine, limits)
         self._frames = WorkQueue(loop)
-        """A frame is never split: the log must keep a prefix of it, or lanes would lose their order."""
+        """The queue of incoming frames.
+
+        A frame is handled as a whole, so that the log can only lose commands from the frame's end. A gap in the middle
+        would break the order of a lane.
+        """
         self._repeats = WorkQueue(loop)
-        """Submissions whose id is in the archive. They add nothing to the log, so others may overtake them."""
+        """The queue of submissions whose id is in the archive.
+
+        They add nothing to the log, so new commands may go first.
+        """
         self._submissions = _SubmissionSink(self)
         self._proposals = _ClientSink(self)
         self._answers: defaultdict[Connection, list[Answer]] = defaultdict(list)
@@ -104,7 +111,7 @@ class ClientService(LoopObserver):
     # -- RequestHandler ---------------------------------------------------------------------------
 
     def stop_admitting(self) -> None:
-        """Refuse new commands before a stop. Queries and repeats are still answered."""
+        """Refuse new commands because the node is about to stop. Queries and replays are still answered."""
         self.draining = True
 
     def submit(
@@ -123,7 +130,11 @@ class ClientService(LoopObserver):
         may_read: bool = False,
         confirmed: bool = False,
     ) -> None:
-        """``may_read``: the archive may be read. ``confirmed``: the state is no older than the requests."""
+        """Handle a frame of submissions.
+
+        ``may_read`` allows reading the archive from disk. ``confirmed`` says that a linearizable read has shown the
+        applied state to be at least as recent as the requests.
+        """
         keys: list[_Key] = []
         data: list[bytes] = []
         commands: list[Command | None] = []
@@ -147,9 +158,9 @@ class ClientService(LoopObserver):
                     self._repeat_when_current(connection, SubmitRequest(request_id, wait, body))
                     continue
                 if record is not None and record.state is not _DEAD:
-                    # This shortcut is correct on any node, because applied state is committed. It excludes dead
-                    # letters: "dead" means "not applied", and a redrive that this node has not seen yet may have
-                    # changed that.
+                    # Answer a known command without going through the log. This is correct on any node, because applied
+                    # state is committed. Dead letters are excluded: "dead" promises "not applied", but a redrive that
+                    # this node has not seen yet may have applied the command.
                     same = record.is_command(command)
                     self._answer_submission(key, SubmitResult(record, same, not same))
                     continue
@@ -157,14 +168,14 @@ class ClientService(LoopObserver):
                     if low_level and not self._check_level(command):
                         level_unknown = True
                     body = encode(with_metadata(command, without_trace(command.metadata)))
-                if len(body) > entry_bytes_max:  # The core would refuse the whole batch.
+                if len(body) > entry_bytes_max:  # Refuse only this command, or the core would refuse the whole batch.
                     self.refused([key], "TOO_LARGE", "")
                 else:
                     keys.append(key)
                     data.append(body)
                     commands.append(command if record is None else None)
-            # The id may be in the unreadable archive. This node stops at the end of the turn, so the client must ask
-            # another.
+            # The archive cannot be read, so this node cannot tell whether the id is known. The node stops at the end of
+            # the turn, so send the client to another node.
             except StorageError:
                 self.answer_all([key], AnswerStatus.RETRY, "NOT_LEADER", "")
             except Exception as error:
@@ -176,7 +187,7 @@ class ClientService(LoopObserver):
         self._turn_or_flush()
 
     def _admit(self, keys: list[_Key], data: list[bytes], commands: list[Command | None]) -> None:
-        if self._loop.raft.role is _LEADER:  # Any other node refuses the proposal, and names the leader.
+        if self._loop.raft.role is _LEADER:  # Only the leader checks backlog limits. Other nodes refuse all proposals.
             refusals = self.admission.admit(keys, commands, self._loop.cluster_time_ns())
             for position, reason in refusals.items():
                 self.answer_all([keys[position]], AnswerStatus.RETRY, "BUSY", reason)
@@ -187,10 +198,10 @@ class ClientService(LoopObserver):
             self._loop.propose(EntryKind.OUTBOX, data, self._submissions, keys)
 
     def _check_level(self, command: Command) -> bool:
-        """For a command with metadata, while the applied state is below its feature level.
+        """Check a command that has metadata while the cluster's feature level is too low for metadata.
 
-        Returns whether it may be appended without its trace context, and False if this node cannot tell yet. Raises
-        :class:`LevelTooLow` if it has other metadata.
+        Returns True if the metadata is only a trace context, which can be dropped, and False if this node cannot tell
+        the level yet. Raises :class:`LevelTooLow` for any other metadata.
         """
         if not without_trace(command.metadata):
             raft = self._loop.raft
@@ -200,7 +211,8 @@ class ClientService(LoopObserver):
         return False
 
     def _repeat_when_current(self, connection: Connection, request: SubmitRequest) -> None:
-        """Answer a replay of a failed command after a linearizable read, because it may have been redriven."""
+        """Answer a replay of a failed command only after a linearizable read, since the command may have been
+        redriven."""
 
         def read(_: None, error: BaseException | None) -> None:
             if error is None:
@@ -292,7 +304,7 @@ class ClientService(LoopObserver):
         return list(self._machine.pending.get(resource, {}).values())
 
     def unfinished(self, resource: str, indexes: Sequence[int]) -> list[int]:
-        """Those of a resource's commands, by log index, that have no outcome yet."""
+        """Filter the log indexes of a resource's commands, keeping those of commands that have no outcome yet."""
         pending = self._machine.pending.get(resource, ())
         return [index for index in indexes if index in pending]
 
@@ -309,7 +321,8 @@ class ClientService(LoopObserver):
             self._answer_waiters(changes.settled)
 
     def restored(self, snapshot: Snapshot) -> None:
-        """Commands may have finished within the snapshot, so check all that are awaited."""
+        """Check every command that a client waits for, because it may have finished in the entries the snapshot
+        covers."""
         awaited = records_at(self._machine, sorted(self._done_waiters))
         self._answer_waiters([each for each in awaited if each.state in AT_REST])
 
@@ -331,14 +344,15 @@ class ClientService(LoopObserver):
         self.before_turn_ends(0)
 
     def _turn_or_flush(self) -> None:
-        """Answers are sent at the end of a turn, but a stopped node has no more turns."""
+        """Make sure that queued answers are sent: schedule a turn, or send them now if the node has stopped."""
         if self._loop.stopped:
             self.stopped()
         else:
             self._loop.wake()
 
     def _forget_closed(self) -> None:
-        """Drop the waiters of closed connections, since a command may outlive its clients by far."""
+        """Drop the waiters of closed connections, since a command may stay unfinished long after its client has
+        gone."""
         closed, self._closed = self._closed, set()
         for index, waiters in list(self._done_waiters.items()):
             if any(waiter[0] in closed for waiter in waiters):
@@ -389,7 +403,8 @@ class ClientService(LoopObserver):
         self.replayed += replayed
         self.reused += reused
         if command.state is _DEAD and self._is_uncertain(command):
-            # Clients take "dead" to mean "not applied", so they are answered as for a command in doubt.
+            # This dead letter may have been redriven in history that a restore lost. Clients take "dead" to mean "not
+            # applied", so report the command as in doubt.
             command = replace(command, state=_IN_DOUBT, error=_REDRIVEN_BEFORE_RESTORE)
         if reused:
             status = int(AnswerStatus.REFUSED)
@@ -413,7 +428,8 @@ class ClientService(LoopObserver):
         """Answer the clients that wait for these commands, which finished or went in doubt."""
         waiters_of, answers = self._done_waiters.pop, self._answers
         raft = self._loop.raft
-        # A node that is catching up may pass through an ending that had been redriven before the client asked.
+        # A node that is catching up may apply an old failure of a command that was redriven since. So only a leader
+        # that has caught up may report an outcome which a redrive can change.
         current = raft.role is _LEADER and self._machine.last_applied >= raft.term_start_index
         for command in settled:
             for connection, request_id, replayed in waiters_of(command.index, ()):
@@ -500,7 +516,7 @@ class _ClientSink(ProposalSink):
 
 
 class _SubmissionSink(_ClientSink):
-    """The same for outbox commands, whose clients choose how long to wait."""
+    """Answers submissions of commands, at the stage that each client chose to wait for."""
 
     def refused(self, keys: Sequence[_Key], code: str, leader: str) -> None:
         self._service.admission.release(keys)
@@ -524,7 +540,8 @@ class _SubmissionSink(_ClientSink):
     def applied(self, keys: Sequence[_Key], entries: Sequence[Entry], results: Sequence[Any]) -> None:
         self._service.admission.release(keys)
         for key, result in zip(keys, results, strict=True):
-            if key[_WAIT] != _UNTIL_ACCEPTED:  # Otherwise it was already answered when it was appended.
+            # A client that waited only for acceptance was answered when its entry was appended.
+            if key[_WAIT] != _UNTIL_ACCEPTED:
                 try:
                     self._service._answer_submission(key, result)
                 except Exception as error:

@@ -60,7 +60,9 @@ def decode_snapshot(
     kinds = _read_head(source)
     if not set(readers) - set(optional) <= set(kinds) <= set(readers):
         if kinds[:1] == [EntryKind.CLUSTER] and kinds[0] in readers:
-            readers[kinds[0]](_Chunks(source).of(kinds[0]))  # For a later level, its error names the version needed.
+            # Decode the cluster's state first. If its feature level is too new, that raises a better error, which names
+            # the version needed.
+            readers[kinds[0]](_Chunks(source).of(kinds[0]))
         raise StorageFormatUnknown(
             f"snapshot of the machines for entry kinds {kinds}; this version has those for {sorted(readers)}",
             next_step="install the version that wrote it",
@@ -107,7 +109,7 @@ class _Chunks:
             yield chunk
 
     def _read(self) -> tuple[int, bytes] | None:
-        """The next chunk, or None at the tail, which is left unread."""
+        """The next chunk, or None on reaching the snapshot's trailer. The trailer is left unread."""
         if self._source.peek() == _TAIL_TYPE:
             return None
         kind_of_piece, kind, length = _CHUNK.unpack(self._source.take(_CHUNK.size))
@@ -130,7 +132,7 @@ class _Chunks:
 
 
 class _Source:
-    """Bytes from pieces of any length, digested as they are taken."""
+    """Reads bytes from an iterable of pieces of any length, and hashes the bytes that have been read."""
 
     def __init__(self, pieces: Iterable[bytes]) -> None:
         self._pieces = iter(pieces)

@@ -14,7 +14,10 @@ from .observers import LoopObserver
 UNFINISHED_MIN = 100_000
 """Below this many unfinished commands, only the settings decide when a snapshot is taken."""
 EXPANSION = 3
-"""Above that, the log must also have grown by this multiple of the unfinished commands, in entries or in bytes."""
+"""With more unfinished commands than ``UNFINISHED_MIN``, a snapshot also waits for the log to grow.
+
+The growth must be this many times the unfinished commands' number or total size.
+"""
 _COMMAND_BYTES = 256
 
 

@@ -36,7 +36,7 @@ _LOG = get_logger("fencepost.node")
 
 _T = TypeVar("_T")
 _Part = tuple[str, Snapshot, int, int]
-"""Recipient, snapshot, offset, length."""
+"""Identifies a chunk to send by its recipient, snapshot, offset and length."""
 
 
 class _Abandoned(Exception):
@@ -121,7 +121,10 @@ class SnapshotKeeper:
     # -- sending ----------------------------------------------------------------------------------
 
     def read(self, chunk: ReadChunk) -> None:
-        """Read and send a chunk. Repeated requests share one read, since the first chunk verifies the whole file."""
+        """Read and send a chunk. Repeated requests for a chunk share one read.
+
+        This matters for the first chunk, which is slow because reading it verifies the whole file.
+        """
         message = chunk.message
         part = (chunk.to, message.snapshot, message.offset, chunk.length)
         begun = part in self._reading
@@ -136,7 +139,8 @@ class SnapshotKeeper:
             self._failed(error)
         elif not data and chunk.length:
             self._loop.feed(ChunkUnavailable(self._loop.now(), chunk.to))
-        elif self._loop.leads_in(chunk.message.term):  # A deposed leader's chunks would delay an election.
+        elif self._loop.leads_in(chunk.message.term):
+            # Send only while still the leader, because a deposed leader's chunks would delay an election.
             self._send(chunk.to, chunk.message._replace(data=data or b""))
 
     # -- receiving --------------------------------------------------------------------------------
@@ -146,7 +150,10 @@ class SnapshotKeeper:
         self._run(partial(self._receive, part), partial(self._received, part.snapshot))
 
     def _receive(self, part: StoreChunk) -> int | PreparedState | None:
-        """Returns the bytes stored so far, the state once it is complete, or None if it is damaged."""
+        """Store a chunk, and return the number of bytes stored so far.
+
+        After the last chunk, return the decoded state instead, or None if the snapshot is damaged.
+        """
         snapshot = part.snapshot
         stored = self._store.store_chunk(snapshot, part.offset, part.data)
         if not part.last or stored != snapshot.size_bytes:
@@ -182,10 +189,10 @@ class SnapshotKeeper:
         self._applier.adopt(prepared, snapshot.last_index)
 
     def settled(self, snapshot: Snapshot) -> None:
-        """The core has adopted or ignored a received snapshot: free what is left."""
+        """Free the state that is no longer needed, after the core has adopted or ignored a received snapshot."""
         prepared = self._prepared.pop(snapshot, None)
         if prepared is not None:
-            # It holds the old state, or the new one if that was ignored.
+            # ``prepared`` now holds the old state if the snapshot was adopted, and the received state otherwise.
             self._run(prepared.discard, self._discarded)
 
     def _discarded(self, result: None, error: BaseException | None) -> None:

@@ -1,7 +1,8 @@
-"""Executes the output of one step of the core. The order matters:
+"""Executes the output of one step of the core.
 
-Start the write, send what need not wait for it, read entries for slow followers, store and read snapshot chunks,
-restore, apply, snapshot exactly the resulting state, and only then report roles, transfers, configurations and reads.
+The order matters. First start the disk write, and send the messages that need not wait for it. Then read entries for
+slow followers, and store and read snapshot chunks. Next restore a snapshot, apply entries, and take a snapshot of the
+resulting state. Only then report roles, transfers, configurations and reads.
 """
 
 from __future__ import annotations
@@ -32,7 +33,10 @@ _LOG = get_logger("fencepost.node")
 
 FIRST_SLICE_ENTRIES = 16
 SLICE_ENTRIES = 64
-"""The budget is checked after this many entries. Each check costs about as much as applying three commands."""
+"""The time budget is checked after at most this many entries.
+
+A check costs about as much as applying three commands.
+"""
 
 
 class Host(LoopHandle, Protocol):
@@ -59,7 +63,10 @@ class StepExecutor:
         self._held: deque[Send | ReadChunk] = deque()
         self.durable_sequence = 0
         self.postponed = 0
-        """The index up to which the next turn applies, after it has sent its acknowledgements; 0 for none."""
+        """The index up to which applying is postponed, or 0.
+
+        The next turn applies after sending its acknowledgements.
+        """
         self.waiters = Waiters()
         self.reads = Reads()
         self.transfers = Transfers()
@@ -88,7 +95,7 @@ class StepExecutor:
         elif effects.apply_to:
             self._backlog.up_to(effects.apply_to)
         if effects.take_snapshot is not None:
-            if self.postponed:  # The snapshot may be of entries that an earlier step reported.
+            if self.postponed:  # Apply postponed entries first, because the snapshot may have to include them.
                 self.apply_postponed()
             self._backlog.snapshot(effects.take_snapshot)
         for lost in effects.lost_entries:
@@ -99,8 +106,8 @@ class StepExecutor:
     def _may_postpone(self, effects: Effects) -> bool:
         """Whether applying may wait for the next turn.
 
-        The leader waits for a follower's write but not for its apply, and applying would hold the GIL that the writer
-        thread needs.
+        A follower postpones applying while it writes new entries. The leader is waiting for that write, and applying
+        would slow it down by holding the GIL that the writer thread needs.
         """
         return bool(effects.persist) and effects.take_snapshot is None and self._raft.role is Role.FOLLOWER
 
@@ -113,7 +120,7 @@ class StepExecutor:
             self._host.transport.send(to, message)
 
     def release(self) -> None:
-        """Send what was waiting for writes that have become durable."""
+        """Send the messages that were waiting for disk writes which are now durable."""
         held = self._held
         while held and held[0].after <= self.durable_sequence:
             send = held.popleft()
@@ -152,7 +159,8 @@ class StepExecutor:
 
     def _apply(self, entries: list[Entry], budget: Budget) -> None:
         results: list[Any] = []
-        # The slices grow while the budget lasts, so that a few slow entries do not overrun it by much.
+        # Start with a few entries and double the number after each check of the time budget. Slow entries then cannot
+        # overrun the budget by much.
         size = FIRST_SLICE_ENTRIES
         while len(results) < len(entries) and (not results or budget.has_time()):
             results += self._applier.apply(entries[len(results) : len(results) + size])

@@ -22,7 +22,8 @@ class SystemRandomness:
     """``ports.Randomness`` seeded by the operating system."""
 
     def __init__(self) -> None:
-        self._random = random.Random()  # Only for jitter, which a follower draws for every message.
+        # Randomness is needed only for timeout jitter, and on every message, so a fast generator is used.
+        self._random = random.Random()
 
     def between(self, low: int, high: int) -> int:
         return self._random.randint(low, high)

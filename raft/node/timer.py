@@ -12,8 +12,8 @@ from ..ports import Clock
 class LoopTimer:
     """Calls ``due(late_ns)`` at the earliest armed time.
 
-    If it fires more than ``patience_ns`` late, it lets the sockets be read first. Otherwise a node that had stalled
-    would campaign against a leader whose heartbeats it has received but not read.
+    If the timer fires more than ``patience_ns`` late, the sockets are read before ``due`` is called. Otherwise a node
+    that had stalled would campaign against a leader whose heartbeats it has received but not read.
     """
 
     __slots__ = ("_at", "_clock", "_due", "_handle", "_loop", "_patience_ns", "lag", "longest_lag_ns")
@@ -31,7 +31,11 @@ class LoopTimer:
         self._at = 0
 
     def arm(self, at: int) -> None:
-        """Fire by ``at``. An earlier time is kept, since a spurious wake-up is cheaper than rearming every turn."""
+        """Make the timer fire no later than ``at``.
+
+        If it is already set to an earlier time, it is left alone, since a spurious wake-up is cheaper than resetting
+        the timer in every turn.
+        """
         if self._handle is not None:
             if self._at <= at:
                 return

@@ -12,11 +12,11 @@ from ...principal import Principal, without_tokens
 _LOG = get_logger("fencepost.audit")
 
 BATCH_S = 0.1
-"""Submissions, proposals and denials are collected for this long, so that a line's cost is shared."""
+"""Submissions, proposals and denials are collected for this long, so that one audit line covers many of them."""
 IDS_PER_LINE = 128
 _VALUE_CHARACTERS = 1024
 _PARAMETERS = "id node address learner target resource mode owner scope name roles serial as dry_run".split()  # noqa: SIM905 - one line
-"""Only these are logged. Others may hold secrets or payloads."""
+"""Only these request parameters are logged. Other parameters may hold secrets or payloads."""
 
 Caller = tuple[Principal, str]
 """A principal and the host that it connected from."""
@@ -38,7 +38,7 @@ class Audit:
         _line(caller, method, outcome, parameters=shown)
 
     def submissions(self, caller: Caller) -> defaultdict[str, list[str]]:
-        """The lists of operation ids, by resource, for the caller's next audit lines. Append to them."""
+        """The operation ids, by resource, that the next audit lines will list for ``caller``. Append new ids here."""
         self._flush_later()
         return self._submitted[caller]
 

@@ -49,13 +49,15 @@ class Gate(LoopObserver):
         self._stale_after = max(SECOND, 3 * loop.raft.options.heartbeat_interval)
         self._current_until = 0
         self._awaited = (0, 0)
-        """(index, time): once that index is applied, the state counts as current until that time."""
+        """A pair (index, time). Once the index is applied, this node's state counts as current until the time."""
 
     def authenticate(
         self, certificate: Certificate | None = None, token: str = "", on_behalf_of: Certificate | None = None
     ) -> Principal:
-        """The caller behind a verified certificate or a token, which takes precedence. With neither it is
-        ``ANONYMOUS``, and the port decides whether to admit it. Only a peer may act ``on_behalf_of`` another.
+        """Identify the caller from its token or, without a token, from its verified certificate.
+
+        A caller with neither is ``ANONYMOUS``, and the port decides whether to admit it. Only a peer may act
+        ``on_behalf_of`` another caller.
 
         Raises :class:`Unauthenticated`, or :class:`NotLeader` if this node may not have heard of the token yet.
         """
@@ -83,11 +85,11 @@ class Gate(LoopObserver):
         return Unauthenticated(message, next_step="ask an operator for a new token or certificate")
 
     def handler(self, principal: Principal, remote: str = "") -> Authorized:
-        """The ``ports.RequestHandler`` for a caller at ``remote`` (host:port). Cheap, and needs no closing."""
+        """The ``ports.RequestHandler`` for a caller at ``remote`` (host:port). It is cheap and needs no closing."""
         return Authorized(self, principal, remote)
 
     def watch(self, principal: Principal, revoked: Callable[[], None]) -> Callable[[], object]:
-        """Call ``revoked`` when the credential is revoked, to end a connection. Returns a function that cancels."""
+        """Call ``revoked`` if the principal's credential is revoked. Returns a function that cancels the watch."""
         key = object()
         self._watched[key] = (principal, revoked)
         return lambda: self._watched.pop(key, None)
@@ -114,7 +116,7 @@ class Gate(LoopObserver):
         return now < self._current_until
 
     def require_current(self) -> None:
-        """Raises :class:`NotLeader` if this node may have missed a revocation of more than a second ago."""
+        """Raise :class:`NotLeader` if this node may not know of a credential that was revoked over a second ago."""
         if not self.is_current():
             raise NotLeader(
                 f"node {self.loop.raft.node_id} is behind or has no leader, so it cannot check credentials",
@@ -124,8 +126,8 @@ class Gate(LoopObserver):
     def _advance(self, now: int) -> None:
         """Extend the time until which this node's state counts as current.
 
-        A busy follower may never catch up with the commit index. So it notes one commit index, and waits until that is
-        applied before it notes the next.
+        A busy follower may never catch up with the moving commit index. So the follower records one commit index as its
+        goal, and records the next goal only after it has applied that index.
         """
         raft, applied = self.loop.raft, self.loop.applier.last_applied
         if applied >= self._awaited[0]:
@@ -159,7 +161,7 @@ class Gate(LoopObserver):
 
 
 class Authorized:
-    """Passes on the requests that one caller may make (``ports.RequestHandler``)."""
+    """A ``ports.RequestHandler`` for one caller that forwards only the requests which the caller may make."""
 
     def __init__(self, gate: Gate, principal: Principal, remote: str) -> None:
         self._gate = gate
@@ -175,10 +177,10 @@ class Authorized:
             self._service.submit(connection, requests, self._submission_check())
 
     def _submission_check(self) -> Callable[[Command], None]:
-        """Returns a function that authorizes each command of a frame.
+        """Return a function that authorizes each command of a frame.
 
-        A replay leaks no result: it must match the original command, so it names the same resource and needs the same
-        right.
+        A caller cannot use a replay to read a result from another resource. A replay must match the original command,
+        so it names the same resource and needs the same right.
         """
         audited: defaultdict[str, list[str]] | None = None
         allowed: set[str] = set()
@@ -190,7 +192,8 @@ class Authorized:
                 if not self._principal.may(SUBMIT, resource):
                     raise self._denied("submit", f"{SUBMIT}:{resource}")
                 allowed.add(resource)
-                # Fetch the lists only now, because the audit may have been flushed while the frame waited.
+                # Fetch the audit's lists of ids only now. Lists fetched earlier might have been flushed and discarded
+                # while the frame was queued.
                 audited = self._gate.audit.submissions(self._caller) if self._leads() else None
             if audited is not None:
                 audited[resource].append(command.operation_id)
@@ -228,7 +231,8 @@ class Authorized:
             try:
                 request = request_type.parse(parameters)
             except CommandInvalid:
-                # A caller without the right is told that first, and the attempt is audited either way.
+                # Check the right even though the parameters are invalid. A denial takes precedence over the parameter
+                # error, and the call is audited in both cases.
                 connection = self._admit(connection, request_type.method, None, parameters)
                 raise
             connection = self._admit(connection, request.rule(), request, parameters)
@@ -241,7 +245,10 @@ class Authorized:
     def _admit(
         self, connection: Connection, rule: Method, request: Request[Any] | None, parameters: dict[str, Any]
     ) -> Connection:
-        """Raise if the call is refused. Otherwise return the connection for its reply, which may filter or audit it."""
+        """Raise if the call is refused.
+
+        Otherwise return the connection to reply on, which may be wrapped to filter or audit the reply.
+        """
         principal, scopes, view = self._principal, [], None
         if self._anonymous and rule.by_scope:
             return connection
@@ -289,7 +296,10 @@ def _refusal(request_id: int, error: FencepostError) -> Answer:
 
 
 class _Intercepted:
-    """The connection for one call: its reply passes through ``view``, and ``ended`` gets "ok" or the error code."""
+    """Wraps the connection for one call.
+
+    The reply is filtered by ``view``, and ``ended`` is called with "ok" or the error code.
+    """
 
     def __init__(self, connection: Connection, view: View | None, ended: Callable[[str], None]) -> None:
         self._connection = connection
@@ -309,6 +319,6 @@ class _Intercepted:
             self._connection.reply(request_id, body)
 
     def reply_error(self, request_id: int, error: FencepostError) -> None:
-        if not isinstance(error, NotLeader):  # The leader logs the retry.
+        if not isinstance(error, NotLeader):  # After NotLeader the client retries on the leader, which audits the call.
             self._ended(error.code)
         self._connection.reply_error(request_id, error)

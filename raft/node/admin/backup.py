@@ -26,11 +26,14 @@ from .calls import contained, request_failure
 _LOG = get_logger("fencepost.node")
 
 SESSIONS_MAX = 2
-"""Concurrent captures. Each keeps a copy of whatever changes while it is open."""
+"""The limit on concurrent captures. Each costs memory, because it keeps the old version of any state that changes."""
 IDLE_S = 60.0
 """A capture expires after this long without a request."""
 PART_BYTES = 1 << 20
-"""The target size of a part; it stays below twice this. A state machine's own chunks may not fit in a frame."""
+"""The target size of a part; a part stays below twice this size.
+
+The chunks that a state machine yields are split, because they may be too large for a frame.
+"""
 
 
 class _Session:
@@ -59,8 +62,10 @@ class BackupCalls:
         session_prefix: str,
         leader_address: Callable[[str], str],
     ) -> None:
-        """``identity`` is copied into the answer. ``session_prefix`` is unique to this process, so that a session
-        cannot continue across a restart."""
+        """``identity`` is copied into the reply.
+
+        ``session_prefix`` is unique to this process, so that a download cannot continue across a restart.
+        """
         self._loop = loop
         self._runner = runner
         self._identity = identity
@@ -126,7 +131,7 @@ class BackupCalls:
         if raft.snapshot is not None and raft.snapshot.last_index == applied:
             return raft.snapshot
         if applied + 1 < raft.log.window_start:
-            # The label needs the time of that entry, which is no longer in memory.
+            # The snapshot's metadata needs the time of the last applied entry, which is no longer in memory.
             raise Busy("this node is still applying committed entries", next_step="retry")
         if not applied or not raft.configuration_at(applied)[1].voters:
             raise NotFound("this node has applied nothing yet", next_step="fencepost status")
@@ -155,7 +160,7 @@ class BackupCalls:
         session.expiry = self._loop.event_loop.call_later(IDLE_S, self._expire, name, session)
 
     def _expire(self, name: str, session: _Session) -> None:
-        if not session.waiting:  # Otherwise the timer restarts when the part is ready.
+        if not session.waiting:  # While a request waits for a part, the timer stays off until the part is ready.
             self._drop(name)
 
     def _drop(self, name: str) -> None:
@@ -164,14 +169,14 @@ class BackupCalls:
             session.expiry.cancel()
 
     async def close(self) -> None:
-        """Drop all sessions, and wait a bounded time for the runner."""
+        """Drop all sessions, and wait a bounded time for the worker thread to stop."""
         for name in list(self._sessions):
             self._drop(name)
         await self._runner.close()
 
 
 def _cut(chunks: Iterator[bytes]) -> Iterator[bytes]:
-    """Split chunks that are longer than a part. Readers accept any boundaries."""
+    """Split chunks that are longer than a part. This is safe, because snapshot readers ignore chunk boundaries."""
     for chunk in chunks:
         for start in range(0, len(chunk), PART_BYTES):
             yield chunk[start : start + PART_BYTES]

@@ -1,4 +1,4 @@
-"""What admin calls share: replies, deadlines, containment of exceptions, and common errors."""
+"""Helpers shared by admin calls: replying, deadlines, catching exceptions, and common errors."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _LOG = get_logger("fencepost.node")
 
 
 def request_failure(what: str, error: BaseException, event: str = "query_raised") -> FencepostError:
-    """The error for a request whose handling raised. If that was unexpected, the outcome is unknown."""
+    """The error to send for a request whose handler raised. An unexpected exception makes the outcome unknown."""
     if isinstance(error, FencepostError):
         return error
     _LOG.error(event, method=what, exc_info=error)
@@ -72,11 +72,11 @@ class PendingCall:
         return contained(self._end, step)
 
     def contained_sink(self, sink: _T) -> _T:
-        """``sink`` with every method :func:`contained`."""
+        """Wrap ``sink`` so that an exception in any of its methods fails this call instead of ending the node."""
         return cast(_T, _ContainedSink(self._end, sink))
 
     def later(self, seconds: float, callback: Callable[[], None]) -> None:
-        """Continue after a delay, unless the call has ended by then. One at a time."""
+        """Run ``callback`` after a delay, unless the call has ended by then. Only one delay may be pending."""
         if not self.ended:
             self._pause = self._timers.call_later(seconds, self.contained(callback))
 

@@ -1,6 +1,7 @@
 """Operator requests: ``command.cancel``, ``retry``, ``redrive``, ``resolve``, ``discard`` and ``resource.claim``.
 
-A request about a command becomes a log entry and is decided when that is applied. The reply reports the decision.
+A request about a command becomes a log entry, and its result is decided when the entry is applied. The reply reports
+that result.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ _FINDINGS = {"done": Finding.DONE, "failed": Finding.NOT_DONE}
 
 
 class Tenure(Protocol):
-    """What these calls need of ``raft.effects.tenure.Tenure``."""
+    """The part of ``raft.effects.tenure.Tenure``, the leader's executor of commands, that these calls use."""
 
     @property
     def token(self) -> FencingToken: ...
@@ -64,12 +65,12 @@ class Tenure(Protocol):
 
 @dataclass
 class CommandCalls:
-    """Answered by the leader only."""
+    """Handles operators' requests about commands. Only the leader answers them."""
 
     loop: RaftLoop
     machine: OutboxMachine
     acting: Callable[[], Tenure | None]
-    """This node's tenure, once it has applied everything that earlier leaders committed."""
+    """Returns this leader's executor of commands, or None until it has applied all entries of earlier terms."""
     leader_address: Callable[[str], str]
     require_level: Callable[[str, int], None]
 
@@ -82,7 +83,8 @@ class CommandCalls:
         if command.state in AT_REST:
             raise _wrong(command, "it can no longer be cancelled")
         call = self._call(request, reply, command, "cancelled")
-        # From now on, its effects wait for their dispatch entry to commit, so none can overtake the cancel.
+        # From now on, an attempt of this command starts only after its dispatch entry has committed. So an attempt
+        # that is dispatched after the cancel entry cannot start before the cancel is decided.
         tenure.hold(command)
 
         def answered(answer: Answered | None) -> None:
@@ -103,7 +105,8 @@ class CommandCalls:
         elif state in (CommandState.COMMITTED, CommandState.RETRY_WAIT):
             reply(_body(command, "retried" if tenure.retry_now(command) else "unchanged"), None)
         elif state in (CommandState.DISPATCHED, CommandState.SUCCEEDED):
-            # This is not an error, because retrying one command can unblock others that the operator retries next.
+            # The command is already running or has succeeded. This is not an error: when an operator retries several
+            # commands, retrying the first may already have unblocked the others.
             reply(_body(command, "unchanged"), None)
         else:
             raise _wrong(command, "it is not waiting for another attempt")
@@ -123,14 +126,15 @@ class CommandCalls:
         doubtful = (command.maybe_applied or command.lost_attempts) and tenure.dedupes_by_place(command.resource)
         doubtful = doubtful or self._is_uncertain(tenure, command)
         if failed and command.token is not None and command.token.incarnation < tenure.token.incarnation:
-            doubtful = True  # It may have been redriven before a restore.
+            doubtful = True  # The command may have been redriven and applied in history that a restore lost.
         if not doubtful or request.not_applied:
             self._propose(call, command, entry, "redriven")
             return
 
         def answered(answer: Answered | None) -> None:
             found = Found.UNKNOWN if answer is None else answer.found
-            # This leader's own attempt may still be in flight, and its fence would let it through.
+            # Trust "not applied" only if the last attempt used an earlier token, which the fence now blocks. An attempt
+            # with this leader's own token may still be in flight, and the fence would accept it.
             earlier = command.token is None or command.token < tenure.token
             if call.ended:
                 return
@@ -223,7 +227,7 @@ class CommandCalls:
 
 @dataclass
 class _RequestSink(ProposalSink):
-    """Replies to a call with the result of its entry."""
+    """Replies to an operator's call once the log entry that the call proposed has a result."""
 
     _call: PendingCall
     _command: CommandRecord
@@ -233,7 +237,8 @@ class _RequestSink(ProposalSink):
         self._call.fail(NotLeader("this node is no longer the leader: nothing was done", next_step="retry"))
 
     def applied(self, keys: Sequence[None], entries: Sequence[Entry], results: Sequence[Any]) -> None:
-        command = results[0][0] if results[0] else self._command  # That may be a copy from the archive.
+        # Prefer the record in the entry's result, because self._command may be an outdated copy from the archive.
+        command = results[0][0] if results[0] else self._command
         if self._word == "cancelled" and command.state is not CommandState.CANCELLED:
             if command.state in TERMINAL:
                 self._call.fail(_wrong(command, "it ended before it could be cancelled"))

@@ -45,7 +45,7 @@ class CredentialCalls:
 
         self._levels.require("a token")
         change = CreateToken(name, sha256, roles, request.created_by)
-        # The token's first use may be on a follower.
+        # Reply only after the followers have heard of the commit, because the token may first be used on a follower.
         self._levels.propose(encode_change(change), request.limit_s, self._levels.after_followers(reply), answer)
 
     @serves(api.RevokeToken)
@@ -70,7 +70,7 @@ class CredentialCalls:
 
 
 def _checked(name: str) -> str:
-    """The error does not quote the name, which may be a token given by mistake."""
+    """Validate a name. The error does not quote the name, because it may be a secret token passed by mistake."""
     if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", name):
         raise CommandInvalid("a token's name has 1 to 63 letters, digits, '.', '_' or '-'")
     return name

@@ -49,14 +49,20 @@ class FeatureLevels(LoopObserver):
         links: Callable[[], Mapping[str, Mapping[str, Any]]],
         leader_address: Callable[[str], str],
     ) -> None:
-        """``created``: this process created the data directory. ``record(level)`` marks that directory durably."""
+        """``created`` says whether this process created the data directory.
+
+        ``record(level)`` durably stores the feature level in that directory.
+        """
         self._loop = loop
         self._cluster = loop.applier.cluster
         self.known = known
         self._initial_level = initial_level
         self._created = created
         self._absent: tuple[str, ...] = ()
-        """The voters that missed the first election, while the level may still rise by itself."""
+        """The voters that missed the first election.
+
+        Set only while a new cluster's level may still rise automatically.
+        """
         self._needed = False
         self._record = record
         self._links = links
@@ -92,7 +98,8 @@ class FeatureLevels(LoopObserver):
         self._loop.propose_internal(EntryKind.CLUSTER, (data,), sink, (None,))
 
     def after_followers(self, reply: Reply[Any]) -> Reply[Any]:
-        """Delays a successful reply until every follower has heard of the commit, for at most three heartbeats."""
+        """Wrap ``reply`` so that a success is sent only once every follower has heard of the commit, or after three
+        heartbeats."""
         loop, raft = self._loop, self._loop.raft
         heartbeat = raft.options.heartbeat_interval
 
@@ -120,7 +127,10 @@ class FeatureLevels(LoopObserver):
             self.propose(level_entry(SUPPORTED_LEVEL), request.limit_s, reply, lambda _: body)
 
     def _obstacles(self) -> list[str]:
-        """The reasons why the level cannot rise. A disconnected member is one, because it may have been downgraded."""
+        """The reasons why the level cannot be raised.
+
+        A disconnected member prevents it, because that member may have been downgraded.
+        """
         links, found = self._links(), ["a membership change is in progress"] if self._members_changing() else []
         for member in self._others():
             peer = self.known.peers.get(member)

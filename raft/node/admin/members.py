@@ -83,7 +83,10 @@ class MemberCalls:
         self._begin(request, reply, [Change(ChangeKind.REMOVE, node)])
 
     def _level_is_rising(self) -> bool:
-        """Until the new level is applied, a node that is too old for it would be admitted."""
+        """Whether a higher feature level is pending.
+
+        Until the level is applied, the check for new members would admit a node that is too old for it.
+        """
         log = self.loop.raft.log
         start = max(self.loop.applier.last_applied + 1, log.window_start)
         pending = log.slice(start, log.last_index) if start <= log.last_index else ()
@@ -117,7 +120,7 @@ def _refused(text: str, next_step: str = "fencepost member list") -> ChangeRefus
 
 
 class _MembershipChange:
-    """A ``ChangeSink`` that commits the steps of one call in turn."""
+    """A ``ChangeSink`` that commits the configuration changes of one call, one after another."""
 
     def __init__(self, calls: MemberCalls, reply: Reply[MemberChange], timeout_s: float, steps: list[Change]) -> None:
         self._calls = calls
@@ -126,13 +129,13 @@ class _MembershipChange:
         self._node = steps[0].node_id
         self._done = 0
         self._committing = False
-        """The current step may be in the log, so a timeout means an unknown outcome."""
+        """Whether the current change may already be in the log. If so, a timeout leaves the outcome unknown."""
         self._why_not_yet = "the leader has not processed it yet"
         self._call = PendingCall(calls.loop, reply, timeout_s, self._overdue)
         pause_ns = calls.loop.raft.options.heartbeat_interval
         self._pause_s = pause_ns / 1e9
         self._last_try_ns = calls.loop.now() + int(timeout_s * 1e9) - 2 * pause_ns
-        """No retry starts after this, since it could only end as unknown."""
+        """No retry starts after this time, because the call would time out during the retry with an unknown outcome."""
 
     def next_step(self) -> None:
         self._committing = True
@@ -141,7 +144,7 @@ class _MembershipChange:
     def refused(self, refusal: Refused) -> None:
         self._committing = False
         why = refusal.detail or refusal.code
-        # A joint configuration ends automatically, and then the change may be possible.
+        # Also retry a change that was refused during a joint configuration, since that configuration ends by itself.
         if refusal.code in NOT_YET or (refusal.code == ChangeRefused.code and self._loop.raft.configuration.is_joint):
             self._why_not_yet = why
             if self._loop.now() < self._last_try_ns:
@@ -181,7 +184,7 @@ class _MembershipChange:
         return kind(self._why_not_yet, next_step="fencepost member list")
 
     def _half_done(self, why: str) -> FencepostError:
-        """Added but not promoted. Clients must not retry the addition."""
+        """The error for a node that was added as a learner but not promoted. Clients must not retry the addition."""
         return NotCaughtUp(
             f"{self._node} was added as a learner and is not a voter yet: {why}",
             next_step=f"fencepost member promote {self._node}",

@@ -20,7 +20,7 @@ class PauseCalls:
     require_leader: Callable[[], None]
     has_resource: Callable[[str], bool]
     report: Callable[[str, bool], Paused]
-    """Describes a resource just after its entry was applied, given whether that changed anything."""
+    """Builds the reply from the resource's name and whether the applied pause or resume entry changed anything."""
 
     @serves(PauseResource)
     def pause(self, request: PauseResource, reply: Reply[Paused]) -> None:

@@ -41,7 +41,7 @@ from ..loop import RaftLoop
 LIST_BYTES_MAX = 1 << 20
 """A page ends once its results and errors reach this size, so that it fits in a frame."""
 LIST_SCAN_MAX = 50_000
-"""Commands scanned per call. A page may be short; ``next_after`` says where to continue."""
+"""The most commands that one call scans. If it is reached, the page is short and ``next_after`` says where to go on."""
 
 
 @dataclass(kw_only=True)
@@ -56,11 +56,11 @@ class NodeQueries:
     identity: dict[str, Any]
     """Copied into every status."""
     reloadable: Callable[[], dict[str, Any]]
-    """The fields of the status that a reload changes."""
+    """Returns the status fields that can change when the configuration is reloaded."""
     links: Callable[[], dict[str, dict[str, Any]]]
     resources: Callable[[], dict[str, Any]]
     readiness: Callable[[dict[str, Any]], dict[str, api.Check]]
-    """Takes the result of ``resources``."""
+    """Returns the readiness checks, given the resources' statuses as ``resources`` returns them."""
     waiting_reason: Callable[[CommandRecord], str]
     explanation: Callable[[CommandRecord], str]
     earliest_try_ns: Callable[[CommandRecord], int | None]
@@ -70,7 +70,7 @@ class NodeQueries:
     tls: Callable[[], Any] = dict
     disk: Callable[[], Any]
     happened: Callable[[int], list[Any]]
-    """This node's local events after the given number."""
+    """Returns this node's local events that follow the given event number."""
     sources: Callable[[], dict[str, Any]] = dict
 
     def __post_init__(self) -> None:
@@ -196,8 +196,8 @@ class NodeQueries:
         command = find_command(self.machine, operation_id)
         confirmed = request.consistency is not Consistency.STALE
         if command is None and not confirmed and not self._knows_every_command():
-            # "Not found" may make the caller resubmit under a new id, so it must be certain. A follower,
-            # an isolated leader or one that has not caught up cannot be.
+            # "Not found" may make the caller resubmit under a new id, so that answer must be certain. A follower, an
+            # isolated leader or a leader that has not caught up may simply not know the command yet.
             raise NotLeader(
                 f"no command {operation_id!r} is applied on node {self.identity['node_id']}, "
                 "which is not the leader or is still catching up",
@@ -233,7 +233,7 @@ class NodeQueries:
         )
 
     def _knows_every_command(self) -> bool:
-        """Whether this node holds the lease and has applied all earlier terms."""
+        """Whether this node holds the leader's lease and has applied all entries of earlier terms."""
         return self.loop.holds_lease() and self.loop.applier.last_applied >= self.loop.term_start_index()
 
     def _summary(self, command: CommandRecord) -> CommandSummary:
@@ -301,7 +301,7 @@ def _snapshot_progress(progress: Progress) -> api.SnapshotProgress | None:
 
 
 def _part(configuration: Configuration, node: str) -> str:
-    """A member's kind. In a joint configuration a voter may be incoming or outgoing."""
+    """Whether a member is a voter or a learner. In a joint configuration a voter may be incoming or outgoing."""
     if node in configuration.voters:
         return "voter" if not configuration.is_joint or node in configuration.outgoing else "incoming voter"
     return "outgoing voter" if node in configuration.outgoing else "learner"

@@ -21,7 +21,7 @@ class CallRouter:
     """Replies once to each call, and labels query results with their consistency and age."""
 
     def __init__(self, reads: LocalReads, owners: Iterable[Any], queries: WorkQueue) -> None:
-        """The handlers are the methods of ``owners`` that are marked with ``serves``."""
+        """The handlers are the methods of ``owners`` that are decorated with ``serves``."""
         self._reads = reads
         self._queries = queries
         self.handlers: dict[str, tuple[type[Request[Any]], Callable[..., Any]]] = {
@@ -54,7 +54,7 @@ class CallRouter:
             answered = True
             try:
                 body = to_wire(body)
-            except Exception as failure:  # A custom resource may have put anything into it.
+            except Exception as failure:  # The reply may contain a value from a custom resource that cannot be encoded.
                 error = failure
             if error is None:
                 connection.reply(request_id, body)
@@ -73,8 +73,8 @@ class CallRouter:
     def _query(self, query: Callable[[], Any], reply: Reply[Any], consistency: Consistency) -> None:
         """Run a query once its read is confirmed.
 
-        One quorum round can confirm thousands of queries, so they are queued. Waiting is safe, since the state only
-        gets newer.
+        One round of heartbeats can confirm thousands of queries at once, so queries are queued to avoid blocking the
+        loop. A delayed query is still correct, since the state only gets newer.
         """
 
         def confirmed(_: None, error: BaseException | None) -> None:

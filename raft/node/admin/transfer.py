@@ -34,7 +34,7 @@ class Draining(Protocol):
 
 @dataclass
 class TransferCalls:
-    """Transfers on an operator's request, and before a planned stop."""
+    """Transfers leadership when an operator requests it, and before a planned stop."""
 
     loop: RaftLoop
     effects: Draining
@@ -51,7 +51,7 @@ class TransferCalls:
             reply(body and Leader(body.leader, body.term, **extra), error)
 
         def transfer(drained: bool) -> None:
-            # Start once: when the drain ends or when it times out, whichever is first.
+            # Start the transfer only once: when the drain ends or times out, whichever happens first.
             if not extra and not call.ended:
                 extra["drained"] = drained
                 self.loop.transfer_leadership(target, call.contained_sink(_TransferSink(self, call)))
@@ -70,9 +70,10 @@ class TransferCalls:
         self.loop.step_down("an operator asked for it")
 
     async def hand_over(self, timeout_s: float) -> str:
-        """Transfer leadership before a planned stop, with effects already drained. Returns the leader, or "".
+        """Transfer leadership before a planned stop. Returns the new leader, or "".
 
-        A failed transfer is only logged, because the node stops either way.
+        Running effects must already have been drained. A failed transfer is only logged, because the node stops either
+        way.
         """
         if self.loop.raft.leader != self.loop.raft.node_id:
             return self.loop.raft.leader
@@ -94,7 +95,7 @@ class TransferCalls:
 
 @dataclass
 class _TransferSink:
-    """Replies to a call with the next leader."""
+    """Replies to a transfer call with the identity of the next leader."""
 
     calls: TransferCalls
     call: PendingCall

@@ -15,10 +15,10 @@ from ..handle import LoopHandle
 from ..log_reader import LogReader
 
 PIECE_ENTRIES = 1000
-"""Entries that are applied together, unless the budget runs out first."""
+"""The most entries that are applied in one go. Fewer are applied if the time budget runs out."""
 
 CHUNK_ENTRIES = 16_384
-"""The limits of one disk read, with ``CHUNK_BYTES``."""
+"""One disk read returns at most this many entries, and at most ``CHUNK_BYTES``."""
 CHUNK_BYTES = 4 << 20
 
 
@@ -33,8 +33,8 @@ class ApplyBacklog:
         applied: Callable[[list[Entry], Budget], None],
         take: Callable[[Snapshot], None],
     ) -> None:
-        """``applied(entries, budget)`` applies the first of them, at least one, and notifies observers.
-        ``take(label)`` captures the current state."""
+        """``applied(entries, budget)`` applies as many entries as the time budget allows, at least one, and notifies
+        the observers. ``take(label)`` takes a snapshot of the current state."""
         self._reader = reader
         self._raft = loop.raft
         self._applier = loop.applier
@@ -43,9 +43,9 @@ class ApplyBacklog:
         self._take = take
         self._apply_to = 0
         self._due: Snapshot | None = None
-        """A snapshot to take once everything up to it is applied, and nothing more."""
+        """A requested snapshot. Applying pauses at its last index until the snapshot has been taken."""
         self._ready: list[Entry] = []
-        """Read from the disk, and not yet applied."""
+        """Entries that were read from disk and are not yet applied."""
         self._reading_from = 0
         """The first index of the read in progress, or 0."""
         self._scheduled = False
@@ -59,7 +59,7 @@ class ApplyBacklog:
                 self._advance()
 
     def snapshot(self, label: Snapshot) -> None:
-        """Take a snapshot when exactly this index is applied."""
+        """Take a snapshot when the applied index is exactly ``label.last_index``."""
         applied = self._applier.last_applied
         if not applied <= label.last_index <= max(self._apply_to, applied):
             raise AssertionError(f"snapshot of {label.last_index} requested, but {applied} is applied")
@@ -67,7 +67,7 @@ class ApplyBacklog:
         self._take_due()
 
     def restored(self) -> None:
-        """The state was replaced by a later one."""
+        """Note that a received snapshot has replaced the state."""
         self._ready = []
         if self._due is not None and self._due.last_index < self._applier.last_applied:
             self._due = None
@@ -81,7 +81,7 @@ class ApplyBacklog:
             return
         entries = self._next(first, min(last, first + PIECE_ENTRIES - 1))
         if not entries:
-            return  # They are being read.
+            return  # The entries are still being read from disk.
         if entries[0].index != first or entries[-1].index > last:
             raise AssertionError(f"asked to apply {first} to {last}, and got {entries[0].index} to {entries[-1].index}")
         with self._budget:
@@ -114,7 +114,7 @@ class ApplyBacklog:
     # -- reading -----------------------------------------------------------------------------------
 
     def _next(self, first: int, last: int) -> list[Entry]:
-        """Entries from ``first`` up to at most ``last``. Empty while they are being read."""
+        """The entries from ``first`` to at most ``last``, or an empty list while they are being read from disk."""
         log = self._raft.log
         if not self._ready:
             if first >= log.window_start:
@@ -143,6 +143,6 @@ class ApplyBacklog:
                     f"entry {first} is compacted, but the applied index is {self._applier.last_applied}"
                 )
             self._ready += entries
-        # Otherwise the state was replaced meanwhile.
+        # If first != wanted, a snapshot replaced the state during the read, and the entries read are discarded.
         if not self._scheduled:
             self._advance_later()

@@ -36,7 +36,7 @@ class RevokeCertificate(msgspec.Struct, frozen=True, tag="cert.revoke"):
 
 
 class SetPause(msgspec.Struct, frozen=True, tag="pause"):
-    """From feature level 3."""
+    """Pauses or resumes a resource. This entry requires feature level 3."""
 
     resource: str
     paused: bool
@@ -55,7 +55,7 @@ class Token(msgspec.Struct, frozen=True):
 
 
 class _Level(msgspec.Struct):
-    """The part of the state that every later version keeps readable."""
+    """Just the feature level of the stored state. All future versions keep this field readable by older versions."""
 
     level: int = 1
     needs: str = FIRST_VERSIONS[1]
@@ -64,11 +64,12 @@ class _Level(msgspec.Struct):
 class ClusterState(_Level):
     level_index: int = 0
     tokens: dict[str, Token] = {}
-    """By name."""
+    """The access tokens, by name."""
     revoked: dict[str, int] = {}
     """The time of each revocation, by certificate serial number."""
     pauses: dict[str, Pause] | msgspec.UnsetType = msgspec.UNSET
-    """By resource. Unset until the first pause, so that the state of earlier levels is encoded as before."""
+    """The pauses, by resource. Unset until the first pause, so that the encoding at lower feature levels is
+    unchanged."""
 
 
 encode_change = msgspec.json.Encoder().encode
@@ -91,14 +92,14 @@ def level_entry(level: int) -> bytes:
 
 
 class ClusterMachine:
-    """Applies ``CLUSTER`` entries, and the no-op at index 1 if it carries a new cluster's level."""
+    """Applies ``CLUSTER`` entries. It also applies the no-op at index 1, which may carry a new cluster's level."""
 
     since_level = 2
 
     def __init__(self) -> None:
         self.state = ClusterState()
         self.changes = 0
-        """Local, not replicated: rises whenever the state may have changed."""
+        """A local counter, not replicated, that rises whenever the state may have changed."""
         self._digest = (-1, b"")
 
     @property
@@ -110,8 +111,11 @@ class ClusterMachine:
         return self.state.pauses or {}
 
     def apply(self, entry: Entry) -> bool:
-        """Returns False for a token that cannot be created (name taken, too many) or revoked (no such name), and for a
-        pause or resumption that changes nothing."""
+        """Apply an entry, and return False if it had no effect.
+
+        That happens if a new token's name is taken, if there are too many tokens, if the token to revoke does not
+        exist, or if a pause or resume changes nothing.
+        """
         change = decode_change(entry)
         state = self.state
         self.changes += 1

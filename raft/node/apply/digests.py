@@ -1,7 +1,8 @@
 """Compares the nodes' state digests. No I/O, no clock.
 
-At every multiple of :data:`POINT_ENTRIES` (a *point*) each node digests its state machines. A difference means a fault
-in hardware or software. A majority of the voters counts as right; without one, no node is stopped.
+At every log index that is a multiple of :data:`POINT_ENTRIES` (a *point*), each node computes a digest of its state
+machines. A difference means a fault in hardware or software. The digest that a majority of the voters has counts as
+correct. If no majority agrees, no node is stopped.
 """
 
 from __future__ import annotations
@@ -14,12 +15,12 @@ from ...core.configuration import Configuration
 from ...core.quorum import VoteResult, vote_result
 
 POINT_ENTRIES = 1_000
-"""Nodes with different values compare at common multiples."""
+"""The number of entries between digests. Nodes with different intervals compare at the indexes they have in common."""
 KEPT_POINTS = 64
-"""Points kept for comparison with slower nodes."""
+"""How many of its past digests a node keeps, for comparison with slower nodes."""
 
 Digests = Mapping[int, bytes]
-"""By entry kind. The first byte is a version, and different versions are not compared."""
+"""Each state machine's digest, by entry kind. The first byte is a version; only equal versions are compared."""
 
 
 class DigestVerdict(Enum):
@@ -30,7 +31,7 @@ class DigestVerdict(Enum):
 
 
 class Finding(NamedTuple):
-    """A digest mismatch for one state machine at one point."""
+    """A mismatch between nodes' digests of one state machine at one log index."""
 
     verdict: DigestVerdict
     index: int  # type: ignore[assignment]  # shadows tuple.index
@@ -38,7 +39,7 @@ class Finding(NamedTuple):
     own: bytes
     other: bytes
     holders: tuple[str, ...]
-    """The nodes that have ``other``, sorted."""
+    """The sorted ids of the nodes whose digest is ``other``."""
 
 
 class DigestLedger:
@@ -49,16 +50,16 @@ class DigestLedger:
         self._kept = kept
         self._own: dict[int, tuple[Digests, Configuration]] = {}
         self._others: dict[int, dict[str, Digests]] = {}
-        """By index, then by node id."""
+        """The peers' digests, by log index and then by node id."""
         self._told: dict[tuple[int, int, tuple[str, ...]], None] = {}
         """Differences already reported, oldest first."""
         self.agreed_index = 0
-        """The highest point at which a majority of the voters, this node among them, has this node's digests."""
+        """The highest log index at which a majority of the voters, including this node, had the same digests."""
         self.differences = 0
 
     @property
     def newest(self) -> tuple[int, Digests] | None:
-        """This node's last point."""
+        """The log index and digests that this node recorded last."""
         if not self._own:
             return None
         index = max(self._own)
@@ -69,7 +70,7 @@ class DigestLedger:
         return None if found is None else found[0]
 
     def reached(self, index: int, digests: Digests, configuration: Configuration) -> list[Finding]:
-        """This node has applied everything up to ``index``, where ``configuration`` was in force."""
+        """Record this node's own digests at ``index``, at which ``configuration`` was in force."""
         self._own[index] = (digests, configuration)
         _keep_highest(self._own, self._kept)
         return self._judge(index)

@@ -1,6 +1,6 @@
 """Exchanges state digests between nodes, and stops a node that a majority disagrees with.
 
-It gives up leadership first, so that it cannot act on its state. :mod:`.digests` does the comparing.
+Such a node gives up leadership first, so that it cannot act on its wrong state. :mod:`.digests` does the comparing.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class DivergenceWatch(LoopObserver):
         if source not in self._loop.raft.configuration.members:
             return
         theirs = {each.kind: each.digest for each in message.machines}
-        with suppress(StateDiverged):  # The node has already stopped.
+        with suppress(StateDiverged):  # If StateDiverged is raised here, the node has already been stopped.
             self._judge(self.ledger.heard(source, message.index, theirs))
 
     def _broadcast(self, index: int, digests: Digests) -> None:
@@ -68,7 +68,7 @@ class DivergenceWatch(LoopObserver):
                 self._send(member, message)
 
     def _judge(self, found: list[Finding]) -> None:
-        """Log differences. If outvoted, stop the node and raise :class:`StateDiverged`."""
+        """Log mismatched digests. If a majority has a different state, stop this node with :class:`StateDiverged`."""
         for finding in found:
             index, holders = finding.index, ", ".join(finding.holders)
             if finding.verdict is DigestVerdict.DIFFERS:

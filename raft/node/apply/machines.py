@@ -21,19 +21,23 @@ from .digests import POINT_ENTRIES, Digests
 _KIND = attrgetter("kind")
 
 RAFTS_OWN = frozenset({int(EntryKind.NO_OP), int(EntryKind.CONFIGURATION)})
-"""Entries that no state machine sees."""
+"""The kinds of entries that Raft uses itself and does not pass to a state machine."""
 
 
 @runtime_checkable
 class PreparingMachine(Protocol):
-    """A machine that restores in two steps. The slow one, ``prepare``, changes nothing and may run on any thread."""
+    """A state machine that restores a snapshot in two steps.
+
+    The slow step, ``prepare``, changes nothing and may run on any thread.
+    """
 
     def prepare(self, chunks: Iterable[bytes]) -> Any: ...
 
     def adopt(self, prepared: Any) -> None:
         """Replace the state. Must be fast and must not fail.
 
-        It may leave the old state in ``prepared``, whose optional ``discard()`` is then called on another thread.
+        The machine may move its old state into ``prepared``. If ``prepared`` has a ``discard()`` method, that is then
+        called on another thread to free the old state.
         """
 
 
@@ -58,7 +62,10 @@ class LevelAwareMachine(Protocol):
     """A machine whose behaviour depends on the feature level."""
 
     def level_raised(self, level: int, index: int) -> None:
-        """Called in log order, as entry ``index`` is applied. Not called on restore: keep it in the snapshot."""
+        """Called in log order, when the entry at ``index`` raises the level.
+
+        It is not called on restore, so the machine must keep the level in its snapshot.
+        """
 
 
 class PreparedState(NamedTuple):
@@ -67,7 +74,7 @@ class PreparedState(NamedTuple):
     by_kind: dict[int, Any]
 
     def discard(self) -> None:
-        """Free this state, or the old one that was swapped into it. Call it off the node's loop."""
+        """Free the prepared state or, after ``adopt``, the replaced state. Do not call this on the node's loop."""
         while self.by_kind:
             _, state = self.by_kind.popitem()
             if hasattr(state, "discard"):
@@ -75,13 +82,13 @@ class PreparedState(NamedTuple):
 
 
 class Applier:
-    """Passes each entry to the machine for its kind. An unknown or failing entry stops the node: none is skipped.
+    """Passes each entry to the machine for its kind. An unknown or failing entry is never skipped: it stops the node.
 
     A machine with a ``since_level`` attribute is left out of applying, snapshots and digests below that feature level.
     """
 
     def __init__(self, machines: Mapping[int, Machine], *, point_entries: int = POINT_ENTRIES) -> None:
-        """``point_entries``: digests of the state are taken at the multiples of this index."""
+        """The state's digests are computed after every ``point_entries`` entries."""
         self.cluster = ClusterMachine()
         self.coordination = CoordinationMachine()
         # The cluster's state comes first in a snapshot, so that a reader learns the level before anything else.
@@ -134,7 +141,7 @@ class Applier:
         return {kind: machine.state_digest() for kind, machine in self._digesting.items()}
 
     def take_points(self) -> list[tuple[int, Digests]]:
-        """The points passed since the last call, with their digests."""
+        """The digests computed since the last call, each with its log index."""
         points, self._points = self._points, []
         return points
 
@@ -191,7 +198,7 @@ class Applier:
     def adopt(self, prepared: PreparedState, last_index: int) -> None:
         """Replace the state of all machines, or of none, by the state at ``last_index``."""
         machines = {kind: self._all[kind] for kind in prepared.by_kind}
-        # Machines that decode only now go first, because they can still fail.
+        # Machines without a ``prepare`` step are restored first, because their decoding can still fail.
         for kind, machine in machines.items():
             if not isinstance(machine, PreparingMachine):
                 machine.restore(prepared.by_kind[kind])

@@ -10,7 +10,7 @@ from ...core.errors import StorageCorrupt, StorageFormatUnknown
 
 FORMAT_VERSION = 1
 _STATE = struct.Struct(">BQ")
-"""Version, entry count."""
+"""The layout of a snapshot: the format version, then the number of entries."""
 
 
 class PlainLog:

@@ -1,7 +1,8 @@
-"""The ``lease.*`` calls, and admission control.
+"""The ``lease.*`` calls, and the limits on them.
 
-Keep-alives bypass the log and every limit. New contenders are admitted a few batches at a time, so that a burst of them
-cannot delay renewals by much. Limits are checked here and not on apply, so that versions may have different limits.
+Keep-alives bypass the log and every limit. Requests for new leases are admitted a few batches at a time, so that a
+burst of them cannot delay renewals by much. Limits are checked before proposing rather than when applying, so that
+different versions may have different limits.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from .quorum import Quorum
 
 LEASES_MAX = 250_000
 WAITERS_MAX = 10_000
-"""The limit on the waiters of one scope."""
+"""The most leases that may be queued for one scope."""
 CHECKPOINTS_BYTES_MAX = 64 << 20
 GRANTS_IN_FLIGHT_MAX = 2000
 
@@ -58,7 +59,8 @@ class HolderCalls:
         keeper.counts["refused"] += len(reports)
 
         def granted(_: object) -> api.Reports:
-            # Renewed, because the client counts from this request even if an earlier one created the lease.
+            # Also renew the leases. The client measures a lease's TTL from this request, even if an earlier request
+            # created the lease.
             self._quorum.require_leader(term)
             now = keeper.loop.now()
             reports.extend(self._report(each.key, *keeper.renew(each.key, now, measured=False)) for each in grants)
@@ -139,7 +141,7 @@ class HolderCalls:
     def _wait(self, request: api.WaitForLeases, reply: Reply[api.News]) -> None:
         session = self._session(request)
         keeper = self._keeper
-        # An abandoned earlier poll would otherwise consume the notifications.
+        # End the session's earlier poll. The client has abandoned it, but it would still consume notifications.
         keeper.sessions.wake(session, Busy("replaced by a later call"))
 
         def news() -> api.News:

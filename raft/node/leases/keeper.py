@@ -26,7 +26,10 @@ from .polls import Polls
 
 STEP_NS = 20 * MILLISECOND
 EXPIRING_MAX = 1000
-"""The limit on uncommitted expiries. Renewals wait for committed entries to be applied, so a mass expiry is split."""
+"""The most lease expiries that may be uncommitted at a time.
+
+Renewals wait until committed entries are applied, so expiring very many leases at once would delay them.
+"""
 MARGIN_BOUNDS_S = (0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0)
 
 
@@ -41,14 +44,20 @@ class LeaseKeeper(LoopObserver):
         self.sessions: Polls[bytes] = Polls(loop)
         self.watchers: Polls[str] = Polls(loop)
         self.news: dict[bytes, dict[bytes, None]] = {}
-        """The leases that were promoted or resigned, by session. This only prompts their clients to renew at once."""
+        """By session, the leases that have just been granted their scope or told to resign.
+
+        Clients are notified of these leases only so that they renew at once and learn the new status.
+        """
         self.margins = Seconds(MARGIN_BOUNDS_S)
         self.counts = dict.fromkeys(("requested", "refused", "granted", "woken", "expired"), 0)
         self._deadlines: Timetable[bytes] = Timetable(STEP_NS)
         self._expiries = _Expiries(self.counts)
 
     def renew(self, key: bytes, now: int, *, measured: bool = True) -> tuple[LeaseStatus, str]:
-        """Returns status and token. A majority must have confirmed this leader since the request arrived."""
+        """Renew a lease, and return its status and token.
+
+        A majority must have confirmed this leader since the request arrived.
+        """
         lease, deadline = self.machine.state.leases.get(key), self._deadlines.get(key)
         if lease is None or deadline is None:
             return LeaseStatus.GONE, ""
@@ -60,7 +69,11 @@ class LeaseKeeper(LoopObserver):
         return LeaseStatus.HELD if lease.token else LeaseStatus.WAITING, lease.token
 
     def resigning(self, lease: Lease) -> bool:
-        """Whether the lease must end. That includes a grant from before a restore, which may be superseded."""
+        """Whether the lease must end instead of being renewed.
+
+        A lease granted before a restore must always end, because the lost history may have given its scope to another
+        holder.
+        """
         return lease.resigned or (bool(lease.token) and not lease.token.startswith(self._token_prefix))
 
     def expires_in_s(self, lease: Lease) -> float | None:
@@ -80,7 +93,7 @@ class LeaseKeeper(LoopObserver):
                     self._changed(result, now)
 
     def _take_over(self, term: int) -> None:
-        """The previous leader's renewals are unknown, so every lease gets its full time."""
+        """Restart every lease's TTL, because a new leader does not know when the previous leader last renewed it."""
         self.term, now = term, self.loop.now()
         for lease in self.machine.state.leases.values():
             self._extend(lease, now)
@@ -110,7 +123,7 @@ class LeaseKeeper(LoopObserver):
         if (now < self._deadlines.next_ns and not expiries.unsent) or expiries.in_flight:
             return
         if self.loop.raft.transfer is not None:
-            return  # The core would refuse them.
+            return  # The core would refuse to append the expiry entries now.
         leases = self.machine.state.leases
         data = expiries.unsent or [
             encode(Expire(self.incarnation, key, leases[key].created, self.term))
@@ -134,7 +147,7 @@ class LeaseKeeper(LoopObserver):
 
 
 class _Expiries(ProposalSink):
-    """The expiries of one term. If the term ends first, the next leader decides anew."""
+    """Tracks the lease expiries proposed in one term. If they never commit, the next leader times the leases anew."""
 
     def __init__(self, counts: dict[str, int]) -> None:
         self._counts = counts

@@ -43,5 +43,5 @@ class Polls(Generic[K]):
         self.count -= 1
         if not self._waiting[key]:
             del self._waiting[key]
-        # Deferred, so that one answer covers all the changes of this turn.
+        # Build the answer after this turn, so that one answer covers all of the turn's changes.
         self._timers.call_soon(contained(reply, lambda: reply(None if error else body(), error)))

@@ -1,4 +1,4 @@
-"""The two ways in which a call has a majority confirm the leader: a round of heartbeats, or a commit."""
+"""Confirms that this node still leads before a lease call is answered, by a round of heartbeats or by a commit."""
 
 from __future__ import annotations
 
@@ -34,17 +34,20 @@ class Quorum:
         return self._keeper.term
 
     def confirm(self, reply: Reply[Any], body: Callable[[], Any]) -> None:
-        """Reply with ``body()`` once a majority has answered a heartbeat sent after now. Calls share rounds."""
+        """Reply with ``body()`` once a majority has answered a new heartbeat. Concurrent calls share one heartbeat."""
         term = self.require_leader()
 
         def confirmed() -> Any:
-            self.require_leader(term)  # A follower's reads succeed too.
+            self.require_leader(term)  # Check the role again, because a linearizable read also succeeds on a follower.
             return body()
 
         self._reads.read(confirmed, reply)
 
     def commit(self, changes: Sequence[Change], reply: Reply[Any], body: Callable[[Any], Any]) -> None:
-        """Reply with ``body(result of the last change)`` once all are applied and the keeper has seen them."""
+        """Propose the changes, and reply with ``body(result of the last change)``.
+
+        The reply waits until all changes are applied and the lease keeper has processed them.
+        """
         answer = contained(reply, lambda result: reply(body(result), None))
         if changes:
             sink = _Commit(len(changes), reply, lambda result: self._loop.event_loop.call_soon(answer, result))

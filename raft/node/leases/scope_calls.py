@@ -75,5 +75,6 @@ class ScopeCalls:
         self._when_confirmed(reply, resign)
 
     def _when_confirmed(self, reply: Reply[Any], step: Callable[[], None]) -> None:
-        """A deposed leader must not answer from its outdated state."""
+        """Run ``step`` once a majority has confirmed this leader, so that a deposed leader cannot answer from old
+        state."""
         self._quorum.confirm(lambda _, error: reply(None, error) if error else None, contained(reply, step))

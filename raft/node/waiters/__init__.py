@@ -1,1 +1,4 @@
-"""Requests that wait for Raft, a module per kind. Each gets exactly one result through its sink, by a deadline."""
+"""Requests that wait for Raft, with one module per type of request.
+
+Each request gets exactly one result by a deadline, through a callback object called its sink.
+"""

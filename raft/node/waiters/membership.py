@@ -26,7 +26,7 @@ class ChangeSink(Protocol):
 
 
 class ChangeWaiter(ProposalSink):
-    """Adapts a change to an ordinary proposal, whose key is the change's sink."""
+    """Lets a membership change wait like an ordinary proposal. The change's sink is used as the proposal's key."""
 
     def refused(self, keys: Sequence[Any], code: str, leader: str) -> None:
         for sink in keys:

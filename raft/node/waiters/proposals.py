@@ -18,11 +18,11 @@ class ProposalSink(Protocol):
     """Receives the results of proposals. Called on the node's loop; must not raise."""
 
     def accepted(self, keys: Sequence[Any], first_index: int, term: int) -> None:
-        """Appended at ``first_index`` on. Not committed yet."""
+        """The entries were appended, starting at ``first_index``. They are not committed yet."""
         return
 
     def refused(self, keys: Sequence[Any], code: str, leader: str) -> None:
-        """Certainly not appended: ``NOT_LEADER`` or ``BUSY``."""
+        """The entries were certainly not appended. ``code`` is ``NOT_LEADER`` or ``BUSY``."""
 
     def applied(self, keys: Sequence[Any], entries: Sequence[Entry], results: Sequence[Any]) -> None: ...
 
@@ -46,7 +46,7 @@ class Waiters:
     def __init__(self) -> None:
         self._batches: deque[_Batch] = deque()
         self._overtaken: list[_Batch] = []
-        """Batches from this node's earlier terms whose indexes it has reused."""
+        """Batches that this node proposed in earlier terms, at indexes where it has since appended other entries."""
 
     def __len__(self) -> int:
         return sum(len(batch.keys) for batch in self._batches) + sum(len(batch.keys) for batch in self._overtaken)
@@ -55,8 +55,9 @@ class Waiters:
         """Wait for ``len(keys)`` entries from ``first_index`` on, appended in ``term``."""
         if not keys:
             return
-        # A batch from an earlier term may have these indexes too. It was overwritten here, but another node may still
-        # commit it, so it is not lost until something is committed at its indexes.
+        # A waiting batch from an earlier term may have the same indexes. That batch was overwritten in this node's log,
+        # but another node may still commit it. So it counts as lost only once other entries are committed at its
+        # indexes.
         batches = self._batches
         while batches and batches[-1].first_index + len(batches[-1].keys) > first_index:
             overtaken = batches[-1]
@@ -80,7 +81,8 @@ class Waiters:
     def _take(self, last_index: int) -> Iterator[_Batch]:
         """Remove the waiters up to ``last_index``, splitting batches that reach beyond it.
 
-        One batch at a time: if a sink raises, the rest are still here to be answered when the node stops.
+        Batches are removed one at a time. If a sink raises, the remaining batches can then still be answered when the
+        node stops.
         """
         for batch in [each for each in self._overtaken if each.first_index <= last_index]:
             yield self._split_off(self._overtaken, batch, last_index)
@@ -100,7 +102,7 @@ class Waiters:
     @staticmethod
     def _decide(batch: _Batch, keys: Sequence[Any], entries: list[Entry], results: list[Any]) -> None:
         if entries[-1].term == batch.term:
-            # Terms never decrease along the log, so the earlier entries are this batch's too.
+            # The last entry has the batch's term, so it is the batch's own. By log matching, so are the earlier ones.
             batch.sink.applied(keys, entries, results)
             return
         ours = sum(1 for entry in entries if entry.term == batch.term)
@@ -130,7 +132,7 @@ class Waiters:
             batch.sink.unknown(batch.keys)
 
     def abandon(self) -> None:
-        """The node stops: everything still waiting is unknown."""
+        """Report every waiting batch as unknown, because the node is stopping."""
         batches = [*self._overtaken, *self._batches]
         self._batches, self._overtaken = deque(), []
         for batch in batches:

@@ -14,13 +14,13 @@ class ReadSink(Protocol):
     """Receives the result of one read. Called on the node's loop; must not raise."""
 
     def ready(self) -> None:
-        """The state machines hold everything that was committed when the read was asked for: read now."""
+        """Read now: the state machines have applied everything that was committed when the read was requested."""
 
     def refused(self, leader: str) -> None:
         """This node knows no leader, or has just been deposed."""
 
     def expired(self) -> None:
-        """The read was not confirmed, or its index not applied, in time."""
+        """The read timed out before a quorum confirmed it or before its index was applied."""
 
 
 @dataclass(slots=True)
@@ -49,7 +49,7 @@ class Reads:
         self._asked[lease].append(self._last_id)
 
     def take_asked(self, lease: bool) -> list[int]:
-        """The ids to give to the core in one event."""
+        """Remove and return the ids of the reads not yet passed to the core, which gets them as one event."""
         asked = self._asked[lease]
         if asked:
             self._asked[lease] = []
@@ -60,7 +60,7 @@ class Reads:
         for answer in answers:
             read = self._reads.get(answer.request_id)
             if read is None:
-                continue  # Expired.
+                continue  # The read has already expired.
             if isinstance(answer, ReadRefused):
                 del self._reads[answer.request_id]
                 read.sink.refused(answer.leader)
@@ -97,7 +97,7 @@ class Reads:
             read.sink.expired()
 
     def abandon(self) -> None:
-        """The node stops."""
+        """End all pending reads, because the node is stopping."""
         reads, self._reads = self._reads, {}
         self._asked, self._confirmed = {False: [], True: []}, []
         for read in reads.values():

@@ -12,7 +12,7 @@ class TransferSink(Protocol):
     """Receives exactly one result of a transfer. Called on the node's loop; must not raise."""
 
     def done(self, leader: str, term: int) -> None:
-        """Another node leads: usually, but not always, the target."""
+        """Another node has become the leader. It is usually, but not always, the target of the transfer."""
 
     def refused(self, refusal: Refused) -> None:
         """The transfer was not started."""
@@ -61,7 +61,7 @@ class Transfers:
                 sink.unknown()
 
     def abandon(self) -> None:
-        """The node stops."""
+        """End all waiting requests, because the node is stopping."""
         for sink in self._take():
             sink.unknown()
 
