@@ -10,7 +10,9 @@ from ..core.errors import UnknownEntry
 
 class Change(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_unknown_fields=True):
     incarnation: int
-    """The incarnation of the proposing leader. A token granted by this entry carries it, even for an older lease."""
+    """The proposing leader's incarnation. If this entry grants a scope, the new token has this incarnation, even if the
+    lease was created in an earlier one.
+    """
     key: bytes
 
 
@@ -27,9 +29,13 @@ class Revoke(Change, tag=2, frozen=True):
 
 class Expire(Change, tag=3, frozen=True):
     created: int
-    """A delayed repeat of a Grant may have created another lease with this key."""
+    """The log index at which the lease was created. A delayed duplicate Grant can create a second lease with the same
+    key, which this entry must not expire.
+    """
     term: int
-    """The term in which the leader decided. A leader of a later term may have renewed the lease."""
+    """The term in which the leader decided on the expiry. The entry is ignored if it is appended in a later term,
+    because another leader may have renewed the lease.
+    """
 
 
 class Resign(Change, tag=4, frozen=True):
@@ -39,7 +45,7 @@ class Resign(Change, tag=4, frozen=True):
 class Checkpoint(Change, tag=5, frozen=True):
     token: str
     sequence: int
-    """Rises with each checkpoint of a holder, so that a delayed one cannot replace a newer one."""
+    """Rises with each checkpoint of a holder, so that a delayed checkpoint cannot replace a newer one."""
     data: bytes
 
 

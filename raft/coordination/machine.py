@@ -22,14 +22,16 @@ class Changed(Struct, frozen=True, gc=False):
 
 
 class CoordinationMachine:
-    """A ``ports.Machine``. An entry that no longer applies changes nothing and yields None."""
+    """Implements ``ports.Machine``. An outdated entry, such as one for an ended lease, changes nothing and returns
+    None.
+    """
 
     since_level = 2
 
     def __init__(self) -> None:
         self.state = State()
         self.last_index = 0
-        """Lets observers skip batches without coordination entries. Not replicated."""
+        """The index of the last entry applied here, so that observers can skip batches without one. Not replicated."""
 
     def apply(self, entry: Entry) -> Changed | None:
         change = decode(entry)
@@ -37,13 +39,14 @@ class CoordinationMachine:
         lease = self.state.leases.get(change.key)
         if lease is None:
             return self._create(change, entry) if isinstance(change, Grant) else None
-        if type(change) is Revoke:  # The common case, and a class pattern is slow.
+        if type(change) is Revoke:  # Test for the common case first, because the class patterns of ``match`` are slow.
             return self._remove(lease, change, entry)
         match change:
             case Expire() if change.created == lease.created and change.term == entry.term:
                 return self._remove(lease, change, entry)
             case Resign() if lease.token and change.token == lease.token:
-                # The holder may still be working, so it keeps the scope until it releases it or its lease expires.
+                # The holder may still be working. So it keeps the scope until it releases the lease or the lease
+                # expires.
                 self.state.put(replace(lease, resigned=True))
                 return Changed(resigned=lease)
             case Checkpoint() if lease.token and change.token == lease.token:

@@ -1,4 +1,4 @@
-"""What holders and the leader agree on. The calls between them are in ``raft/api/leases.py``."""
+"""The limits and types that lease holders and the leader share. Their calls are in ``raft/api/leases.py``."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ TTL_MAX_S = 3600
 NAME_BYTES_MAX = 200
 CHECKPOINT_BYTES_MAX = 4096
 BATCH_MAX = 1000
-"""Leases in one call."""
+"""The most leases in one call."""
 WAIT_S = 30.0
 """``lease.wait`` is answered after this long, even if nothing has happened."""
 
@@ -29,14 +29,14 @@ TtlMs = Annotated[int, Meta(ge=TTL_MIN_S * 1000, le=TTL_MAX_S * 1000)]
 
 
 class LeaseStatus(StrEnum):
-    """The leader's answer about a lease. Only the first two confirm a renewal."""
+    """The leader's answer about a lease. Only WAITING and HELD confirm that the lease was renewed."""
 
     WAITING = "waiting"
     HELD = "held"
     RESIGNED = "resigned"
     GONE = "gone"
     FULL = "full"
-    """Not created, because a limit was reached."""
+    """The lease was not created, because a limit was reached."""
 
 
 Report = tuple[int, str, str, bytes]
@@ -48,7 +48,7 @@ def session_hash(secret: bytes) -> bytes:
 
 
 def lease_key(session: bytes, number: int) -> bytes:
-    """A lease's identity in the log, from the hash of its session."""
+    """The key that identifies a lease in the log, made from the hash of its client session and its number."""
     return session + number.to_bytes(8)
 
 
@@ -60,4 +60,5 @@ def checked_name(what: str, name: object) -> str:
     """Raises :class:`CommandInvalid` unless ``name`` can name a scope or a holder."""
     if not isinstance(name, str) or _CONTROL.search(name) or not 0 < len(name.encode()) <= NAME_BYTES_MAX:
         raise CommandInvalid(f"a {what} is a printable string of 1 to {NAME_BYTES_MAX} bytes, not {name!r:.60}")
-    return name if type(name) is str else str.__str__(name)  # The plain value of, say, an enum member.
+    # Convert a subclass of str, such as an enum member, to a plain string.
+    return name if type(name) is str else str.__str__(name)

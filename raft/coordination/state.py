@@ -1,6 +1,7 @@
 """Leases, queues and checkpoints, with their digest and snapshot format.
 
-A scope has no record of its own. Tokens rise with the log index, so an unused scope needs no memory.
+A scope has no record of its own. Its tokens are made from log indexes, which always rise, so nothing has to be
+remembered about a scope that is not in use.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from .codec import encode
 FORMAT_VERSION = 1
 CHUNK_ROWS = 256
 CHECKPOINT_OVERHEAD_BYTES = 400
-"""Counted for each checkpoint, for its scope's name and its place in the table."""
+"""The bytes that each checkpoint counts in addition to its data, for the scope's name and the table entry."""
 _DIGEST = struct.Struct(">BQ")
 
 
@@ -27,7 +28,7 @@ class Lease(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     key: bytes
     created: int
-    """The index of the entry that created it."""
+    """The index of the log entry that created the lease."""
     scope: str
     ttl_ms: int
     holder: str
@@ -44,7 +45,7 @@ _CHUNK = msgspec.msgpack.Decoder(tuple[list[Lease], dict[str, bytes]])
 class State:
     def __init__(self) -> None:
         self.leases: dict[bytes, Lease] = {}
-        """In order of creation, which is also the order of each queue."""
+        """The leases by key, in the order of their creation. Waiting leases get their scope in this order too."""
         self.holders: dict[str, Lease] = {}
         self.queues: dict[str, OrderedDict[bytes, None]] = {}
         self.checkpoints: dict[str, bytes] = {}

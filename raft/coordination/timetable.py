@@ -1,4 +1,4 @@
-"""Deadlines that are moved far more often than they are reached."""
+"""A schedule for deadlines that are usually postponed before they are reached, such as those of leases."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ NEVER = 1 << 63
 
 
 class Timetable(Generic[K]):
-    """Keys by deadline, rounded up to ``step_ns``. Unlike a heap, it keeps no stale item for a moved key."""
+    """Groups keys by deadline, rounded up to ``step_ns``. Unlike in a heap, moving a key leaves no stale
+    item behind.
+    """
 
     def __init__(self, step_ns: int) -> None:
         self._step_ns = step_ns
@@ -46,7 +48,7 @@ class Timetable(Generic[K]):
             slot = self._slots[at_ns]
             del slot[key]
             if not slot:
-                slot.clear()  # Frees its table.
+                slot.clear()  # Clearing an empty collection releases the memory of its hash table.
 
     def take_due(self, now_ns: int, limit: int) -> list[K]:
         due: list[K] = []

@@ -28,8 +28,8 @@ def handle_append_entries(state: RaftState, source: str, message: AppendEntries)
     if message.prev_log_index > state.commit_index and not log.matches(message.prev_log_index, message.prev_log_term):
         state.send(source, _refusal(state, message))
         return
-    # Up to the commit index the logs must agree (leader completeness), even if the entry has been compacted. If it is
-    # still in the log, verify that.
+    # Up to the commit index the logs must agree (leader completeness), even if the previous entry has been compacted.
+    # If that entry is still in the log, verify its term.
     if message.prev_log_index <= state.commit_index:
         _check_committed(state, source, message.prev_log_index, message.prev_log_term)
 
@@ -82,8 +82,11 @@ def _count_known(state: RaftState, message: AppendEntries) -> int:
 
 
 def _check_committed(state: RaftState, source: str, index: int, term: int) -> None:
-    """Every leader has all committed entries. A conflict means that a voter lost acknowledged entries, and this node's
-    state has diverged from the cluster's."""
+    """Check that the leader's entry matches the one that this node has committed at ``index``.
+
+    Every leader has all committed entries. A conflict means that a voter lost acknowledged entries, and that this
+    node's state has diverged from the cluster's.
+    """
     own = state.log.term_at(index)
     if own not in (-1, term):
         raise CommittedConflict(

@@ -11,7 +11,9 @@ from .state import RaftState
 
 
 def advance_commit_index(state: RaftState) -> bool:
-    """Leader: move the commit index to what a quorum holds, if that is of the current term."""
+    """On the leader, advance the commit index to the highest entry that a quorum holds, if it is of the
+    current term.
+    """
     match = {peer: progress.match_index for peer, progress in state.progress.items()}
     match[state.node_id] = state.durable_index
     index = quorum_value(state.configuration, match)

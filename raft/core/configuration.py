@@ -72,11 +72,11 @@ class Configuration(NamedTuple):
         return _sorted({*self.voters, *self.outgoing, *self.learners, *self.learners_next})
 
     def is_voter(self, node_id: str) -> bool:
-        """Whether it votes in the new or the old configuration."""
+        """Whether the node votes in the new or the old configuration."""
         return node_id in self.voters or node_id in self.outgoing
 
     def address(self, node_id: str) -> str:
-        """Its peer address as the configuration knows it, or the empty string."""
+        """The node's peer address according to this configuration, or the empty string."""
         return dict(self.addresses).get(node_id, "")
 
 
@@ -85,7 +85,7 @@ def _sorted(ids: Iterable[str]) -> tuple[str, ...]:
 
 
 def check_configuration(configuration: Configuration) -> None:
-    """Raises :class:`ConfigurationInvalid` if its parts contradict each other."""
+    """Raises :class:`ConfigurationInvalid` if the configuration's fields contradict each other."""
     voters, outgoing = set(configuration.voters), set(configuration.outgoing)
     learners, learners_next = set(configuration.learners), set(configuration.learners_next)
     for word in (*configuration.members, *configuration.retired, *dict(configuration.addresses).values()):
@@ -133,7 +133,7 @@ def _apply(configuration: Configuration, changes: Sequence[Change]) -> Configura
         _sorted(learners),
         _sorted(learners_next),
         configuration.auto_leave,
-        # Retire by the end result, ignoring intermediate changes.
+        # Retire the ids that were members before the changes and are not afterwards. Intermediate steps do not matter.
         _sorted({*configuration.retired, *(set(configuration.members) - stay)}),
         _addresses_of_members(addresses, stay | outgoing),
     )
@@ -142,7 +142,7 @@ def _apply(configuration: Configuration, changes: Sequence[Change]) -> Configura
 
 
 def _addresses_of_members(addresses: Mapping[str, str], members: Iterable[str]) -> tuple[tuple[str, str], ...]:
-    """An outgoing voter keeps its address until it has left."""
+    """The addresses of ``members`` only. A voter that is being removed keeps its address while it is still a member."""
     return tuple((node_id, addresses[node_id]) for node_id in sorted(members) if node_id in addresses)
 
 

@@ -12,7 +12,10 @@ from typing import NamedTuple
 from .errors import StorageCorrupt
 
 _MAGIC = b"fencepsn\x00\x02"
-"""The catalog starts like a body of format 2, so that older releases report an unknown format, not corruption."""
+"""The catalog starts with the header of a snapshot body of format 2.
+
+Older releases therefore report an unknown format instead of corruption.
+"""
 CATALOG_HEAD_BYTES = len(_MAGIC) + 4
 _NAME_BYTES = 24
 
@@ -20,7 +23,7 @@ REPAIR_VOLUME = "copy the file of the same name from another node and start this
 
 
 class VolumeName(NamedTuple):
-    """Volumes of one cluster with the same name hold the same bytes."""
+    """Identifies a volume. Within one cluster, volumes with the same name hold the same bytes."""
 
     number: int
     size: int
@@ -39,7 +42,10 @@ class Volume:
 
 
 class Contents(Iterator[bytes]):
-    """Iterate over it for the self-contained stream, or use its two parts. Either can be done once."""
+    """A snapshot's contents. Either iterate over it for one self-contained stream, or use its volumes and body.
+
+    The contents can be read only once.
+    """
 
     def __init__(self, volumes: Iterable[Volume], body: Iterable[bytes]) -> None:
         self.volumes = volumes
@@ -51,7 +57,7 @@ class Contents(Iterator[bytes]):
 
     @classmethod
     def of(cls, chunks: Iterable[bytes]) -> Contents:
-        """Split a stream, reading its volumes into memory. The body keeps its chunk boundaries."""
+        """Split a serialized snapshot into volumes, which are read into memory, and a body with its original chunks."""
         if isinstance(chunks, Contents):
             return chunks
         source = _Source(iter(chunks))

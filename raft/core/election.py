@@ -12,7 +12,10 @@ from .state import RaftState
 
 
 def start_election(state: RaftState, *, early: bool = False) -> None:
-    """Campaign, by pre-vote first. An ``early`` attempt (``failover``) does not postpone the regular one."""
+    """Start an election, beginning with a pre-vote.
+
+    ``early`` means that the leader was reported down (see ``failover``). The election timer is then not reset.
+    """
     if not early:
         state.reset_election_deadline()
     if not state.may_be_needed or state.removed:
@@ -28,7 +31,7 @@ def start_election(state: RaftState, *, early: bool = False) -> None:
 def _start_pre_vote(state: RaftState, reason: str) -> None:
     state.role = Role.PRE_CANDIDATE
     state.leader = ""
-    # Random, because a counter would reset on restart and could match a response from before it.
+    # The round is random, because a counter would reset on restart and could then match an old response.
     state.pre_vote_round = state.between(1, (1 << 62))
     state.votes = {state.node_id: True}
     state.report_role(reason)
@@ -110,7 +113,7 @@ def _vote_refusal(state: RaftState, term: int, last_log_index: int, last_log_ter
 
 
 def _count_refusal(state: RaftState, source: str, reason: str) -> None:
-    """Count only a voter's first response."""
+    """Count a refused vote for the metrics, unless this voter has already responded."""
     if reason and source not in state.votes:
         state.votes_refused[reason] = state.votes_refused.get(reason, 0) + 1
 
@@ -131,7 +134,7 @@ def handle_pre_vote(state: RaftState, source: str, message: PreVote) -> None:
 
 def handle_pre_vote_response(state: RaftState, source: str, message: PreVoteResponse) -> None:
     if state.role is not Role.PRE_CANDIDATE or message.round != state.pre_vote_round:
-        return  # Ignore a stale response, including its term, which could detach this node from a live leader.
+        return  # Ignore a stale response. Adopting its term could make this node stop following a live leader.
     _count_refusal(state, source, message.reason)
     if message.reason == "removed":
         state.removed = True

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from .configuration import Configuration
 
 new_tuple = tuple.__new__
-"""``new_tuple(cls, all_fields)`` makes a named tuple in half the time of ``cls(...)``. For per-command code."""
+"""``new_tuple(cls, all_fields)`` makes a named tuple in half the time of ``cls(...)``. It is used on hot paths."""
 
 
 class EntryKind(IntEnum):
@@ -28,11 +28,11 @@ class EntryKind(IntEnum):
     CONFIGURATION = 1
     """A cluster configuration (Raft thesis section 4). In force as soon as it is in the log."""
     OUTBOX = 2
-    """A command of the replicated outbox, or an entry its leader made about one."""
+    """A submitted command, or an entry in which the leader records what happened to commands."""
     EMBEDDED = 3
-    """A command of the embedder's own state machine."""
+    """A proposal for the embedding application's own state machine."""
     CLUSTER = 4
-    """A change of the feature level or of access state. From feature level 2."""
+    """A change of the feature level or of access control. From feature level 2."""
     COORDINATION = 5
     """A change of a scope or its lease. From feature level 2."""
 

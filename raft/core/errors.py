@@ -118,7 +118,7 @@ class SnapshotExists(StorageError):
 
 
 class StateMiscounted(StorageCorrupt):
-    """A snapshot is intact, but does not match the digest of the state it was taken from."""
+    """A snapshot's files are intact, but its contents do not match the digest of the state that it was taken from."""
 
 
 class StateDiverged(FencepostError):
@@ -214,7 +214,7 @@ class TlsFailed(HandshakeRefused):
 
 
 class BootstrapMismatch(HandshakeRefused):
-    """Two nodes of one cluster id were first started with different voters: two clusters under one name."""
+    """Two nodes with the same cluster id were first started with different voters, so they form separate clusters."""
 
     code = "BOOTSTRAP_MISMATCH"
 
@@ -244,7 +244,7 @@ class DirectoryCopied(HandshakeRefused):
 
 
 class AcknowledgedLost(HandshakeRefused):
-    """A node's log ends before what it had acknowledged: an older copy of its directory, or lost synced writes."""
+    """A node's log lacks entries that it had acknowledged. Its directory is an older copy, or the disk lost writes."""
 
     code = "ACKNOWLEDGED_LOST"
     exit_code = 8
@@ -343,7 +343,7 @@ class LeadershipLost(ClientError):
 
 
 class OutcomeUnknown(ClientError):
-    """It may have been committed. Retry only with the same operation id."""
+    """The request may have been committed. Retry only with the same operation id."""
 
     code = "OUTCOME_UNKNOWN"
     outcome = Outcome.UNKNOWN
@@ -407,7 +407,7 @@ class CommandFailed(ClientError):
 
 
 class ScopeHeld(ClientError):
-    """The scope had another holder until the timeout. Nothing was executed."""
+    """Another process held the scope for the whole time that the caller waited. Nothing was executed."""
 
     code = "SCOPE_HELD"
     outcome = Outcome.RETRY
@@ -452,7 +452,7 @@ class StaleLeader(FenceError):
 
 
 class DuplicateGeneration(FenceError):
-    """Another holder presented the same token: a double vote or a duplicate grant. An alarm."""
+    """Another holder presented the same token. This is a serious fault, such as two leaders in one term."""
 
     code = "DUPLICATE_GENERATION"
 
@@ -494,7 +494,7 @@ class CommittedConflict(FencepostError):
 
 
 def all_errors() -> dict[str, type[FencepostError]]:
-    """Every error class by its code, in the order of the tree."""
+    """Every error class by its code, in the order of the class hierarchy."""
     found: dict[str, type[FencepostError]] = {}
     stack: list[type[FencepostError]] = [FencepostError]
     while stack:

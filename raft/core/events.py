@@ -1,4 +1,4 @@
-"""The core's inputs (events) and outputs (effects).
+"""The core's inputs (events) and outputs (:class:`Effects`, which are unrelated to the effects of commands).
 
 Every event carries ``now``, the node's monotonic clock in nanoseconds. Every outgoing message names the write it must
 wait for, so durability does not depend on call order.
@@ -23,7 +23,7 @@ class Role(StrEnum):
 
 
 class Transition(StrEnum):
-    """How a change of several voters leaves the joint configuration it needs."""
+    """Whether a membership change uses a joint configuration, and how that configuration is left."""
 
     AUTO = "auto"
     """A single change is made directly. Several changes are made as with IMPLICIT."""
@@ -37,7 +37,7 @@ class Transition(StrEnum):
 
 
 class Tick(NamedTuple):
-    """Time has passed. Delivered after every message that had already arrived (thesis section 6)."""
+    """Time has passed. A tick is delivered after all messages that had already arrived (thesis section 6)."""
 
     now: int
 
@@ -57,8 +57,9 @@ class Propose(NamedTuple):
     larger of this and the time of the entry before them."""
     proposals: list[tuple[int, bytes]]
     internal: bool = False
-    """The leader's own proposal, which completes work already in the log. Exempt from the limit on uncommitted
-    bytes."""
+    """Whether this is the leader's own proposal, which completes work that is already in the log. Such proposals are
+    exempt from the limit on uncommitted bytes.
+    """
 
 
 class Durable(NamedTuple):
@@ -83,8 +84,10 @@ class PeerDown(NamedTuple):
 
 
 class Campaign(NamedTuple):
-    """Start an election now, without waiting for a timeout. Ignored while a leader may answer reads from a
-    lease that this node has promised it (``Options.lease_reads``)."""
+    """Start an election now, without waiting for a timeout.
+
+    With ``Options.lease_reads``, this is ignored while the current leader's lease may still be valid.
+    """
 
     now: int
 
@@ -134,7 +137,7 @@ class Read(NamedTuple):
     now: int
     request_ids: list[int]
     lease: bool = False
-    """Answer from the leader's lease where ``Options.lease_reads`` allows it (section 6.4.1)."""
+    """Whether to answer from the leader's lease, if ``Options.lease_reads`` allows that (section 6.4.1)."""
 
 
 class SnapshotTaken(NamedTuple):
@@ -159,7 +162,8 @@ class TakeSnapshot(NamedTuple):
 class CompactLog(NamedTuple):
     """Compact the log up to ``index``, even if that leaves fewer entries than the options retain.
 
-    Ignored while no snapshot covers the index or a live follower lacks it. Otherwise it always yields a write.
+    The event is ignored if no snapshot covers the index, or if a live follower still needs the entries. Otherwise the
+    step always emits a write to the log store.
     """
 
     now: int
@@ -278,9 +282,9 @@ class ReadEntries(NamedTuple):
     """
 
     to: str
-    """The follower that lacks them."""
+    """The follower that needs the entries."""
     term: int
-    """The term of the leader that requests them."""
+    """The term of the leader that requests the entries."""
     start: int
     end: int
     bytes_max: int
@@ -316,13 +320,14 @@ class ReadRefused(NamedTuple):
 
 class LostEntries(NamedTuple):
     """A follower lost entries that it had acknowledged, because its directory was rolled back or its disk lost synced
-    data. It must stop, and no longer counts towards commits."""
+    data. The follower must stop, and no longer counts towards commits.
+    """
 
     peer: str
     acknowledged: int
-    """The last index that it had acknowledged."""
+    """The last index that the follower had acknowledged."""
     may_match: int
-    """The last index that it may still have."""
+    """The last index that the follower may still have."""
 
 
 class TransferBegun(NamedTuple):
@@ -384,7 +389,7 @@ class Effects:
     restore: Snapshot | None = None
     """Replace the state machine's state by this snapshot's, before anything is applied."""
     take_snapshot: Snapshot | None = None
-    """Take a snapshot after applying up to ``apply_to``. Answer with this label, with size and checksum filled in."""
+    """Take a snapshot after applying up to ``apply_to``. Report it with this metadata, plus size and checksum."""
     chunks: list[ReadChunk] = field(default_factory=list)
     read_entries: list[ReadEntries] = field(default_factory=list)
     store_chunks: list[StoreChunk] = field(default_factory=list)

@@ -12,13 +12,15 @@ from .state import RaftState
 
 
 def peer_down(state: RaftState, peer: str) -> None:
-    # Lease reads must be correct whatever the network reports, so they keep the full timeout.
+    # With lease reads, always wait for the full election timeout. Those reads must stay correct even if the report that
+    # the leader is down is wrong.
     if state.options.lease_reads or not state.options.pre_vote:
         return
     if state.role is not Role.FOLLOWER or peer != state.leader or state.leader_down:
         return
     state.leader_down = True
-    # Voters take turns, which avoids a split vote. The repeats cover voters that noticed later.
+    # Each voter starts at a different time, which avoids a split vote. It tries twice more, in case other voters had
+    # not yet noticed that the leader is down.
     heartbeat = state.options.heartbeat_interval
     rank = sum(voter < state.node_id for voter in state.voting_peers if voter != peer)
     first = state.now + heartbeat // 10 + rank * heartbeat // 3

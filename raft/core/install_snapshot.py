@@ -53,7 +53,7 @@ def send_chunk(state: RaftState, peer: str, progress: Progress) -> None:
 
 
 def chunk_unavailable(state: RaftState, peer: str) -> None:
-    """The snapshot was deleted. Restart after the next heartbeat response."""
+    """The snapshot being sent was deleted. Start again with the newest one after the follower's next response."""
     progress = state.progress.get(peer)
     if progress is not None and progress.state is ProgressState.SNAPSHOT:
         progress.become_probe()
@@ -61,8 +61,11 @@ def chunk_unavailable(state: RaftState, peer: str) -> None:
 
 
 def chunk_answered(state: RaftState, progress: Progress, message: InstallSnapshotResponse) -> bool:
-    """Whether this acknowledges the outstanding chunk. A response to any retransmission counts, or a round trip longer
-    than the timeout would never make progress."""
+    """Whether the response acknowledges the chunk in flight.
+
+    A response to any transmission of that chunk counts. Otherwise a link whose round trip is longer than the timeout
+    would never make progress.
+    """
     snapshot, first_at = progress.snapshot, progress.chunk_first_at
     if snapshot is None or message.last_index != snapshot.last_index or not 0 < first_at <= message.sent_at:
         return False
@@ -109,7 +112,7 @@ def handle_install_snapshot(state: RaftState, source: str, message: InstallSnaps
 def chunk_stored(state: RaftState, event: ChunkStored) -> None:
     incoming = state.incoming
     if incoming is None or incoming.snapshot != event.snapshot:
-        return  # Another snapshot has taken its place.
+        return  # This node is no longer receiving the snapshot that the event refers to.
     incoming.storing = False
     incoming.offset = event.offset
     if incoming.source == state.leader:
@@ -117,13 +120,13 @@ def chunk_stored(state: RaftState, event: ChunkStored) -> None:
 
 
 def snapshot_unusable(state: RaftState, event: SnapshotUnusable) -> None:
-    """Discard the incoming snapshot. The leader resends its unanswered chunk and is told to start over."""
+    """Discard the incoming snapshot. When the leader resends its last chunk, this node tells it to start over."""
     if state.incoming is not None and state.incoming.snapshot == event.snapshot:
         state.incoming = None
 
 
 def snapshot_received(state: RaftState, event: SnapshotReceived) -> None:
-    """Install a durably received snapshot, replacing only what it covers."""
+    """Install a snapshot that was received and is durable. Later log entries are kept if the log matches it."""
     snapshot = event.snapshot
     incoming = state.incoming
     if incoming is not None and incoming.snapshot == snapshot:
@@ -135,11 +138,12 @@ def snapshot_received(state: RaftState, event: SnapshotReceived) -> None:
         # The log already contains the snapshot's last entry, so keep the log (figure 5.3, step 6).
         state.snapshot = snapshot
         state.rebase_configurations(snapshot)
-        if state.role is not Role.LEADER:  # A leader advances its commit index only by counting.
+        if state.role is not Role.LEADER:  # A leader advances its commit index only by counting replicas.
             state.commit_index = max(state.commit_index, snapshot.last_index)
     elif state.role is not Role.LEADER:
         if state.role is not Role.FOLLOWER:
-            # Adopt the newest snapshot on disk, or this node might later offer a deleted one.
+            # Give up the election and install the snapshot anyway. It is now the newest on disk, and if this node kept
+            # the older one, it might later try to send a snapshot that was deleted.
             state.become_follower(state.current_term, "", "received a snapshot")
         state.snapshot = snapshot
         state.reset_log(snapshot)

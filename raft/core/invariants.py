@@ -223,7 +223,9 @@ def _check_renewing(before: Summary, state: RaftState, event: Event) -> None:
     if state.role is Role.LEADER:
         contact = state.quorum_contact
     elif isinstance(event, Receive):
-        return  # A removed leader sends final heartbeats as it steps down; this message may have renewed its quorum.
+        # Skip this case. A leader that was removed sends last heartbeats as it steps down, and the received message may
+        # have renewed its contact with a quorum.
+        return
     else:
         contact = before.quorum_contact
     if state.options.check_quorum and state.now - min(contact, state.now) >= state.options.election_timeout:
@@ -317,7 +319,8 @@ def _check_counted(before: Summary, state: RaftState) -> None:
     if state.role is not Role.LEADER:
         if before.configuration.is_voter(state.node_id):
             raise AssertionError(f"committed {commit_index} and stopped leading, though still a voter")
-        return  # The leader committed its own removal and dropped its progress, so replicas cannot be counted.
+        # The leader committed its own removal and discarded its followers' progress, so replicas cannot be counted.
+        return
     holders = {peer for peer, progress in state.progress.items() if progress.match_index >= commit_index}
     if state.durable_index >= commit_index:
         holders.add(state.node_id)

@@ -24,7 +24,7 @@ def leader_tick(state: RaftState) -> None:
             drop_removed_peers(state)
         for peer, progress in state.progress.items():
             if state.now - progress.sent_at >= interval // 2:
-                # The heartbeat doubles as the probe, so an unreachable follower is not sent entries.
+                # Treat the heartbeat as this follower's probe, so that no entries are sent until the follower responds.
                 progress.probe_sent = True
                 send_heartbeat(state, peer, progress)
             if progress.state is ProgressState.SNAPSHOT:

@@ -38,8 +38,10 @@ class LevelUnsupported(HandshakeRefused):
 
 
 def check_supported(level: int, needs: str, what: str) -> None:
-    """Raise :class:`LevelUnsupported` if ``level`` is too new. ``what`` has that level and ``needs`` is the version
-    to install."""
+    """Raise :class:`LevelUnsupported` if ``level`` is too new for this version.
+
+    For the message, ``what`` names the thing that has this level, and ``needs`` is the version to install.
+    """
     if level > SUPPORTED_LEVEL:
         raise LevelUnsupported(
             f"{what} has feature level {level}, which needs fencepost {needs} or later; "
@@ -55,12 +57,15 @@ class PeerLevel(NamedTuple):
 
 
 class KnownLevels:
-    """Shared by a node, which sets ``level``, and its transport, which reports handshakes."""
+    """The feature levels of the cluster and of its peers.
+
+    The node sets the cluster's ``level``, and the transport reports each peer's level after a handshake.
+    """
 
     def __init__(self, level: int = 1) -> None:
         self.level = level
         self.peers: dict[str, PeerLevel] = {}
-        """From each peer's latest handshake."""
+        """The level that each peer reported in its latest handshake."""
 
     def admit(self, peer: str, supported: int, boot: int) -> None:
         """Raises :class:`LevelUnsupported` if the peer is too old for this cluster."""

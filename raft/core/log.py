@@ -15,11 +15,10 @@ from typing import NamedTuple
 from .entry import Entry
 
 ENTRIES_PER_MESSAGE_MAX = 1 << 14
-"""Limits an AppendEntries by count too, because empty entries would not reach the byte limit and could overflow a
-frame."""
+"""The most entries in one AppendEntries. Empty entries never reach the byte limit, but could overflow a frame."""
 
 WINDOW_SLACK = 8
-"""The window may exceed its limits by one part in this many, so that entries are evicted in batches."""
+"""The entries in memory may exceed their limits by 1/``WINDOW_SLACK``, so that entries are evicted in batches."""
 
 
 class OlderEntries(NamedTuple):
@@ -30,7 +29,7 @@ class OlderEntries(NamedTuple):
     terms: list[tuple[int, int]]
     """(first index, term) of every run of entries of one term, oldest first."""
     configurations: list[Entry]
-    """The configuration entries among them."""
+    """The configuration entries among the entries left on disk."""
     sizes: list[tuple[int, int]]
     """(last index, payload bytes) for consecutive groups of entries, oldest first."""
 
@@ -66,7 +65,7 @@ class RaftLog:
 
     @property
     def previous_index(self) -> int:
-        """The index before ``first_index``: its term is known, its entry is not."""
+        """The index before ``first_index``. The log knows the term at this index, but no longer has the entry."""
         return self._previous_index
 
     @property
@@ -115,7 +114,9 @@ class RaftLog:
         return runs[low][1]
 
     def time_at(self, index: int) -> int:
-        """Cluster time of the entry at ``index``, which is in the window or right before it."""
+        """The cluster time of the entry at ``index``, which must be in memory or be the last entry before those that
+        are.
+        """
         return self._shed_time_ns if index == self._shed_index else self.entry(index).time_ns
 
     def matches(self, index: int, term: int) -> bool:
@@ -123,19 +124,21 @@ class RaftLog:
         return self.term_at(index) == term
 
     def entry(self, index: int) -> Entry:
-        """The entry at ``index``, which is in the window."""
+        """The entry at ``index``, which must be in memory."""
         if index <= self._shed_index:
             raise AssertionError(f"entry {index} of a log that is in memory from {self.window_start} on")
         return self._entries[index - self._shed_index - 1]
 
     def slice(self, start: int, end: int) -> list[Entry]:
-        """Entries with ``start <= index <= end``, all in the window; none if ``end`` is before ``start``."""
+        """The entries with ``start <= index <= end``, which must all be in memory; none if ``end`` is
+        before ``start``.
+        """
         if start <= self._shed_index:
             raise AssertionError(f"entries from {start} on of a log that is in memory from {self.window_start} on")
         return self._entries[start - self._shed_index - 1 : max(end - self._shed_index, 0)]
 
     def slice_bytes(self, start: int, bytes_max: int) -> tuple[list[Entry], int]:
-        """Entries from ``start``, which must be in the window, and the total size of their payloads.
+        """The entries from ``start``, which must be in memory, and the total size of their payloads.
 
         The result is limited by ``bytes_max`` and :data:`ENTRIES_PER_MESSAGE_MAX`, but includes the first entry even if
         that is too large.
@@ -152,7 +155,7 @@ class RaftLog:
         return entries[offset : end + 1], total
 
     def older(self, configurations: list[Entry], sizes: list[tuple[int, int]]) -> OlderEntries | None:
-        """Summarize the entries before the window; None if there are none. Recovery supplies the two lists."""
+        """Summarize the entries that are only on disk; None if there are none. The caller supplies the two lists."""
         if self._shed_index == self._previous_index:
             return None
         return OlderEntries(self._shed_index, self._shed_time_ns, self._runs[1:], configurations, sizes)
@@ -162,7 +165,7 @@ class RaftLog:
         self._bytes += sum([len(entry.data) for entry in entries])
 
     def truncate_from(self, index: int) -> None:
-        """Delete the entry at ``index``, which is in the window, and everything after it."""
+        """Delete the entry at ``index``, which must be in memory, and everything after it."""
         if index <= self._shed_index:
             raise AssertionError(f"truncation at {index} of a log that is in memory from {self.window_start} on")
         offset = index - self._shed_index - 1
@@ -170,10 +173,10 @@ class RaftLog:
         del self._entries[offset:]
 
     def shed(self, index: int, entries_max: int, bytes_max: int) -> list[Entry]:
-        """Evict and return the oldest entries, none above ``index``, down to the limits (0: none). Does nothing within
-        the slack.
+        """Evict the oldest entries from memory until the rest fit the limits (0 for no limit), and return them.
 
-        Entries up to ``index`` must be durable, committed and reported for applying.
+        Nothing is evicted while the limits are exceeded by less than ``WINDOW_SLACK`` allows. Only entries up to
+        ``index`` are evicted, and those must be durable, committed and reported for applying.
         """
         entries = self._entries
         count, size = len(entries), self._bytes
@@ -192,7 +195,7 @@ class RaftLog:
         gone = self._entries[:count]
         del self._entries[:count]
         self._bytes = bytes_left
-        # Terms never decrease, so a new run exists only if the last evicted entry has a new term.
+        # Terms never decrease, so the evicted entries include a new term only if the last of them has one.
         if gone[-1].term != self._runs[-1][1]:
             term = self._runs[-1][1]
             for entry in gone:

@@ -94,7 +94,8 @@ def _not_caught_up(state: RaftState, after: Configuration) -> str:
         if silent >= state.options.election_timeout:
             return f"{node_id} is behind by {behind}, last seen {silent / SECOND:.1f} s ago"
         if progress.match_index < state.log.previous_index:
-            # The lag in entries says nothing about the size of the snapshot.
+            # A node that needs a snapshot is not caught up even if it lacks few entries, since the snapshot may be
+            # large.
             return f"{node_id} is behind by {behind}, and needs a snapshot"
         if behind > state.options.promotion_lag_max:
             return f"{node_id} is behind by {behind}, at most {state.options.promotion_lag_max} is allowed"
@@ -112,7 +113,8 @@ def _append_configuration(state: RaftState, configuration: Configuration) -> Non
     state.uncommitted.append((index, len(data)))
     state.uncommitted_bytes += len(data)
     _follow_members(state)
-    if not state.lost_quorum():  # After an unchecked change, the new voters may be unreachable.
+    # If the change skipped the check of its new voters, they may be unreachable, and the quorum lost.
+    if not state.lost_quorum():
         broadcast_append(state)
 
 
@@ -130,8 +132,10 @@ def _follow_members(state: RaftState) -> None:
 
 
 def configuration_committed(state: RaftState) -> None:
-    """Once the configuration is committed, leave it if it is joint, or step down if this node is no longer a voter
-    (sections 4.2.2 and 4.3)."""
+    """Handle a committed configuration (sections 4.2.2 and 4.3).
+
+    The leader moves on from a joint configuration, and steps down if it is no longer a voter.
+    """
     configuration = state.configuration
     if state.role is not Role.LEADER or state.configuration_index > state.commit_index or state.lost_quorum():
         return

@@ -24,7 +24,7 @@ class PreVote(NamedTuple):
 
 class PreVoteResponse(NamedTuple):
     term: int
-    """The voter's current term, unchanged by the question."""
+    """The voter's current term, which a pre-vote does not change."""
     granted: bool
     round: int
     reason: str
@@ -36,7 +36,7 @@ class RequestVote(NamedTuple):
     last_log_index: int
     last_log_term: int
     transfer: bool
-    """Set when the leader itself asked for this election: stickiness does not apply."""
+    """Whether the leader asked for this election. Voters then grant votes even if they have just heard from it."""
 
 
 class RequestVoteResponse(NamedTuple):
@@ -71,8 +71,9 @@ class AppendEntriesResponse(NamedTuple):
     sent_at: int
     """``AppendEntries.sent_at``, echoed."""
     promise: int = 0
-    """The sender's election timeout in nanoseconds (0: unknown). It neither votes nor campaigns for this long after
-    hearing from the leader, which bounds the leader's lease."""
+    """The sender's election timeout in nanoseconds, or 0 if unknown. After hearing from the leader, the sender neither
+    votes nor campaigns for this long. The leader's lease must not be longer.
+    """
 
 
 class InstallSnapshot(NamedTuple):
@@ -90,7 +91,7 @@ class InstallSnapshot(NamedTuple):
 class InstallSnapshotResponse(NamedTuple):
     term: int
     last_index: int
-    """``Snapshot.last_index`` of the snapshot that this is about."""
+    """``Snapshot.last_index`` of the snapshot that is being transferred."""
     offset: int
     """How many bytes the follower has stored, and so the offset of the next chunk."""
     installed: bool
@@ -125,20 +126,20 @@ class MachineDigest(NamedTuple):
     """A digest of one state machine."""
 
     kind: int
-    """Its entry kind."""
+    """The entry kind that identifies the state machine."""
     digest: bytes
     """The first byte is a version. Only digests of the same version are compared."""
 
 
 class StateDigest(NamedTuple):
-    """Digests of the sender's state after ``index``, which nodes compare to detect divergence. Not for the core."""
+    """Digests of the sender's state after ``index``. Nodes compare them, outside the core, to detect divergence."""
 
     index: int  # type: ignore[assignment]  # the thesis's word; tuple.index is not used
     machines: list[MachineDigest]
 
     @property
     def term(self) -> int:
-        """Not tied to a term."""
+        """This message does not belong to any term."""
         return 0
 
 
@@ -156,7 +157,7 @@ class ClockReading(NamedTuple):
     sent_at: int
     """``ClockQuery.sent_at``, echoed."""
     time_ns: int | None
-    """Nanoseconds since the Unix epoch. The transport answers None for a peer whose version cannot be asked."""
+    """Nanoseconds since the Unix epoch. If a peer is too old for clock queries, the transport fills in None."""
 
     @property
     def term(self) -> int:

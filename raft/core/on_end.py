@@ -1,4 +1,4 @@
-"""What an effect's ``on_end`` names, and the form of a follow-up's id (docs/follow-ups.md)."""
+"""The ``on_end`` setting of an effect, and the form of a follow-up's id (docs/follow-ups.md)."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ class OnEnd(NamedTuple):
 
 
 OnEndByEffect = Mapping[tuple[str, str], OnEnd]
-"""By the resource and effect of the command that ends."""
+"""The ``on_end`` settings, keyed by the resource and effect of the original command."""
 
 
 def is_follow_up_id(operation_id: str) -> bool:
-    """Whether the id is the prefix and 32 hexadecimal digits. Clients may not use such ids."""
+    """Whether the id is the follow-up prefix followed by 32 hexadecimal digits. Clients may not use such ids."""
     digits = operation_id[len(FOLLOW_UP_PREFIX) :]
     return operation_id.startswith(FOLLOW_UP_PREFIX) and len(digits) == 32 and not digits.strip("0123456789abcdef")

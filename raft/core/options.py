@@ -17,14 +17,15 @@ class Options:
     """All times are nanoseconds; see docs/tuning.md. Raises :class:`ConfigurationError` for inconsistent values."""
 
     election_timeout: int = SECOND
-    """A follower campaigns after a random silence of one to two times this."""
+    """A follower campaigns when it has not heard from a leader for a random time of one to two times this value."""
     heartbeat_interval: int = 100 * MILLISECOND
-    """At this interval the leader sends heartbeats to followers that it has sent nothing for half of it, so the longest
-    gap is 1.5 intervals."""
+    """How often the leader sends heartbeats. It skips followers that were sent a message in the last half interval, so
+    the longest gap is 1.5 intervals.
+    """
     stall_bound: int = SECOND
     """A leader steps down if its oldest write has been pending for longer than this."""
     transfer_timeout: int = SECOND
-    """A slower leadership transfer is abandoned."""
+    """A leadership transfer is abandoned if it takes longer than this."""
     chunk_timeout: int = SECOND
     """A snapshot chunk is sent again if it is not acknowledged within this time."""
     commit_notice_delay: int = 10 * MILLISECOND
@@ -46,8 +47,9 @@ class Options:
     retained_entries: int = 1000
     """How many entries before the newest snapshot are kept, so that a slightly lagging follower needs no snapshot."""
     retained_bytes: int = 0
-    """Limits the retained entries by payload bytes, since large ones could far exceed ``snapshot_bytes``. 0 for no
-    limit."""
+    """The most payload bytes in the entries kept before the newest snapshot; 0 for no limit. Without it, large entries
+    could take far more space than ``snapshot_bytes``.
+    """
     window_entries: int = 0
     """How many entries are kept in memory; 0 for all. Older ones are read back from disk. Entries that are not yet
     durable, committed and applied always stay."""
@@ -103,5 +105,5 @@ class Options:
             raise ConfigurationError("lease_reads needs check_quorum")
 
     def shortened_for_drift(self, interval: int) -> int:
-        """A duration on this node's clock within which ``interval`` cannot have elapsed on any other's."""
+        """Shorten ``interval`` by the maximum clock drift, so that it ends here before it ends on any other node."""
         return interval * (1_000_000 - self.clock_drift_ppm) // 1_000_000

@@ -9,13 +9,13 @@ from .entry import Snapshot
 
 @dataclass(slots=True)
 class Transfer:
-    """A leadership transfer to ``target`` (thesis section 3.10). It ends with the term at the latest."""
+    """A leadership transfer to ``target`` (thesis section 3.10). A new term always ends the transfer."""
 
     target: str
     deadline: int
     """Monotonic nanoseconds."""
     told_at: int = 0
-    """When TimeoutNow was last sent, monotonic nanoseconds. Once it is set, even internal proposals are refused."""
+    """When TimeoutNow was last sent, in monotonic nanoseconds. Once it was sent, the leader appends no more entries."""
 
 
 @dataclass(slots=True)
@@ -25,7 +25,7 @@ class PendingRead:
     begun_at: int
     """Monotonic nanoseconds."""
     source: str
-    """The follower that asked, or the empty string for this node's own."""
+    """The follower that asked, or the empty string if the reads are this node's own."""
     batch: int
     """The follower's batch number."""
     request_ids: list[int] = field(default_factory=list)
@@ -50,7 +50,7 @@ class Incoming:
     snapshot: Snapshot
     source: str
     offset: int = 0
-    """Bytes that are stored."""
+    """How many bytes of the snapshot have been stored."""
     storing: bool = False
     """Whether a chunk is being stored. Chunks that arrive meanwhile are dropped."""
     sent_at: int = 0

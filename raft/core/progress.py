@@ -27,7 +27,7 @@ class Progress:
     matched_at: int = 0
     """When ``match_index`` last advanced, nanoseconds."""
     lost_index: int = 0
-    """``match_index`` before the follower was found to have lost entries; otherwise 0."""
+    """If the follower has lost entries that it had acknowledged, its ``match_index`` before the loss; otherwise 0."""
     loss_probe: tuple[int, int] = (0, 0)
     """(index, send time) of the newest message whose rejection would prove that acknowledged entries were lost."""
     state: ProgressState = ProgressState.PROBE
@@ -40,33 +40,33 @@ class Progress:
     heard: bool = False
     """Whether the follower has responded in this term."""
     promise: int = 0
-    """``AppendEntriesResponse.promise`` of its newest answer; 0 before there is one."""
+    """The follower's election timeout, from its newest ``AppendEntriesResponse.promise``; 0 until it has responded."""
     sent_at: int = 0
-    """When the last message was sent to it, nanoseconds."""
+    """When the last message was sent to the follower, nanoseconds."""
     commit_sent: int = 0
-    """The highest commit index it has been told."""
+    """The highest commit index that was sent to the follower."""
     snapshot: Snapshot | None = None
     """The snapshot being sent, in the SNAPSHOT state."""
     snapshot_offset: int = 0
     """How many bytes of that snapshot the follower has stored."""
     snapshot_furthest: int = 0
-    """The highest offset reached. A corrupt transfer restarts from 0."""
+    """The highest ``snapshot_offset`` so far. The offset itself returns to 0 if a corrupt transfer is restarted."""
     snapshot_moved_at: int = 0
     """When ``snapshot_furthest`` last advanced, nanoseconds."""
     chunk_sent_at: int = 0
     """When the unacknowledged chunk was last sent, nanoseconds; 0 if there is none."""
     chunk_first_at: int = 0
-    """When that chunk was first sent."""
+    """When the unacknowledged chunk was first sent."""
 
     def become_probe(self) -> None:
-        """Whatever was in flight may be lost: start again after the last known match."""
+        """Go back to probing after the last known match, because the messages in flight may have been lost."""
         self._leave()
         self.state = ProgressState.PROBE
         self.next_index = self.match_index + 1
         self.probe_sent = False
 
     def become_snapshot(self, snapshot: Snapshot, now: int) -> None:
-        """Send this snapshot from its beginning; the entries after it follow."""
+        """Start sending this snapshot from its beginning. The entries after the snapshot are sent later."""
         self._leave()
         self.snapshot_moved_at = now
         self.state = ProgressState.SNAPSHOT
@@ -104,7 +104,7 @@ class Progress:
             self.match_index = match_index
         if self.snapshot is not None:
             if match_index < self.snapshot.last_index:
-                return news  # This responds to an earlier message; the snapshot is still needed.
+                return news  # The acknowledgement is for an earlier message, and the follower still needs the snapshot.
             self._leave()
         if self.next_index <= match_index:
             self.next_index = match_index + 1
@@ -112,7 +112,11 @@ class Progress:
         return news
 
     def note_probe(self, index: int, now: int) -> None:
-        """Remember a message with ``prev_log_index == index`` if its rejection would prove a loss of entries."""
+        """Remember a sent message with ``prev_log_index == index``, if the follower has acknowledged exactly that
+        index.
+
+        If the follower rejects this message, it has lost acknowledged entries.
+        """
         if index == (self.lost_index or self.match_index) and now > self.matched_at:
             self.loss_probe = (index, now)
 
@@ -136,13 +140,14 @@ class Progress:
     def still_missing(self, match_index: int, previous_index: int) -> bool:
         """Whether the follower still lacks entries that it once acknowledged. Clears ``lost_index`` if not."""
         if match_index >= self.lost_index or self.lost_index < previous_index:
-            self.lost_index = 0  # It has the entries again, or will get a snapshot that covers them.
+            self.lost_index = 0  # The follower has the entries again, or will get a snapshot that covers them.
         return self.lost_index > 0
 
     def refused(self, rejected: int, may_match: int) -> bool:
         """Handle a mismatch at ``rejected``. Returns False for a stale response, or during a snapshot transfer."""
         if rejected <= self.match_index or self.state is ProgressState.SNAPSHOT:
-            return False  # Also avoids a storm of probes to a follower that lost its log.
+            # Ignoring these rejections also keeps the leader from endlessly probing a follower that lost its log.
+            return False
         if self.state is ProgressState.REPLICATE:
             self.become_probe()
         elif self.next_index - 1 != rejected:

@@ -19,12 +19,13 @@ class VoteResult(Enum):
 
 
 UNBOUNDED = 1 << 62
-"""The value for an empty voter set, which never limits the result."""
+"""The result of :func:`majority_value` for an empty set of voters. It is so large that it is never the minimum."""
 
 
 def majority_vote(voters: tuple[str, ...], votes: Mapping[str, bool]) -> VoteResult:
-    """The state of an election among ``voters``. Votes are by voter id: a repeated or foreign vote
-    changes nothing."""
+    """The state of an election among ``voters``. ``votes`` is keyed by node id, and votes of other nodes
+    are ignored.
+    """
     quorum = len(voters) // 2 + 1
     granted = refused = 0
     for voter in voters:

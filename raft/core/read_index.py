@@ -30,7 +30,10 @@ def handle_read(state: RaftState, event: Read) -> None:
 
 
 def lease_allows_reads(state: RaftState) -> bool:
-    """The lease runs from when the answered messages were *sent*, shortened by the maximum clock drift."""
+    """Whether the leader may answer reads from its lease, without asking a quorum.
+
+    The lease starts when the acknowledged messages were *sent*, and is shortened by the maximum clock drift.
+    """
     return (
         state.options.lease_reads
         and not state.lease_forfeited
@@ -50,7 +53,7 @@ def _take(state: RaftState, source: str, batch: int, request_ids: list[int]) -> 
 
 
 def _ask(state: RaftState) -> None:
-    """Send heartbeats to the voters to confirm leadership. If they are lost, the regular heartbeats confirm it."""
+    """Send heartbeats to the voters to confirm leadership. If they are lost, the next regular heartbeats serve too."""
     if state.lost_quorum():
         return
     state.read_round_at = state.now
@@ -59,7 +62,7 @@ def _ask(state: RaftState) -> None:
 
 
 def confirm_reads(state: RaftState) -> None:
-    """Answer the reads that a quorum has confirmed, and start a new heartbeat round for later ones."""
+    """Answer the reads that a quorum has confirmed, and start a new round of heartbeats for the remaining reads."""
     pending = state.pending_reads
     contact = min(state.quorum_contact, state.now)
     while pending and pending[0].begun_at <= contact:

@@ -36,8 +36,8 @@ def _refusal(state: RaftState, event: Propose) -> Refused | None:
     if not state.is_voter and state.configuration_index <= state.commit_index:
         return Refused("NOT_LEADER", "", "this leader is no longer a voter")
     if state.transfer is not None and (state.transfer.told_at or not event.internal):
-        # Internal proposals are accepted until TimeoutNow is sent. After that the log must not grow, because the target
-        # needs all of it to win the election.
+        # The leader's own proposals are accepted until TimeoutNow is sent. After that the log must not grow, because
+        # the target needs the whole log to win the election.
         return Refused("BUSY", state.leader, f"leadership is being handed over to {state.transfer.target}")
     if not event.internal and state.uncommitted_bytes >= state.options.uncommitted_bytes_max:
         return Refused("BUSY", state.leader)
@@ -52,7 +52,7 @@ def broadcast_append(state: RaftState) -> None:
 
 
 def send_entries(state: RaftState, peer: str, progress: Progress) -> None:
-    """Send what the follower lacks, as far as its window of messages and bytes allows."""
+    """Send the entries that the follower lacks, up to the limits on messages and bytes in flight."""
     log, options = state.log, state.options
     if progress.state is ProgressState.SNAPSHOT:
         send_chunk(state, peer, progress)
@@ -83,7 +83,7 @@ def _read_entries(state: RaftState, peer: str, progress: Progress) -> None:
     """Request a disk read of the entries that the follower needs next, unless one is already running."""
     start = progress.next_index
     if progress.state is ProgressState.PROBE:
-        # Find the match point before reading from disk.
+        # First find out where the follower's log matches, so that the right entries are read from disk.
         send_heartbeat(state, peer, progress)
         progress.probe_sent = True
     elif not progress.reading:
@@ -93,7 +93,7 @@ def _read_entries(state: RaftState, peer: str, progress: Progress) -> None:
 
 
 def entries_read(state: RaftState, event: EntriesRead) -> None:
-    """Send what was read, if it is still what the follower needs next."""
+    """Send the entries that were read from disk, if the follower still needs them next."""
     progress = state.progress.get(event.to)
     if state.role is not Role.LEADER or event.term != state.current_term or progress is None:
         return  # The read was requested in an earlier term, or for a removed peer.

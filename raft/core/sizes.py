@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from .entry import Entry
 
 GROUPS = 16
-"""The number of groups per retention limit. Up to one group less than the limit may be retained."""
+"""Sizes are summed in groups of 1/``GROUPS`` of the byte limit, so compaction may remove one group too many."""
 
 
 class LogSizes:
@@ -44,12 +44,14 @@ class LogSizes:
         return size
 
     def forget(self, index: int) -> None:
-        """Entries up to ``index`` are gone from the log."""
+        """Drop the sizes of the entries up to ``index``, which have been compacted."""
         while self._groups and self._groups[0][0] <= index:
             self._groups.popleft()
 
     def cut(self, index: int) -> int:
-        """The index to compact to so that at most ``bytes_max`` remain up to ``index``; 0 if they already fit."""
+        """How far to compact so that the remaining entries up to ``index`` fit in ``bytes_max``; 0 if
+        they already fit.
+        """
         total, end = 0, index
         for last_index, size in reversed(self._groups):
             if last_index >= index:

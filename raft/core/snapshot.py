@@ -13,7 +13,7 @@ def want_snapshot(state: RaftState, applied_before: int) -> None:
     options = state.options
     applied = state.apply_reported
     if options.snapshot_bytes or options.retained_bytes:
-        # Entries left on disk were counted at startup.
+        # Count only the entries in memory. The sizes of older entries, which are only on disk, were counted at startup.
         first = max(applied_before + 1, state.log.window_start)
         state.applied_bytes += state.sizes.add_entries(state.log.slice(first, applied))
     newest = 0 if state.snapshot is None else state.snapshot.last_index
@@ -29,8 +29,8 @@ def ask_for_snapshot(state: RaftState) -> None:
     if state.snapshot_wanted or state.now < state.snapshot_again_at:
         return
     applied, newest = state.apply_reported, 0 if state.snapshot is None else state.snapshot.last_index
-    # A joining node does not know the initial configuration, so it cannot label a snapshot until it has applied a
-    # configuration entry.
+    # A snapshot must record the configuration. A joining node does not know the initial one, so it cannot take a
+    # snapshot until it has applied a configuration entry.
     known = bool(state.configuration_at(applied)[1].voters)
     if applied > newest and known and not is_sending_older_snapshot(state):
         state.snapshot_wanted = True
@@ -39,7 +39,7 @@ def ask_for_snapshot(state: RaftState) -> None:
 
 
 CHUNK_TIMEOUTS_MAX = 4
-"""A transfer stalled for this many chunk timeouts no longer delays new snapshots."""
+"""Once sending a snapshot has stalled for this many chunk timeouts, it no longer keeps a new one from being taken."""
 
 
 def is_sending_older_snapshot(state: RaftState) -> bool:
@@ -56,7 +56,10 @@ def is_sending_older_snapshot(state: RaftState) -> bool:
 
 
 def label_at(state: RaftState, index: int) -> Snapshot:
-    """The label of a snapshot of the state after ``index``, which is in the window or right before it."""
+    """The metadata for a snapshot of the state after ``index``.
+
+    The entry at ``index`` must be in memory, or be the last entry before those that are.
+    """
     log = state.log
     configuration_index, configuration = state.configuration_at(index)
     return Snapshot(index, log.term_at(index), log.time_at(index), configuration, configuration_index)
@@ -75,7 +78,7 @@ def snapshot_taken(state: RaftState, event: SnapshotTaken) -> None:
 
 
 def snapshot_not_taken(state: RaftState) -> None:
-    """Retry after a delay, since the cause is likely to persist."""
+    """Taking a snapshot failed. Retry only after a delay, since the cause is likely to persist."""
     state.snapshot_wanted = False
     state.snapshot_again_at = state.now + state.options.election_timeout
 
@@ -91,8 +94,8 @@ def compact(state: RaftState) -> None:
     index = min(_compaction_limit(state, state.snapshot.last_index), state.apply_reported)
     if state.role is Role.LEADER:
         for progress in state.progress.values():
-            # A follower that is receiving a snapshot needs the entries after it, or it would need the
-            # next snapshot as soon as it has this one, and so on.
+            # Keep the entries after a snapshot that a follower is receiving. Otherwise the follower would need another
+            # snapshot as soon as it had installed this one, and might never catch up.
             alive = state.now - progress.contact_at < state.options.election_timeout
             if progress.state is ProgressState.SNAPSHOT and progress.snapshot is not None and alive:
                 index = min(index, progress.snapshot.last_index)

@@ -67,7 +67,7 @@ class RaftState:
         self.options = options
         self.between = between
         self.first_entry_data: Callable[[], bytes] = bytes
-        """The data of the no-op at index 1, asked for if this node is elected with an empty log."""
+        """Returns the payload for the no-op at index 1. It is called if this node is elected with an empty log."""
         self.now = now
         self.out = Effects()
         self.snapshot = snapshot
@@ -105,7 +105,7 @@ class RaftState:
         self.durable_sequence = 0
         self.durable_index = self.log.last_index
         self.hard_state_sequence = 0
-        """The last write that changed the term or vote. No message is sent before it is durable."""
+        """The sequence number of the last write of the term or vote. No message is sent until that write is durable."""
         self.pending_writes: deque[PendingWrite] = deque()
 
         self.votes: dict[str, bool] = {}
@@ -114,30 +114,37 @@ class RaftState:
         """Refused votes and pre-votes by reason, for metrics only."""
         self.removed = False
         """Whether a voter has reported that this node was removed from the cluster."""
-        # Before the restart this node may have promised a leader not to vote.
+        # Before a restart this node may have acknowledged a leader whose lease is still valid. So with lease reads, act
+        # as if that leader had just been heard, and withhold votes for one election timeout.
         self.last_leader_contact = now if options.lease_reads else -(1 << 62)
         self.leader_down = False
         """Whether the leader has been reported down since its last message (see ``failover``)."""
         self.early_elections: list[int] = []
-        """When to ask for pre-votes ahead of the election deadline, ascending."""
+        """The times, in ascending order, at which to start a pre-vote early because the leader was reported down."""
         self.link_broke_at: dict[str, int] = {}
         self.lease_contact = 0
-        """Like ``quorum_contact``, without contacts over links that have broken since."""
+        """Like ``quorum_contact``, but it leaves out followers whose connection has broken since they
+        last responded.
+        """
         self.election_deadline = 0
         self.heartbeat_deadline = 0
         self.progress: dict[str, Progress] = {}
         self.departing: dict[str, int] = {}
-        """Removed peers that do not know it yet, each with the index of the configuration that removed it."""
+        """The removed peers that have not learned of their removal, each with the index of the entry
+        that removed it.
+        """
         self.quorum_contact = 0
         """See :meth:`note_contact`."""
         self.transfer: Transfer | None = None
         self.lease_forfeited = False
-        """TimeoutNow was sent, so followers may vote despite the lease."""
+        """Whether this leader has sent TimeoutNow. Its lease is then void, because followers may vote
+        for the target.
+        """
         self.pending_reads: deque[PendingRead] = deque()
         self.read_round_at = 0
-        """When heartbeats were last sent for the sake of reads."""
+        """When heartbeats were last sent to confirm leadership for reads."""
         self.forwarded_reads: dict[int, ForwardedRead] = {}
-        """By batch."""
+        """The reads that this follower has forwarded to the leader, by batch number."""
         self.read_batch = 0
         self.term_start_index = 0
         """Index of this leader's no-op, while it leads."""
@@ -151,7 +158,10 @@ class RaftState:
         self.snapshot_again_at = 0
         """The earliest time to retry a failed snapshot, monotonic nanoseconds."""
         self.snapshot_floor = (0, 0)
-        """Set by the node while snapshots are costly: none is due before this many entries or this many bytes."""
+        """(entries, bytes): no snapshot is due until this many entries or bytes were applied since the last one.
+
+        The node raises these minimums while snapshots are expensive.
+        """
         self.applied_bytes = 0
         """Payload bytes applied since the newest snapshot."""
         if older is not None:
@@ -252,7 +262,7 @@ class RaftState:
         return self.now - self.last_leader_contact < self.options.election_timeout
 
     def disk_is_stalled(self) -> bool:
-        """The oldest write has been pending for longer than the bound."""
+        """Whether the oldest write has been pending for longer than ``Options.stall_bound``."""
         pending = self.pending_writes
         return bool(pending) and self.now - pending[0].started_at > self.options.stall_bound
 
@@ -277,7 +287,7 @@ class RaftState:
             self._configuration_changed()
 
     def truncate_from(self, index: int) -> None:
-        """Delete from ``index`` on. Never at or below the commit index."""
+        """Delete the entries from ``index`` on. ``index`` must be above the commit index."""
         if index <= self.commit_index:
             raise AssertionError(f"truncation at {index} would delete committed entries up to {self.commit_index}")
         self._open_write()
@@ -300,7 +310,8 @@ class RaftState:
         self.log.reset(snapshot.last_index, snapshot.last_term, snapshot.last_time_ns)
         self.sizes.forget(snapshot.last_index)
         self._write_reset = snapshot
-        # The snapshot is already durable. If the node crashes before this write is, the next start repeats the reset.
+        # The snapshot is already durable. If the node crashes before the log reset is durable, the next start repeats
+        # the reset.
         self.durable_index = snapshot.last_index
         for write in self.pending_writes:
             write.last_index = 0
@@ -318,7 +329,7 @@ class RaftState:
         self._write_compact_to = index
 
     def repeat_compaction(self) -> None:
-        """Make a write that changes nothing, after which the store deletes what it no longer needs."""
+        """Repeat the last compaction, which prompts the log store to delete files that it no longer needs."""
         self._open_write()
         self._write_compact_to = self.log.previous_index
 
@@ -371,11 +382,11 @@ class RaftState:
     # -- sending ----------------------------------------------------------------------------------
 
     def send(self, to: str, message: Message, after: int = 0) -> None:
-        """Send once write ``after`` is durable; never before the current term and vote are."""
+        """Send the message once the write numbered ``after`` is durable, and the current term and vote are too."""
         self.out.sends.append(Send(to, message, self.sendable_after(after)))
 
     def sendable_after(self, after: int = 0) -> int:
-        """The write that a message depending on ``after`` must wait for; 0 for none."""
+        """The write that must be durable before sending: ``after`` or the last write of term and vote; 0 for none."""
         after = max(after, self.hard_state_sequence)
         return after if after > self.durable_sequence else 0
 

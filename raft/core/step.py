@@ -69,10 +69,10 @@ class Raft(RaftState):
     """A Raft node as a function of its events, with no clock, randomness or I/O of its own."""
 
     def step(self, event: Event) -> Effects:
-        """Take one event and return what has to be done about it.
+        """Handle one event, and return what the caller has to do as a result.
 
-        Raises AssertionError on a violated invariant, :class:`~.errors.UnknownEntry` for a configuration
-        that this version cannot read: either way the caller must stop the node.
+        Raises AssertionError on a violated invariant, and :class:`~.errors.UnknownEntry` for a configuration that this
+        version cannot read. In both cases the caller must stop the node.
         """
         self.out = Effects()
         if self.failed:
@@ -96,13 +96,14 @@ class Raft(RaftState):
         self.close_write()
         commitment.report_apply(self)
         if self.out.apply_to:
-            # Evict only entries reported in earlier steps. The caller has applied those, or will read them from disk.
+            # Evict from memory only entries that earlier steps reported for applying. The caller has applied them, or
+            # will read them from disk.
             self.log.shed(applied, self.options.window_entries, self.options.window_bytes)
             snapshot.want_snapshot(self, applied)
         return self.out
 
     def _refuse(self, event: Event) -> None:
-        """Every request gets a response, even after a storage failure."""
+        """Refuse a request after a storage failure, so that its caller still gets a response."""
         match event:
             case Propose() | ChangeConfiguration():
                 self.out.proposed = Refused("NOT_LEADER", "")
@@ -126,7 +127,8 @@ class Raft(RaftState):
             case PeerDown():
                 failover.peer_down(self, event.peer)
             case Campaign():
-                # Campaigning would break this node's promise to a leader that serves lease reads.
+                # With lease reads, the leader relies on this node not campaigning until the election timeout has
+                # passed.
                 promised = self.options.lease_reads and self.has_live_leader()
                 if self.role is not Role.LEADER and not promised:
                     election.start_election(self)
@@ -204,8 +206,11 @@ class Raft(RaftState):
         return min(self.quorum_contact, now) + self.options.election_timeout - now
 
     def stale_age(self, now: int) -> int | None:
-        """An upper bound on the state's age: nanoseconds since contact with the leader, or on a leader with a quorum.
-        None if there is no leader or committed entries are not yet applied."""
+        """An upper bound on how stale this node's state is, in nanoseconds.
+
+        A follower measures from its last contact with the leader, and a leader from its last contact with a quorum.
+        None if there is no leader, or if committed entries are not yet applied.
+        """
         if self.apply_reported < max(self.commit_index, self.told_commit_index):
             return None
         if self.role is Role.LEADER:

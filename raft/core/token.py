@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 
 class FencingToken(NamedTuple):
-    """``(incarnation, term)`` of the leader that executes, compared in that order.
+    """The ``(incarnation, term)`` of the leader that executes a command. Tokens are compared in that order.
 
     The term is the executing leader's, not the log entry's. Otherwise a new leader's fence would reject its own replay
     of older entries. Every restore raises the incarnation, because terms are unique only within one incarnation.

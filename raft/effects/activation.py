@@ -45,11 +45,11 @@ class StageClock:
         self._begun.clear()
 
     def reached(self, stage: str, at: int) -> None:
-        """``stage`` ended at ``at``. The first time counts."""
+        """Record that ``stage`` ended at ``at``. Later calls for the same stage are ignored."""
         self._marks.setdefault(stage, at)
 
     def begun(self, stage: str, at: int) -> None:
-        """Exclude the idle time between the previous stage and ``at`` from ``stage``."""
+        """Record that ``stage`` began only at ``at``, so that the idle time before it is not counted."""
         self._begun.setdefault(stage, at)
 
     def has(self, stage: str) -> bool:

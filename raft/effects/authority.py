@@ -1,4 +1,4 @@
-"""Authority to act: an object bound to one term (docs/lifecycle.md)."""
+"""A leader's permission to use resources, which is valid for one term (docs/lifecycle.md)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ..core.token import FencingToken
 class Authority:
     """A leader's permission to use resources in one term. Checked before each send; revocation is permanent.
 
-    It only makes stale writes rare. Safety comes from the fence at the resource.
+    This check only makes writes by a deposed leader rare. Safety comes from the fence at the resource.
     """
 
     __slots__ = ("_holds_lease", "_revoked", "holder", "token")

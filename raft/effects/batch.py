@@ -16,11 +16,14 @@ from ..outbox.record import CommandRecord
 from ..ports import Answered, Attempt, AttemptOutcome, AttemptStatus, AttemptWithMetadata, Fence, Found
 
 OUTCOME_BYTES_MAX = 1 << 20
-"""Result and error bytes per outcome entry, so that it fits in a frame. A larger row is sent alone."""
+"""The most result and error bytes in one outcome entry, so that the entry fits in a network frame.
+
+A single outcome that is larger gets an entry of its own.
+"""
 
 
 RESULT_BYTES_MAX = 1 << 20
-"""Per result. Well below the size limit of an entry."""
+"""The largest result that is stored for a command. It is well below the size limit of a log entry."""
 
 ERROR_CHARACTERS_MAX = 1000
 
@@ -36,19 +39,24 @@ class Batch:
     attempts: list[Attempt]
     outcomes: list[AttemptOutcome] = field(default_factory=list)
     before_commit: bool = False
-    """It runs without waiting for its dispatch entry. Stored, because a resource's guarantee can change meanwhile."""
+    """Whether the batch is executed without waiting for its dispatch entry to commit.
+
+    This is decided once, because the resource's guarantee can change while the batch runs.
+    """
     deferred: bool = False
-    """Its entries may wait for the next log write."""
+    """Whether the batch's log entries may wait for the next log write, instead of causing a write of their own."""
     raised: bool = False
-    """Its outcomes were derived from an exception, which says nothing about earlier attempts."""
+    """Whether ``execute`` raised. The outcomes then say nothing about whether earlier attempts were applied."""
     crashed: bool = False
-    """``execute`` raised something other than an outage, so retrying until the horizon would not help."""
+    """Whether ``execute`` raised an unexpected error. Unlike an outage, such an error is not worth
+    retrying for long.
+    """
     afterwards: list[Callable[[], None]] = field(default_factory=list)
-    """Called once its outcomes are applied."""
+    """Callbacks to run once the batch's outcome entry is applied."""
     released: bool = False
-    """Its lanes were released before its outcomes were committed."""
+    """Whether the batch's lanes were freed for their next commands before its outcomes were committed."""
     no_response: bool = False
-    """The resource did not answer, but will recognise a repeat."""
+    """Whether the resource did not answer. It is set only for resources that recognise a repeated attempt."""
 
 
 def attempt_of(command: CommandRecord, number: int, age_ns: int = 0) -> Attempt:
@@ -67,7 +75,7 @@ def attempt_of(command: CommandRecord, number: int, age_ns: int = 0) -> Attempt:
 
 
 def in_parts(rows: list[OutcomeRow]) -> Iterator[list[OutcomeRow]]:
-    """Split rows into runs of bounded size. Always yields at least one run."""
+    """Split rows into groups of bounded size. Always yields at least one group."""
     part: list[OutcomeRow] = []
     size = 0
     for row in rows:

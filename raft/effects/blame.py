@@ -27,13 +27,13 @@ from .timeouts import ANSWER_TIMEOUT_S, ASK_TIMEOUT_S, bounded
 
 OUTAGES = (ResourceUnavailable, OSError)
 STRIKES = 3
-"""How often an apparent outage must single out a command before the command is blamed."""
+"""A command is blamed for an apparent outage after it has raised this many times while other commands succeeded."""
 
 
 async def diagnose(resource: Resource, attempts: Sequence[Attempt], error: BaseException) -> AttemptOutcome | None:
     """Examine a resource after an unexpected exception. Runs on the effects loop.
 
-    Returns the outcome of a single attempt if the resource's ledger decides it. Raises
+    If the batch had one attempt and the resource's own records show its outcome, returns that outcome. Raises
     :class:`ResourceUnavailable` if the resource cannot even report its fence.
     """
     try:
@@ -43,7 +43,7 @@ async def diagnose(resource: Resource, attempts: Sequence[Attempt], error: BaseE
         outcome = Outcome.RETRY if is_definite(error) else Outcome.UNKNOWN
         raise ResourceUnavailable(text_of(error), outcome=outcome) from cause
     if len(attempts) == 1 and resource.guarantee is Guarantee.FENCED and is_queryable(resource):
-        with suppress(Exception):  # The same command may break the query too.
+        with suppress(Exception):  # The command that made ``execute`` raise may make the query raise too.
             async with bounded(ASK_TIMEOUT_S, f"resource {resource.name!r}"):
                 found, result = checked_answer(resource.name, await resource.query(attempts[0]))
             if found is Found.APPLIED:
@@ -56,19 +56,19 @@ async def diagnose(resource: Resource, attempts: Sequence[Attempt], error: BaseE
 @dataclass(slots=True)
 class _Suspect:
     successes: int
-    """The success count of the command's effect when the command last raised."""
+    """How many successes the command's effect had when the command last raised. A rise shows that others succeed."""
     strikes: int = 0
 
 
 class Suspects:
-    """The unfinished commands whose batches raised, by operation id, for one resource and tenure."""
+    """Tracks the unfinished commands whose batches raised, to find the one at fault. Used for one resource and term."""
 
     def __init__(self) -> None:
         self.isolated: set[str] = set()
-        """Commands that get a batch of their own."""
+        """The ids of the commands that are executed alone, to see whether they cause the exception."""
         self._suspects: dict[str, _Suspect] = {}
         self._successes: dict[str, int] = {}
-        """Successes by effect, because an outage may affect only one table or endpoint."""
+        """The number of successes of each effect. Effects are counted separately, as an outage may affect only one."""
 
     def answered(self, attempts: Sequence[Attempt], outcomes: Sequence[AttemptOutcome]) -> None:
         if self._suspects:
@@ -77,7 +77,7 @@ class Suspects:
                     self._successes[attempt.effect] = self._successes.get(attempt.effect, 0) + 1
 
     def raised(self, attempts: Sequence[Attempt], error: BaseException) -> bool:
-        """Record a batch that raised. Returns whether its only command is at fault."""
+        """Record a batch that raised. Returns True if the batch had a single command and that command is to blame."""
         if isinstance(error, FenceError):
             return False
         outage, alone, blamed = isinstance(error, OUTAGES), len(attempts) == 1, False

@@ -1,4 +1,4 @@
-"""The state that outlives a tenure: the node's ports, and each resource with its policies and counters."""
+"""The state that outlives a term of leadership: the node's ports, and each resource's policies and counters."""
 
 from __future__ import annotations
 
@@ -37,11 +37,11 @@ class ManagedResource:
     activation_policy: ActivationPolicy
     measures: ResourceMeasures
     executing: int = 0
-    """Running ``execute`` calls. One from an earlier tenure may still hang, and counts against the concurrency."""
+    """The number of running ``execute`` calls. A hung call from an earlier term also uses up the concurrency limit."""
     step_downs: int = 0
     """How many times in a row this node stepped down because the resource was unreachable."""
     outgoing: bool = False
-    """It is being replaced or removed, and starts no more attempts."""
+    """Whether a reload is replacing or removing the resource. No new attempts start meanwhile."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -51,10 +51,10 @@ class EffectsContext:
     machine: OutboxMachine
     resources: dict[str, ManagedResource]
     pauses: Callable[[], Mapping[str, Pause]]
-    """The replicated pauses, by resource."""
+    """Returns the pauses that operators have set, by resource."""
     retention: Retention
     on_end: OnEndByEffect
-    """This node's definitions. They are replaced as a whole, never changed."""
+    """The ``on_end`` definitions in this node's configuration. A reload replaces the mapping and never mutates it."""
     require_level: Callable[[str, int], None]
     runtime: EffectsRuntime
     clock: Clock

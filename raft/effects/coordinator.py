@@ -44,7 +44,7 @@ _LOG = get_logger("fencepost.effects")
 
 
 class EffectsCoordinator:
-    """A ``raft.node.observers.LoopObserver``."""
+    """Observes the node's loop (``raft.node.observers.LoopObserver``), and runs effects while the node leads."""
 
     def __init__(
         self,
@@ -92,7 +92,7 @@ class EffectsCoordinator:
         self.modes = ModeCalls(self._resources, self._runtime, self._authority)
         self.measures = {name: ResourceMeasures(clock.monotonic_ns) for name in self._resources}
         self.stale_refusals = dict.fromkeys(self._resources, 0)
-        """Times that a resource refused this node's token, since it started."""
+        """For each resource, how often it has refused this node's token since the node started."""
         self._managed = {
             name: ManagedResource(
                 resource,
@@ -123,12 +123,12 @@ class EffectsCoordinator:
         self.replacements = Replacements(self._context, self._resources, self.measures)
 
     def redefine(self, name: str, definition: Definition | None) -> None:
-        """Add or replace a resource, or with None remove it, as soon as it has drained."""
+        """Add or replace a resource, or remove it if ``definition`` is None. Its running calls are awaited first."""
         self.replacements.request(name, definition)
         self._node_loop.wake()
 
     def define_on_end(self, on_end: OnEndByEffect) -> None:
-        """Replace the ``on_end`` definitions. If this node leads, they hold for every ending that it proposes next."""
+        """Replace the ``on_end`` definitions. If this node leads, they apply to every command that ends from now on."""
         self._context.on_end = on_end
         if self.acting is not None:
             self.acting.record_definitions()
@@ -150,11 +150,11 @@ class EffectsCoordinator:
         if self._tenure is not None:
             self._revoke()
         if change.role in (Role.PRE_CANDIDATE, Role.CANDIDATE):
-            # The target of a transfer skips the pre-vote.
+            # A failover is detected at the pre-vote, or at the candidacy if a leadership transfer skipped the pre-vote.
             if not self._stages.has("detect"):
                 self._stages.start(self._node_loop.last_leader_contact_ns() or self._started_at)
                 self._stages.reached("detect", now)
-        elif change.leader:  # Following a leader again.
+        elif change.leader:  # Another node leads, so discard the timings of this failover.
             self._stages = StageClock()
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
@@ -174,16 +174,16 @@ class EffectsCoordinator:
             self._notify_idle()
 
     def commands_changed(self, changes: Changes) -> None:
-        pass  # The queues need submissions and changes in log order, which ``applied`` has.
+        pass  # The queues are updated in ``applied`` instead, which gets submissions and changes in log order.
 
     def restored(self, snapshot: Snapshot) -> None:
-        pass  # Only a follower's state is replaced, and a follower holds no command.
+        pass  # Only a follower installs a snapshot, and a follower has no queued commands to update.
 
     def configuration_changed(self, configuration: Configuration) -> None:
         pass
 
     def transfer_begun(self, transfer: TransferBegun) -> None:
-        """Start no effect that the successor's claim would interrupt."""
+        """Stop starting effects during a leadership transfer, because the next leader's claim would interrupt them."""
         self._handing_over = True
         if self._tenure is not None:
             self._tenure.drain()
@@ -210,7 +210,7 @@ class EffectsCoordinator:
         return True
 
     def begin_drain(self, when_idle: Callable[[], None]) -> None:
-        """Stop dispatching until :meth:`end_drain`. Calls ``when_idle`` once idle or no longer the leader."""
+        """Stop dispatching until :meth:`end_drain`. Calls ``when_idle`` once no effect runs, or leadership is lost."""
         self._drains += 1
         self._when_idle.append(when_idle)
         if self._tenure is None:
@@ -242,7 +242,7 @@ class EffectsCoordinator:
         return self._tenure.authority.token if self._tenure is not None else None
 
     def status(self) -> dict[str, dict[str, Any]]:
-        """Per resource, JSON-like: activation, token, counts and the last error."""
+        """The status of each resource as JSON values: activation state, token, counts and the last error."""
         body: dict[str, dict[str, Any]] = {}
         for name, resource in self._resources.items():
             counts = self._machine.counts.get(name, {})
@@ -275,7 +275,10 @@ class EffectsCoordinator:
         return body
 
     def waiting_reason(self, command: CommandRecord) -> str:
-        """Why the command waits, if the cause is its definition, its not-before time or its resource; else empty."""
+        """Why the command waits, if the cause is its effect's definition, its not-before time or its resource.
+
+        Returns the empty string for any other cause.
+        """
         resource = self._resources.get(command.resource)
         if resource is None:
             return f"this node has no resource {command.resource!r}"
@@ -307,7 +310,7 @@ class EffectsCoordinator:
         return session.earliest_try_ns(command, self.now_ns()) if session else None
 
     def now_ns(self) -> int:
-        """Cluster time. A follower knows only that of its last applied entry."""
+        """The current cluster time. On a follower, this is the time of the last applied entry."""
         return self._node_loop.cluster_time_ns() if self._tenure else self._machine.cluster_time_ns
 
     def limits(self, name: str) -> Limits | None:
@@ -318,7 +321,7 @@ class EffectsCoordinator:
         return name in self._resources
 
     def pause_report(self, name: str, changed: bool) -> api.Paused:
-        """What a pause or resumption that has just been applied means for a resource's commands."""
+        """The reply to a pause or resume request that has just been applied: how it affects the resource's commands."""
         session = self._tenure.session(name) if self._tenure else None
         paused, pending = name in self._context.pauses(), self._machine.pending.get(name, {})
         running, warnings = session.dispatcher.ids_in_flight() if session else [], []
@@ -357,7 +360,7 @@ class EffectsCoordinator:
 
     @property
     def acting(self) -> Tenure | None:
-        """The current tenure, once it has applied everything that earlier leaders committed."""
+        """The current :class:`Tenure`. None until this leader has applied everything that earlier leaders committed."""
         return self._tenure if self._tenure is not None and self._tenure.recovered else None
 
     # -- helpers -----------------------------------------------------------------------------------
@@ -373,7 +376,8 @@ class EffectsCoordinator:
     def _revoke(self) -> None:
         tenure, self._tenure = self._tenure, None
         if self._wake_timer is not None:
-            self._wake_timer.cancel()  # Cluster time may differ in the next tenure.
+            # The timer was derived from cluster time, which may differ when this node next leads.
+            self._wake_timer.cancel()
             self._wake_timer = None
         if tenure is not None:
             tenure.revoke()
@@ -384,7 +388,7 @@ class EffectsCoordinator:
         self._notify_idle()
 
     def _arm_wake(self, at_cluster_ns: int, now_cluster_ns: int) -> None:
-        """Schedule a turn for the next retry or deadline."""
+        """Wake the node's loop when the next retry or deadline is due."""
         if self._wake_timer is not None and now_cluster_ns < self._wake_at_ns <= at_cluster_ns:
             return
         if self._wake_timer is not None:

@@ -22,11 +22,14 @@ _FREE = (CommandState.COMMITTED, CommandState.RETRY_WAIT)
 EXPIRED_AT_ONCE = 256
 """The most commands in one expiry entry."""
 FORGETTING_PAUSE_NS = 60 * 1_000_000_000
-"""An idle leader waits this long before it forgets commands, to batch them. A short retention shortens the delay."""
+"""An idle leader waits this long before it forgets commands, so that one entry forgets many.
+
+If the retention is short, the delay is shorter too.
+"""
 
 
 class Deadlines:
-    """The deadlines watched during one tenure."""
+    """Watches the commands' deadlines and the retention during one term of leadership."""
 
     def __init__(self, machine: OutboxMachine, token: FencingToken, node_loop: NodeLoop) -> None:
         self._machine = machine
@@ -39,7 +42,7 @@ class Deadlines:
         self._retention: Retention | None = None
         """What this leader last decided the cluster's retention should be."""
         self._proposed = False
-        """An entry is pending, and the next one waits for it."""
+        """Whether an entry proposed here is not yet applied. Only one such entry is in flight at a time."""
 
     def watch(self, commands: Iterable[CommandRecord]) -> None:
         for command in commands:
@@ -54,7 +57,9 @@ class Deadlines:
         the clocks agree. The suspension is in the log, where the next leader finds it.
         """
         if self._retention == configured or not self._node_loop.knows_time():
-            return  # Uncertainty never grows within a term.
+            # The retention is already right, or the time is not known yet. Once right it stays right, because the
+            # clocks' uncertainty never grows within a term.
+            return
         current, now_ns = self._retention or self._machine.retention, self._node_loop.cluster_time_ns()
         window_ns = configured.window_ns
         if 0 < window_ns < TIME_NS_MAX:
@@ -73,8 +78,8 @@ class Deadlines:
     def pump(self, cluster_time_ns: int, blocked: Collection[str] = ()) -> int:
         """Propose what is due, except at ``blocked`` resources. Returns the cluster time at which more is due, or 0."""
         if self._proposed:
-            return 0  # This is called again when that entry is applied.
-        # One entry's worth at a time: a hundred thousand commands may share a deadline.
+            return 0  # An entry is in flight. This method is called again when that entry is applied.
+        # Take only as many commands as fit in one entry, because a hundred thousand commands may share a deadline.
         for _ in range(EXPIRED_AT_ONCE):
             if not self._deadlines or self._deadlines[0][0] > cluster_time_ns:
                 break
@@ -98,7 +103,7 @@ class Deadlines:
     def _expire(self, blocked: Collection[str]) -> None:
         by_resource: dict[str, list[int]] = {}
         for index, command in list(self._overdue.items()):
-            # A redrive clears the deadline.
+            # Stop watching a command that has ended, or whose deadline a redrive has cleared.
             if command.state in AT_REST or not command.deadline_ns:
                 del self._overdue[index]
             elif command.state in _FREE and command.resource not in blocked:

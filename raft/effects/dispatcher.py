@@ -42,9 +42,15 @@ from .spans import execute_with_spans
 from .throttle import Throttle
 
 BUSY_NS = 50_000_000
-"""The resource counts as busy for this long after a successful batch. A busy resource's entries share log writes."""
+"""A resource counts as busy for this long after a successful batch.
+
+While it is busy, its log entries may wait for the next log write instead of causing their own.
+"""
 PACE_NS = 10_000_000
-"""A busy fenced resource gets at most one partial batch per this interval, unless a client waits for an outcome."""
+"""A busy fenced resource starts at most one batch per this interval, so that batches fill up.
+
+A batch starts sooner if it is full, or if a client is waiting for an outcome.
+"""
 
 _LOG = get_logger("fencepost.effects")
 _SUCCEEDED, _SUCCESS = AttemptStatus.SUCCEEDED, int(AttemptVerdict.SUCCEEDED)
@@ -77,11 +83,17 @@ class Dispatcher:
         self._on_success = on_success
         self.queue = DispatchQueue(resource.effects, dead_blocks=dispatch_policy.on_dead is OnDead.BLOCK)
         self._held: set[int] = set()
-        """Indexes of commands being cancelled. Their effects wait for their dispatch, so the cancel comes first."""
+        """The indexes of commands that are being cancelled.
+
+        Such a command is executed only after its dispatch entry is applied, so that an earlier cancel entry can stop
+        it.
+        """
         self._refused: set[int] = set()
-        """Indexes of inherited commands that the resource has definitely refused since this leader's claim."""
+        """The indexes of commands from earlier terms that the resource has definitely refused since this leader's
+        claim.
+        """
         self._executing = 0
-        """The number of ``execute`` calls of this tenure that have not returned."""
+        """The number of ``execute`` calls that were started in this term and have not returned."""
         self._running = 0
         self._suspended = True
         self._batch_max = dispatch_policy.slow_start
@@ -93,7 +105,7 @@ class Dispatcher:
         self.throttle = Throttle(dispatch_policy, self._cluster_time_ns())
         self.health = HealthTracker(resource.name, self._cluster_time_ns())
         self._batches: set[Batch] = set()
-        """Started, and their outcomes not yet applied."""
+        """The batches that have started and whose outcomes are not yet applied."""
         name, token = resource.name, authority.token
         self._dispatches = SharedEntries[DispatchRow](
             self._proposer, lambda rows: [Dispatch(name, token, rows)], self.dispatched, self._dispatch_lost
@@ -117,11 +129,11 @@ class Dispatcher:
         return self._resource.name in self._context.pauses()
 
     def suspend(self) -> None:
-        """Start nothing more. Running effects are left to the resource's fence."""
+        """Start no more batches. Running batches continue, and the resource's fence rejects them if they are stale."""
         self._suspended = True
 
     def revoke(self) -> None:
-        """The tenure has ended: let the resource cancel what it still runs under this token."""
+        """Called when this node stops leading. Asks the resource to cancel the calls still running under its token."""
         self.suspend()
         self._outcomes.abandon()
         revoke = getattr(self._resource, "revoke", None)
@@ -133,7 +145,9 @@ class Dispatcher:
             _LOG.warning("effects_not_cancelled", resource=self._resource.name, error=text_of(error))
 
     def take_over(self, previous: Dispatcher) -> None:
-        """Keep what an idle dispatcher of the same tenure knew about the target, but not its queue."""
+        """After a reload, keep the previous dispatcher's health, throttle and pending cancellations, but
+        not its queue.
+        """
         self._held, self.health, self.throttle = previous._held, previous.health, previous.throttle
         self.throttle.reconfigure(self._dispatch_policy, self._cluster_time_ns())
 
@@ -149,12 +163,13 @@ class Dispatcher:
 
     def pump(self) -> int:
         """Start as many batches as the concurrency allows. Returns the cluster time at which more is due, or 0."""
-        self._outcomes.flush()  # In a lane, an outcome must precede the next command's dispatch.
+        # Propose collected outcomes first: the log must have a command's outcome before the next dispatch in its lane.
+        self._outcomes.flush()
         if self._suspended:
             return 0
         queue = self.queue
         if queue.is_empty:
-            return 0  # The common case, checked on every turn.
+            return 0  # This is the common case, so it is checked early.
         if self.paused:
             return 0
         if self._managed.outgoing:
@@ -170,7 +185,8 @@ class Dispatcher:
             if not self._authority.valid():
                 break
             allowed = self.throttle.allowance(cluster_now, self._running)
-            # If the time is not the limit, the slow start is, and the end of a running call triggers the next turn.
+            # The throttle allows no call now. If it waits for a time, wake up then. Otherwise it limits concurrent
+            # calls, and this method runs again when a call ends.
             if not allowed:
                 if (ready_ns := self.throttle.ready_at_ns()) > cluster_now:
                     due_ns = min(ready_ns, queue.next_wake_ns() or ready_ns)
@@ -183,7 +199,8 @@ class Dispatcher:
                 batch = self._start(commands)
                 self._paced_until_ns = now + PACE_NS if batch.deferred else 0
             elif queue.has_ready:
-                due_ns = cluster_now  # The queue has skipped its maximum of stale items. Continue in the next turn.
+                # ``take`` gave up after skipping too many outdated items. Continue in the next turn of the loop.
+                due_ns = cluster_now
                 break
         self._dispatches.flush()
         return due_ns or queue.next_wake_ns()
@@ -198,11 +215,12 @@ class Dispatcher:
         return not any(map(waits_for_its_dispatch, commands))
 
     def _may_defer(self, commands: list[CommandRecord]) -> bool:
-        """Whether the batch's entries may wait for the next write, which makes a crash more likely to lose them."""
+        """Whether the batch's log entries may wait for the next log write. A crash is then more likely to lose them."""
         if self._cluster_time_ns() >= self._busy_until_ns:
             return False
-        # A lost dispatch entry leaves an attempt uncounted. That count decides whether a redrive is safe at a resource
-        # that deduplicates by position, and when to give up an inherited command that may be crashing leaders.
+        # If a dispatch entry is lost, its attempt is not counted. The count must be exact in two cases. At a resource
+        # that deduplicates by lane position, it decides whether a redrive is safe. For a command from an earlier term,
+        # it decides when to give up in case the command is crashing leaders.
         term = self._authority.token.term
         return not dedupes_by_position(self._resource) and all(each.term == term for each in commands)
 
@@ -212,7 +230,8 @@ class Dispatcher:
             for each in commands
         ]
         batch = Batch(commands, attempts)
-        # A fenced resource checks token and id atomically with the effect, so it need not wait for the commit.
+        # A fenced resource checks the token and the id atomically with the effect. So the batch can safely be executed
+        # before its dispatch entry commits.
         batch.before_commit = self._resource.guarantee is Guarantee.FENCED and self._may_run_before_commit(commands)
         batch.deferred = batch.before_commit and self._may_defer(commands)
         self._running += 1
@@ -227,7 +246,7 @@ class Dispatcher:
 
     def _execute(self, batch: Batch) -> None:
         if not self._authority.valid():
-            # The lease has lapsed. It may come back, so the batch must return to the queue.
+            # The leader's lease has lapsed. This node may regain it, so put the commands back in the queue.
             self._give_back(batch, "the leader had not heard a quorum when it was due")
             return
         given_up = [
@@ -240,8 +259,8 @@ class Dispatcher:
         authority, resource = self._authority, self._resource
 
         async def execute() -> list[AttemptOutcome]:
-            # Another handler may have blocked this loop, so check again. The lease itself may only be read on the
-            # node's thread, so this checks just the flag.
+            # Another handler may have delayed this call, so check again that this node leads. Only the revocation flag
+            # is checked, because the lease may be read only on the node's thread.
             if authority.revoked:
                 return [_SKIPPED] * len(batch.attempts)
             try:
@@ -275,14 +294,14 @@ class Dispatcher:
         return age_ns(command, self._latest_time_ns(command))
 
     def _latest_time_ns(self, command: CommandRecord) -> int:
-        """The time to check a horizon against: while clocks disagree, the later one is the safe one."""
+        """The latest that the real time may be, given that clocks may disagree. Horizons are checked against it."""
         inherited = command.term != self._authority.token.term
         return self._cluster_time_ns() + (self._context.node_loop.time_uncertainty_ns() if inherited else 0)
 
     def _why_not_repeated(self, command: CommandRecord) -> str:
         """Why a command that may have been applied must not be repeated. Empty if a repeat is safe."""
         if command.lost_attempts >= self._policy.of(command.effect).lost_max:
-            # A command whose leaders keep dying may be what kills them.
+            # The leader was lost during many attempts of this command, so the command may be what crashes leaders.
             return "too many attempts were lost with their leader; it may have been applied"
         if command.maybe_applied and self._resource.guarantee is Guarantee.NAKED:
             return "an attempt may have been applied, and the resource would not recognise a repeat"
@@ -334,7 +353,7 @@ class Dispatcher:
         elif blamed or guarantee is Guarantee.NAKED or (guarantee is Guarantee.KEYED and outage):
             status = AttemptStatus.UNKNOWN
         else:
-            # The resource recognises a repeat, so this need not count against the retry limit.
+            # The resource recognises a repeat, so the unanswered attempt need not count against the retry limit.
             status, batch.no_response = AttemptStatus.NOT_ATTEMPTED, True
         batch.raised = True
         return AttemptOutcome(status, b"", text, False)
@@ -376,24 +395,25 @@ class Dispatcher:
             self._batch_max = min(2 * self._batch_max, self._resource.batch_limit)
         deferred = batch.deferred and succeeded == len(rows) and not self._proposer.outcomes_awaited()
         if succeeded == len(rows) and not deferred:
-            # A success counts whenever it is applied, so it can wait for the end of this turn.
+            # A success is valid however late it is applied. So collect these rows, and propose them together at the end
+            # of this turn of the loop.
             self._outcomes.add(batch, rows)
         else:
             self._outcomes.propose_now(batch, rows, deferred=deferred)
         self._running -= 1
         if succeeded == len(batch.outcomes):
-            # The effects are durable, and the resource deduplicates them after a crash. So their lanes need not wait
-            # for the outcomes to commit.
+            # The effects are durable at the resource, which recognises them if they are repeated after a crash. So the
+            # next commands in their lanes can start before the outcomes commit.
             self._release_lanes(batch)
             self._busy_until_ns = now + BUSY_NS
 
     def _may_have_unrecorded_attempt(
         self, command: CommandRecord, outcome: AttemptOutcome, refusal_tells: bool
     ) -> bool:
-        """Whether an earlier leader's unrecorded attempt may have been applied, despite this outcome.
+        """Whether an earlier leader may have applied the command without a record in the log, despite this outcome.
 
-        Fenced effects do not wait for their dispatch entry, which may be lost. One definite refusal after this leader's
-        claim rules that out.
+        At a fenced resource a command is executed before its dispatch entry commits, and that entry may be lost. If the
+        resource definitely refuses the command after this leader's claim, no such attempt was applied.
         """
         if command.term == self._authority.token.term or self._resource.guarantee is not Guarantee.FENCED:
             return False
@@ -414,19 +434,21 @@ class Dispatcher:
             self._context.on_late(self._resource.name, self._authority.token, rows)
 
     def changed(self, command: CommandRecord) -> None:
-        """A command finished or became startable through an entry that this dispatcher did not propose."""
+        """Update the queue after an entry that this dispatcher did not propose finished a command or
+        made it startable.
+        """
         if command.state in TERMINAL:
             self._forget((command,))
         self.queue.changed(command)
 
     def hold(self, command: CommandRecord) -> None:
-        """Prepare a cancellation: the command's effects now wait for their dispatch to be committed."""
+        """Prepare to cancel the command: from now on it is executed only after its dispatch entry has committed."""
         self._held.add(command.index)
 
     def withdraw(self, command: CommandRecord, then: Callable[[], None]) -> None:
-        """Stop retrying a command and put it in doubt. If an attempt is running, this happens after it has ended.
+        """Stop retrying a command and put it in doubt. If an attempt is running, wait for that attempt to end first.
 
-        ``then`` is called next, so any entry that it proposes is applied when the command is already in doubt.
+        ``then`` is called afterwards. By the time an entry that ``then`` proposes is applied, the command is in doubt.
         """
         self.hold(command)
         for batch in self._batches:
@@ -455,7 +477,7 @@ class Dispatcher:
     # -- applied entries ---------------------------------------------------------------------------
 
     def dispatched(self, batch: Batch) -> None:
-        """The dispatch entry is applied: an effect that had to wait for it may run."""
+        """Called when the batch's dispatch entry is applied. Executes the batch if it was waiting for that entry."""
         if not batch.before_commit:
             live = all(
                 command.state is CommandState.DISPATCHED
@@ -471,7 +493,7 @@ class Dispatcher:
                 self._give_back(batch, "its dispatch was overtaken")
 
     def finished(self, batch: Batch) -> None:
-        """The outcome entry is applied: commands that need another attempt go back into the queue."""
+        """Called when the batch's outcome entry is applied. Queues the commands that need another attempt."""
         self._batches.discard(batch)
         for callback in batch.afterwards:
             callback()
@@ -486,5 +508,6 @@ class Dispatcher:
             self._suspects.forget(command.operation_id)
 
     def _dispatch_lost(self, batch: Batch) -> None:
-        if not batch.before_commit:  # Otherwise the batch ends when the resource answers.
+        # A batch that did not wait for its dispatch entry is already executing, and ends when the resource answers.
+        if not batch.before_commit:
             self._end(batch)

@@ -22,7 +22,7 @@ def in_words(duration_ns: int) -> str:
 
 
 def own_reason(command: CommandRecord, now_ns: int) -> str:
-    """Why a command is not in its resource's queue; empty if it is."""
+    """The reason for waiting that lies in the command itself, such as a running attempt; empty if there is none."""
     if command.state is CommandState.IN_DOUBT:
         return "it is in doubt, and is not tried again until it is resolved"
     if command.state is CommandState.DISPATCHED:
@@ -37,7 +37,7 @@ def oldest_due(pending: Iterable[CommandRecord], now_ns: int) -> CommandRecord |
 
 
 def pause_warnings(pending: Iterable[CommandRecord], horizon_ns: int, now_ns: int) -> list[str]:
-    """The first deadline and the first horizon that a pause would cross. Both keep running."""
+    """Warnings about the first deadline and the first horizon that would pass during a pause, which stops neither."""
     commands = [each for each in islice(pending, SCANNED_MAX) if each.state is not CommandState.IN_DOUBT]
     deadlines = [(each.deadline_ns, each.operation_id) for each in commands if each.deadline_ns]
     attempted = (each for each in commands if each.attempt or each.maybe_applied)

@@ -12,25 +12,31 @@ from .proposing import propose
 
 ENQUEUED_AT_ONCE = 1024
 ENQUEUED_BYTES_MAX = 2 << 20
-"""Limits of one round. Applying an entry parses the request and the result on the node's loop."""
+"""The limits on the follow-ups that get a log index in one round.
+
+Applying each of their entries parses a request and a result, which blocks the node's loop.
+"""
 
 LEVEL_TOO_LOW = "it has an effect with on_end, which needs feature level 3"
 UPGRADE = "fencepost cluster upgrade"
 
 
 class FollowUps:
-    """Used during one tenure, from when the leader has caught up."""
+    """Proposes the entries for follow-ups during one term, starting when the leader has applied the earlier terms."""
 
     def __init__(self, context: EffectsContext, incarnation: int) -> None:
         self._context = context
         self._incarnation = incarnation
         self._recorded: OnEndByEffect | None = None
-        """The definitions in force for entries proposed from now on."""
+        """The ``on_end`` definitions that this leader last put into the log or found there."""
         self._source: OnEndByEffect | None = None
-        """This node's definitions when they were recorded."""
+        """This node's configured definitions at the time of the last recording, kept in order to notice a reload."""
         self._enqueuing = False
         self.blocked: frozenset[str] = frozenset()
-        """The resources whose commands must not end, because the feature level allows no follow-ups."""
+        """The resources that use ``on_end`` while the feature level is too low for follow-ups.
+
+        Their commands must not end yet, because their follow-ups would never be created.
+        """
 
     @property
     def is_current(self) -> bool:
@@ -38,23 +44,24 @@ class FollowUps:
         return self._context.on_end is self._source
 
     def record_definitions(self) -> None:
-        """Propose this node's definitions if the log has others. Call it before proposing anything that ends a command.
+        """Propose this node's ``on_end`` definitions if they differ from those in the log.
 
-        The leader's own entries are appended in the order in which they were proposed.
+        Call this before proposing an entry that ends a command. The leader appends its entries in the order in which
+        they were proposed, so the definitions then apply to that command.
         """
         machine, wanted = self._context.machine, self._context.on_end
         if machine.level < 3 and wanted:
             self.blocked = frozenset(resource for resource, _ in wanted)
             self._not_recorded()
-            # A new cluster that has not chosen its level yet raises it in response to this call.
+            # If the cluster is new and has not chosen its feature level yet, this call makes it raise the level.
             with suppress(FencepostError):
                 self._context.require_level("on_end", 3)
             return
         current = machine.on_end if self._recorded is None else self._recorded
         restored = self._recorded is None and machine.incarnation != self._incarnation
-        # Keep the recorded definitions of resources that this node lacks, because it can still cancel or expire their
-        # commands. They cannot form a cycle with this node's own definitions, which only name resources that it has. A
-        # resource that is draining for a reload keeps its definitions too, because its running calls have yet to end.
+        # Keep the recorded definitions of resources that this node lacks, because this node can still cancel or expire
+        # their commands. The kept definitions cannot form a cycle with this node's own, which only name resources that
+        # it has. A resource that is draining for a reload keeps its definitions too, until its running calls end.
         settled = {name for name, managed in self._context.resources.items() if not managed.outgoing}
         kept = {key: on_end for key, on_end in current.items() if key[0] not in settled}
         self._source, wanted = wanted, {**kept, **wanted}

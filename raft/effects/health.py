@@ -1,4 +1,4 @@
-"""The health of a resource or source, as the leader sees it. It never affects readiness."""
+"""The health of a resource or source, as the leader sees it. Health never affects whether the node is ready."""
 
 from __future__ import annotations
 
@@ -17,13 +17,16 @@ from .throttle import is_transient_failure
 _LOG = get_logger("fencepost.effects")
 
 WINDOW_S = 60
-"""The error rate covers this many seconds, and a reading is stale after this long without a call."""
+"""The error rate is measured over this many seconds. After this long without a call, the health counts as stale."""
 DEGRADED_SHARE = 0.05
-"""A resource is degraded above this share of transient failures, and ok again below half of it."""
+"""A resource is degraded when more than this share of attempts fail transiently. It is ok again at half this share."""
 RECENT_S = 10
-"""That share covers only this many seconds, so that a recovery shows soon."""
+"""``DEGRADED_SHARE`` is measured over only this many seconds, so that a recovery shows soon."""
 REJECTIONS_IN_A_ROW = 10
-"""Single rejections, such as declined cards, are normal. This many in a row point to the target or its definition."""
+"""This many rejections in a row suggest a fault in the target or its configuration.
+
+A single rejection, such as a declined card, is normal.
+"""
 
 
 @dataclass(slots=True)
@@ -35,7 +38,7 @@ class _Second:
 
 
 class HealthTracker:
-    """Counts outcomes, derives the state from them, and logs each change once."""
+    """Counts the outcomes of attempts, derives a health state from the counts, and logs each change of state."""
 
     def __init__(self, name: str, now_ns: int, subject: str = "resource") -> None:
         self._name, self._subject = name, subject
@@ -49,9 +52,10 @@ class HealthTracker:
         self._error_ns: int | None = None
 
     def record(self, commands: Sequence[CommandRecord], outcomes: Sequence[AttemptOutcome], now_ns: int) -> str:
-        """Count the outcomes of a call. Returns the error among them that became the last error, if any.
+        """Count the outcomes of a call. If one of their errors becomes the resource's last error, returns that error.
 
-        A single rejection does not replace a recent transient failure, because only the failure explains the state.
+        A single rejection does not replace a recent transient failure as the last error, because the transient failure
+        is what explains the health state.
         """
         succeeded = [outcome.status for outcome in outcomes].count(AttemptStatus.SUCCEEDED)
         self.count(succeeded, 0, now_ns)
@@ -85,7 +89,11 @@ class HealthTracker:
         self.last_error, self._remedy, self._error_ns, self._checked_ns = error, remedy, now_ns, now_ns
 
     def update(self, now_ns: int, *, paused: bool, failing: bool, held: bool, waiting: bool) -> None:
-        """Derive the state. ``failing``: no call succeeds. ``held``: commands are delayed. ``waiting``: some exist."""
+        """Recompute the health state.
+
+        ``failing`` means that no call succeeds. ``held`` means that the target's failures are delaying commands.
+        ``waiting`` means that some commands wait to be executed.
+        """
         recent = [each for each in self._seconds if each.number > now_ns // SECOND - RECENT_S]
         attempts, transient = sum(each.attempts for each in recent), sum(each.transient for each in recent)
         share = DEGRADED_SHARE if self.state is HealthState.OK else DEGRADED_SHARE / 2

@@ -25,7 +25,10 @@ _IN_DOUBT = CommandState.IN_DOUBT
 
 @dataclass
 class InDoubtResolver:
-    """Queries one command at a time, and only after the claim, because until then an old attempt could still arrive."""
+    """Asks the resource whether commands in doubt were applied, one command at a time.
+
+    It asks only after the fence is claimed, because until then an earlier leader's attempt could still arrive.
+    """
 
     _context: EffectsContext
     _managed: ManagedResource
@@ -55,9 +58,10 @@ class InDoubtResolver:
     def ask(
         self, command: CommandRecord, heard: Callable[[Answered | None], None], within_s: float = ANSWER_TIMEOUT_S
     ) -> None:
-        """Query one command, which requires ``can_ask``, and pass the result to ``heard``.
+        """Ask the resource whether one command was applied, and pass the result to ``heard``. Requires ``can_ask``.
 
-        The result is None after an error or a timeout. "Not applied" becomes UNKNOWN if an attempt could still arrive.
+        The result is None after an error or a timeout. The answer "not applied" is changed to UNKNOWN if an attempt
+        could still arrive at the resource.
         """
         resource, attempt = self._resource, attempt_of(command, command.attempt)
         assert resource is not None
@@ -74,7 +78,7 @@ class InDoubtResolver:
                 self._on_trouble(error)
 
         async def query() -> Answered:
-            # A hung query would block all others.
+            # Queries run one at a time, so a hung query would block all the others.
             async with bounded(within_s, f"resource {resource.name!r} to a query"):
                 return checked_answer(resource.name, await resource.query(attempt))
 
@@ -102,5 +106,6 @@ class InDoubtResolver:
             return Finding.DONE if answer.found is Found.APPLIED else None
         if command.lost_attempts >= self._managed.retry_policy.of(command.effect).lost_max:
             return Finding.NOT_DONE  # The command may be crashing its leaders, so do not retry it.
-        # This leader's own attempt may still be in flight, and its fence would let it through.
+        # If this leader made the last attempt, "not applied" proves nothing: that attempt may still be in flight, and
+        # the fence would accept it.
         return None if command.token == self._authority.token else Finding.ABSENT

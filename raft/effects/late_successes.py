@@ -17,11 +17,11 @@ from .proposing import NodeLoop, propose
 _LOG = get_logger("fencepost.effects")
 
 LATE_ROWS_MAX = 10_000
-"""Per process. More effects than this rarely run at once."""
+"""The most successes that one process keeps. More effects than this rarely run at once."""
 
 
 class LateSuccesses:
-    """Unrecorded successes, kept from one tenure to the next."""
+    """Successes that a deposed leader could not put into the log, kept until this node leads again."""
 
     def __init__(self) -> None:
         self._kept: list[Outcome] = []
@@ -30,14 +30,14 @@ class LateSuccesses:
         return sum(len(late.rows) for late in self._kept)
 
     def keep(self, resource: str, token: FencingToken, rows: list[OutcomeRow]) -> None:
-        """``rows`` must be successes: a deposed leader's failures do not count."""
+        """Keep ``rows``, which must be successes. The state machine would ignore a deposed leader's failures."""
         if len(self) + len(rows) > LATE_ROWS_MAX:
             _LOG.warning("late_successes_not_kept", resource=resource, token=str(token), commands=len(rows))
             return
         self._kept += [Outcome(resource, token, part) for part in in_parts(rows)]
 
     def propose(self, proposer: NodeLoop) -> None:
-        """Propose all of them. Recording a success twice is harmless."""
+        """Propose all the kept successes. Recording a success twice is harmless."""
         kept, self._kept = self._kept, []
         for late in kept:
             _LOG.info("late_successes_recorded", resource=late.resource, token=str(late.token), commands=len(late.rows))

@@ -12,7 +12,7 @@ _LOG = get_logger("fencepost.effects")
 
 WARNING_SHARE = 0.75
 CLEARED_SHARE = 0.5
-"""The end of a warning is logged only below this share, so that the warning does not flap."""
+"""A backlog warning is cleared only when the backlog falls below this share of its limit, so that it does not flap."""
 
 
 def backlog_status(state: OutboxState, name: str, limits: Limits) -> BacklogStatus:

@@ -18,16 +18,16 @@ class ResourceMeasures:
         self._monotonic_ns = monotonic_ns
         self.attempts = 0
         self.retries = 0
-        """Attempts that were not their command's first."""
+        """The number of attempts other than a command's first."""
         self.outcomes: dict[Any, int] = dict.fromkeys(AttemptStatus, 0)
         self.replayed = 0
         """Duplicate attempts that the resource recognised and skipped."""
         self.refused: list[tuple[FencingToken, Sequence[Attempt]]] = []
-        """Batches refused for a stale token, until the node's event list takes them."""
+        """The batches that were refused for a stale token. They stay here until the node records them as events."""
         self.seconds = Seconds(EFFECT_BOUNDS_S)
-        """One observation per ``execute`` call."""
+        """A histogram of the duration of ``execute`` calls."""
         self.stage_seconds: dict[ActivationState, float] = {}
-        """Time per state in the latest activation."""
+        """The seconds spent in each state of the latest activation."""
         self._state = ActivationState.FOLLOWER
         self._entered_ns = 0
 

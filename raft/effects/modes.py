@@ -22,7 +22,7 @@ _log = get_logger(__name__)
 
 
 def modal(resource: Resource) -> ModalResource | None:
-    """The resource, if it has modes: some kinds have them only in some configurations."""
+    """The resource if it supports fence modes, otherwise None. For some kinds, that depends on the configuration."""
     if not isinstance(resource, ModalResource) or resource.mode_seen is None:
         return None
     return resource
@@ -34,12 +34,13 @@ def mode_json(report: ModeReport) -> dict[str, Any]:
 
 
 def seen_json(resource: Resource) -> dict[str, Any] | None:
-    """The mode as this process last saw it; None for a resource without modes."""
+    """The resource's fence mode as this process last saw it; None for a resource without fence modes."""
     try:
         found = modal(resource)
         seen = None if found is None else found.mode_seen
         return None if seen is None else asdict(convert(mode_json(seen), Mode))
-    except Exception:  # A custom resource must not break the status. `resource mode` shows its error.
+    except Exception:
+        # An error in a custom resource must not break the status. `fencepost resource mode` shows the error.
         return None
 
 
@@ -93,7 +94,7 @@ class ModeCalls:
 
 
 async def release(resource: Resource, authority: Authority | None, owner: str) -> Release:
-    """The answer to ``resource.release``. Without ``owner`` it only reports which other cluster owns the ledger."""
+    """Answer ``resource.release``. Without ``owner``, this only reports which other cluster owns the resource."""
     name = resource.name
     if not isinstance(resource, ReleasableResource):
         raise CommandInvalid(

@@ -25,16 +25,16 @@ class RetryPolicy:
     """Exponential backoff with full jitter: up to ``backoff_ns * 2**(n-1)`` after failure n, capped."""
 
     max_attempts: int | None = None
-    """How many failures make a command dead, or in doubt if the last attempt got no answer.
+    """After this many failures a command becomes dead, or goes in doubt if its last attempt got no answer.
 
-    With None, the limit is :data:`DEFAULT_ATTEMPTS` or the resource's horizon, whichever comes later.
+    With None, a command is retried until it has had :data:`DEFAULT_ATTEMPTS` attempts and its horizon has passed.
     """
     backoff_ns: int = 100_000_000
     backoff_max_ns: int = 30_000_000_000
     lost_max: int = 20
-    """Attempts lost with their leader before a command goes in doubt: it may be crashing the leaders."""
+    """A command goes in doubt once its leader was lost during this many attempts, since it may be crashing leaders."""
     by_effect: Mapping[str, RetryPolicy] = field(default_factory=dict)
-    """Overrides by effect name."""
+    """Policies that replace this one for single effects, by effect name."""
 
     def of(self, effect: str) -> RetryPolicy:
         return self.by_effect.get(effect, self)
@@ -69,7 +69,9 @@ class DispatchPolicy:
     concurrency: int = 0
     """The maximum number of concurrent calls; 0 uses the resource's own limit."""
     slow_start: int = 16
-    """The first batch size after an activation, doubled on each success. Limits the cost of a failing resource."""
+    """The batch size right after an activation. It doubles with each success, so a failing resource gets
+    few attempts.
+    """
     horizon_ns: int = 0
     """A possibly applied command goes in doubt this long after its first attempt, because the resource may have
     forgotten its idempotency key. 0: no limit."""
@@ -81,7 +83,9 @@ class DispatchPolicy:
     limits: Limits = field(default_factory=Limits)
 
     def is_past_horizon(self, command: CommandRecord, cluster_time_ns: int) -> bool:
-        """Whether the resource could mistake another attempt for a new command."""
+        """Whether the resource may have forgotten the command's idempotency key, and so could apply the
+        command twice.
+        """
         return self.horizon_ns > 0 and age_ns(command, cluster_time_ns) > self.horizon_ns
 
 
@@ -90,27 +94,36 @@ class ActivationPolicy:
     """What a leader does when a resource is unreachable."""
 
     required: bool = True
-    """Without the resource the leader is not ready, and steps down in case another node can reach it."""
+    """Whether the leader needs this resource in order to be ready. If so, a leader that cannot reach the resource steps
+    down, in case another node can.
+    """
     timeout_ns: int = 30_000_000_000
     """How long the leader waits before it steps down."""
     before: Callable[[Mapping[str, str], Callable[[], bool]], Awaitable[None]] | None = None
-    """Must succeed once per term before the claim. Takes environment variables and whether this node still leads."""
+    """A hook that must succeed once per term before the fence is claimed.
+
+    It receives environment variables, and a function that tells whether this node still leads.
+    """
 
 
 def began_ns(command: CommandRecord) -> int:
-    """A lower bound on the time of the first attempt since the last redrive. Earlier attempts were not applied."""
+    """A lower bound on the time of the command's first attempt since its last redrive.
+
+    Attempts before a redrive do not matter, because they are known not to have been applied.
+    """
     rows = command.history
     if any(row.note == UNRECORDED and row.index > command.lane_position for row in rows):
         redriven_ns = max((row.time_ns for row in rows if row.index == command.lane_position), default=0)
         return max(command.submitted_ns, command.not_before_ns, redriven_ns)
     if command.lane_position != command.index:
         rows = [row for row in rows if row.index >= command.lane_position]
-        # Trimming a long history may have removed those attempts.
+        # The rows of the redrive and its first attempts may have been trimmed from a long history.
         if not rows or rows[0].index != command.lane_position:
             return command.submitted_ns
         begun = (row.time_ns for row in rows if row.state == CommandState.DISPATCHED)
         return min(begun, default=rows[0].time_ns)
-    # The first dispatch may have been trimmed from the history. A later one would not be a lower bound.
+    # Accept only the first attempt's row, which may have been trimmed from the history. The time of a later attempt
+    # would not be a lower bound.
     begun = (row.time_ns for row in rows if row.state == CommandState.DISPATCHED and row.attempt == 1)
     return min(begun, default=max(command.submitted_ns, command.not_before_ns))
 
@@ -154,7 +167,8 @@ def judge(
         return OutcomeRow(command.index, attempt, AttemptVerdict.SUCCEEDED, result, "", 0)
     error = storable(error)
     verdict = AttemptVerdict.RETRY
-    # A keyed resource's refusal says nothing about an earlier unanswered attempt, unless it replays its result.
+    # A refusal proves that no earlier unanswered attempt was applied only if it comes from a fenced resource, or is the
+    # resource's stored answer.
     tells = replayed or (refusal_tells and guarantee is Guarantee.FENCED)
     doubtful = (command.maybe_applied or no_response) and not tells
     if status == AttemptStatus.NOT_ATTEMPTED:
@@ -165,10 +179,11 @@ def judge(
     elif status == AttemptStatus.DOUBT:
         verdict = AttemptVerdict.IN_DOUBT
     elif status == AttemptStatus.UNKNOWN and guarantee is Guarantee.NAKED:
-        # The resource does not deduplicate, so a retry could apply it twice.
+        # The resource does not deduplicate, so a retry could apply the command twice.
         verdict = AttemptVerdict.IN_DOUBT
     elif limit := policy.exhausted(command, cluster_time_ns, horizon_ns):
-        # An unanswered attempt may have been applied. Reporting failure would invite a repeat under a new id.
+        # If an unanswered attempt may have been applied, the command goes in doubt. Reporting it as dead would invite
+        # the client to submit it again under a new id.
         verdict = AttemptVerdict.IN_DOUBT if status == AttemptStatus.UNKNOWN or doubtful else AttemptVerdict.DEAD
         error = f"{error} (attempt {attempt}, {limit})"
     elif status == AttemptStatus.UNKNOWN or no_response:
@@ -181,7 +196,7 @@ def judge(
     if verdict is AttemptVerdict.RETRY or verdict is AttemptVerdict.UNANSWERED:
         next_try_ns = cluster_time_ns + max(pause_ns, policy.pause_ns(command.failures, randomness))
     elif status == AttemptStatus.NOT_ATTEMPTED and error and not suspended:
-        # The resource was not ready: back off, but count no failure. Without an error, the command was only waiting
-        # behind another in its lane.
+        # The command was not attempted. If there is an error, the resource was not ready, so back off without counting
+        # a failure. Without an error, the command only waited for an earlier command in its lane.
         next_try_ns = cluster_time_ns + policy.pause_ns(attempt - 1, randomness)
     return OutcomeRow(command.index, attempt, verdict, b"", error, next_try_ns)

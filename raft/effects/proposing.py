@@ -1,4 +1,4 @@
-"""The interface from effects to the node's loop, and appending the leader's own entries through it."""
+"""The part of the node's loop that this package uses, and a helper that appends the leader's own entries."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _P = ParamSpec("_P")
 
 
 class NodeLoop(Protocol):
-    """What effects need of ``raft.node.loop.RaftLoop``."""
+    """The methods of ``raft.node.loop.RaftLoop`` that this package needs."""
 
     outcomes_awaited: Callable[[], bool]
 
@@ -37,7 +37,9 @@ class NodeLoop(Protocol):
         """The current cluster time. Every deadline in the log refers to it."""
 
     def knows_time(self) -> bool:
-        """Whether this leader has read a majority of the clocks. Until then its proposals wait."""
+        """Whether this leader has read the wall clocks of a majority of nodes. Until then its proposals
+        are held back.
+        """
 
     def time_uncertainty_ns(self) -> int:
         """How far cluster time may lag behind real time because the clocks disagree."""

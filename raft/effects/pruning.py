@@ -18,14 +18,17 @@ from .context import EffectsContext, ManagedResource
 _LOG = get_logger("fencepost.effects")
 
 ROUND = 256
-"""Forgotten commands between rounds, to amortise the transaction. A new leader always begins with a round."""
+"""A round of pruning starts after this many more commands were forgotten, so that each transaction is worthwhile.
+
+A new leader always starts with a round.
+"""
 ROWS_AT_ONCE = 256
-"""Rows per transaction. Effects wait while it runs."""
+"""The most rows deleted in one transaction. It is small because effects wait while the transaction runs."""
 
 
 @dataclass
 class Pruner:
-    """Prunes one resource during one tenure. Nothing is replicated: pruning can safely be repeated or skipped."""
+    """Prunes one resource during one term. Its progress is not replicated, as pruning is safe to repeat or skip."""
 
     _context: EffectsContext
     _managed: ManagedResource
@@ -38,12 +41,12 @@ class Pruner:
         resource = self._managed.resource
         self._resource: PrunableResource | None = resource if is_prunable(resource) else None
         self._due_at = 0
-        """How many commands the cluster must have forgotten before the next round."""
+        """The next round starts when the cluster's total of forgotten commands reaches this number."""
         self._below = 0
         self._under_way = False
 
     def pump(self) -> None:
-        """Begin a round, if one is due."""
+        """Start a round of pruning if one is due."""
         if self._resource is None or self._under_way or self._context.machine.forgotten < self._due_at:
             return
         if not self._is_active() or not self._authority.valid():
@@ -65,7 +68,8 @@ class Pruner:
         def ended(more: bool | None, error: BaseException | None) -> None:
             self._under_way = False
             if error is not None:
-                self._below = 0  # The next round covers the rows that this one missed.
+                # Reset the progress, so that the next round also covers the rows that this round failed to delete.
+                self._below = 0
                 _LOG.warning("pruning_failed", resource=resource.name, below=below, error=text_of(error))
                 if isinstance(error, FenceError):
                     self._on_trouble(error)

@@ -31,9 +31,9 @@ _DEAD = CommandState.DEAD
 BLOCKED_LANES_SHOWN = 10
 PROBE_SEARCH_MAX = 1000
 BATCH_BYTES_MAX = 16 << 20
-"""A batch ends once its payloads reach this size, because they are hashed and archived on the node's loop."""
+"""The most payload bytes in one batch. Payloads are hashed and archived on the node's loop, which must not stall."""
 EXAMINED_MAX = 2000
-"""The most items that one call may wake or skip. A hundred thousand commands can become due or expire at once."""
+"""The most queue items that one call examines, so that the loop does not stall when many become due at once."""
 
 
 class DispatchQueue:
@@ -50,9 +50,11 @@ class DispatchQueue:
         self._now_ns = 0
         """The latest cluster time passed to :meth:`wake`."""
         self._ready: OrderedDict[CommandRecord | str, None] = OrderedDict()
-        """Commands without a lane, and the names of lanes that are ready."""
+        """What can start now, in order: commands that have no lane, and the names of lanes whose first command is
+        ready.
+        """
         self._taken: set[CommandRecord] = set()
-        """The commands of batches that have not been released."""
+        """The commands that :meth:`take` has returned and that have not been passed to :meth:`release` yet."""
         self._lanes: dict[str, deque[CommandRecord]] = {}
         self._busy: set[str] = set()
         self._waiting: list[tuple[int, int, int, CommandRecord | str]] = []
@@ -61,11 +63,14 @@ class DispatchQueue:
         self._waited = 0
         self._next_probe: CommandRecord | str | None = None
         self.may_collect = 0
-        """How many more commands the next batch may wait for; 0 after a backlog, a retry or a deadline."""
+        """How many more commands the dispatcher may wait for in order to fill the next batch.
+
+        It is 0 if the batch should start at once: commands are left over, a retry is due, or a command has a deadline.
+        """
         self._blocked_lanes: set[str] = set()
         """Lanes that cannot continue until an operator or an entry changes a command."""
         self._retrying: dict[str, CommandRecord] = {}
-        """The heads of lanes that wait for a retry, or are in one."""
+        """The first command of each lane that is held up by a retry, whether the retry is waiting or running."""
         self._dead: dict[str, dict[int, CommandRecord]] = {}
         """Dead letters by lane and index. Empty unless dead letters block their lanes."""
 
@@ -103,7 +108,8 @@ class DispatchQueue:
     def _enter_lane(self, name: str) -> None:
         """Mark an idle lane as ready, waiting or blocked, or remove it if it is empty."""
         lane = self._lanes[name]
-        # The head may have finished elsewhere, for example through a deposed leader's late success.
+        # The lane's first command may have finished without this queue, for example when a deposed leader's success was
+        # recorded late.
         while lane and lane[0].state in TERMINAL:
             lane.popleft()
         if self._retrying:
@@ -120,10 +126,13 @@ class DispatchQueue:
     # -- external changes --------------------------------------------------------------------------
 
     def changed(self, command: CommandRecord) -> None:
-        """A command that was not running here finished or became startable: check its lane again."""
+        """Check a command's lane again, after the command finished or became startable while it was not
+        running here.
+        """
         name = command.lane
         if not name:
-            if self.startable(command):  # Its due time may have changed, which makes its heap item invalid.
+            # The command's due time may have changed, and then its item in the heap is no longer valid.
+            if self.startable(command):
                 self.offer(command)
             return
         if command.state is _DEAD:
@@ -141,12 +150,14 @@ class DispatchQueue:
             self._dead.setdefault(command.lane, {})[command.index] = command
 
     def redriven(self, command: CommandRecord, *, offer: bool = True) -> None:
-        """Move a redriven command to the end of its lane. Without ``offer`` it only leaves its old position."""
+        """Move a redriven command to the end of its lane. If ``offer`` is false, only remove it from its
+        old position.
+        """
         if command.lane in self._dead:
             self._unblock(command)
         lane = self._lanes.get(command.lane)
         if lane is not None and any(each is command for each in lane):
-            # It became dead while the lane's head was blocked, so it is still at its old position.
+            # The command became dead while it waited in a blocked lane, so it is still queued at its old position.
             self._lanes[command.lane] = deque(each for each in lane if each is not command)
         if command.lane in self._blocked_lanes:
             self._blocked_lanes.discard(command.lane)
@@ -155,7 +166,7 @@ class DispatchQueue:
             self.offer(command)
 
     def retried(self, command: CommandRecord) -> None:
-        """An operator asked for an immediate retry, so queue the command again. Its old heap item is harmless."""
+        """Queue a command again because an operator asked for an immediate retry. Its old heap item can stay."""
         name = command.lane
         self._next_probe = name or command
         if not name:
@@ -175,7 +186,9 @@ class DispatchQueue:
         return bool(self._blocked_lanes or self._dead)
 
     def blocked_lanes(self) -> dict[str, Any]:
-        """The number of blocked lanes and a sample of them, in constant time. Those that need an operator are first."""
+        """The number of blocked lanes and a sample of them, in constant time. Lanes that need an
+        operator come first.
+        """
         names = chain(sorted(islice(self._blocked_lanes, BLOCKED_LANES_SHOWN)), self._retrying)
         return {
             "count": len(self._blocked_lanes) + len(self._retrying),
@@ -187,7 +200,8 @@ class DispatchQueue:
         if name in self._dead:
             head, reason = next(iter(self._dead[name].values())), "dead"
         elif name in self._retrying:
-            head = self._retrying[name]  # A cancellation can put it in doubt while it waits.
+            # A cancellation may have put this command in doubt while it waited for its retry.
+            head = self._retrying[name]
             reason = head.state.value if head.state is CommandState.IN_DOUBT else "retrying"
         elif lane[0].effect not in self._known_effects:
             head, reason = lane[0], "unknown-effect"
@@ -230,7 +244,8 @@ class DispatchQueue:
             if lane is None or item in self._busy or item in self._blocked_lanes:
                 continue  # The lane has changed since it was queued.
             if not self._may_start(lane[0]) or item in self._dead:
-                self._enter_lane(item)  # Its head has changed since it was queued.
+                # The lane's first command can no longer start, so decide again whether the lane waits or is blocked.
+                self._enter_lane(item)
                 continue
             self._busy.add(item)
             batch.append(lane.popleft())
@@ -253,9 +268,10 @@ class DispatchQueue:
         return head.operation_id if (head := self._head(item)) else ""
 
     def prefer_untried(self, *, newest: bool) -> None:
-        """Move a command that has not failed yet to the front, because it probes the resource more reliably.
+        """Move a command that has not failed yet to the front of the queue, to test whether the resource has recovered.
 
-        A command that an operator has retried takes precedence.
+        A command that failed before might fail for its own reasons. But a command that an operator has retried goes
+        first.
         """
         wanted, self._next_probe = self._next_probe, None
         if wanted is not None and wanted in self._ready:
@@ -284,7 +300,7 @@ class DispatchQueue:
     def release(self, batch: list[CommandRecord], *, lanes_released: bool = False) -> None:
         """Release a finished batch, and queue its unfinished commands again.
 
-        ``lanes_released`` means that all its commands succeeded and their lanes were released already.
+        ``lanes_released`` means that all the batch's commands succeeded, and that their lanes were released already.
         """
         self._taken.difference_update(batch)
         lanes: dict[str, list[CommandRecord]] = {}
@@ -300,12 +316,14 @@ class DispatchQueue:
             self.release_lane(name, returned)
 
     def release_lane(self, name: str, returned: list[CommandRecord]) -> None:
-        """Release a busy lane. ``returned`` are its unfinished commands, in order, which go back to the front."""
+        """Let a busy lane continue. ``returned`` lists the batch's unfinished commands, which go back to the lane's
+        front.
+        """
         self._busy.discard(name)
         self._lanes[name].extendleft(reversed(returned))
         if any(
             each.lane_position != each.index for each in returned
-        ):  # It may have been redriven while it was in the batch.
+        ):  # The command may have been redriven while it was in the batch.
             self._lanes[name] = deque(sorted(self._lanes[name], key=lambda each: each.lane_position))
         self._enter_lane(name)
 
@@ -324,7 +342,7 @@ class DispatchQueue:
                 self.may_collect = 0
 
     def next_wake_ns(self) -> int:
-        """Cluster time at which something may start; 0 when nothing waits."""
+        """The cluster time at which the next waiting command may start; 0 if no command waits."""
         return self._waiting[0][0] if self._waiting else 0
 
     @property

@@ -24,7 +24,7 @@ _LOG = get_logger("fencepost.effects")
 
 
 class Replacements:
-    """Keeps ``resources`` and ``measures``, which other parts of the node read, in step with the context."""
+    """Replaces resources after a reload. It also updates ``resources`` and ``measures``, which other code reads."""
 
     def __init__(
         self, context: EffectsContext, resources: dict[str, Resource], measures: dict[str, ResourceMeasures]
@@ -35,7 +35,7 @@ class Replacements:
         self.waiting: dict[str, Definition | None] = {}
         """The new definition of each draining resource. None removes the resource."""
         self.count = 0
-        """Finished replacements."""
+        """The number of replacements that have finished."""
 
     def request(self, name: str, definition: Definition | None) -> None:
         if superseded := self.waiting.get(name):
@@ -48,7 +48,7 @@ class Replacements:
         """Replace the resources that have drained."""
         for name in list(self.waiting):
             old, session = self._context.resources.get(name), tenure.session(name) if tenure else None
-            # A call may also be left over from an earlier tenure.
+            # Wait for running calls, including any that this node started in an earlier term.
             if (old and old.executing) or (session and (session.claiming or not session.dispatcher.idle)):
                 continue
             self._replace(name, old, self.waiting.pop(name))
@@ -71,8 +71,9 @@ class Replacements:
         _LOG.info("resource_reloaded", resource=name, change="removed" if not new else "changed" if old else "added")
 
     def _close(self, resource: Resource, successor: Resource | None = None) -> None:
-        """Close a replaced adapter. Work starts in submission order, so ``take_over`` runs before the successor's
-        claim.
+        """Close a replaced adapter.
+
+        The effects loop starts work in the order of submission, so the successor's ``take_over`` runs before its claim.
         """
 
         async def close() -> None:

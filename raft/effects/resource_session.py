@@ -1,4 +1,4 @@
-"""One resource during one tenure: claims its fence, activates it, and claims again after an outage."""
+"""One resource during one term of leadership: claims its fence, activates it, and claims again after an outage."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _LOG = get_logger("fencepost.effects")
 CLAIM_RETRY_MIN_S = 0.1
 CLAIM_RETRY_MAX_S = 2.0
 ASSESS_NS = 500_000_000
-"""How often the health is recomputed. The interval also keeps it from flapping in the log."""
+"""How often the resource's health is recomputed. This also limits how often a change of health is logged."""
 
 
 class ResourceSession:
@@ -54,7 +54,8 @@ class ResourceSession:
         self.name = name
         self._context = context
         self._managed = managed = context.resources[name]
-        # The session has its own authority, so that a reload can revoke it while the tenure continues.
+        # The session gets its own ``Authority`` object, so that a reload can revoke this resource's permission to act
+        # without affecting the other resources.
         self._authority = authority = Authority(authority.token, authority.holder, authority.valid)
         self._on_claimed = on_claimed
         self._on_activation_applied = on_activation_applied
@@ -67,17 +68,24 @@ class ResourceSession:
         self.enter(ActivationState.ELECTED)
         self.filling = False
         self.filled = False
-        """The queue has been filled from the replicated state, so new commands must be offered to it."""
+        """Whether the queue has been filled from the replicated state. From then on, new commands are
+        added one by one.
+        """
         self.claiming = False
         self._before = managed.activation_policy.before
         """The ``before_activation`` hook, or None once it has succeeded."""
         self.claim_failures = 0
-        """Failures since the last successful effect. A successful claim alone does not prove the resource healthy."""
+        """The number of failures since the last successful effect.
+
+        A successful claim does not reset it, because a resource may accept claims and still fail every effect.
+        """
         self.retry: asyncio.TimerHandle | None = None
         self.overdue: asyncio.TimerHandle | None = None
         self.last_error = ""
         self.blocked = False
-        """The resource must not be used, so it is not claimed."""
+        """Whether the resource must not be used, for example because the feature level is too low. It is then not
+        claimed.
+        """
         self._reloaded = False
         """The session was created by a reload, and has neither become active nor failed yet."""
         self._backlog_watch = BacklogWatch(name, context.machine, managed.dispatch_policy.limits)
@@ -89,7 +97,7 @@ class ResourceSession:
         self._managed.measures.entered(state)
 
     def fill(self) -> Scan:
-        """Fill the queue from the replicated state. Commands that arrive meanwhile are taken in further rounds."""
+        """Fill the queue from the replicated state. Commands that arrive meanwhile are added by further passes."""
         self.filling, machine = True, self._context.machine
         blocks = self._managed.dispatch_policy.on_dead is OnDead.BLOCK
         for part in in_slices(machine.dead.get(self.name, {}).values() if blocks else ()):
@@ -104,7 +112,7 @@ class ResourceSession:
                 for command in part:
                     if command.lane_position <= last_place and command.state not in TERMINAL:
                         self.dispatcher.queue.offer(command)
-                    if command.error:  # The outage that the previous leader saw may not be over.
+                    if command.error:  # This command failed under the previous leader, and that outage may not be over.
                         self.dispatcher.throttle.start_slowly()
                 yield len(part)
             unread = _placed_after(machine.pending[self.name], last_place)
@@ -113,7 +121,7 @@ class ResourceSession:
     def activate(self, draining: bool) -> bool:
         """Called when the activation entry is applied. Returns whether the resource became active."""
         if self.claiming or self.retry is not None or self.blocked:
-            return False  # The resource failed again after this claim, so wait for the next one.
+            return False  # The resource failed again after this claim, so wait for the next claim.
         self._reloaded = False
         self.enter(ActivationState.DRAINING if draining else ActivationState.ACTIVE)
         if not draining:
@@ -149,7 +157,9 @@ class ResourceSession:
         self._cancel_timers()
 
     def take_over(self, previous: ResourceSession | None) -> None:
-        """This session was created by a reload. ``previous`` has retired, and is None for a new resource."""
+        """Continue from the session that a reload has replaced. ``previous`` is None if the reload added
+        the resource.
+        """
         self._reloaded = previous is None or previous._is_active() or previous._reloaded
         if previous is not None:
             self.dispatcher.take_over(previous.dispatcher)
@@ -276,7 +286,10 @@ class ResourceSession:
         self._context.runtime.run(claim, self._claimed)
 
     def _variables(self) -> dict[str, str]:
-        """The environment of ``before_activation``. Only the last activated leader can have used the resource."""
+        """The environment variables for the ``before_activation`` hook.
+
+        The previous leader is taken from the resource's last activation, because later leaders never used the resource.
+        """
         node, last = self._context.node_id, self._context.machine.tokens.get(self.name)
         previous = last.holder.partition("/")[0] if last else ""
         return {
@@ -291,8 +304,8 @@ class ResourceSession:
             return
         if error is not None:
             if isinstance(error, StaleLeader):
-                # An elected leader is behind the resource, so terms went backwards: a restore without a new
-                # incarnation, or another cluster.
+                # The resource's fence is higher than the token of a newly elected leader. Either terms went backwards
+                # through a restore without a new incarnation, or another cluster uses the resource.
                 _LOG.error("generation_regression", **self._log_fields, error=text_of(error))
             self._trouble(error)
             return
@@ -304,7 +317,7 @@ class ResourceSession:
         propose(self._context.node_loop, entry, applied=partial(self._on_activation_applied, self))
 
     def _trouble(self, error: BaseException) -> None:
-        """A resource refused this node's token, or could not be reached."""
+        """Handle a resource that refused this node's token or could not be reached."""
         if isinstance(error, StaleLeader):
             self._context.stale_refusals[self.name] += 1
             _LOG.warning("stale token refused", **self._log_fields, error=text_of(error))
@@ -324,10 +337,10 @@ class ResourceSession:
             _LOG.critical("duplicate_generation", **self._log_fields, error=text_of(error))
             self._context.node_loop.step_down(f"resource {self.name} has another holder of this token")
             return
-        # Unreachable or misconfigured. Other resources are not affected.
+        # The resource is unreachable or misconfigured, so it must be claimed again. Other resources are not affected.
         self.enter(ActivationState.FENCING)
         if self.claiming or self.retry is not None:
-            return  # Concurrent batches fail together, and one claim covers them all.
+            return  # Concurrent batches fail together, but the resource needs to be claimed again only once.
         self.claim_failures += 1
         delay = min(CLAIM_RETRY_MIN_S * 2 ** min(self.claim_failures - 1, 10), CLAIM_RETRY_MAX_S)
         code = error.code if isinstance(error, FencepostError) else type(error).__name__

@@ -55,7 +55,7 @@ async def carry(
 class ThreadRuntime:
     """Runs effects on a dedicated thread and event loop, with one round trip per batch.
 
-    ``last`` runs there on close, because a connection must be closed on the loop that opened it.
+    ``last`` is run on that loop during close, because a connection must be closed on the loop that opened it.
     """
 
     def __init__(
@@ -76,7 +76,8 @@ class ThreadRuntime:
     def _main(self) -> None:
         asyncio.set_event_loop(self._loop)
         while True:
-            # asyncio lets these escape from any task, including a handler's. Only that task has failed.
+            # asyncio lets these two exceptions escape from the loop if any task raises them, such as a handler. Only
+            # that task has failed, so keep the loop running.
             with suppress(SystemExit, KeyboardInterrupt):
                 self._loop.run_forever()
                 break
@@ -84,7 +85,8 @@ class ThreadRuntime:
 
     def run(self, work: Callable[[], Coroutine[Any, Any, Any]], done: Completion) -> None:
         if self._closed:
-            # The node is stopping, and raising here would turn that into a failure.
+            # The node is stopping. Report the error through ``done``, because raising it would turn a clean stop into a
+            # failure.
             self._node_loop.call_soon(done, None, ResourceUnavailable("this node has stopped running effects"))
             return
         self._loop.call_soon_threadsafe(self._start, work, done)
@@ -99,7 +101,7 @@ class ThreadRuntime:
             for task in self._tasks:
                 task.cancel()
 
-        if not self._closed:  # Checking whether the thread is alive would be a race.
+        if not self._closed:  # Use the flag, because the thread could end right after a check that it is alive.
             self._closed = True
             self._loop.call_soon_threadsafe(cancel)
             deadline = asyncio.get_running_loop().time() + CLOSE_TIMEOUT_S
@@ -114,7 +116,7 @@ class ThreadRuntime:
 
 
 class LocalRuntime:
-    """Effects on the node's own loop: for embedders whose handlers never block, and for tests."""
+    """Runs effects on the node's own loop. For tests, and for applications whose handlers never block."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop

@@ -1,4 +1,4 @@
-"""Visits many commands over several turns of the node's loop. A new leader may inherit millions of them."""
+"""Visits many commands over several turns of the node's loop, because a new leader may inherit millions."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def in_slices(commands: Iterable[CommandRecord]) -> Iterator[list[CommandRecord]
 
 
 class Scans:
-    """Lets its scans take turns, so that a short one never waits for a long one."""
+    """Advances several scans in turn, so that a short scan never waits for a long one to finish."""
 
     def __init__(self) -> None:
         self._running: deque[Scan] = deque()
@@ -38,7 +38,7 @@ class Scans:
         self._running.append(scan)
 
     def advance(self) -> bool:
-        """Do one turn's work. Returns whether more is left."""
+        """Do as much scanning as fits in one turn of the node's loop. Returns whether work is left."""
         allowance = VISITED_PER_TURN
         while self._running and allowance > 0:
             scan = self._running.popleft()

@@ -18,11 +18,17 @@ from .proposing import NodeLoop, propose
 Row = TypeVar("Row")
 
 ROWS_COLLECTED_MAX = 64
-"""Rows are proposed as soon as there are this many, because all their callbacks run in one step on apply."""
+"""Collected rows are proposed as soon as there are this many.
+
+Applying an entry runs the callbacks of all its rows in one step, which must not block the loop for long.
+"""
 
 
 class SharedEntries(Generic[Row]):
-    """Collects rows until :meth:`flush`. Either ``applied`` or ``failed`` is then called for each batch."""
+    """Collects the rows of several batches, and proposes them as one log entry on :meth:`flush`.
+
+    For each batch, ``applied`` is called if its entry is applied, and ``failed`` otherwise.
+    """
 
     def __init__(
         self,
@@ -49,7 +55,9 @@ class SharedEntries(Generic[Row]):
             self._propose(batches, rows, deferred=False)
 
     def propose_now(self, batch: Batch, rows: list[Row], *, deferred: bool) -> None:
-        """Propose ``rows`` alone, after what was collected. ``deferred``: they may wait for the next log write."""
+        """Propose the collected rows, then ``rows`` as a separate entry. With ``deferred``, that entry may wait for the
+        next log write.
+        """
         self.flush()
         self._propose([batch], rows, deferred=deferred)
 
@@ -58,7 +66,7 @@ class SharedEntries(Generic[Row]):
         propose(self._proposer, *self._entries_of(rows), applied=applied, failed=failed, deferred=deferred)
 
     def abandon(self) -> None:
-        """This node no longer leads, and must not propose what it has collected."""
+        """Drop the collected rows without proposing them, because this node no longer leads."""
         batches, self._batches, self._rows = self._batches, [], []
         _each(self._failed, batches)
 

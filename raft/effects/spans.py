@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 async def execute_with_spans(
     resource: Resource, token: FencingToken, holder: str, attempts: Sequence[Attempt]
 ) -> list[AttemptOutcome]:
-    """Execute a batch. The resource sees each attempt's own span as its ``traceparent``, and may pass that on."""
+    """Execute a batch with one span per attempt. Each attempt carries its span to the resource as ``traceparent``."""
     sent, spans = list(attempts), {}
     for position, attempt in enumerate(attempts):
         if attempt.metadata and (trace := trace_context(attempt.metadata)):

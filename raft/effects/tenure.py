@@ -35,15 +35,18 @@ class Tenure:
         self.authority = authority
         self.token = authority.token
         self.recovered = False
-        """Everything that earlier leaders committed is applied here."""
+        """Whether this node has applied everything that earlier leaders committed."""
         self._context = context
         self._stages = stages
         self._term_start_index = context.node_loop.term_start_index()
         self._draining = False
         self._nothing_waited = False
-        """All resources are active and no command has arrived, so the first-effect stage has not begun."""
+        """Whether no command was waiting when the resources became active.
+
+        The failover's first-effect stage is then timed from the arrival of the first command.
+        """
         self._scans = Scans()
-        """Scans advance at the end of a turn, when every applied entry has been reported to :meth:`applied`."""
+        """The scans in progress. They advance only at the end of a turn, when :meth:`applied` has seen every entry."""
         self._recorded: list[str] = []
         self._deadlines = Deadlines(context.machine, self.token, context.node_loop)
         self._follow_ups = FollowUps(context, self.token.incarnation)
@@ -62,7 +65,7 @@ class Tenure:
         )
 
     def renew(self, name: str) -> None:
-        """The resource was added, replaced or removed. Its previous session, if any, is idle."""
+        """Update the sessions after a reload added, replaced or removed a resource. Its old session must be idle."""
         if not self._sessions:  # Time spent without any resource does not count towards the failover.
             self._stages.begun("fence", self._context.clock.monotonic_ns())
         if (previous := self._sessions.pop(name, None)) is not None:
@@ -77,22 +80,24 @@ class Tenure:
     # -- applied entries ---------------------------------------------------------------------------
 
     def entries_applied(self, last_applied: int) -> None:
-        """Advance the recovery, which ends once the term's no-op is applied, and with it all earlier terms."""
+        """Note how far the log is applied. The leader can start acting once its own no-op has been applied."""
         self._last_applied = last_applied
         for session in self._sessions.values():
             session.enter(ActivationState.RECOVERING)
         if last_applied < self._term_start_index:
             return
         if self.token.incarnation > 1 and not self._context.node_loop.knows_time():
-            return  # Which commands an earlier incarnation may have executed depends on the time.
+            return  # Wait for cluster time, which is needed to tell which commands were due before the restore.
         if self.token.incarnation > 1 and self._context.machine.follow_ups:
             self._follow_ups.enqueue()
-            # The earlier incarnation may have executed these too, and only commands with an index can be marked.
+            # The earlier incarnation may have executed the waiting follow-ups too. They can be marked as possibly
+            # applied only once they have a log index, so wait for that.
             return
         self.record_definitions()
         self._unrecorded = UnrecordedAttempts(self._context, self.token, self._deadlines.watch)
         if self.token.incarnation == 1:
-            self._begin_acting()  # Nothing has to be marked first.
+            # The cluster was never restored, so no commands need to be marked as possibly applied first.
+            self._begin_acting()
         else:
             self._context.late.propose(self._context.node_loop)
         self._scans.add(self._scan_inherited(self._unrecorded))
@@ -106,24 +111,28 @@ class Tenure:
     def _begin_acting(self) -> None:
         self.recovered = True
         self._stages.reached("catch-up", self._context.clock.monotonic_ns())
-        # Late successes must precede any activation, which would put their commands in doubt or repeat them.
+        # Propose the successes that this node could not record in an earlier term before any activation entry. The
+        # activation would otherwise put their commands in doubt or repeat them.
         self._context.late.propose(self._context.node_loop)
         for session in self._sessions.values():
             session.claim()
 
     def _activate(self, session: ResourceSession) -> Scan:
-        """Started when the session's activation entry is applied."""
+        """Fill the resource's queue and activate the resource. Starts when its activation entry is applied."""
         if session.filling:
-            return  # The scan that fills its queue will activate it.
+            return  # Another scan is filling this session's queue, and will activate the session.
         if not session.filled:  # After an outage, the queue is already filled.
             yield from session.fill()
         if session is not self._sessions.get(session.name):
-            return  # A reload has replaced it meanwhile.
+            return  # A reload has replaced the session meanwhile.
         if session.activate(self._draining) and all(each.filled for each in self._sessions.values()):
             self._reconciled()
 
     def record_definitions(self) -> None:
-        """Put this node's ``on_end`` definitions into the log, or block their resources until the level allows that."""
+        """Put this node's ``on_end`` definitions into the log.
+
+        If the feature level is too low for that, block the resources that use ``on_end`` until the level is raised.
+        """
         self._follow_ups.record_definitions()
         for name, session in self._sessions.items():
             if name in self._follow_ups.blocked and not session.blocked:
@@ -134,7 +143,8 @@ class Tenure:
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
         if self._unrecorded is None:
             self.entries_applied(entries[-1].index)
-            return  # The scans will see the commands among these entries.
+            # The leader is still catching up. It scans all commands afterwards, including those of these entries.
+            return
         if not any(results):
             return
         for entry, result in zip(entries, results, strict=True):
@@ -152,9 +162,13 @@ class Tenure:
                 self._changed(entry.data[1], result)
 
     def _changed(self, kind: int, commands: list[CommandRecord]) -> None:
-        """An entry changed these commands, all of one resource. A dispatcher tracks its own entries itself."""
+        """Update the queue after an entry changed these commands, which all belong to one resource.
+
+        Entries that the dispatcher proposed are handled by the dispatcher itself.
+        """
         if kind == RESOLVE:
-            self._deadlines.watch(commands)  # A deadline is dropped if it passes while its command is in doubt.
+            # Watch the deadlines again: a deadline that passed while its command was in doubt is no longer watched.
+            self._deadlines.watch(commands)
         session = self._sessions.get(commands[0].resource)
         if session is None:
             return
@@ -168,14 +182,14 @@ class Tenure:
             elif kind == RETRY:
                 session.retry_now(command)
             elif has_queue and affects_queue and (command.state in TERMINAL or kind in (RESOLVE, CANCEL)):
-                session.dispatcher.changed(command)  # Other changes leave it where it is in the queue.
+                session.dispatcher.changed(command)  # Any other change leaves the command at its place in the queue.
             if command.state is _IN_DOUBT:
                 session.resolver.consider((command,))
 
     # -- operator requests ------------------------------------------------------------------------
 
     def check_may_end(self, command: CommandRecord) -> None:
-        """Raises :class:`LevelTooLow` if an ending of the command could not have its follow-up."""
+        """Raises :class:`LevelTooLow` if the command needs a follow-up when it ends, but the feature level has none."""
         if command.resource in self._follow_ups.blocked:
             raise LevelTooLow(
                 f"resource {command.resource!r} has an effect with on_end, which needs feature level 3",
@@ -204,7 +218,7 @@ class Tenure:
         self._sessions[command.resource].dispatcher.withdraw(command, then)
 
     def ask(self, command: CommandRecord, heard: Callable[[Answered | None], None]) -> None:
-        """Ask the resource whether the command was applied. None if it cannot answer quickly."""
+        """Ask the resource whether the command was applied. ``heard`` receives None if there is no quick answer."""
         session = self._sessions.get(command.resource)
         if session is not None and session.resolver.can_ask:
             session.resolver.ask(command, heard, ASK_TIMEOUT_S)
@@ -233,13 +247,14 @@ class Tenure:
         if self._unrecorded is not None:
             self._unrecorded.pump()
         elif self._last_applied >= self._term_start_index:
-            self.entries_applied(self._last_applied)  # It was waiting for the time.
+            # Catching up may have been waiting for cluster time to become known, so try again.
+            self.entries_applied(self._last_applied)
         scanning = self._scans.advance()
         if self.recovered:
             if not self._follow_ups.is_current:
                 self.record_definitions()
             self._follow_ups.enqueue()
-        if self.recovered and self._sessions:  # Without resources there is nothing to retain.
+        if self.recovered and self._sessions:  # A node without resources does not propose a retention.
             self._deadlines.settle(self._context.retention)
         now_ns = self._context.node_loop.cluster_time_ns()
         earliest = self._deadlines.pump(now_ns, self._follow_ups.blocked) if self.recovered else 0
@@ -295,7 +310,7 @@ class Tenure:
 
     @property
     def idle(self) -> bool:
-        """No effect is running, and every outcome is applied."""
+        """Whether no effect is running and every outcome is applied."""
         return all(session.dispatcher.idle for session in self._sessions.values())
 
     def revoke(self) -> None:

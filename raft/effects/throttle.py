@@ -20,13 +20,22 @@ from ..ports import AttemptOutcome, AttemptStatus
 from .policy import DispatchPolicy
 
 FAILING_LANES = 5
-"""Failed calls of this many lanes in a row start a backoff. A command without a lane counts as a lane."""
+"""The whole resource backs off when calls in this many different lanes fail with no success in between.
+
+Each command without a lane counts as a lane of its own.
+"""
 PROBE_MIN_NS = SECOND // 2
 PROBE_MAX_NS = 4 * SECOND
 HOLD_MAX_NS = 60 * SECOND
-"""A longer ``Retry-After`` may concern one customer only, so after this long another command probes."""
+"""The longest time for which a ``Retry-After`` pauses the whole resource.
+
+A longer delay may concern only one customer, so after this time another command is tried.
+"""
 LATENESS_NS = SECOND // 10
-"""How much the commit latency of dispatch entries may vary before the rate limit returns an attempt to the queue."""
+"""The tolerance of the second rate check, in :meth:`Throttle.may_send`.
+
+Dispatch entries take varying times to commit. Variation up to this much does not send an attempt back to the queue.
+"""
 FAILED_KEPT = 10_000
 UNLIMITED = 1 << 30
 
@@ -39,7 +48,7 @@ def is_transient_failure(outcome: AttemptOutcome) -> bool:
 
 
 class Throttle:
-    """The rate limit and backoff of one resource during one tenure."""
+    """The rate limit and backoff of one resource during one term of leadership."""
 
     def __init__(self, policy: DispatchPolicy, now_ns: int) -> None:
         self._interval_ns, self._burst = policy.interval_ns, policy.burst
@@ -47,21 +56,22 @@ class Throttle:
         """When the token bucket was or will be empty. It starts empty, because the previous leader may have drained it.
         """
         self._sent_empty_at_ns = now_ns - LATENESS_NS
-        """The same for the bucket of :meth:`may_send`."""
+        """Like ``_empty_at_ns``, for the second token bucket, which :meth:`may_send` uses."""
         self.held_until_ns = 0
         """The end of the latest ``Retry-After``."""
         self.backing_off = False
         self.probes = 0
-        """Probes started in the current backoff."""
+        """How many trial calls (probes) have been started during the current backoff."""
         self._probe_at_ns = self._started_ns = 0
         self._window = UNLIMITED
-        """The number of concurrent calls that the slow start allows."""
+        """The limit on concurrent calls. It starts low after a backoff, and grows with each answered call."""
         self.failing: set[str | int] = set()
-        """The lanes whose calls have failed since the last good call. A command without a lane is listed by its index.
+        """The lanes whose calls have failed since the target last answered. A command without a lane is listed by
+        index.
         """
         self._good_calls = 0
         self._failed: dict[int, int] = {}
-        """By index of a command that has failed: the number of good calls before its first failure."""
+        """For each failed command, by index: how many calls the target had answered when the command last failed."""
 
     def ready_at_ns(self) -> int:
         """The earliest time at which a command may start."""
@@ -73,7 +83,7 @@ class Throttle:
         if now_ns < self.ready_at_ns():
             return 0
         if self.backing_off:
-            # A hung probe must not hide a recovery, so the next one does not wait for it.
+            # Allow one trial command even if the previous one is still running. A hung call must not hide a recovery.
             return 1
         if running >= self._window:
             return 0
@@ -89,9 +99,10 @@ class Throttle:
             self._probe_at_ns = now_ns + min(PROBE_MIN_NS << min(self.probes, 8), PROBE_MAX_NS)
 
     def may_send(self, commands: int, now_ns: int) -> bool:
-        """Check the rate again for a call that has waited for its dispatch entry, and count it if it may go.
+        """Check the rate limit again just before a call is sent. If the call may go, count it against the limit.
 
-        After a stall of the log, the entries of all the calls that were started meanwhile commit together.
+        Calls wait for their dispatch entries. After a stall of the log many entries commit together, and without this
+        check all their calls would be sent at once.
         """
         full_ns = now_ns - self._burst * self._interval_ns - LATENESS_NS
         empty_at_ns = max(self._sent_empty_at_ns, full_ns) + commands * self._interval_ns
@@ -101,7 +112,9 @@ class Throttle:
         return True
 
     def reconfigure(self, policy: DispatchPolicy, now_ns: int) -> None:
-        """The resource was reloaded. That may have cured a failure, but does not lift a ``Retry-After``."""
+        """Adopt the policy after a reload. The reload may have fixed a failure, so try again soon, but still obey a
+        ``Retry-After``.
+        """
         self._interval_ns, self._burst = policy.interval_ns, policy.burst
         self.probes, self._probe_at_ns = 0, min(self._probe_at_ns, now_ns + PROBE_MIN_NS)
 
@@ -109,7 +122,7 @@ class Throttle:
         self._window = 1
 
     def probe_now(self) -> None:
-        """Probe soon, because an operator has changed something.
+        """Make the next trial call (probe) of a backoff soon, because an operator has changed something.
 
         Probes still keep their minimum interval. Otherwise retrying a thousand commands would send a thousand probes.
         """
@@ -122,7 +135,7 @@ class Throttle:
         return self.backing_off or now_ns < self.held_until_ns
 
     def ended(self, commands: Sequence[CommandRecord], outcomes: Sequence[AttemptOutcome], now_ns: int) -> bool:
-        """Record a call. Returns whether it ended a backoff."""
+        """Record the outcomes of a call. Returns whether the call ended the resource's backoff."""
         if any(outcome.status in _ANSWERED for outcome in outcomes):
             recovered, self.backing_off = self.backing_off, False
             self._window = 1 if recovered else self._window + 1
@@ -137,7 +150,8 @@ class Throttle:
 
     def _count_failure(self, command: CommandRecord, pause_ns: int, now_ns: int) -> None:
         if self._failed.setdefault(command.index, self._good_calls) < self._good_calls:
-            # It is singled out. If it fails again with no good call in between, that counts against the resource.
+            # Other calls were answered since this command last failed, so the fault probably lies with the command.
+            # Count its failure against the resource only if it fails again with no answered call in between.
             self._failed[command.index] = self._good_calls
             return
         if len(self._failed) > FAILED_KEPT:
@@ -145,8 +159,8 @@ class Throttle:
         if len(self.failing) < FAILING_LANES:
             self.failing.add(command.lane or command.index)
         if pause_ns and len(self.failing) >= min(command.failures + 1, 2):
-            # A repeatedly failing command pauses the resource only if another lane fails too. Otherwise it could block
-            # all other commands forever.
+            # Obey the ``Retry-After`` for the whole resource. If this command has failed before, another lane must be
+            # failing too. Otherwise one command could block all the others forever.
             self.held_until_ns = max(self.held_until_ns, now_ns + min(pause_ns, HOLD_MAX_NS))
             self.start_slowly()
         if len(self.failing) >= FAILING_LANES and not self.backing_off:

@@ -17,11 +17,11 @@ ASK_TIMEOUT_S = 3.0
 
 @asynccontextmanager
 async def bounded(seconds: float, what: str) -> AsyncIterator[None]:
-    """Raise :class:`ResourceUnavailable` when the block takes longer."""
+    """Raise :class:`ResourceUnavailable` if the ``async with`` body takes longer than ``seconds``."""
     try:
         async with asyncio.timeout(seconds) as timeout:
             yield
     except TimeoutError as error:
         if not timeout.expired():
-            raise  # The resource's own timeout.
+            raise  # This timeout came from the resource itself, so pass it on unchanged.
         raise ResourceUnavailable(f"no answer within {seconds:g} s from {what}") from error

@@ -39,11 +39,14 @@ _DEAD = CommandState.DEAD
 _resource = attrgetter("resource")
 
 MARKED_AT_ONCE = 256
-"""Commands in one entry."""
+"""The most commands that one entry marks as possibly applied."""
 
 
 class UnrecordedAttempts:
-    """Created once a leader has caught up. ``released`` receives the commands that may expire."""
+    """Marks the commands that an earlier incarnation may have executed. Created once a leader has caught up.
+
+    ``released`` is called with the commands whose deadlines may now be enforced.
+    """
 
     def __init__(
         self, context: EffectsContext, token: FencingToken, released: Callable[[list[CommandRecord]], None]
@@ -52,12 +55,14 @@ class UnrecordedAttempts:
         self._token = token
         self._released = released
         self._held: dict[int, CommandRecord] = {}
-        """Inherited commands that wait for feature level 3, by index."""
+        """The commands that can be marked as possibly applied only once the cluster has feature level 3, by index."""
         loop = context.node_loop
         self._start = incarnation_start(context.machine, *token, loop.cluster_time_ns() + loop.time_uncertainty_ns())
 
     def scan(self) -> Scan:
-        """Mark the inherited commands, and release the others that have a deadline."""
+        """Mark the commands that an earlier incarnation may have executed. Pass others with a deadline
+        to ``released``.
+        """
         machine, start = self._context.machine, self._start
         marked: Counter[str] = Counter()
         for part in in_slices(chain(*map(dict.values, machine.pending.values()))):
@@ -82,7 +87,11 @@ class UnrecordedAttempts:
                 )
 
     def before_cancel(self, command: CommandRecord) -> None:
-        """Below feature level 3, keep a cancellation from being definite without proof. Raises :class:`LevelTooLow`."""
+        """Make sure that a command that may have been executed is not reported as definitely cancelled.
+
+        This is needed only below feature level 3. It marks the command as possibly applied, or raises
+        :class:`LevelTooLow`.
+        """
         machine, token = self._context.machine, self._token
         if machine.level >= 3:
             return
@@ -98,7 +107,9 @@ class UnrecordedAttempts:
             self._mark([command])
 
     def _mark(self, commands: list[CommandRecord]) -> None:
-        """Propose entries that mark these commands as uncertain. They must all belong to one resource."""
+        """Propose entries that mark these commands as possibly applied. The commands must all belong to
+        one resource.
+        """
         for first in range(0, len(commands), MARKED_AT_ONCE):
             part = commands[first : first + MARKED_AT_ONCE]
             propose(self._context.node_loop, *self._entries(part), applied=partial(self._marked, part))
@@ -106,7 +117,8 @@ class UnrecordedAttempts:
     def _entries(self, commands: list[CommandRecord]) -> list[OutboxEntry]:
         name, token = commands[0].resource, self._token
         active, managed = self._context.machine.tokens.get(name), self._context.resources.get(name)
-        # An unknown or changed guarantee is safe here, because the dispatcher never repeats at a naked resource.
+        # It is safe if the guarantee found here is unknown or outdated, because the dispatcher itself never repeats a
+        # command at a naked resource.
         guarantee = active.guarantee if active else managed.resource.guarantee if managed else None
         naked = guarantee == Guarantee.NAKED
         if self._context.machine.level >= 3:

@@ -48,26 +48,33 @@ class Archive:
         """The blocks by number, starting at ``first``."""
         self.first = 0
         self.skipped = 0
-        """How many commands at the start of the first block are forgotten."""
+        """How many commands at the start of the first block the retention has already removed."""
         self.count = 0
-        """The number of remembered commands, including hidden ones."""
+        """The number of archived commands that are not forgotten. The outdated copies in ``hidden`` are included."""
         self.hidden: dict[tuple[int, int], str] = {}
-        """The outdated copies of failed commands that were redriven: their resource, by block number and index."""
+        """When an archived failed command is redriven, its copy here becomes outdated, and lookups must skip that copy.
+        This maps each such copy's (block number, log index) to the command's resource.
+        """
         self.volumes: deque[Volume] = deque()
         self.loose: deque[Block] = deque()
-        """The newest blocks, which are not yet joined. Each has a volume of its own, in memory."""
+        """The newest blocks, which have not yet been joined into one volume. Until then, each is held in memory."""
         self.read_cost = 0
-        """Grows with each read, by roughly the microseconds that it takes."""
+        """A running estimate of the microseconds spent on reading the archive, so that callers can limit their work."""
         self.failure: StorageError | None = None
-        """The last failed read. The node must stop, since it no longer knows every id."""
+        """The error of the last failed read. The node must then stop, because it can no longer recognise every id."""
         self._buckets: list[bytes] = []
-        """A hash table of packed ``_RECORD`` items, oldest first. A bytearray bucket would cost another cache miss."""
+        """A hash table whose buckets hold packed ``_RECORD`` items, oldest first.
+
+        The buckets are ``bytes``, because a ``bytearray`` would cost one more cache miss per lookup.
+        """
         self._highest: dict[int, str] = {}
-        """The highest id ever archived, for each id length. New UUIDv7s and counters are higher, and so need no lookup.
+        """The highest id ever archived, for each id length.
+
+        A higher id cannot be in the archive, so new UUIDv7s and counters need no lookup.
         """
         self._lows: deque[Block] = deque()
-        """A sliding-window minimum for :meth:`lowest_index`: each later block whose lowest index is below all that
-        follow.
+        """A sliding-window minimum for :meth:`lowest_index`. Of the blocks after the first, it lists those whose lowest
+        log index is lower than that of every newer block.
         """
         self._front: tuple[Head, list[Run]] = Head([], [], []), []
         self._heads: dict[int, tuple[Head, list[Run]]] = {}
@@ -84,7 +91,7 @@ class Archive:
         block = self.loose_block(data)
         self.register(block, head)
         number = self.next_number - len(self.loose)
-        # The first volumes are small, so that a short test or simulation runs the same code as an old cluster.
+        # The first volumes are kept small, so that even a short test or simulation joins blocks into volumes.
         if len(self.loose) >= 2 + number // 2 or sum([each.size for each in self.loose]) >= VOLUME_BYTES:
             self._join(number)
         return block
@@ -94,7 +101,7 @@ class Archive:
         return self.loose[-1]
 
     def register(self, block: Block, head: Head) -> None:
-        """Make the commands of the next block known."""
+        """Add a block after the existing ones, and enter its commands' ids in the lookup table."""
         self._buckets = self._buckets or [b""] * (_BUCKET_MASK + 1)
         number, buckets, pack = self.next_number, self._buckets, _RECORD.pack
         _summarize(block, head)
@@ -123,7 +130,7 @@ class Archive:
     # -- reading -----------------------------------------------------------------------------------
 
     def get(self, operation_id: str) -> CommandRecord | None:
-        """A copy of the command with that id."""
+        """A decoded copy of the archived command with this id, or None."""
         found = self._find(operation_id) if self.may_hold(operation_id) else None
         return None if found is None else self.record(*found)
 
@@ -140,14 +147,17 @@ class Archive:
         return None
 
     def hide(self, command: CommandRecord) -> tuple[int, int]:
-        """Treat this archived command as absent from now on. Returns its key in ``hidden``."""
+        """Make lookups skip this command's archived copy from now on. Returns the copy's key in ``hidden``."""
         found = self._find(command.operation_id)
         assert found is not None
         self.hidden[found[0], command.index] = command.resource
         return found[0], command.index
 
     def may_hold(self, operation_id: str) -> bool:
-        """Whether :meth:`get` has to read a block, which takes about a hundred times as long."""
+        """A quick check in memory: False if the id is certainly not archived.
+
+        If it returns True, :meth:`get` has to read a block, which takes about a hundred times as long.
+        """
         if not self.count or operation_id > self._highest.get(len(operation_id), ""):
             return False
         hashed = hash(operation_id)
@@ -160,7 +170,7 @@ class Archive:
         return decode_record(head.ids[position], head.indexes[position], runs[position], records[position])
 
     def members(self, number: int) -> Iterator[tuple[int, str, Run, int]]:
-        """Index, id, run and position of each remembered command of a block."""
+        """Yield (log index, id, run, position in the block) for a block's commands, except forgotten or hidden ones."""
         head, runs = self._head(number)
         members = ((head.indexes[at], head.ids[at], runs[at], at) for at in range(self._start(number), len(runs)))
         return (each for each in members if (number, each[0]) not in self.hidden) if self.hidden else members
@@ -169,7 +179,7 @@ class Archive:
         return (self.record(number, at) for number in self.blocks for *_, at in self.members(number))
 
     def lowest_index(self) -> int:
-        """The lowest log index in the archive, including hidden commands; 0 if it is empty."""
+        """The lowest log index in the archive, including the copies in ``hidden``; 0 if the archive is empty."""
         later = [self._lows[0].indexes[0]] if self._lows else []
         return min(self._front[0].indexes[self.skipped :] + later) if self.count else 0
 
@@ -194,15 +204,18 @@ class Archive:
     # -- forgetting --------------------------------------------------------------------------------
 
     def oldest(self) -> Run:
-        """The first remembered run. The archive must not be empty."""
+        """The oldest run of commands (see :class:`Run`) that is not forgotten. The archive must not be empty."""
         return self._front[1][self.skipped]
 
     def oldest_key(self) -> tuple[int, int]:
-        """The key in ``hidden`` of the oldest run's first command. A failed command always forms a run of its own."""
+        """The key that the oldest run's first command would have in ``hidden``.
+
+        One key is enough: only failed commands are hidden, and a failed command is always alone in its run.
+        """
         return self.first, self._front[0].indexes[self.skipped]
 
     def forget_oldest(self) -> tuple[list[str], Block | None]:
-        """Forget the oldest run. Returns its ids, and its block if that is now empty."""
+        """Forget the oldest run of commands. Returns their ids, and their block if no command is left in it."""
         start, buckets, size = self.skipped, self._buckets, _RECORD.size
         self.skipped += self.oldest().length
         ids = self._front[0].ids[start : self.skipped]
@@ -225,7 +238,7 @@ class Archive:
         return block
 
     def cut_forgotten(self) -> int:
-        """Replace the first volume by one without its forgotten commands. Returns the change in the hash sum."""
+        """Rewrite the oldest volume without its forgotten commands. Returns the amount to add to ``state.hash_sum``."""
         if not self.blocks or not (self.skipped or self.blocks[self.first].offset):
             return 0
         old = self.blocks[self.first]
@@ -252,7 +265,7 @@ def _summarize(block: Block, head: Head) -> None:
 
 
 def _spread(head: Head) -> tuple[Head, list[Run]]:
-    """The head, and the run of each of its commands."""
+    """The block's head, and a list that gives for each command the run that the command belongs to."""
     runs: list[Run] = []
     for run in head.runs:
         runs += [run] * run.length

@@ -16,7 +16,10 @@ OUTCOME_OPEN = frozenset({CommandState.DISPATCHED, CommandState.IN_DOUBT})
 
 @dataclass(slots=True)
 class Backlog:
-    """A command counts as *scheduled* for its whole life if it was not yet due when it was submitted."""
+    """The totals of one resource.
+
+    A command that was not yet due when it was submitted counts as *scheduled*, even after it has become due.
+    """
 
     payload_bytes: int = 0
     """The payload bytes of the commands that are not scheduled."""
@@ -34,14 +37,14 @@ class Backlog:
             self.payload_bytes += sign * len(command.payload)
 
     def track(self, command: CommandRecord) -> None:
-        """Call after the command's state has changed."""
+        """Add the command to ``attempted`` or remove it from there. Call this after the command's state has changed."""
         if command.state in OUTCOME_OPEN:
             self.attempted[command.index] = command
         else:
             self.attempted.pop(command.index, None)
 
     def in_state(self, state: CommandState) -> list[CommandRecord]:
-        """The commands of ``attempted`` that are in this state, by lane position."""
+        """The commands of ``attempted`` that are in this state, sorted by lane position."""
         return sorted(
             [each for each in self.attempted.values() if each.state is state], key=attrgetter("lane_position")
         )

@@ -32,7 +32,10 @@ class Run(msgspec.Struct, array_like=True, gc=False):
     submitted_ns: int
     finished_ns: int
     rows: msgspec.Raw
-    """The encoded dispatch and success of compact commands. Empty for a command that is stored in full."""
+    """The encoded history rows (dispatch and success) that the run's commands share.
+
+    It is an empty list if the run is a single command that is stored with its own history.
+    """
 
 
 class Head(NamedTuple):
@@ -42,7 +45,7 @@ class Head(NamedTuple):
 
 
 _HEADER = Struct(">IIII")
-"""Length and checksum of the head, then of the body."""
+"""The header of a block: the length and checksum of the block's head, then the length and checksum of its body."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_head = msgspec.msgpack.Decoder(Head).decode
@@ -51,7 +54,10 @@ _decode_compact = msgspec.msgpack.Decoder(tuple[str, bytes, bytes]).decode
 _decode_rows = msgspec.msgpack.Decoder(list[HistoryRow]).decode
 _decode_full = msgspec.msgpack.Decoder(RecordWithMetadata).decode
 _shared = attrgetter("rows", "submitted_ns", "term", "effect")
-"""The fields that a run shares. An expanded command never shares them, because its first row has its own index."""
+"""The fields that consecutive commands must have in common to form one run.
+
+A command with its own full history is always alone in its run, because its first history row holds its log index.
+"""
 
 
 def encode_block(commands: list[CommandRecord]) -> tuple[Head, bytes]:
@@ -68,7 +74,7 @@ def encode_block(commands: list[CommandRecord]) -> tuple[Head, bytes]:
 
 
 def encode_rest(head: Head, records: list[msgspec.Raw], skipped: int) -> tuple[Head, bytes]:
-    """A block without its first ``skipped`` commands, which are whole runs."""
+    """Encode a block again without its first ``skipped`` commands. The cut must fall between two runs."""
     ends = accumulate(run.length for run in head.runs)
     runs = [run for run, end in zip(head.runs, ends, strict=True) if end > skipped]
     rest = Head(head.ids[skipped:], head.indexes[skipped:], runs)
@@ -101,7 +107,7 @@ class Block:
 
     __slots__ = ("header", "indexes", "offset", "size", "states", "volume")
     indexes: Sequence[int]
-    """Its commands' indexes, sorted."""
+    """The log indexes of the block's commands, sorted."""
     states: tuple[CommandState, ...]
 
     def __init__(self, volume: Volume, offset: int) -> None:

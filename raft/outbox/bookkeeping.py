@@ -1,4 +1,4 @@
-"""Helpers for the rules: they keep counts, tables, the digest and open captures in step with each change."""
+"""Helpers for changing a command. They also update the counts, tables, digest and any snapshot in progress."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from .state import ActivationRecord, ElectionRecord, OutboxState
 from .state_digest import command_hash_sum, counters_hash, kept_row_hash, record_hash, schedule_hash, sum_of
 
 HISTORY_ROWS_MAX = 128
-"""History rows kept per command: the first and the most recent."""
+"""The most history rows that a command keeps. Beyond this, only the first row and the most recent rows are kept."""
 
 FENCED = "fenced"
-"""The ``raft.ports.Guarantee`` under which no earlier leader's attempt can arrive after a claim."""
+"""The value of ``raft.ports.Guarantee.FENCED``. After a claim, such a resource refuses earlier leaders' attempts."""
 
 _DEAD = CommandState.DEAD
 _R = TypeVar("_R", ActivationRecord, ElectionRecord)
@@ -34,16 +34,17 @@ def is_current(state: OutboxState, entry: Entry, resource: str, token: FencingTo
 
 
 def is_fenced(state: OutboxState, resource: str) -> bool:
-    """Whether the leader that was activated last found the resource to be fenced."""
+    """Whether the resource's latest activation entry gave its guarantee as ``fenced``."""
     active = state.tokens.get(resource)
     return active is not None and active.guarantee == FENCED
 
 
 def is_certainly_unapplied(state: OutboxState, entry: Entry, command: CommandRecord) -> bool:
-    """Whether no recorded attempt was or can still be applied, given that the last one has ended.
+    """Whether it is certain that none of the command's recorded attempts was or will be applied.
 
-    At a fenced resource, a definite answer to the current leader also settles attempts lost with earlier leaders: none
-    can arrive after the claim, and one that arrived before would have been recognised.
+    The last attempt must have ended. Attempts that were lost with earlier leaders are ruled out once a fenced resource
+    has definitely refused the current leader's attempt. After the claim the resource rejects a lost attempt, and if it
+    had applied one before the claim, it would have reported that instead of refusing.
     """
     if command.maybe_applied or not command.lost_attempts:
         return not command.maybe_applied
@@ -68,7 +69,7 @@ def begin_change(state: OutboxState, command: CommandRecord) -> None:
 
 
 def expand(state: OutboxState, command: CommandRecord) -> None:
-    """Give a compact command its own history, and add its hashes to the state digest."""
+    """Turn a compact command (see :class:`CommandRecord`) into one with its own history and its own digest hashes."""
     if not command.stored_digest:
         command.rows, command.stored_digest = command.history, command.digest
         state.hash_sum += command_hash_sum(command)
@@ -83,7 +84,7 @@ def finish_change(
     token: FencingToken | None,
     note: str,
 ) -> None:
-    """Move the command to ``after``, with a history row."""
+    """Move the command to the state ``after``, and add a row to its history."""
     counts, before = state.counts[command.resource], command.state
     counts[before] -= 1
     counts[after] += 1

@@ -1,7 +1,8 @@
 """A copy-on-write view of the commands, which another thread can read while the machine continues.
 
-Copying them all would block the loop for 0.1 s per 100,000. The machine copies a command before changing it, and the
-reader looks for that copy after reading the original, so a torn read is never used.
+Copying all commands would block the loop for 0.1 s per 100,000. Instead, the machine saves a copy of a command just
+before changing it. The reader first reads the live command and then prefers the saved copy, if there is one. So the
+reader never uses a command that changed while it was being read.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from .tables import INDEX_BITS, RecordsByIndex
 
 
 def record_of(command: CommandRecord) -> CommandRecord:
-    """A copy. The history is the only mutable field."""
+    """An independent copy of the command. Only the history list needs copying, because other values are immutable."""
     return replace(command, rows=command.rows[:])
 
 
@@ -26,7 +27,7 @@ class Capture:
         self.parts = dict(by_index.parts)
         self.last_index = last_applied
         self.kept: dict[int, CommandRecord] = {}
-        """The originals of unread commands that have changed, by index."""
+        """Copies of commands as they were when the capture began, by index. Only changed, unread commands have one."""
         self.drawn = 0
         """The index of the last command read. Written by the reader, read by the machine."""
         self.ended = False
@@ -34,8 +35,8 @@ class Capture:
     def records(self) -> Iterator[CommandRecord]:
         kept = self.kept
         for number, part in self.parts.items():
-            # Copy the part before listing ``kept``: a command enters ``kept`` before it leaves its part, so none is
-            # missed.
+            # Copy this shard of the table before listing ``kept``. The machine saves a command in ``kept`` before it
+            # removes the command from the shard, so in this order no command is missed.
             resident = part.copy()
             removed = [index for index in list(kept) if index >> INDEX_BITS == number]
             for index in sorted({*resident, *removed}):
@@ -43,18 +44,19 @@ class Capture:
                     return
                 record = record_of(resident[index]) if index in resident else kept[index]
                 record = kept.pop(index, record)
-                self.drawn = index  # Set last: until then the machine must keep making a copy.
+                # Advance this last, because the machine stops saving copies of the commands up to this index.
+                self.drawn = index
                 yield record
 
 
 class Captures:
-    """The open captures of one state. Used on the machine's thread only."""
+    """The copy-on-write views of one state that are still being read. Used on the machine's thread only."""
 
     __slots__ = ("active",)
 
     def __init__(self) -> None:
         self.active: list[Capture] = []
-        """Checked before every change, and usually empty."""
+        """The captures in progress. This list is checked before every change to a command, and is usually empty."""
 
     def take(self, by_index: RecordsByIndex, last_applied: int) -> Capture:
         capture = Capture(by_index, last_applied)
@@ -70,7 +72,9 @@ class Captures:
             if capture.ended:
                 ended = True
             elif index not in capture.parts.get(index >> INDEX_BITS, ()):
-                continue  # It was not resident, and may have come back from the archive for a redrive.
+                # The command was not in memory when the capture began. A redrive may have fetched it from the archive
+                # since.
+                continue
             elif capture.drawn < index <= capture.last_index and index not in capture.kept:
                 capture.kept[index] = record_of(command)
         if ended:

@@ -1,4 +1,4 @@
-"""What a batch of applied entries did to commands. Computed once, for everything that answers, counts or logs them."""
+"""A summary of how a batch of applied entries changed commands. Replies, metrics and logging all share it."""
 
 from __future__ import annotations
 
@@ -16,9 +16,12 @@ class Changes(NamedTuple):
     submitted: int
     """The number of new commands."""
     changed: list[tuple[int, list[CommandRecord]]]
-    """For each entry except submissions and dispatches: its type, and the commands of one resource that it changed."""
+    """One (entry type, changed commands) pair per entry, except for submissions and dispatches.
+
+    The commands of one pair all belong to the same resource.
+    """
     settled: list[CommandRecord]
-    """Those that finished or went in doubt, each once."""
+    """The commands that finished or went in doubt, each listed once."""
 
 
 def changes_of(entries: list[Entry], results: list[Any]) -> Changes:

@@ -64,15 +64,15 @@ class Command(NamedTuple):
     effect: str
     lane: str
     payload: bytes
-    """Canonical: JSON with sorted keys and no spaces, or other bytes as they are."""
+    """The payload in canonical form: JSON has sorted keys and no spaces, and other bytes are left as they are."""
     not_before_ns: int = 0
-    """Cluster time, nanoseconds since the Unix epoch, before which no attempt begins; 0 for none."""
+    """No attempt begins before this cluster time, in nanoseconds since the Unix epoch; 0 for no restriction."""
     deadline_ns: int = 0
-    """Cluster time from which no attempt begins; 0 for none."""
+    """No attempt begins at or after this cluster time; 0 for no deadline."""
 
     @property
     def metadata(self) -> Mapping[str, str]:
-        """Strings that travel with the command, but are not part of its identity."""
+        """Strings that travel with the command. They are ignored when two submissions of one id are compared."""
         return NO_METADATA
 
 
@@ -81,7 +81,7 @@ class CommandWithMetadata(CarriesMetadata, Command):
 
 
 def with_metadata(command: Command, metadata: Mapping[str, str] | None) -> Command:
-    """The command with this metadata in place of its own."""
+    """A copy of the command whose metadata is replaced by ``metadata``."""
     if metadata is command.metadata:
         return command
     copy: CommandWithMetadata = new_tuple(CommandWithMetadata, command)
@@ -91,7 +91,7 @@ def with_metadata(command: Command, metadata: Mapping[str, str] | None) -> Comma
 
 
 def with_trace(command: Command, trace: Mapping[str, str]) -> Command:
-    """The command with this trace context, unless it has its own or no room for it."""
+    """Add a trace context to the command's metadata, unless the metadata already has one or would become too large."""
     return with_metadata(command, add_trace(command.metadata, trace)) if trace else command
 
 
@@ -101,7 +101,7 @@ class DispatchRow(NamedTuple):
 
 
 class Dispatch(NamedTuple):
-    """These commands start these attempts under ``token``."""
+    """Records that the leader with ``token`` starts an attempt of each listed command."""
 
     resource: str
     token: FencingToken
@@ -116,7 +116,7 @@ class OutcomeRow(NamedTuple):
     result: bytes
     error: str
     next_try_ns: int
-    """For RETRY: cluster time of the next try."""
+    """The cluster time of the next attempt, if the command is to be retried."""
 
 
 class Outcome(NamedTuple):
@@ -152,7 +152,11 @@ class Election(NamedTuple):
 
 
 class Cancel(NamedTuple):
-    """Cancels a command. ``absent``: a query after the claim ruled out every attempt of earlier leaders."""
+    """Cancels a command.
+
+    ``absent`` is true if the leader queried the resource after its claim, and learned that no earlier leader's attempt
+    was applied.
+    """
 
     operation_id: str
     token: FencingToken
@@ -168,7 +172,7 @@ class Redrive(NamedTuple):
 
 
 class Retry(NamedTuple):
-    """Ends the backoff that follows a command's attempt ``attempt``. From feature level 3."""
+    """Skips the rest of the backoff after the command's attempt number ``attempt``. Needs feature level 3."""
 
     operation_id: str
     attempt: int
@@ -182,7 +186,7 @@ class Resolve(NamedTuple):
     finding: int
     """A :class:`~.transitions.Finding`."""
     attempt: int
-    """The attempt that was queried; 0 for an operator's decision, which covers all attempts."""
+    """The number of the attempt that the query was about; 0 for an operator's decision, which covers all attempts."""
     token: FencingToken | None
     """The token of the leader that queried; None for an operator's decision."""
     result: bytes
@@ -197,7 +201,7 @@ class Discard(NamedTuple):
 
 
 class Expiry(NamedTuple):
-    """The deadlines of these commands have passed, by the time of the entry."""
+    """Records that the deadlines of these commands had passed at the cluster time of this entry."""
 
     resource: str
     token: FencingToken
@@ -211,27 +215,30 @@ class Uncertain(NamedTuple):
     token: FencingToken
     indexes: list[int]
     in_doubt: bool
-    """Whether they go in doubt, because the resource would not recognise a repeat."""
+    """Whether the commands go in doubt. They do if the resource would not recognise a repeated attempt."""
 
 
 class Definitions(NamedTuple):
-    """The leader's ``on_end`` definitions, by resource and effect. They replace all earlier ones. From level 3."""
+    """Replaces all ``on_end`` definitions by the leader's, keyed by resource and effect. Needs feature level 3."""
 
     incarnation: int
     on_end: list[tuple[str, str, OnEnd]]
 
 
 class Enqueue(NamedTuple):
-    """Assigns this entry's index to the oldest waiting follow-up. From feature level 3."""
+    """Turns the oldest waiting follow-up into a command with this entry's log index. Needs feature level 3."""
 
 
 class Tick(NamedTuple):
-    """Only advances cluster time."""
+    """An empty entry, which only advances cluster time."""
 
 
 SUSPENDED = 1 << 63
-"""A retention window of ``SUSPENDED + t`` suspends expiry by age until cluster time ``t``; 0 is until further notice.
-Only leaders interpret this. To the state machine, of any version, it is just a window of centuries."""
+"""An offset that marks a retention window as suspended, so that no command is forgotten because of its age.
+
+A window of ``SUSPENDED + t`` is suspended until cluster time ``t``, and ``SUSPENDED`` alone indefinitely. Only leaders
+interpret the offset. The state machine, in any version, just sees a window of centuries.
+"""
 
 
 class Retention(NamedTuple):
@@ -240,11 +247,11 @@ class Retention(NamedTuple):
     window_ns: int = 0
     """The maximum age since finishing, in cluster time; 0 for no limit."""
     ended_max: int = 0
-    """The maximum count; 0 for no limit."""
+    """The maximum number of finished commands to keep; 0 for no limit."""
 
     @property
     def age_limit_ns(self) -> int:
-        """The window in force: 0 if there is none, or it is suspended."""
+        """The age at which finished commands are forgotten; 0 if there is no age limit, or the limit is suspended."""
         return 0 if self.window_ns >= SUSPENDED else self.window_ns
 
 
@@ -293,8 +300,9 @@ _DECODERS: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
 SUBMIT_HEAD = _HEADS[SUBMIT]
 _SUBMIT_DECODER = _DECODERS[SUBMIT_HEAD]
 METADATA_HEAD = SUBMIT_HEAD + b"\x98"
-"""The start of a submission with metadata: an array of eight items."""
-# An empty map is invalid: it would pass for no metadata, yet nodes below feature level 3 could not decode the entry.
+"""The first bytes of a submission that has metadata. The last byte starts a msgpack array of eight items."""
+# An empty metadata map is rejected. The command would seem to have no metadata and so escape the feature level check,
+# although nodes below level 3 could not decode its entry.
 _METADATA_DECODER = msgspec.msgpack.Decoder(
     tuple[str, str, str, str, bytes, int, int, Annotated[dict[str, str], msgspec.Meta(min_length=1)]]
 )
@@ -325,9 +333,9 @@ def unknown_entry(what: str) -> UnknownEntry:
 
 
 def decode(data: bytes, *, plain: bool = False) -> OutboxEntry:
-    """Decode a committed entry. Raises :class:`UnknownEntry`: the node must stop, not skip.
+    """Decode a committed entry. Raises :class:`UnknownEntry`, after which the node must stop and not skip the entry.
 
-    With ``plain``, a dispatch, an outcome and their rows have no field names.
+    With ``plain``, dispatch and outcome entries and their rows are returned as plain tuples, which is faster.
     """
     decoder = (_PLAIN_DECODERS if plain else _DECODERS).get(data[:2])
     if decoder is None:
@@ -361,7 +369,7 @@ def decode_submission(data: bytes) -> Command:
             command = _SUBMIT_DECODER.decode(memoryview(data)[2:])
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise CommandInvalid(f"submission cannot be decoded: {error}") from error
-    # The leader does not parse payloads: an invalid one that a client lets through fails at its resource.
+    # The leader does not parse payloads. If a client submits an invalid payload, the command fails when it is executed.
     _check_sizes(command)
     return command
 
@@ -382,7 +390,7 @@ def check_command(command: Command) -> None:
 def _check_sizes(command: Command) -> None:
     operation_id, resource, effect, lane, payload, not_before_ns, deadline_ns = command
     names = operation_id + resource + effect + lane if operation_id and resource and effect else ""
-    # Otherwise all four names are valid.
+    # Fast path: if the four names together are short, printable ASCII, they need not be checked one by one.
     if not (0 < len(names) <= NAME_BYTES_MAX and names.isascii() and names.isprintable()):
         _check_name("operation id", operation_id, OPERATION_ID_BYTES_MAX, required=True)
         _check_name("resource", resource, NAME_BYTES_MAX, required=True)
@@ -421,8 +429,8 @@ def _check_name(what: str, value: str, limit: int, *, required: bool) -> None:
 def digest(command: Command) -> bytes:
     """A 16-byte digest of a command's resource, effect, lane and payload.
 
-    Length prefixes make the input unambiguous. Times and metadata are excluded, so that a script with
-    ``--not-before +10m`` can be run again, also in a new trace; those of the first submission apply.
+    Length prefixes make the input unambiguous. Times and metadata are left out, so that running a script with
+    ``--not-before +10m`` again counts as the same command. The times and metadata of the first submission apply.
     """
     return digest_fields(command.resource, command.effect, command.lane, command.payload)
 

@@ -27,7 +27,7 @@ from .state import FollowUp, OutboxState
 from .state_digest import command_hash_sum, follow_up_hash, sum_of
 
 _LAST_ENDINGS = (CommandState.SUCCEEDED, CommandState.CANCELLED)
-"""No other ending can follow these."""
+"""The states that a command can never leave, so that it has no further follow-up."""
 
 
 class _Origin(msgspec.Struct):
@@ -41,13 +41,16 @@ def apply_definitions(state: OutboxState, entry: Entry, definitions: Definitions
 
 
 def create_follow_ups(state: OutboxState, entry: Entry, changed: list[CommandRecord]) -> None:
-    """Called with the commands that an entry has changed."""
+    """Create a follow-up for each of the ``changed`` commands that has just entered a state listed in
+    its ``on_end``.
+    """
     for command in dict.fromkeys(changed):
         on_end = state.on_end.get((command.resource, command.effect))
         if on_end is None or command.state not in on_end.states:
             continue
         if command.rows[-2].state == command.state:
-            continue  # For example a dead letter that was marked as uncertain.
+            # The state has not changed. This happens, for example, when a dead letter is marked as possibly applied.
+            continue
         follow_up = FollowUp(
             id=_id_of(state, command, command.rows[-1]),
             resource=on_end.resource,
@@ -74,17 +77,19 @@ def apply_enqueue(state: OutboxState, entry: Entry, enqueue: Enqueue) -> SubmitR
     _, follow_up = state.follow_ups.popitem(last=False)
     command = command_of(follow_up, entry.index)
     while command.operation_id in state.commands:
-        command.operation_id += "+"  # Nodes refuse such ids from clients, but those of earlier versions did not.
+        # The id is taken. Clients may no longer submit ids in the form of a follow-up's, but earlier versions allowed
+        # it.
+        command.operation_id += "+"
     state.hash_sum = sum_of(state.hash_sum - follow_up_hash(follow_up) + command_hash_sum(command))
     state.place_record(command)
     return SubmitResult(command, False, False)
 
 
 def command_of(follow_up: FollowUp, index: int = 0) -> CommandRecord:
-    """The follow-up as a command. Its index is 0 while it is in the queue.
+    """Build the command for a follow-up. Its index is 0 while the follow-up still waits for a log index.
 
-    It has the term and time of the ending. So if it was in the queue of a backup, it counts as a command that the
-    earlier incarnation may have executed.
+    The command gets the term and time at which the original command ended. So if a backup holds a waiting follow-up,
+    the restored cluster sees that the command is old, and that the earlier incarnation may have executed it.
     """
     fields = follow_up.resource, follow_up.effect, follow_up.lane, _payload_of(follow_up)
     command = CommandRecord(
@@ -107,33 +112,37 @@ def find_command(state: OutboxState, operation_id: str) -> CommandRecord | None:
 
 
 def follow_ups_of(state: OutboxState, command: CommandRecord) -> Iterator[tuple[HistoryRow, CommandRecord]]:
-    """Each ending in the command's history that has a remembered follow-up, with that follow-up."""
+    """Yield the command's remembered follow-ups, each preceded by the history row of the state that it reports."""
     for row in command.rows if state.incarnations else ():
         if row.state in AT_REST and (found := find_command(state, _id_of(state, command, row))):
             yield row, found
 
 
 def origin_of(command: CommandRecord) -> str | None:
-    """If the command is a follow-up, the id of the command whose ending it reports."""
+    """If the command is a follow-up, the id of the original command that it reports on; otherwise None."""
     if not is_follow_up_id(command.operation_id):
         return None
     try:
         return msgspec.json.decode(command.payload, type=_Origin).command_id
     except (msgspec.DecodeError, UnicodeError, RecursionError):
-        return None  # A client of an earlier version has used such an id.
+        return None  # This is not a follow-up. Earlier versions let clients submit ids of the same form.
 
 
 def _id_of(state: OutboxState, command: CommandRecord, ending: HistoryRow) -> str:
-    """Indexes repeat after a restore, so the incarnation is part of the id. The time makes it hard to predict."""
+    """The id of the follow-up that reports the history row ``ending``.
+
+    The hash includes the incarnation, because log indexes repeat after a restore. It includes the time, so that the id
+    is hard to predict.
+    """
     incarnation = next((number for since, number in reversed(state.incarnations) if since < ending.index), 0)
     text = f"{incarnation}:{ending.index}:{ending.time_ns}:{command.operation_id}"
     return FOLLOW_UP_PREFIX + hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
 
 
 def _lane_of(command: CommandRecord) -> str:
-    """The follow-up's lane, which keeps the endings of one command in order.
+    """The lane for a command's follow-ups, so that several follow-ups of one command are delivered in order.
 
-    Resources store a row per lane, so a command that can end only once gets no lane.
+    Resources store a row for each lane. To save that row, no lane is used if the command can have only one follow-up.
     """
     earlier = command.rows[:-1]
     ended_before = len(command.rows) >= HISTORY_ROWS_MAX or any(row.state in AT_REST for row in earlier)
@@ -141,7 +150,10 @@ def _lane_of(command: CommandRecord) -> str:
 
 
 def _payload_of(follow_up: FollowUp) -> bytes:
-    """If the payload would exceed its limit, the request or the result or both are null, and listed in ``omitted``."""
+    """The follow-up's JSON payload.
+
+    If the payload would be too large, the request or the result or both are set to null, and named in ``omitted``.
+    """
     parts = {"request": _embedded(follow_up.request), "result": _embedded(follow_up.result)}
     for omitted in ((), ("request",), ("result",), ("request", "result")):
         fields = {
@@ -161,7 +173,10 @@ def _payload_of(follow_up: FollowUp) -> bytes:
 
 
 def _embedded(data: bytes) -> msgspec.Raw | str | None:
-    """Embed valid JSON unchanged and anything else as text. The added brackets account for the payload's nesting."""
+    """Prepare ``data`` for the payload: valid JSON is embedded unchanged, and anything else as text.
+
+    The JSON is validated inside extra brackets, because it will be nested more deeply in the payload.
+    """
     try:
         is_json = len(parse(b"[%b]" % data)) == 1
     except InvalidValue:

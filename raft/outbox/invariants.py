@@ -115,7 +115,7 @@ def _archive_violations(state: OutboxState, archived: list[CommandRecord]) -> It
 
 
 def _index_violations(state: OutboxState, archived: list[CommandRecord]) -> Iterator[str]:
-    """The lookup tables must match the commands, from which a restore rebuilds them."""
+    """Check that the lookup tables match the commands. Loading a snapshot rebuilds the tables from the commands."""
     in_order = list(state.by_id.values())
     if state.level < 3 and (state.on_end or state.follow_ups):
         yield "follow-ups below feature level 3"
@@ -186,7 +186,8 @@ def _record_violations(state: OutboxState, command: CommandRecord) -> Iterator[s
         if command.token is None or command.attempt < 1:
             yield "dispatched without token or attempt"
         elif active is not None and command.token < active.token:
-            # Activation takes over everything of a lower token, at once (docs/lifecycle.md).
+            # An activation takes over all commands that were dispatched under a lower token, so none may remain
+            # (docs/lifecycle.md).
             yield f"dispatched under {command.token} while {active.token} is active"
     if command.state is CommandState.CANCELLED and not command.cancel_ns:
         yield "cancelled without a request"
@@ -217,7 +218,7 @@ def _history_violations(state: OutboxState, command: CommandRecord) -> Iterator[
     for number, (row, following) in enumerate(pairwise(history)):
         if following.index < row.index or following.time_ns < row.time_ns:
             yield f"history row {number + 1} lies before the row above it"
-        # Trimming may leave a gap after the first row.
+        # A long history is trimmed after its first row, so the first two rows need not form a legal transition.
         if number and (row.state, following.state) not in ARROWS:
             yield f"history goes from {row.state} to {following.state}"
 
@@ -251,7 +252,7 @@ def step_violations(before: View, after: View) -> Iterator[str]:
 
 
 def _may_be_forgotten(old: RecordView, before: View, after: View) -> bool:
-    """Whether the retention allows it. The count limit is checked against the state before the step."""
+    """Whether the retention allows the command to be forgotten. The count limit uses the count before the step."""
     window_ns, ended_max = after.retention
     age_ns = after.cluster_time_ns - old.finished_ns
     many = ended_max and before.ended >= ended_max and age_ns >= COUNT_AGE_NS
@@ -286,7 +287,10 @@ def _change_violations(old: RecordView, new: RecordView, index: int) -> Iterator
 
 
 def lane_violations(state: OutboxState) -> Iterator[str]:
-    """Lane order. The dispatcher enforces it; apply does not, since it must record a success even out of order."""
+    """Check that each lane's commands took effect in order.
+
+    Only the dispatcher enforces this order. The state machine must record a success even if it is out of order.
+    """
     for pending in state.pending.values():
         heads: dict[str, CommandRecord] = {}
         for command in pending.values():

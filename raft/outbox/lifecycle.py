@@ -81,9 +81,9 @@ class SubmitResult(NamedTuple):
     record: CommandRecord
     """The new or existing command with that id."""
     replayed: bool
-    """The same command was submitted before."""
+    """Whether the same command was submitted before."""
     reused: bool
-    """Refused: the id belongs to a different command."""
+    """Whether the submission was refused because its id belongs to a different command."""
 
 
 class Expired(NamedTuple):
@@ -125,10 +125,10 @@ def apply_command(state: OutboxState, entry: Entry, command: Command) -> SubmitR
 
 
 def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[Any], due_ns: int) -> None:
-    """Apply entries from position ``len(results)`` on, for as long as they are plain submissions of new ids.
+    """Apply the entries from position ``len(results)`` on, for as long as they are plain submissions of new ids.
 
     This is the hot path: it creates compact records and inlines ``place_record``. It stops before a command with times
-    or metadata, which :func:`apply_command` handles, and after an entry whose time has reached ``due_ns``.
+    or metadata, which :func:`apply_command` handles. It also stops after an entry whose time has reached ``due_ns``.
     """
     decode, archived = UNTIMED_DECODER.decode, state.archive.may_hold
     by_id, by_index, mask = state.by_id.parts, state.by_index.parts, ID_PARTS - 1
@@ -218,7 +218,7 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Co
     current = is_current(state, entry, resource, token)
     index, time_ns = entry.index, entry.time_ns
     prefix_crc = row_prefix_crc(index, time_ns, _SUCCEEDED, token)
-    hash_sum = 0  # Successes only; _fail() adds its own.
+    hash_sum = 0  # This sums the digest changes of successes only. _fail() updates the digest itself.
     success = new_tuple(HistoryRow, (index, time_ns, _SUCCEEDED, 1, token, ""))
     dispatched = shared = _NO_ROWS
     changed, expanded, compact = [], [], []
@@ -239,13 +239,14 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Co
             if command.rows is not dispatched:
                 dispatched, shared = command.rows, [*command.rows, success]
             del pending[command_index], backlog.attempted[command_index]
-            backlog.payload_bytes -= len(command.payload)  # A compact command is never scheduled.
+            # A compact command has no not-before time, so its payload was counted in these bytes.
+            backlog.payload_bytes -= len(command.payload)
             command.state = _SUCCEEDED
             command.finished_ns = time_ns
             command.rows = shared
             compact.append(command)
             continue
-        # A success counts whatever its attempt or leader: the effect has happened.
+        # A success is accepted from any attempt and any leader, because the effect has happened.
         expand(state, command)
         counts[command.state] -= 1
         if command.state is _DEAD:
@@ -280,7 +281,7 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Co
 
 
 def _fail(state: OutboxState, entry: Entry, token: FencingToken, command: CommandRecord, row: OutcomeRow) -> bool:
-    """Apply a failure. It counts only if it names the current attempt and token."""
+    """Apply a failed attempt. The failure is ignored unless it names the command's current attempt and token."""
     trigger = _TRIGGERS[row.verdict]
     if trigger is Trigger.RELEASE and row.next_try_ns:
         trigger = Trigger.POSTPONE
@@ -305,9 +306,10 @@ def _fail(state: OutboxState, entry: Entry, token: FencingToken, command: Comman
 def _after_cancel_request(
     state: OutboxState, entry: Entry, command: CommandRecord, after: CommandState
 ) -> CommandState:
-    """The state of a command with a pending cancellation whose attempt did not succeed.
+    """The next state of a command whose attempt did not succeed while a cancellation was pending.
 
-    If it may have been applied, a fenced resource gets one more attempt, which it would recognise.
+    If an attempt may have been applied, a command at a fenced resource is tried once more to find out. That is safe
+    because the resource recognises a repeat. At other resources the command goes in doubt.
     """
     if is_certainly_unapplied(state, entry, command):
         return TRANSITIONS[Trigger.DROP][command.state]
@@ -323,7 +325,7 @@ def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -
     if not is_current(state, entry, resource, token):
         return []
     if active is not None and active.token == token and active.holder != activation.holder:
-        return []  # Two holders have one token. The first stays active, and the resource reports the conflict.
+        return []  # Two processes claim the same token. The first stays active, and the resource reports the conflict.
     if active is not None:
         state.hash_sum -= record_hash(active)
     state.tokens[resource] = activation
@@ -331,7 +333,8 @@ def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -
     if state.level >= 3:
         record_fenced_term(state, activation)
     transitions = TRANSITIONS[trigger]
-    # One more attempt shows whether a cancelled command was applied, but only a fenced resource can answer that.
+    # A command with a cancel request may be tried once more to learn whether it was applied. Only a fenced resource can
+    # tell that.
     repeats_cancelled = activation.guarantee == FENCED and state.level >= 3
     changed = []
     for command in state.backlogs[resource].in_state(_DISPATCHED) if resource in state.backlogs else ():
@@ -342,7 +345,8 @@ def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -
         command.lost_attempts += 1
         command.maybe_applied |= activation.guarantee != FENCED
         if command.cancel_ns and command.maybe_applied and not repeats_cancelled:
-            after = CommandState.IN_DOUBT  # It must not be retried, and may have been applied.
+            # The command may have been applied, and its cancel request forbids another attempt.
+            after = CommandState.IN_DOUBT
         note = f"{activation.holder} took over from token {command.token}"
         finish_change(state, entry, command, after, command.attempt, token, note)
         changed.append(command)
@@ -362,6 +366,6 @@ def record_fenced_term(state: OutboxState, activation: Activation) -> None:
 
 def apply_election(state: OutboxState, entry: Entry, election: Election) -> None:
     if state.elections and state.elections[-1].election.token == election.token:
-        # The same failover, with more stages.
+        # This entry reports more stages of the same failover, so it replaces the previous record.
         state.hash_sum -= record_hash(state.elections.pop())
     remember(state, state.elections, ElectionRecord(entry.index, entry.time_ns, election))

@@ -1,4 +1,4 @@
-"""Pages through the commands in log order, whether they are resident or archived."""
+"""Pages through the commands in log order, whether they are in memory or in the archive."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from .record import CommandRecord
 from .state import OutboxState
 
 _Item = tuple[int, str, CommandRecord | Run, int, int]
-"""(signed index, id, resident record or archived run, block number, position in the block)."""
+"""One command of a scan: (log index, id, record or archived run, block number, position in the block).
+
+The index is negated when the scan goes from newest to oldest.
+"""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -24,10 +27,10 @@ class Filter:
     effect: str | None = None
     lane: str | None = None
     search: str = ""
-    """A substring of the id."""
+    """Only commands whose operation id contains this text match."""
 
     def admits(self, operation_id: str, fields: CommandRecord | Run) -> bool:
-        """Checks everything but the lane, which is not in a block's head."""
+        """Whether a command matches the filter, ignoring the lane. An archived command's lane needs another read."""
         return (
             (not self.states or fields.state in self.states)
             and (not self.effect or fields.effect == self.effect)
@@ -39,7 +42,10 @@ class Filter:
 def scan(
     state: OutboxState, wanted: Filter, after: int, *, newest_first: bool = False
 ) -> Iterator[tuple[int, CommandRecord | None, int]]:
-    """Yield each command's index after ``after`` (0 for all), its record if it matches, and the cost of the lookup."""
+    """Yield (log index, record, cost of the lookup) for each command after the index ``after`` (0 for all).
+
+    The record is None if the command does not match ``wanted``.
+    """
     sign = -1 if newest_first else 1
     cursor = sign * after or -inf
     resident: Iterator[_Item] = (
@@ -57,7 +63,7 @@ def scan(
 
 
 def records_at(state: OutboxState, indexes: list[int]) -> Iterator[CommandRecord]:
-    """The remembered commands with these sorted indexes, in any order."""
+    """Yield, in any order, the commands that have these log indexes and are not forgotten. ``indexes`` is sorted."""
     yield from filter(None, map(state.by_index.get, indexes))
     archive, wanted = state.archive, set(indexes)
     for number, block in archive.blocks.items():
@@ -66,7 +72,11 @@ def records_at(state: OutboxState, indexes: list[int]) -> Iterator[CommandRecord
 
 
 def _archived(archive: Archive, states: Collection[str], cursor: float, sign: int) -> Iterator[_Item]:
-    """Blocks are in finishing order, so their index ranges overlap. Each is opened when its next index is due."""
+    """Yield the archived commands beyond ``cursor``, sorted by log index.
+
+    Commands are archived in the order in which they finished, so the blocks' index ranges overlap. The blocks are
+    merged with a heap, and a block is read only when the scan reaches its first index.
+    """
     starts = []
     for number, block in archive.blocks.items():
         at = bisect_right(block.indexes, cursor) if sign > 0 else bisect_left(block.indexes, -cursor) - 1

@@ -51,7 +51,7 @@ class OutboxMachine(OutboxState):
     """The ``raft.ports.Machine`` for entries of kind ``OUTBOX``. Its attributes are read-only for other code."""
 
     def apply(self, entry: Entry) -> Any:
-        """Apply a committed entry. Raises :class:`UnknownEntry`, with the state untouched, if it is too new.
+        """Apply a committed entry. For an entry of a newer version, raises :class:`UnknownEntry` and changes nothing.
 
         Returns :class:`SubmitResult` or :class:`Expired` for a new command, a list of commands for an entry that
         changes commands, and otherwise None.
@@ -59,7 +59,7 @@ class OutboxMachine(OutboxState):
         return self.apply_batch([entry])[0]
 
     def apply_batch(self, entries: list[Entry]) -> list[Any]:
-        """The same as applying the entries one by one. After an error, ``last_applied`` is the last one applied."""
+        """Apply the entries in order. If one raises, ``last_applied`` shows how far the batch got."""
         results: list[Any] = []
         due_ns = retention.next_due_ns(self) or _NEVER
         while (start := len(results)) < len(entries):
@@ -96,9 +96,9 @@ class OutboxMachine(OutboxState):
         self.level = level
 
     def remembers_from(self) -> int:
-        """The index below which every command is final and forgotten; 0 if none is, or retention is off.
+        """The log index below which every command has been forgotten; 0 if there is no such index, or retention is off.
 
-        Dead letters and unfinished commands hold it back, because they may be attempted again.
+        The index never passes a dead letter or an unfinished command, because those may be attempted again.
         """
         if not self.forgotten or not any(self.retention):
             return 0
@@ -106,17 +106,17 @@ class OutboxMachine(OutboxState):
         return lowest or self.last_applied + 1
 
     def next_forgetting_ns(self) -> int:
-        """Cluster time at which the next command is to be forgotten or purged; 0 if none is."""
+        """The cluster time at which a command is next forgotten, or erased from the archive's files; 0 if never."""
         return retention.next_due_ns(self)
 
     def snapshot(self) -> Contents:
-        """The state as chunks. Captured now; may be consumed later and on another thread."""
+        """The current state as chunks. The chunks may be read later and on another thread, while the state changes."""
         return Contents(list(self.archive.volumes), CapturedChunks(self))
 
     prepare = staticmethod(load)
 
     def adopt(self, prepared: OutboxState) -> None:
-        """Swap states with ``prepared``. Freeing the old one can take seconds, so the caller does it off the loop."""
+        """Swap states with ``prepared``. The caller frees the old state off the loop, because that can take seconds."""
         old = {name: self.__dict__[name] for name in vars(prepared)}
         self.__dict__.update(vars(prepared))
         vars(prepared).update(old)

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 FUTURE_NS_MAX = 300 * 1_000_000_000
-"""Timestamps further ahead of cluster time are ignored, so that one fast client clock cannot expire all other ids."""
+"""An id's timestamp is ignored if it is more than this far ahead of cluster time.
+
+Otherwise, once an id from a client with a fast clock was forgotten, all other clients' ids would be refused as expired.
+"""
 
 _HEXADECIMAL = frozenset("0123456789abcdefABCDEF")
 
@@ -17,7 +20,10 @@ def time_in_id_ns(operation_id: str) -> int:
 
 
 def has_uuid_variant(operation_id: str) -> bool:
-    """Whether an id with a timestamp has the variant of RFC 9562. Three in four hashes in the form of a UUID do not."""
+    """Whether an id that looks like a UUIDv7 also has the variant bits of RFC 9562.
+
+    This rules out three in four hashes that are merely formatted like a UUID.
+    """
     return operation_id[19] in "89abAB"
 
 
@@ -28,7 +34,7 @@ def believed_time_ns(operation_id: str, cluster_time_ns: int) -> int:
 
 
 def latest_believed_ns(ids: list[str], cluster_time_ns: int) -> int:
-    """The highest :func:`believed_time_ns` of the ids. Timestamps sort like their digits, so one id usually decides."""
+    """The highest :func:`believed_time_ns` of the ids. They are sorted as text, so usually only one is parsed."""
     for operation_id in sorted([each for each in ids if each[14:15] == "7"], key=str.lower, reverse=True):
         if time_ns := believed_time_ns(operation_id, cluster_time_ns):
             return time_ns
@@ -36,6 +42,6 @@ def latest_believed_ns(ids: list[str], cluster_time_ns: int) -> int:
 
 
 def id_bound(time_ns: int) -> str:
-    """An id that sorts after this string has no timestamp, or one after ``time_ns``."""
+    """A string for comparing ids without parsing them: a UUIDv7 that sorts after it is newer than ``time_ns``."""
     digits = f"{time_ns // 1_000_000:012x}"
     return f"{digits[:8]}-{digits[8:]}~"

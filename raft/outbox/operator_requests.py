@@ -27,7 +27,7 @@ def apply_cancel(state: OutboxState, entry: Entry, cancel: Cancel) -> list[Comma
     trigger = _way_to_cancel(state, entry, command, cancel)
     after = TRANSITIONS[trigger].get(command.state)
     if after is None or (trigger is Trigger.CANCEL_LATER and command.cancel_ns):
-        return []  # Finished, in doubt, or already requested.
+        return []  # The command is finished or in doubt, or its cancellation was already requested.
     begin_change(state, command)
     command.next_try_ns = command.next_try_ns if trigger is Trigger.CANCEL_LATER else 0
     command.cancel_ns = entry.time_ns
@@ -60,17 +60,18 @@ def _way_to_cancel(state: OutboxState, entry: Entry, command: CommandRecord, can
         return Trigger.CANCEL
     if not fenced:
         return Trigger.CANCEL_UNSURE
-    # The query came after the claim, so no earlier leader's attempt can follow it. This leader's own still can.
+    # ``cancel.absent`` means that a query after the claim found the command unapplied. That rules out the attempts of
+    # earlier leaders, which the fence now rejects. An attempt of this leader could still arrive.
     return Trigger.CANCEL if cancel.absent and (token is None or token < cancel.token) else Trigger.CANCEL_LATER
 
 
 def apply_retry(state: OutboxState, entry: Entry, retry: Retry) -> list[CommandRecord]:
-    """Only the time changes. The next attempt is subject to the same checks as if it had waited."""
+    """End a command's backoff by making its next attempt due now. That attempt must still pass the usual checks."""
     command = state.commands.get(retry.operation_id)
     if command is None or command.state not in TRANSITIONS[Trigger.SKIP_BACKOFF]:
         return []
     if command.attempt != retry.attempt or command.next_try_ns <= entry.time_ns:
-        return []  # The backoff that the operator saw is over.
+        return []  # The backoff that the operator wanted to skip has already ended.
     begin_change(state, command)
     command.next_try_ns = entry.time_ns
     note = f"backoff skipped: {retry.note}".rstrip(": ")
@@ -122,7 +123,7 @@ def apply_resolve(state: OutboxState, entry: Entry, resolve: Resolve) -> list[Co
     if resolve.token is not None and not (
         is_current(state, entry, command.resource, resolve.token) and resolve.attempt == command.attempt
     ):
-        return []  # A stale answer: from an earlier term, or about an earlier attempt.
+        return []  # The query's answer is stale: it is from an earlier term, or about an earlier attempt.
     finding = Finding(resolve.finding)
     who = "resolved as" if resolve.token is None else "its resource says"
     word = "done" if finding is Finding.DONE else "failed" if resolve.token is None else "not applied"
@@ -159,7 +160,7 @@ def apply_expiry(state: OutboxState, entry: Entry, expiry: Expiry) -> list[Comma
         if after is None:
             continue
         if not is_certainly_unapplied(state, entry, command):
-            after = _IN_DOUBT  # An attempt may have been applied, and none will follow.
+            after = _IN_DOUBT  # An attempt may have been applied, and no further attempt will find out.
         begin_change(state, command)
         command.next_try_ns = 0
         command.error = f"its deadline passed before attempt {command.attempt + 1}"
@@ -169,9 +170,10 @@ def apply_expiry(state: OutboxState, entry: Entry, expiry: Expiry) -> list[Comma
 
 
 def was_fenced(state: OutboxState, command: CommandRecord) -> bool:
-    """Whether a leader may have executed the command as fenced. The guarantee of a resource can change over time.
+    """Whether the command's resource was ``fenced`` in some term in which a leader could have executed the command.
 
-    Below feature level 3 only the most recent activations are consulted, so the answer can wrongly be no.
+    A resource's guarantee can change over time. Below feature level 3 only the most recent activations are consulted,
+    so the result can wrongly be False.
     """
     if state.level >= 3:
         return state.fenced_terms.get(command.resource, 0) >= command.term
@@ -180,5 +182,5 @@ def was_fenced(state: OutboxState, command: CommandRecord) -> bool:
 
 
 def waits_for_its_dispatch(command: CommandRecord) -> bool:
-    """Whether its attempts wait for their dispatch entry to commit, even at a fenced resource."""
+    """Whether the command is executed only after its dispatch entry has committed, even at a fenced resource."""
     return command.deadline_ns > 0 or command.not_before_ns > 0

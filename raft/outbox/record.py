@@ -19,7 +19,9 @@ AT_REST = TERMINAL | {CommandState.IN_DOUBT}
 """The states in which no attempt is scheduled, so waiting clients are answered."""
 
 FINAL = TERMINAL - {CommandState.DEAD}
-"""Only commands in these states are archived and forgotten. They never change again, unless a failed one is redriven.
+"""The states in which a command can be archived and forgotten.
+
+Such a command never changes again, except that an operator can redrive a failed command.
 """
 
 
@@ -51,18 +53,18 @@ class CommandRecord(Struct, array_like=True, eq=False, gc=False, forbid_unknown_
     lane: str
     payload: bytes
     stored_digest: bytes
-    """Empty exactly if the command is compact."""
+    """The digest of the command's resource, effect, lane and payload. It is empty only while the record is compact."""
     index: int
     term: int
     submitted_ns: int
-    """Cluster time of the entry that committed it."""
+    """The cluster time of the entry that submitted the command."""
     state: CommandState = CommandState.COMMITTED
     attempt: int = 0
     """The number of the last attempt; 0 before the first."""
     failures: int = 0
     """Attempts that count against the retry limit."""
     lost_attempts: int = 0
-    """Attempts whose leader was lost before it recorded an outcome."""
+    """The number of attempts whose leader crashed or was deposed before it recorded an outcome."""
     token: FencingToken | None = None
     """The token of the last attempt."""
     result: bytes = b""
@@ -70,17 +72,17 @@ class CommandRecord(Struct, array_like=True, eq=False, gc=False, forbid_unknown_
     next_try_ns: int = 0
     finished_ns: int = 0
     rows: list[HistoryRow] = field(default_factory=list)
-    """The stored history. While the command is compact, the list is shared and never changed in place."""
+    """The stored history. A compact record shares this list with its batch, so the list is then never mutated."""
     lane_position: int = 0
-    """The position in its lane: its index, or that of its latest redrive."""
+    """The command's position in its lane: the log index of its submission, or of its latest redrive."""
     not_before_ns: int = 0
     deadline_ns: int = 0
     cancel_ns: int = 0
     """Cluster time of the cancellation request, or 0."""
     maybe_applied: bool = False
-    """An unanswered attempt may have been applied, and later refusals cannot rule that out."""
+    """Whether an attempt without an answer may have been applied. Refusals of later attempts do not clear this."""
     metadata: ClassVar[Mapping[str, str]] = NO_METADATA
-    """A field only of :class:`RecordWithMetadata`, so other commands spend no memory or stored byte on it."""
+    """Empty here. Only :class:`RecordWithMetadata` has a real field, so that other commands need no space for it."""
 
     @property
     def digest(self) -> bytes:
@@ -103,18 +105,18 @@ class CommandRecord(Struct, array_like=True, eq=False, gc=False, forbid_unknown_
 
 
 class RecordWithMetadata(CommandRecord):
-    """From feature level 3. It is stored with one more item, and is never compact."""
+    """The record of a command that has metadata. It needs feature level 3, and is never compact."""
 
     metadata: dict[str, str] = {}  # type: ignore[misc]  # a class variable in the base
 
 
 def attach_metadata(command: CommandRecord, metadata: Mapping[str, str]) -> CommandRecord:
-    """A new, expanded command with this metadata. Call it before the command enters the state and its digest."""
+    """A copy of a new, non-compact command with this metadata. Call this before adding the command to the state."""
     if not metadata:
         return command
     return RecordWithMetadata(*astuple(command), metadata=dict(metadata))  # type: ignore[misc]  # not repeated
 
 
 def as_stored(command: RecordWithMetadata) -> CommandRecord:
-    """Undo the decoding of a plain command as one with metadata, so that it is encoded as before."""
+    """Convert a decoded record that has no metadata back to a plain record, so that it encodes to the same bytes."""
     return command if command.metadata else CommandRecord(*astuple(command)[:-1])

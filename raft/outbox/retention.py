@@ -18,13 +18,19 @@ from .state import OutboxState, Purge
 from .state_digest import command_hash_sum, hidden_hash, record_hash, sum_of
 
 COUNT_AGE_NS = 600 * 1_000_000_000
-"""The count limit spares commands younger than this, because their clients may still retry."""
+"""The count limit never removes commands that finished less than this long ago, since clients may still retry."""
 
 FORGOTTEN_AT_ONCE = 64
-"""Commands forgotten per entry, plus ties, so that no entry takes much longer than others."""
+"""The most commands that applying one entry forgets, so that no entry takes much longer than others.
+
+Commands that finished at the same time are always forgotten together, even beyond this limit.
+"""
 
 PURGE_INTERVAL_NS = 3600 * 1_000_000_000
-"""The time between purges, unless the retention is shorter. Each one costs every node a snapshot."""
+"""How often forgotten commands are erased from the archive's files. A shorter retention shortens the interval.
+
+Each such purge makes every node take a snapshot.
+"""
 
 
 def apply_retention(state: OutboxState, entry: Entry, retention: Retention) -> None:
@@ -35,7 +41,7 @@ def apply_retention(state: OutboxState, entry: Entry, retention: Retention) -> N
 
 
 def is_expired(state: OutboxState, operation_id: str) -> bool:
-    """Whether an unknown id is old enough to have been forgotten."""
+    """Whether the timestamp in an unknown id is so old that the cluster may have had the command and forgotten it."""
     if not 0 < time_in_id_ns(operation_id) <= state.forgotten_ids_ns:
         return False
     return state.level < 3 or has_uuid_variant(operation_id)
@@ -69,7 +75,7 @@ def _oldest_ns(state: OutboxState) -> int:
 
 
 def forget_old(state: OutboxState) -> None:
-    """Called after every entry at whose time something is due."""
+    """Forget the commands whose retention has ended, and purge the archive if a purge is due."""
     enough, last_ns = state.forgotten + FORGOTTEN_AT_ONCE, -1
     while state.archive.count or state.ended:
         ended_ns = _oldest_ns(state)
@@ -78,10 +84,12 @@ def forget_old(state: OutboxState) -> None:
         last_ns = ended_ns
         count, time_ns = forget_run(state) if state.archive.count else _forget_resident(state)
         state.forgotten += count
-        enough -= not count  # Removing a hidden copy forgets no command, but takes as long.
+        # An outdated copy of a redriven command is not counted as forgotten, but removing it uses up the budget too.
+        enough -= not count
         if time_ns > state.forgotten_ids_ns:
             state.forgotten_ids_ns = time_ns
-    # During a mass expiry the purge waits for the last command, which would otherwise stay for another interval.
+    # If more commands are due to be forgotten, postpone the purge until they are. Otherwise their bytes would stay on
+    # disk for another interval.
     if _is_due(state, _purge_due_ns(state)) and not _is_due(state, _forgetting_due_ns(state)):
         state.hash_sum = sum_of(state.hash_sum + state.archive.cut_forgotten())
         state.purge = Purge(state.last_applied, state.cluster_time_ns, state.forgotten, _last_forgotten_index(state))
@@ -101,12 +109,13 @@ def _last_forgotten_index(state: OutboxState) -> int:
 
 
 def forget_run(state: OutboxState) -> tuple[int, int]:
-    """Remove the oldest archived run. Returns its length and the latest time in its ids."""
+    """Forget the oldest run of archived commands. Returns their number, and the latest timestamp in their ids."""
     run, key = state.archive.oldest(), state.archive.oldest_key()
     ids, emptied = state.archive.forget_oldest()
     if emptied is not None:
         state.hash_sum = sum_of(state.hash_sum - emptied.hash)
-    if state.archive.hidden.pop(key, None) is not None:  # The command itself lives on.
+    # This is only the outdated copy of a redriven command, so the command itself is not forgotten.
+    if state.archive.hidden.pop(key, None) is not None:
         state.hash_sum = sum_of(state.hash_sum - hidden_hash(*key))
         return 0, 0
     state.counts[run.resource][run.state] -= run.length

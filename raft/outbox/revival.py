@@ -1,7 +1,7 @@
-"""Brings a failed command back among the unfinished ones, for a redrive. From feature level 3.
+"""Makes a failed command unfinished again, so that it can be redriven. Needs feature level 3.
 
-A failed command may already be in the archive, whose blocks never change. It then becomes resident again, with its
-index and history, and the archived copy is hidden until the retention removes it.
+A failed command may already be in the archive, whose blocks never change. The command is then loaded back into memory
+with its index and history, and lookups skip the archived copy until the retention removes that copy.
 """
 
 from __future__ import annotations
@@ -14,7 +14,10 @@ from .state_digest import command_hash_sum, hidden_hash, sum_of
 REVIVAL_LEVEL = 3
 
 STORED_ANSWER = " (the resource's stored answer)"
-"""Ends the error of a failure that the resource has replayed. Applying depends on it, so it cannot be reworded."""
+"""A suffix for the error text, added when the resource only repeated its stored answer to an earlier request.
+
+The state machine tests for this suffix, so it cannot be reworded.
+"""
 _FROM_THE_LEDGER = ("OPERATION_ID_REUSED", "LANE_SUPERSEDED")
 
 
@@ -34,7 +37,7 @@ def may_be_revived(command: CommandRecord) -> bool:
 
 
 def revive(state: OutboxState, command: CommandRecord) -> None:
-    """Take a failed command out of the finished ones. Its state and counts are left to the caller."""
+    """Remove a failed command from the finished commands. The caller must update its state and the counts."""
     if command.operation_id in state.by_id:
         state.ended.remove(command)
         return

@@ -1,7 +1,7 @@
-"""Moves finished commands into the archive.
+"""Moves finished commands from memory into the archive, as immutable blocks.
 
-Every node cuts the same blocks at the same entries, which is what lets nodes share volumes. So the numbers here are
-part of the format.
+Every node must build the same blocks at the same log entries, so that nodes can share the archive's files. The
+constants here are therefore part of the format.
 """
 
 from __future__ import annotations
@@ -16,20 +16,26 @@ from .state import OutboxState
 from .state_digest import command_hash_sum, sum_of
 
 RECORD_WEIGHT = 1024
-"""A command weighs this, plus the bytes of its payload and result."""
+"""A command's *weight* estimates its size in bytes: this fixed overhead, plus its payload and result."""
 BLOCK_COMMANDS = 256
-"""A full block weighs about this many empty commands. The first blocks are smaller, like the first volumes."""
+"""A full block holds about this many commands, or fewer if they are large. A cluster's first blocks are smaller."""
 CATCH_UP = 8
-"""A backlog from before an upgrade is archived gradually: this multiple of the newly finished weight at a time."""
+"""Commands that finished before an upgrade introduced the archive are archived gradually.
+
+Each step archives up to this many times the size of the commands that have finished since the previous step.
+"""
 CATCH_UP_COMMANDS = 1024
-"""A step also archives at most this many commands plus twice those just finished, in case one payload is huge."""
+"""One step archives at most this many commands, plus twice the number that have just finished.
+
+Without this limit, one huge payload would allow a step to archive a very large number of small commands.
+"""
 
 _finished_ns = attrgetter("finished_ns")
 _index = attrgetter("index")
 
 
 def seal(state: OutboxState, finished: int) -> None:
-    """Called after an entry that added ``finished`` commands to ``state.ended``."""
+    """Archive finished commands once there are enough for a block. ``finished`` commands have just finished."""
     state.unsealed += sum(_weights(islice(reversed(state.ended), finished)))
     block_weight = min(4 + state.archive.next_number, BLOCK_COMMANDS) * RECORD_WEIGHT
     if state.unsealed < block_weight:
@@ -39,7 +45,8 @@ def seal(state: OutboxState, finished: int) -> None:
     state.remove_records(commands)
     hash_sum = state.hash_sum - sum([command_hash_sum(each) for each in commands if each.stored_digest])
     start, sums = 0, list(accumulate(weights, initial=0))
-    last_cut = bisect_left(sums, sums[-1] - block_weight // 2 + 1)  # Less than half a block joins the one before.
+    # A remainder of less than half a block is added to the previous block.
+    last_cut = bisect_left(sums, sums[-1] - block_weight // 2 + 1)
     while (end := bisect_left(sums, sums[start] + block_weight)) < last_cut:
         hash_sum += state.archive.append(commands[start:end]).hash
         start = end
@@ -47,11 +54,13 @@ def seal(state: OutboxState, finished: int) -> None:
 
 
 def _take(state: OutboxState, allowance: int, count: int) -> tuple[list[CommandRecord], list[int]]:
-    """The oldest finished commands, and their weights."""
+    """Remove the oldest finished commands from ``state.ended``. Returns them and their estimated sizes."""
     commands: list[CommandRecord] = []
     weights: list[int] = []
     for _, group in groupby(state.ended, _finished_ns):
-        tied = sorted(group, key=_index)  # Their order in ``ended`` does not survive a snapshot.
+        # Sort commands that finished at the same time, because their order in ``ended`` differs after loading a
+        # snapshot.
+        tied = sorted(group, key=_index)
         commands += tied
         weights += (added := _weights(tied))
         allowance -= sum(added)

@@ -30,7 +30,7 @@ _VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5}
 """The version that is written at each feature level."""
 COMMANDS_PER_CHUNK = 256
 CHUNK_BYTES = 1 << 20
-"""The target size of a chunk. Encoding one holds the GIL, which blocks the node's loop."""
+"""The target size of a chunk. Chunks are small because encoding holds the GIL, which blocks the node's loop."""
 
 _HEAD = b"H"
 _COMMANDS = b"O"
@@ -81,7 +81,7 @@ _WITH_METADATA_DECODER = msgspec.msgpack.Decoder(list[RecordWithMetadata])
 
 
 def head_of(state: OutboxState) -> Head:
-    """Everything but the commands, as it is now."""
+    """The snapshot's head, which holds the current state except for the commands."""
     return Head(
         state.last_applied,
         state.cluster_time_ns,
@@ -97,7 +97,7 @@ def head_of(state: OutboxState) -> Head:
 
 
 class CapturedChunks(Iterator[bytes]):
-    """The chunks of the state as it is now. May be consumed later, once, on any thread."""
+    """The snapshot chunks of the state at the time of creation. They can be read once, later and on any thread."""
 
     def __init__(self, state: OutboxState) -> None:
         self._capture = state.captures.take(state.by_index, state.last_applied)
@@ -111,7 +111,8 @@ class CapturedChunks(Iterator[bytes]):
             raise
 
     def __del__(self) -> None:
-        self._capture.ended = True  # Abandoned: the machine can stop making copies for it.
+        # The chunks will not be read any more, so the machine can stop saving copies of changed commands.
+        self._capture.ended = True
 
 
 def _level_chunks(state: OutboxState) -> Iterable[bytes]:
@@ -252,7 +253,8 @@ def _load_additions(state: OutboxState, chunk: bytes) -> None:
     state.incarnations = additions.incarnations
     for number, index, resource in additions.hidden:
         state.archive.hidden[number, index] = resource
-        # Loading its block will count the hidden copy, so cancel that out.
+        # This is the outdated archived copy of a redriven command. Loading the archive will count it as a failed
+        # command, so subtract it here.
         state.counts_of(resource)[CommandState.FAILED] -= 1
 
 
@@ -277,7 +279,8 @@ def _load_block(state: OutboxState, block: Block, skipped: int) -> None:
 def _decode_records(data: memoryview) -> list[CommandRecord]:
     try:
         return _COMMANDS_DECODER.decode(data)
-    except msgspec.ValidationError:  # Some have metadata, or the chunk is damaged and fails again.
+    except msgspec.ValidationError:
+        # Some commands have metadata. If the chunk is damaged instead, the next decoder fails too.
         return [as_stored(each) for each in _WITH_METADATA_DECODER.decode(data)]
 
 
@@ -289,7 +292,7 @@ def _load_records(state: OutboxState, chunk: bytes) -> None:
     hash_sum = 0
     for command in records:
         if not command.lane_position:
-            command.lane_position = command.index  # Written before version 3.
+            command.lane_position = command.index  # Snapshots before version 3 have no lane position.
         hash_sum += command_hash_sum(command)
         if command.operation_id in state.commands or command.index in state.by_index:
             raise _corrupt(f"command {command.operation_id!r} at index {command.index} appears twice")

@@ -31,24 +31,30 @@ class ActivationRecord(NamedTuple):
     time_ns: int
     activation: Activation
     returned: int
-    """Inherited commands that became dispatchable again."""
+    """How many of the earlier leaders' dispatched commands became ready to be dispatched again."""
     in_doubt: int
 
 
 class Purge(Struct, frozen=True):
-    """The last time that forgotten commands were cut out of the archive. Stored as a map, by these names."""
+    """Describes the last time that forgotten commands were erased from the archive.
+
+    It is stored as a map, so the field names are part of the format.
+    """
 
     index: int = 0
-    """Snapshots from this index on hold none of them."""
+    """The log index of the purge. Snapshots from this index on hold none of the erased commands."""
     time_ns: int = 0
     forgotten: int = 0
-    """How many commands had been forgotten by then."""
+    """The total number of forgotten commands at the time of the purge."""
     log_index: int = 0
-    """They all finished at or before this index."""
+    """All the erased commands finished at or before this log index."""
 
 
 class FollowUp(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """A follow-up that waits for its log index, with the ending that it reports. Stored as a map, by these names."""
+    """A follow-up that has no log index yet, with the details of how the original command ended.
+
+    It is stored as a map, so the field names are part of the format.
+    """
 
     id: str
     resource: str
@@ -71,7 +77,9 @@ class OutboxState:
 
     def __init__(self) -> None:
         self.level = 1
-        """The cluster's feature level. A rule that has changed keeps its old result below the level of the change."""
+        """The cluster's feature level. If a level changed how an entry is applied, lower levels keep the
+        old behaviour.
+        """
         self.by_id = RecordsById()
         self.by_index = RecordsByIndex()
         """``by_id`` and ``by_index`` hold the *resident* commands: all that are not archived."""
@@ -79,32 +87,32 @@ class OutboxState:
         self.commands = Remembered(self.by_id, self.archive)
         """Every command, by operation id."""
         self.unsealed = 0
-        """The weight of the commands that have finished since the last block was sealed."""
+        """The estimated bytes of the commands that have finished since commands were last moved to the archive."""
         self.inputs = 0
-        """A running checksum of the entries applied, which stands in for compact commands in the digest."""
+        """A running checksum of the applied entries. It covers compact commands, which have no hashes in the digest."""
         self.pending: dict[str, dict[int, CommandRecord]] = {}
         """Unfinished commands by resource and index, in the order of their lane positions."""
         self.backlogs: dict[str, Backlog] = {}
         self.dead: dict[str, dict[int, CommandRecord]] = {}
         """By resource, then by index: the dead letters."""
         self.ended: deque[CommandRecord] = deque()
-        """Resident final commands, in the order they finished. Archived ones finished no later."""
+        """The finished commands that are not archived yet, in the order in which they finished."""
         self.retention = Retention()
         self.forgotten = 0
-        """How many commands were forgotten."""
+        """How many commands the retention has removed so far."""
         self.forgotten_ids_ns = 0
-        """The latest timestamp in a forgotten id. An unknown id that is no newer may have been forgotten."""
+        """The latest timestamp in the id of any forgotten command. An unknown id up to this time may have been used."""
         self.purge = Purge()
         self.counts: dict[str, dict[CommandState, int]] = {}
         """By resource: how many commands are in each state."""
         self.tokens: dict[str, Activation] = {}
         """By resource: the activation with the highest token applied so far."""
         self.fenced_terms: dict[str, int] = {}
-        """By resource: the last term in which it was activated as fenced. Empty below feature level 3."""
+        """For each resource, the last term in which it was activated as ``fenced``. Empty below feature level 3."""
         self.on_end: dict[tuple[str, str], OnEnd] = {}
-        """The definitions in force, by resource and effect."""
+        """The ``on_end`` definitions in force, by resource and effect."""
         self.incarnations: list[tuple[int, int]] = []
-        """For each incarnation that recorded such definitions: the index at which it first did, and its number."""
+        """(log index, incarnation) of the first entry in which each incarnation recorded ``on_end`` definitions."""
         self.follow_ups: OrderedDict[str, FollowUp] = OrderedDict()
         """The follow-ups that wait for a log index, by id, oldest first."""
         self.elections: deque[ElectionRecord] = deque(maxlen=EVENTS_KEPT)
@@ -115,11 +123,13 @@ class OutboxState:
         self.last_applied = 0
         """Index of the last outbox entry applied; entries of other kinds do not move it."""
         self.captures = Captures()
-        """Open snapshots of this state. They stay with it when the machine adopts another."""
+        """The views of this state that snapshots in progress are reading. They keep reading it even if
+        it is replaced.
+        """
 
     @property
     def compact(self) -> bool:
-        """Whether commands are compact and get archived."""
+        """Whether the feature level allows compact command records and the archive."""
         return self.level >= 2
 
     @property
@@ -135,11 +145,11 @@ class OutboxState:
 
     @property
     def in_order(self) -> list[CommandRecord]:
-        """The resident commands, in log order."""
+        """The commands that are not archived, in log order."""
         return [command for part in self.by_index.parts.values() for command in part.values()]
 
     def counts_of(self, resource: str) -> dict[CommandState, int]:
-        """The resource's counts by state. Creates all of its tables if it has none."""
+        """The resource's command counts by state. For a new resource, this also creates its other tables."""
         counts = self.counts.get(resource)
         if counts is None:
             counts = self.counts[resource] = dict.fromkeys(CommandState, 0)
@@ -162,7 +172,7 @@ class OutboxState:
             self.dead[resource][command.index] = command
 
     def remove_records(self, commands: list[CommandRecord]) -> None:
-        """Remove final commands from the two resident tables."""
+        """Remove finished commands from ``by_id`` and ``by_index``."""
         if self.captures.active:
             for command in commands:
                 self.captures.keep(command)
@@ -176,7 +186,7 @@ class OutboxState:
 
     def discard(self) -> None:
         """Free the state in small steps. Freeing it at once would hold the GIL throughout."""
-        self.by_index.discard()  # Leaves the parts intact for open captures.
+        self.by_index.discard()  # This does not empty the shards, which a snapshot in progress may still be reading.
         self.pending.clear()
         self.backlogs.clear()
         self.dead.clear()

@@ -65,7 +65,7 @@ def submission_hash(command: CommandRecord) -> int:
 
 
 def row_prefix_crc(index: int, time_ns: int, state: str, token: FencingToken) -> int:
-    """The CRC prefix shared by all rows that one entry adds with one state, for :func:`row_hash`."""
+    """The CRC of the fields that many history rows of one entry share. :func:`row_hash` continues from this value."""
     return _crc_of(_ROW_PREFIX(index, time_ns, token[0], token[1]) + state.encode())
 
 
@@ -76,7 +76,7 @@ def row_hash(prefix_crc: int, command_index: int, attempt: int, note: str, resul
 
 
 def counters_hash(command: CommandRecord) -> int:
-    """The hash of the retry counters; 0 in the common case without retries."""
+    """The hash of a command's retry counters. It is 0 in the common case that the command was never retried."""
     if not (command.failures or command.lost_attempts or command.next_try_ns):
         return 0
     head = _COUNTERS(b"C", command.index, command.failures, command.lost_attempts, command.next_try_ns)
@@ -105,7 +105,7 @@ def follow_up_hash(follow_up: FollowUp) -> int:
 
 
 def hidden_hash(block_number: int, index: int) -> int:
-    """The hash that marks an archived copy as hidden."""
+    """The hash that an archived copy adds to the digest once its command was redriven and the copy is outdated."""
     crc = _crc_of(_HIDDEN(b"H", block_number, index))
     return crc * crc
 
@@ -133,7 +133,7 @@ def other_hash_sum(state: OutboxState) -> int:
     total += sum([record_hash(activation) for activation in state.activations])
     total += sum(map(follow_up_hash, state.follow_ups.values()))
     total += sum([hidden_hash(*key) for key in state.archive.hidden])
-    # The default retention has no hash, so sums from versions without retention stay valid.
+    # The default retention adds nothing to the sum, so that sums stored before retention existed stay valid.
     return total + (record_hash(state.retention) if any(state.retention) else 0)
 
 
@@ -142,7 +142,7 @@ def sum_of(total: int) -> int:
 
 
 def digest_of(state: OutboxState) -> bytes:
-    """The version and eight bytes. Different states collide with a probability of about 2**-32."""
+    """The state digest: a version byte and eight bytes of hash. Different states collide about once in 2**32."""
     summary = _SUMMARY(
         state.hash_sum & _MASK,
         len(state.commands),

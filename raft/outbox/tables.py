@@ -8,13 +8,13 @@ from .archive import Archive
 from .record import CommandRecord
 
 ID_PARTS = 128
-"""A power of two. With ten million commands each part has eighty thousand."""
+"""The number of shards by id, which must be a power of two. Ten million commands make eighty thousand per shard."""
 INDEX_BITS = 13
 """Each shard covers ``2**INDEX_BITS`` indexes."""
 
 
 class RecordsById(MutableMapping[str, CommandRecord]):
-    """Sharded by hash, which differs between processes. Iteration is always in log order."""
+    """Commands by id, sharded by the id's hash. Hashes differ between processes, so iteration sorts by log index."""
 
     __slots__ = ("parts",)
 
@@ -40,7 +40,7 @@ class RecordsById(MutableMapping[str, CommandRecord]):
         return sum(map(len, self.parts))
 
     def __iter__(self) -> Iterator[str]:
-        """Sorts all commands, so keep it off the hot path."""
+        """Iterate in log order. This sorts all commands, so keep it off the hot path."""
         items = [item for part in self.parts for item in part.items()]
         items.sort(key=lambda item: item[1].index)
         return iter([operation_id for operation_id, _ in items])
@@ -80,7 +80,7 @@ class RecordsByIndex(MutableMapping[int, CommandRecord]):
         part[index] = command
 
     def insert(self, command: CommandRecord) -> None:
-        """Add a command out of log order. Its part is replaced, so that open captures keep the old one."""
+        """Add a command out of log order. The shard is replaced, not changed, since a snapshot may be reading it."""
         number = command.index >> INDEX_BITS
         part = {**self.parts.get(number, {}), command.index: command}
         self.parts[number] = {index: part[index] for index in sorted(part)}
@@ -89,7 +89,7 @@ class RecordsByIndex(MutableMapping[int, CommandRecord]):
     def __delitem__(self, index: int) -> None:
         part = self.parts[index >> INDEX_BITS]
         del part[index]
-        if not part:  # An emptied dict keeps its memory.
+        if not part:  # Delete the empty shard, because an emptied dict does not release its memory.
             del self.parts[index >> INDEX_BITS]
 
     def beyond(self, cursor: float, sign: int) -> Iterator[CommandRecord]:
@@ -117,7 +117,7 @@ class RecordsByIndex(MutableMapping[int, CommandRecord]):
 
 
 class Remembered(Mapping[str, CommandRecord]):
-    """Resident and archived commands by id. An archived one is decoded anew for each lookup."""
+    """All commands by id, whether in memory or archived. An archived command is decoded again for each lookup."""
 
     def __init__(self, resident: RecordsById, archive: Archive) -> None:
         self._resident = resident
@@ -137,7 +137,7 @@ class Remembered(Mapping[str, CommandRecord]):
         return len(self._resident) + self._archive.count - len(self._archive.hidden)
 
     def __iter__(self) -> Iterator[str]:
-        """In log order. Reads the whole archive, so a node never does this."""
+        """Iterate in log order. This reads the whole archive, so a running node never calls it."""
         found = [(each.index, each.operation_id) for part in self._resident.parts for each in part.values()]
         found += [member[:2] for number in self._archive.blocks for member in self._archive.members(number)]
         return iter([operation_id for _, operation_id in sorted(found)])

@@ -29,19 +29,19 @@ class AttemptVerdict(IntEnum):
 
     SUCCEEDED = 0
     FAILED = 1
-    """Definite and permanent."""
+    """The attempt definitely failed, and a retry would not help."""
     DEAD = 2
-    """Definite, retryable, but the resource's policy has no attempt left."""
+    """The attempt definitely failed. A retry might help, but the retry policy allows no more attempts."""
     RETRY = 3
-    """Definite and retryable: counts as a failure, next try at ``next_try_ns``."""
+    """The attempt definitely failed and counts against the retry limit. The next attempt is at ``next_try_ns``."""
     NOT_ATTEMPTED = 4
-    """Definitely not applied, and not counted as a failure."""
+    """The attempt was definitely not applied, and does not count against the retry limit."""
     IN_DOUBT = 5
-    """May have been applied, and the resource cannot tell."""
+    """The attempt may have been applied, and the command cannot safely be retried."""
     UNANSWERED = 6
     """Counts as a failure and is tried again at ``next_try_ns`` like RETRY, but may have been applied."""
     NO_RESPONSE = 7
-    """Like NOT_ATTEMPTED, but it may have been applied. The resource would recognise a repeat."""
+    """Like NOT_ATTEMPTED, but the attempt may have been applied. The resource would recognise a repeat."""
 
 
 class Finding(IntEnum):
@@ -49,9 +49,9 @@ class Finding(IntEnum):
 
     DONE = 0
     NOT_DONE = 1
-    """Not applied. It becomes a dead letter."""
+    """The command was not applied, and becomes a dead letter."""
     ABSENT = 2
-    """Not applied, according to a query after the claim. It may be retried."""
+    """A query after the claim showed that the command was not applied, so it may be retried."""
 
 
 class Trigger(StrEnum):
@@ -63,14 +63,14 @@ class Trigger(StrEnum):
     DEATH = "death"
     RETRY = "retry"
     RELEASE = "release"
-    """Not attempted; may be dispatched again at once."""
+    """The command was not attempted, and may be dispatched again at once."""
     POSTPONE = "postpone"
-    """Not attempted; may be dispatched again at ``next_try_ns``."""
+    """The command was not attempted, and may be dispatched again at ``next_try_ns``."""
     DOUBT = "doubt"
     TAKE_OVER = "take-over"
     """A new leader holds the fence, and may dispatch its predecessor's commands again."""
     TAKE_OVER_NAKED = "take-over-naked"
-    """A takeover without a fence or key: an operator or a query must resolve the command."""
+    """A new leader takes over a ``naked`` resource, where a repeat is unsafe. The command goes in doubt."""
     UNCERTAIN = "uncertain"
     """An earlier incarnation may have executed the command. The resource would recognise a repeat."""
     UNCERTAIN_NAKED = "uncertain-naked"
@@ -141,7 +141,7 @@ TAKE_OVER_BY_GUARANTEE: dict[str, Trigger] = {
     "keyed": Trigger.TAKE_OVER,
     "naked": Trigger.TAKE_OVER_NAKED,
 }
-"""What happens to an inherited attempt without an outcome, by ``raft.ports.Guarantee`` value."""
+"""For each ``raft.ports.Guarantee`` value: the trigger for an earlier leader's attempt that has no outcome."""
 
 if any(before in FINAL for trigger in Trigger if trigger is not Trigger.REDRIVE for before in TRANSITIONS[trigger]):
     raise AssertionError("a final state has an outgoing transition other than a redrive")

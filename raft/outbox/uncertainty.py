@@ -23,7 +23,7 @@ from .state import OutboxState
 from .transitions import TRANSITIONS, Trigger
 
 UNRECORDED = "an attempt may have been applied without a record, for example before a restore"
-"""The note in the history of an uncertain command. It is replicated state, so it cannot be reworded."""
+"""The history note of a command that may have run without a record. It is replicated, so it cannot be reworded."""
 
 _MARKABLE = TRANSITIONS[Trigger.UNCERTAIN]
 
@@ -36,19 +36,21 @@ class IncarnationStart(NamedTuple):
     time_ns: int
 
     def inherited(self, command: CommandRecord) -> bool:
-        """Whether an earlier incarnation may have executed this command, and this one has not noted that."""
+        """Whether an earlier incarnation may have executed the command, and its history does not show that yet."""
         if command.term >= self.term or command.state not in _MARKABLE or command.not_before_ns > self.time_ns:
             return False
         if any(before.state in AT_REST and row.time_ns > self.time_ns for before, row in pairwise(command.rows)):
-            return False  # It was resolved or redriven in this incarnation. Those rows keep the old attempt's token.
+            # The command was resolved or redriven in this incarnation. The token check below would miss that, because
+            # such history rows carry the old attempt's token.
+            return False
         return not any(row.token and row.token.incarnation == self.incarnation for row in command.rows)
 
 
 def incarnation_start(state: OutboxState, incarnation: int, term: int, now_ns: int) -> IncarnationStart:
-    """The earliest point of this incarnation that the state remembers, or else the current ``term`` and ``now_ns``.
+    """The earliest election or activation of this incarnation on record, or else the current ``term`` and ``now_ns``.
 
-    A point that is later than the true start can only make more commands uncertain. The first incarnation inherits
-    nothing.
+    Returning a point after the true start is safe, because more commands are then treated as possibly executed. The
+    first incarnation has no predecessor, so its start is zero.
     """
     if incarnation == 1:
         return IncarnationStart(1, 0, 0)
@@ -61,9 +63,10 @@ def incarnation_start(state: OutboxState, incarnation: int, term: int, now_ns: i
 def is_uncertain_dead_letter(
     state: OutboxState, command: CommandRecord, incarnation: int, term: int, now_ns: int
 ) -> bool:
-    """Whether it is a dead letter that an earlier incarnation may have redriven.
+    """Whether the command is a dead letter that an earlier incarnation may have redriven and executed.
 
-    The mark alone cannot tell: it is applied only after a new leader has begun to answer, and needs feature level 3.
+    Checking for the ``UNRECORDED`` note is not enough. A new leader answers requests before that note is applied, and
+    the note needs feature level 3.
     """
     if command.state is not CommandState.DEAD:
         return False
@@ -76,14 +79,16 @@ def may_have_been_applied(state: OutboxState, command: CommandRecord, start: Inc
     if command.maybe_applied or start.inherited(command):
         return True
     if state.level >= REVIVAL_LEVEL and may_be_revived(command) and command.token is not None:
-        return command.token.incarnation < start.incarnation  # That incarnation may have redriven it.
+        # If the command failed in an earlier incarnation, that incarnation may have redriven it after the backup.
+        return command.token.incarnation < start.incarnation
     if command.state in TERMINAL:
         return False
     if command.state in (CommandState.DISPATCHED, CommandState.IN_DOUBT):
         return True
     if command.term == term or (command.token is not None and command.token.term == term):
         return False
-    # An earlier leader may have executed it at a fenced resource, where effects do not wait for their dispatch entry.
+    # At a fenced resource a leader executes a command before the dispatch entry commits. So an earlier leader may have
+    # executed this command although the log shows no attempt.
     return command.lost_attempts > 0 or (was_fenced(state, command) and not waits_for_its_dispatch(command))
 
 
