@@ -136,26 +136,26 @@ class Throttle:
 
     def ended(self, commands: Sequence[CommandRecord], outcomes: Sequence[AttemptOutcome], now_ns: int) -> bool:
         """Record the outcomes of a call. Returns whether the call ended the resource's backoff."""
-        if any(outcome.status in _ANSWERED for outcome in outcomes):
-            recovered, self.backing_off = self.backing_off, False
-            self._window = 1 if recovered else self._window + 1
-            self._good_calls += 1
-            self.failing.clear()
-            return recovered
+        answered = any(outcome.status in _ANSWERED for outcome in outcomes)
+        counted = answered  # A call counts at most once against the resource, however many commands it had.
         for command, outcome in zip(commands, outcomes, strict=True):
-            if is_transient_failure(outcome):
+            if not is_transient_failure(outcome):
+                continue
+            singled_out = self._failed.setdefault(command.index, self._good_calls) < self._good_calls
+            if len(self._failed) > FAILED_KEPT:
+                del self._failed[next(iter(self._failed))]
+            if not counted and not singled_out:
+                counted = True
                 self._count_failure(command, outcome.pause_ns, now_ns)
-                break  # A call counts once, however many commands it had.
-        return False
+        if not answered:
+            return False
+        recovered, self.backing_off = self.backing_off, False
+        self._window = 1 if recovered else self._window + 1
+        self._good_calls += 1
+        self.failing.clear()
+        return recovered
 
     def _count_failure(self, command: CommandRecord, pause_ns: int, now_ns: int) -> None:
-        if self._failed.setdefault(command.index, self._good_calls) < self._good_calls:
-            # Other calls were answered since this command last failed, so the fault probably lies with the command.
-            # Count its failure against the resource only if it fails again with no answered call in between.
-            self._failed[command.index] = self._good_calls
-            return
-        if len(self._failed) > FAILED_KEPT:
-            del self._failed[next(iter(self._failed))]
         if len(self.failing) < FAILING_LANES:
             self.failing.add(command.lane or command.index)
         if pause_ns and len(self.failing) >= min(command.failures + 1, 2):

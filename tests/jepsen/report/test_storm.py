@@ -11,7 +11,7 @@ import pytest
 from fencepost.jepsen.report.bars import Mark, Row, bars
 from fencepost.jepsen.report.storm import APART_S, DEAD, FAILING, FAILOVERS, LIVE, SHARES, SLOW, Storm, bounds, storm
 from fencepost.raft.core.command_state import CommandState
-from fencepost.raft.effects import dispatcher, queue, resource_session
+from fencepost.raft.effects import dispatcher, queue, resource_session, throttle
 from fencepost.raft.outbox.record import CommandRecord
 
 from ...project.tree import ROOT
@@ -40,6 +40,12 @@ def hurried(seen: Storm) -> list[int]:
     return [peak for peak in peaks[1:] if peak > peaks[0] / 8]
 
 
+@pytest.fixture
+def without_resource_backoff(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A resource that backs off as a whole would hide a fault in the other limits, so these are tested without it."""
+    monkeypatch.setattr(throttle.Throttle, "allowance", lambda *_: throttle.UNLIMITED)
+
+
 def check(seen: Storm) -> None:
     assert len(seen.failovers) == FAILOVERS
     assert too_many(seen) == {}
@@ -56,6 +62,7 @@ def check(seen: Storm) -> None:
 @pytest.mark.scenario("S53")
 @pytest.mark.requirement(83)
 @pytest.mark.endure
+@pytest.mark.usefixtures("without_resource_backoff")
 def test_failovers_cause_no_retry_storm() -> None:
     seen = storm(seed=2, pending=SMALL)
     check(seen)
@@ -104,6 +111,7 @@ def without_a_suspension(monkeypatch: pytest.MonkeyPatch) -> None:
         (without_slow_start, LIVE),
     ],
 )
+@pytest.mark.usefixtures("without_resource_backoff")
 def test_planted_retry_storm_is_found(
     monkeypatch: pytest.MonkeyPatch, plant: Callable[[pytest.MonkeyPatch], None], endpoint: str
 ) -> None:
@@ -113,6 +121,7 @@ def test_planted_retry_storm_is_found(
 
 @pytest.mark.scenario("S53")
 @pytest.mark.endure
+@pytest.mark.usefixtures("without_resource_backoff")
 def test_leader_that_forgets_backoffs_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """The planted bug makes every waiting command due as soon as a new leader takes over."""
     offer = queue.DispatchQueue.offer
@@ -126,9 +135,10 @@ def test_leader_that_forgets_backoffs_is_found(monkeypatch: pytest.MonkeyPatch) 
             offer(self, operation)
         elif self.startable(operation):
             known.add((id(self), operation.index))
-            self._ready.append(operation)
+            self._ready[operation] = None
 
     monkeypatch.setattr(queue.DispatchQueue, "offer", forgetful)
+    monkeypatch.setattr(queue.DispatchQueue, "_may_start", queue.DispatchQueue.startable)
     assert hurried(storm(seed=2, pending=SMALL))
 
 

@@ -533,7 +533,7 @@ async def test_resource_reports_proxy_mode_and_where_to_change_it(proxy: Proxy, 
     [
         (HttpResource.set_mode, "self._pass_fence(token, holder)", "pass"),
         (HttpResource.set_mode, "if check_step(", "if None and check_step("),
-        (ProxyLink._request, "self.seen = _report(said)", "pass"),
+        (ProxyLink._request, "self.seen = _report(fields)", "pass"),
         (ProxyLink.mode, 'self._request("GET"', 'self._request("POST"'),
     ],
 )
