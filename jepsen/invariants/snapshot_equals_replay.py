@@ -34,7 +34,8 @@ class SnapshotEqualsReplay(Property):
 
     def special(self, node: ObservedNode, before: Summary, event: Event, effects: Effects) -> None:
         label = effects.take_snapshot
-        if label is not None and label.last_index != max(effects.apply_to, node.applied):
+        # A follower may have postponed applying some entries. It applies them before it takes the snapshot.
+        if label and label.last_index != max(effects.apply_to, node.applied, node.node.loop.executor.postponed):
             raise self.broken(f"{node} takes a snapshot of {label.last_index}, and its state is that of {node.applied}")
         if isinstance(event, SnapshotTaken | SnapshotReceived):
             self._check_label(node, event.snapshot)

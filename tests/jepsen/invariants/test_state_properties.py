@@ -155,7 +155,7 @@ def test_equal_state() -> None:
             own.look(it.follower, index)
         own._held.clear()
         it.leader.node.machine.pending["ledger"] = dict(it.leader.node.machine.by_index)
-        with it.breaks(EqualState, f"{it.leader} at index {index}: .*pending does not agree with operations"):
+        with it.breaks(EqualState, f"{it.leader} at index {index}: .*pending does not agree with commands"):
             own.look(it.leader, index)
 
 
