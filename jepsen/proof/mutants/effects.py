@@ -24,6 +24,7 @@ def _mutant(name: str, function: Callable[..., Any], line: str, fault: str) -> M
     return Mutant(name, "effects", function, line, fault)
 
 
+_WITHOUT_SECOND_RATE_CHECK = ((Throttle.may_send, "return False", "pass"),)
 MUTANTS = (
     _mutant(
         "resources are not claimed",
@@ -102,13 +103,15 @@ MUTANTS = (
         "self.paused",
         "False",
     ),
-    _mutant("attempts do not count against the rate", Throttle.started, "commands * self._interval_ns", "0"),
+    _mutant("attempts do not count against the rate", Throttle.started, "commands * self._interval_ns", "0")._replace(
+        also=_WITHOUT_SECOND_RATE_CHECK
+    ),
     _mutant(
         "a new leader starts with a full burst",
         Throttle.__init__,
         "self._empty_at_ns = now_ns",
         "self._empty_at_ns = 0",
-    ),
+    )._replace(also=_WITHOUT_SECOND_RATE_CHECK),
     _mutant(
         "a reloaded resource is replaced while its calls are running",
         Replacements.advance,
