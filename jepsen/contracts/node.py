@@ -142,6 +142,7 @@ class Node:
     def _live(self) -> None:
         sys.settrace(self.stepper.trace)
         with asyncio.Runner() as runner:
+            runner.get_loop().set_exception_handler(_log_unless_injected)
             while (job := self._jobs.get()) is not None:
                 job(runner)
 
@@ -212,6 +213,12 @@ class Node:
             return Reply(Status.UNKNOWN, why="it has no query")
         answer = await resource.query(attempt)
         return Reply(_FOUND[answer.found], answer.result)
+
+
+def _log_unless_injected(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """An injected crash can hit a callback of the loop instead of the call. That is no error of the code under test."""
+    if not isinstance(context.get("exception"), Ended):
+        loop.default_exception_handler(context)
 
 
 def _release(error: BaseException) -> None:
