@@ -267,7 +267,7 @@ def writing_and_receiving_are_independent(world: SnapshotWorld) -> None:
 
 
 def damage_is_found_before_the_last_part(world: SnapshotWorld) -> None:
-    """Reading the first chunk for a transfer must detect the damage too."""
+    """A damaged snapshot must be detected before it is fully read, and when a transfer reads its first chunk."""
     for data in (b"small", MANY):
         made = world.store.write(label(len(data)), cut(data, 1 << 20))
         world.damage(made)

@@ -76,7 +76,7 @@ def test_workload_plans_contain_every_type_of_step() -> None:
 
 
 def test_workloads_use_both_zeroed_and_recycled_spare_segments(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise the crash tests would miss one of the ways in which a segment is created."""
+    """The crash tests must cover both ways of preparing a segment: writing zeros, and reusing an old file."""
     became: list[bool] = []
     genuine = Spare.become
 

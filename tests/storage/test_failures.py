@@ -345,8 +345,8 @@ def test_a_store_that_was_never_started_writes_at_close() -> None:
 
 
 @pytest.mark.scenario("S17")
-def test_writes_that_do_not_fit_the_log_are_refused_at_once() -> None:
-    """Such writes are bugs in the caller, and must be stopped before they reach the disk."""
+def test_writes_that_are_inconsistent_with_the_log_are_refused_at_once() -> None:
+    """Inconsistent writes are bugs in the caller, and must be stopped before they reach the disk."""
     disk = SimDisk()
     log = open_log(disk)
     log.wait(log.write(entries(1, 5, term=2), hard_state=HardState(2, "n1"), commit_index=3))

@@ -67,13 +67,13 @@ KINDS: tuple[type[str] | type[list[object]], ...] = (str, list)
 
 @pytest.mark.parametrize("history", LEGAL.values(), ids=LEGAL)
 @pytest.mark.parametrize("kind", KINDS)
-def test_legal(kind: type[str] | type[list[object]], history: tuple[Operation, ...]) -> None:
+def test_legal_history_is_accepted(kind: type[str] | type[list[object]], history: tuple[Operation, ...]) -> None:
     assert judge(Append(kind), *map(as_kind(kind), history)).verdict is Verdict.OK
 
 
 @pytest.mark.parametrize("history", ILLEGAL.values(), ids=ILLEGAL)
 @pytest.mark.parametrize("kind", KINDS)
-def test_illegal(kind: type[str] | type[list[object]], history: tuple[Operation, ...]) -> None:
+def test_illegal_history_is_rejected(kind: type[str] | type[list[object]], history: tuple[Operation, ...]) -> None:
     assert judge(Append(kind), *map(as_kind(kind), history)).verdict is Verdict.ILLEGAL
 
 
@@ -105,7 +105,7 @@ def test_string_appended_to_list_is_one_element() -> None:
     assert judge(Append(list), *history, read(1, ["a", "b", "c"], 5, 6)).verdict is Verdict.ILLEGAL
 
 
-def test_concurrent_appends_are_not_permuted() -> None:
+def test_checker_does_not_try_every_order_of_concurrent_appends() -> None:
     """There are 30! orders, but the final read reveals the right one."""
     count = 30
     appends = [append(i, f"{i};", 1, 100) for i in range(count)]

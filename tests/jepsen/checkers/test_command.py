@@ -94,7 +94,7 @@ def row(name: str, verdict: str, operations: int, steps: int, explanations: list
     }
 
 
-def test_json() -> None:
+def test_verdicts_can_be_printed_as_json() -> None:
     code, document = run_json("jepsen", "check", "ok.jsonl", "stale.jsonl")
     assert code == 8
     assert (document["apiVersion"], document["kind"]) == ("fencepost/v1", "HistoryVerdictList")
@@ -115,7 +115,7 @@ def test_json() -> None:
     assert stale == row("stale.jsonl", "illegal", 2, 3, [told])
 
 
-def test_json_lines_and_tsv() -> None:
+def test_verdicts_can_be_printed_as_json_lines_and_tsv() -> None:
     result = run("jepsen", "check", "ok.jsonl", "stale.jsonl", "-o", "jsonl")
     documents = [json.loads(line) for line in result.stdout.splitlines()]
     assert [document["kind"] for document in documents] == ["HistoryVerdict"] * 2
@@ -140,7 +140,7 @@ def test_control_characters_are_escaped() -> None:
     assert (code, document["items"][0]["verdict"]) == (8, "illegal")
 
 
-def test_usage() -> None:
+def test_wrong_usage_exits_with_code_2() -> None:
     assert run("jepsen", "check").exit_code == 2
     assert run("jepsen", "check", "ok.jsonl", "--steps", "0").exit_code == 2
     assert run("jepsen").exit_code == 2

@@ -12,7 +12,7 @@ from .oracle import explains, linearizable
 from .small_histories import small
 
 
-def test_explanation_has_blocked_operation_order_and_state() -> None:
+def test_explanation_gives_the_impossible_operation_the_order_before_it_and_the_state() -> None:
     history = (write(1, 1, 1, 2), write(1, 2, 3, 4), read(2, 1, 5, 6), read(2, 2, 7, 8))
     (explanation,) = judge(Register(), *history).explanations
     assert explanation.key == "x"
@@ -21,7 +21,7 @@ def test_explanation_has_blocked_operation_order_and_state() -> None:
     assert explanation.blocked == 2
 
 
-def test_explanation_as_text() -> None:
+def test_explanation_can_be_printed_as_text() -> None:
     history = (write(1, {"a": True}, 1, 2), info(write("w", 2, 3, None)), read(2, 7, 5, 6))
     (explanation,) = judge(Register(), *history).explanations
     assert list(lines(explanation, history, [4, 5, 9])) == [
@@ -33,7 +33,7 @@ def test_explanation_as_text() -> None:
     ]
 
 
-def test_long_order_shows_only_its_end() -> None:
+def test_explanation_shows_only_the_end_of_a_long_order_of_operations() -> None:
     history = [write(1, number, 2 * number, 2 * number + 1) for number in range(30)]
     (explanation,) = judge(Register(), *history, read(1, 3, 100, 101)).explanations
     told = list(lines(explanation, [*history, read(1, 3, 100, 101)], range(1, 32)))
@@ -67,7 +67,7 @@ def test_only_illegal_keys_are_explained() -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_blocked_operation_ends_shortest_illegal_prefix(kind: str) -> None:
+def test_blamed_operation_is_the_last_of_the_shortest_illegal_prefix(kind: str) -> None:
     """The brute-force oracle checks the history up to the blamed operation's return, with and without that return."""
     make, model = KINDS[kind]
     told = 0

@@ -123,14 +123,14 @@ ILLEGAL: dict[str, tuple[set[FenceProperty], tuple[Operation, ...]]] = {
 
 
 @pytest.mark.parametrize("history", LEGAL.values(), ids=LEGAL)
-def test_legal(history: tuple[Operation, ...]) -> None:
+def test_legal_history_is_accepted(history: tuple[Operation, ...]) -> None:
     assert judge(Fenced(), *history).verdict is Verdict.OK
     assert violations(history) == []
 
 
 @pytest.mark.requirement(125)
 @pytest.mark.parametrize(("broken", "history"), ILLEGAL.values(), ids=ILLEGAL)
-def test_illegal(broken: set[FenceProperty], history: tuple[Operation, ...]) -> None:
+def test_illegal_history_is_rejected(broken: set[FenceProperty], history: tuple[Operation, ...]) -> None:
     judgement = judge(Fenced(), *history)
     assert judgement.verdict is Verdict.ILLEGAL
     found = violations(history)
@@ -149,12 +149,12 @@ def test_a_violation_names_both_operations() -> None:
 
 
 @pytest.mark.parametrize("broken", FenceProperty)
-def test_random_histories_violate_every_property(broken: FenceProperty) -> None:
+def test_each_fence_property_is_violated_by_some_random_history(broken: FenceProperty) -> None:
     """Random histories can violate each fence property. test_oracle.py checks that legal histories violate none."""
     assert any(broken in {violation.broken for violation in violations(small(seed, "fenced"))} for seed in range(200))
 
 
-def test_properties_decide_history_too_long_to_search() -> None:
+def test_fence_properties_give_a_verdict_for_a_history_too_long_to_search() -> None:
     history = [apply(i, 5, f"c{i}", "accepted", 1, 1000) for i in range(40)]
     history += [apply(50, 6, "d", "accepted", 1001, 1002), apply(51, 5, "e", "accepted", 1003, 1004)]
     judgement = check(history, Fenced(), steps_max=10)

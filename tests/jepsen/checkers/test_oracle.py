@@ -13,7 +13,7 @@ PROVE_HISTORIES = 8_000
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("source", [small, near])
-def test_small_histories(source: Make, kind: str) -> None:
+def test_checker_agrees_with_brute_force_on_small_histories(source: Make, kind: str) -> None:
     seen = compare(0, HISTORIES, kind, source)
     # The comparison is meaningful only if both verdicts are common.
     assert min(seen[True], seen[False]) > HISTORIES / 10, seen
@@ -22,5 +22,5 @@ def test_small_histories(source: Make, kind: str) -> None:
 @pytest.mark.endure
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("source", [small, near])
-def test_many_small_histories(source: Make, kind: str) -> None:
+def test_checker_agrees_with_brute_force_on_many_small_histories(source: Make, kind: str) -> None:
     compare(HISTORIES, PROVE_HISTORIES, kind, source)

@@ -87,12 +87,12 @@ ILLEGAL = {
 
 
 @pytest.mark.parametrize("history", LEGAL.values(), ids=LEGAL)
-def test_legal(history: tuple[Operation, ...]) -> None:
+def test_legal_history_is_accepted(history: tuple[Operation, ...]) -> None:
     assert judge(Register(), *history).verdict is Verdict.OK
 
 
 @pytest.mark.parametrize("history", ILLEGAL.values(), ids=ILLEGAL)
-def test_illegal(history: tuple[Operation, ...]) -> None:
+def test_illegal_history_is_rejected(history: tuple[Operation, ...]) -> None:
     assert judge(Register(), *history).verdict is Verdict.ILLEGAL
 
 

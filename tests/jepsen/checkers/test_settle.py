@@ -22,7 +22,7 @@ from .objects import KINDS
 from .recorder import Log, record
 
 
-def test_unknown_outcomes_become_done_failed_or_stay_unknown() -> None:
+def test_log_resolves_unknown_outcomes_as_done_or_failed_and_leaves_the_rest_unknown() -> None:
     history = [info(write(1, 1, 1, None)), info(write(2, 2, 2, 9)), info(write(3, 3, 3, None)), read(4, 1, 4, 5)]
     log: Log = {(1, "x", 1): 7, (2, "x", 2): None}
     settled = settle(history, log)
@@ -82,14 +82,14 @@ def test_an_unanswered_cas_in_the_log_may_have_failed_its_comparison() -> None:
         assert check(settle([*history[:3], read(1, 5 - last, 7, 8)], log), Register()).verdict is Verdict.ILLEGAL
 
 
-def test_positions_order_concurrent_operations() -> None:
+def test_log_positions_decide_the_order_of_concurrent_operations() -> None:
     history = [info(write(1, 1, 1, None)), write(2, 2, 2, 3), read(3, 1, 4, 5)]
     assert check(history, Register()).verdict is Verdict.OK
     assert check(settle(history, {(1, "x", 1): 1, (2, "x", 2): 2}), Register()).verdict is Verdict.ILLEGAL
     assert check(settle(history, {(1, "x", 1): 2, (2, "x", 2): 1}), Register()).verdict is Verdict.OK
 
 
-def test_custom_identity_function() -> None:
+def test_caller_can_choose_how_operations_are_matched_to_log_entries() -> None:
     history = [info(write(1, "id-1", 1, None)), info(write(2, "id-2", 1, None))]
     settled = settle(history, {"id-1": 1, "id-2": None}, lambda operation: str(operation.value))
     assert [operation.status for operation in settled] == [Status.DONE, Status.FAIL]
@@ -103,7 +103,7 @@ def test_duplicate_position_is_refused() -> None:
             ask(history, log)
 
 
-def test_settled_write_may_overlap_its_own_process() -> None:
+def test_unanswered_write_found_in_the_log_may_overlap_later_operations_of_its_process() -> None:
     """An unanswered write that is found in the log may take effect during a later operation of the same process."""
     history = [info(write(1, 1, 1, None)), write(1, 2, 3, 9), write(2, 3, 4, 5, "y"), read(3, 1, 10, 11)]
     settled = settle(history, {(1, "x", 1): 3, (1, "x", 3): 2, (2, "y", 4): 1})
@@ -118,7 +118,7 @@ def found_in(history: list[Operation], log: Log) -> list[tuple[Contradiction, Op
     return [(each.about, each.operation, each.other) for each in contradictions(history, log)]
 
 
-def test_no_contradiction() -> None:
+def test_history_that_agrees_with_the_log_has_no_contradictions() -> None:
     history = [write(1, 1, 1, 2), fail(write(2, 2, 1, 2)), info(write(3, 3, 1, None)), read(4, 1, 3, 4)]
     log: Log = {(1, "x", 1): 2, (2, "x", 1): None, (3, "x", 1): 1}
     assert contradictions(history, log) == []
@@ -147,7 +147,7 @@ def test_log_order_violating_real_time_is_found() -> None:
     assert contradictions(history[1:], log) == []
 
 
-def test_operation_keeps_its_times_if_log_bounds_conflict() -> None:
+def test_operation_keeps_its_recorded_times_if_the_times_implied_by_the_log_conflict() -> None:
     """Position 2 would have to take effect after time 50 and before time 20."""
     history = [write(1, 1, 50, 60), info(write(2, 2, 5, None, "y")), write(3, 3, 10, 20)]
     log: Log = {(1, "x", 50): 1, (2, "y", 5): 2, (3, "x", 10): 3}

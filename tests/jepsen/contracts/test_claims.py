@@ -128,7 +128,7 @@ def test_faulty_claim_hook_is_found(claims: Pass, passes: Pass, cell: str) -> No
     assert claims is nothing or violated == {cell}
 
 
-def test_foreign_cluster_check_is_not_shown_without_support_from_the_world() -> None:
+def test_foreign_cluster_check_is_reported_as_untested_if_the_test_environment_cannot_run_it() -> None:
     class Alone(Claimed):
         foreign = World.foreign
 
@@ -136,6 +136,6 @@ def test_foreign_cluster_check_is_not_shown_without_support_from_the_world() -> 
 
 
 @pytest.mark.endure
-def test_handler_is_crashed_while_it_holds_a_lock() -> None:
+def test_contract_check_crashes_a_handler_even_while_it_holds_a_lock() -> None:
     (cell,) = found(Claimed, only="crash-before", steps_max=3).cells
     assert (cell.verdict, cell.note) == ("held", "at 2 of its steps")  # The handler's last step comes after its effect.

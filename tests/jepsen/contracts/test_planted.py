@@ -41,7 +41,7 @@ RIGHT = [
 
 
 @pytest.mark.parametrize(("handler", "guarantee", "ordered"), RIGHT)
-def test_correct_handler_shows_its_guarantee(handler: Written, guarantee: str, ordered: bool) -> None:
+def test_correct_handler_passes_the_checks_of_its_guarantee(handler: Written, guarantee: str, ordered: bool) -> None:
     report = report_on(handler, guarantee, ordered=ordered)
     report.check(complete=True)
     assert report.shown == report.standing == guarantee

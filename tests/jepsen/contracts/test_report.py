@@ -45,7 +45,7 @@ def compiled(source: str, **names: Any) -> Any:
 NEEDY = {"refused", "lost-answer", "crash-before", "crash-after", "frozen", "hung-attempt"}
 
 
-def test_check_that_the_world_does_not_support_is_reported_as_not_shown() -> None:
+def test_check_that_the_test_environment_cannot_run_is_reported_as_untested() -> None:
     report = effect_contract(Opaque, "keyed", only=sorted(NEEDY))
     assert {cell.cell for cell in report.not_shown} == NEEDY
     assert all(cell.note for cell in report.not_shown)
@@ -108,7 +108,7 @@ def _wait(event: threading.Event) -> None:
     assert event.wait(10)
 
 
-def test_world_may_implement_crashes_and_freezes() -> None:
+def test_environment_of_a_contract_test_may_implement_its_own_crashes_and_freezes() -> None:
     report = effect_contract(WithOwnFaults, "keyed", only=["crash-before", "crash-after", "frozen", "hung-attempt"])
     assert {cell.verdict for cell in report.cells} == {Verdict.HELD}
 
@@ -162,7 +162,7 @@ def test_unknown_guarantee_or_check_is_refused(guarantee: str, only: list[str] |
         effect_contract(Opaque, guarantee, only=only)
 
 
-def test_guarantee_is_shown_only_if_all_its_checks_held() -> None:
+def test_guarantee_is_reported_as_demonstrated_only_if_all_its_checks_passed() -> None:
     def cell(name: str, **by: Verdict) -> CellReport:
         verdicts = tuple((each, by[each.value]) for each in Guarantee)
         return CellReport(name, f"the {name} cell", by["fenced"], verdicts=verdicts)

@@ -43,37 +43,37 @@ def shown_to_be_fenced(make: Callable[[], World], steps_max: int) -> Report:
 
 
 @pytest.mark.parametrize("steps_max", STEPS)
-def test_sqlite(tmp_path: Path, steps_max: int) -> None:
+def test_sqlite_resource_keeps_its_declared_guarantee(tmp_path: Path, steps_max: int) -> None:
     shown_to_be_fenced(lambda: SqliteWorld(tmp_path / "world"), steps_max)
 
 
 @pytest.mark.endure
-def test_file(tmp_path: Path) -> None:
+def test_file_resource_keeps_its_declared_guarantee(tmp_path: Path) -> None:
     shown_to_be_fenced(lambda: FileWorld(tmp_path / "world"), MANY)
 
 
 @pytest.mark.servers
 @pytest.mark.endure
 @pytest.mark.parametrize("dedupe", list(Dedupe))
-def test_postgres(postgres: PostgresServer, dedupe: Dedupe) -> None:
+def test_postgres_resource_keeps_its_declared_guarantee(postgres: PostgresServer, dedupe: Dedupe) -> None:
     shown_to_be_fenced(lambda: PostgresWorld(postgres, dedupe), 20)
 
 
 @pytest.mark.servers
 @pytest.mark.endure
-def test_redis(redis: RedisServer) -> None:
+def test_redis_resource_keeps_its_declared_guarantee(redis: RedisServer) -> None:
     shown_to_be_fenced(lambda: RedisWorld(redis), MANY)
 
 
 @pytest.mark.servers
 @pytest.mark.endure
-def test_s3(s3: S3Server) -> None:
+def test_s3_resource_keeps_its_declared_guarantee(s3: S3Server) -> None:
     shown_to_be_fenced(lambda: S3World(s3), 12)
 
 
 @pytest.mark.servers
 @pytest.mark.endure
-def test_http(http_api: HttpApi) -> None:
+def test_http_resource_keeps_its_declared_guarantee(http_api: HttpApi) -> None:
     report = effect_contract(lambda: HttpWorld(http_api), "keyed", queryable=True, steps_max=MANY)
     report.check(complete=True)
     assert report.shown == "keyed", "a stale leader is harmless there, and is not refused"

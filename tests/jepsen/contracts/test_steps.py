@@ -72,7 +72,7 @@ def test_crash_at_any_step_releases_lock(work: Work, error: type[BaseException] 
     assert 2 <= ended < stopped
 
 
-def test_library_lines_are_steps_only_if_listed() -> None:
+def test_library_code_is_interrupted_line_by_line_only_if_the_library_is_listed() -> None:
     own, library, ours = __file__, threading.__file__, sys.modules[Stepper.__module__].__file__
     assert ours is not None
     assert [Files([]).hold(each) for each in (own, library, ours, "<string>")] == [True, False, False, False]

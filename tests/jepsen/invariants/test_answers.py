@@ -28,7 +28,7 @@ def effect(it: Scene, operation_id: str, place: int = 1) -> ResourceCall:
     return call._replace(attempts=(call.attempts[0]._replace(operation_id=operation_id, index=place),))
 
 
-def test_success_needs_an_effect() -> None:
+def test_success_reported_without_an_effect_is_found() -> None:
     with scene() as it:
         say(it, APPLIED, "succeeded")
         with it.breaks(TrueAnswers, "never took effect"):
@@ -43,7 +43,7 @@ def test_applied_command_reported_as_not_applied_is_found() -> None:
                 say(it, APPLIED, state)
 
 
-def test_only_redriven_command_may_apply_after_reported_not_applied() -> None:
+def test_command_reported_as_not_applied_may_take_effect_later_only_if_it_was_redriven() -> None:
     with scene() as it:
         redriven_at = it.ledger.last_index + 1
         for name, state in (("redriven", "dead"), ("not redriven", "dead"), ("cancelled", "cancelled")):
@@ -54,7 +54,7 @@ def test_only_redriven_command_may_apply_after_reported_not_applied() -> None:
                 it.tell(TrueAnswers, call)
 
 
-def test_answer_must_not_rule_out_earlier_leaders_effect() -> None:
+def test_answer_that_denies_an_effect_applied_by_an_earlier_leader_is_found() -> None:
     with scene() as it:
         say(it, APPLIED, "committed", may_have_been_applied=False)
         it.world.kill(it.leader.name)

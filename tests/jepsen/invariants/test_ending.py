@@ -132,7 +132,7 @@ def test_final_scan_finds_leaks_and_inconsistencies(spoil: Callable[[Scene], Non
         assert str(caught.value).startswith("seed 1, at ")
 
 
-def test_final_scan_runs_properties_final_checks() -> None:
+def test_final_scan_runs_the_end_of_run_check_of_each_property() -> None:
     with scene() as it:
         it.properties.reference.at_end().registers.values["r"] = "?"
         with pytest.raises(Violation, match="in the end: equal state: "):

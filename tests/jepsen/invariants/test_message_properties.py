@@ -128,7 +128,7 @@ def test_no_deposed_leader_serves_lease_reads() -> None:
         it.of(Lease).elected(it.follower, it.ledger.leaderships[it.term]._replace(term=9))
 
 
-def test_a_read_is_neither_dropped_nor_confirmed_by_a_deposed_leader() -> None:
+def test_dropped_read_or_read_confirmed_by_a_deposed_leader_is_found() -> None:
     with scene() as it:
         reads = it.of(Reads)
         it.ledger.leaderships[9] = it.ledger.leaderships[it.term]

@@ -204,7 +204,7 @@ def test_state_machine_that_breaks_a_rule_is_found(
         exercise_rules(feed)
 
 
-def test_takeover_that_retries_naked_command_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_leader_that_retries_a_naked_command_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     with scene() as it:
         feed = Feed(it)
         feed.submit("naked")
@@ -225,14 +225,14 @@ def take_over_cancelled_command(feed: Feed) -> None:
 
 
 @pytest.mark.parametrize(("level", "state"), [(2, "in-doubt"), (3, "committed")])
-def test_takeover_repeats_a_cancelled_fenced_command_from_level_3(level: int, state: str) -> None:
+def test_new_leader_retries_a_cancelled_fenced_command_from_feature_level_3_on(level: int, state: str) -> None:
     with begun(level=level) as feed:
         take_over_cancelled_command(feed)
         assert feed.own._replay is not None
         assert feed.own._replay.machine.commands["one"].state == state
 
 
-def test_takeover_that_puts_a_cancelled_fenced_command_in_doubt_is_found() -> None:
+def test_new_leader_that_puts_a_cancelled_fenced_command_in_doubt_is_found() -> None:
     fault = planted(lifecycle.apply_activation, " and not repeats_cancelled", "")
     with (
         begun() as feed,

@@ -33,7 +33,7 @@ def test_core_invariant_failure_is_reported() -> None:
 # -- elections ------------------------------------------------------------------------------------------
 
 
-def test_election_safety() -> None:
+def test_violation_of_election_safety_is_found() -> None:
     with scene() as it:
         won = it.ledger.leaderships[it.term]
         for other in (won._replace(name=it.follower.name), won):
@@ -46,7 +46,7 @@ def test_election_safety() -> None:
         it.of(ElectionSafety).elected(it.follower, won._replace(term=99, name=it.follower.name))
 
 
-def test_leader_completeness_at_an_election() -> None:
+def test_violation_of_leader_completeness_is_found_at_an_election() -> None:
     with scene() as it:
         later = it.ledger.leaderships[it.term]._replace(term=99, name=it.follower.name)
         it.of(LeaderCompleteness).elected(it.follower, later)
@@ -60,7 +60,7 @@ def test_leader_completeness_at_an_election() -> None:
             it.of(LeaderCompleteness).elected(it.follower, later)
 
 
-def test_leader_completeness_at_a_late_commit() -> None:
+def test_violation_of_leader_completeness_is_found_at_a_late_commit() -> None:
     with scene() as it:
         won = it.ledger.leaderships[it.term]
         entry = it.next_entry()
@@ -74,7 +74,7 @@ def test_leader_completeness_at_a_late_commit() -> None:
 # -- logs -----------------------------------------------------------------------------------------------
 
 
-def test_log_matching_of_written_entries() -> None:
+def test_violation_of_log_matching_is_found_in_written_entries() -> None:
     with scene() as it:
         known = it.leader.asked.entries[-1]
         it.of(LogMatching).wrote(it.follower, persist([known]), it.before())
@@ -85,7 +85,7 @@ def test_log_matching_of_written_entries() -> None:
             it.of(LogMatching).wrote(it.follower, persist([known]), it.before())
 
 
-def test_log_matching_of_memory_and_disk() -> None:
+def test_violation_of_log_matching_between_memory_and_disk_is_found() -> None:
     with scene() as it:
         it.of(LogMatching).changed_role(it.follower, it.before(it.follower))
         it.follower.raft.log.append([it.next_entry(b"never written")])
@@ -101,7 +101,7 @@ def test_log_matching_of_memory_and_disk() -> None:
         ("entry", "writes entry 2"),
     ],
 )
-def test_leader_append_only(what: str, says: str) -> None:
+def test_violation_of_leader_append_only_is_found(what: str, says: str) -> None:
     with scene() as it:
         own = it.of(LeaderAppendOnly)
         own.wrote(it.leader, persist([it.next_entry()]), it.before())
@@ -116,7 +116,7 @@ def test_leader_append_only(what: str, says: str) -> None:
             own.wrote(it.leader, write, it.before())
 
 
-def test_state_machine_safety() -> None:
+def test_violation_of_state_machine_safety_is_found() -> None:
     with scene() as it:
         own, entry = it.of(StateMachineSafety), it.leader.asked.entries[-1]
         own.applied(it.follower, [entry], [None])
@@ -193,7 +193,7 @@ def test_committed_entry_lost_in_restart_is_found() -> None:
             own.started(node)
 
 
-def test_quorum_is_lost_only_with_majority_of_disks() -> None:
+def test_quorum_counts_as_lost_only_if_a_majority_of_disks_is_lost() -> None:
     with scene() as it:
         one, other = it.followers
         for node in (one, other):
@@ -204,7 +204,7 @@ def test_quorum_is_lost_only_with_majority_of_disks() -> None:
             assert it.ledger.quorum_lost is (node is other)
 
 
-def test_undeclared_disk_loss_is_found() -> None:
+def test_disk_loss_that_the_simulation_did_not_announce_is_found() -> None:
     with scene() as it:
         it.world.kill(it.follower.name)
         it.world.hosts[it.follower.name].disk.wipe()

@@ -42,7 +42,7 @@ def test_lower_token_or_second_holder_is_found() -> None:
             it.tell(TokenOrder, call._replace(holder="another"))
 
 
-def test_token_order_resets_after_resource_restore() -> None:
+def test_checker_accepts_lower_tokens_again_after_a_resource_is_restored() -> None:
     with scene() as it:
         resource = it.world.resources["ledger"]
         backup = resource.backup()
@@ -105,7 +105,7 @@ def test_effect_must_match_committed_command(parts: dict[str, Any], says: str) -
         it.tell(EffectCommitted, it.call())
         with it.breaks(EffectCommitted, f"took effect in call .* as the command at index .*{says}"):
             it.tell(EffectCommitted, attempted(it.call(), **parts))
-        it.tell(EffectCommitted, attempted(it.call(), AGAIN, **parts))  # A replay has no effect, so it is not checked.
+        it.tell(EffectCommitted, attempted(it.call(), AGAIN, **parts))  # A duplicate has no effect and is not checked.
 
 
 def test_effect_of_compacted_command_is_checked_against_state() -> None:
@@ -178,7 +178,7 @@ def test_lane_may_wait_behind_in_doubt_command() -> None:
 
 
 @pytest.mark.parametrize("kind", ["claim", "execute"])
-def test_token_needs_leader_with_committed_no_op(kind: str) -> None:
+def test_token_may_be_used_only_by_a_leader_whose_no_op_is_committed(kind: str) -> None:
     with scene() as it:
         call = it.call(kind, "keyed")
         it.tell(TokenElected, call)
@@ -208,7 +208,7 @@ def test_lane_effects_follow_log_order() -> None:
             it.tell(LaneOrder, attempted(call, index=index + 4, operation_id="earlier"))
 
 
-def test_repeat_gets_first_result() -> None:
+def test_repeated_command_must_get_the_result_of_its_first_execution() -> None:
     with scene() as it:
         call = it.call()
         it.tell(FirstResult, attempted(call, AGAIN))

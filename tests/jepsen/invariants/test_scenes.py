@@ -21,7 +21,7 @@ SLOW = ResourceSettings(latency_spread_ns=400 * MILLISECOND)
 
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.endure) for seed in range(2, 7))])
-def test_leader_failures_under_load(seed: int) -> None:
+def test_leader_failures_under_load_violate_no_property(seed: int) -> None:
     """Run a cluster under load while successive leaders are isolated, crashed, paused and asked to transfer."""
     options = Options(snapshot_entries=25, retained_entries=5)
     with World(seed, 3, options=options, resources=[ResourceSpec(settings=SLOW, concurrency=2)]) as world:
@@ -61,7 +61,7 @@ def strike(world: World, leader: str, turn: int) -> None:
 # -- scenarios with a single fault ---------------------------------------------------------------------
 
 
-def test_a_node_left_behind_campaigns() -> None:
+def test_campaign_of_a_lagging_node_violates_no_property() -> None:
     with scene() as it:
         world, behind = it.world, it.follower.name
         world.network.isolate(behind)
@@ -73,7 +73,7 @@ def test_a_node_left_behind_campaigns() -> None:
             world.run_for(100 * MILLISECOND)
 
 
-def test_a_node_loses_power() -> None:
+def test_power_loss_of_a_node_violates_no_property() -> None:
     with scene() as it:
         it.world.cut_power(it.follower.name)
         it.world.start(it.follower.name)
@@ -81,14 +81,14 @@ def test_a_node_loses_power() -> None:
         final_scan(it.world)
 
 
-def test_a_node_does_not_hear_its_leader() -> None:
+def test_node_that_does_not_hear_its_leader_violates_no_property() -> None:
     with scene() as it:
         it.world.run_for(3 * SECOND)
         it.world.network.cut(it.leader.name, it.follower.name)
         it.world.run_for(3 * SECOND)
 
 
-def test_a_leader_is_isolated_during_its_leadership_transfer() -> None:
+def test_isolating_a_leader_during_its_leadership_transfer_violates_no_property() -> None:
     with scene() as it:
         world, old, new = it.world, it.leader.name, it.follower
         world.transfer(new.name)
@@ -100,7 +100,7 @@ def test_a_leader_is_isolated_during_its_leadership_transfer() -> None:
         assert job.tries[0].node == old
 
 
-def test_an_old_leaders_resource_call_arrives_after_a_new_election() -> None:
+def test_old_leaders_resource_call_after_a_new_election_violates_no_property() -> None:
     with scene() as it:
         world, resource = it.world, it.world.resources["ledger"]
         usual, resource.settings = resource.settings, SLOW._replace(latency_min_ns=5 * SECOND)
@@ -112,7 +112,7 @@ def test_an_old_leaders_resource_call_arrives_after_a_new_election() -> None:
         assert resource.zombies
 
 
-def test_effects_are_held_up_while_the_leader_changes() -> None:
+def test_effects_delayed_across_a_leader_change_violate_no_property() -> None:
     with scene() as it:
         world, leader = it.world, it.leader
         leader.node.resources["ledger"]._thread.block(4 * SECOND)
@@ -122,6 +122,6 @@ def test_effects_are_held_up_while_the_leader_changes() -> None:
         world.run_for(5 * SECOND)
 
 
-def test_a_leader_is_elected() -> None:
+def test_ordinary_election_violates_no_property() -> None:
     with scene():
         pass

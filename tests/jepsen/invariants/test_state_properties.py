@@ -36,7 +36,7 @@ def configured(it: Scene, configuration: Configuration) -> Any:
     return entry
 
 
-def test_one_change_in_flight() -> None:
+def test_leader_that_appends_a_second_uncommitted_membership_change_is_found() -> None:
     with scene() as it:
         own, raft = it.of(OneChangeInFlight), it.leader.raft
         configuration = raft.configuration._replace(learners=("n7",))
@@ -104,7 +104,7 @@ def test_configuration_must_follow_from_previous_one(before: Configuration, afte
 # -- snapshots and state --------------------------------------------------------------------------------
 
 
-def test_restored_snapshot_must_equal_replay() -> None:
+def test_restored_snapshot_must_equal_the_state_from_replaying_the_committed_log() -> None:
     with scene(options=Options(snapshot_entries=5, retained_entries=0)) as it:
         own, node = it.of(SnapshotEqualsReplay), it.follower
         snapshot = node.raft.snapshot
@@ -143,7 +143,7 @@ def test_installed_snapshot_is_checked() -> None:
         assert it.ledger.nodes[away].applied == it.ledger.last_index
 
 
-def test_equal_state() -> None:
+def test_node_whose_state_differs_from_its_peers_or_from_the_committed_log_is_found() -> None:
     with scene() as it:
         own, index = it.of(EqualState), it.ledger.last_index
         own.finished()
@@ -271,7 +271,7 @@ def test_acknowledged_outcome_must_match_log() -> None:
 
 
 @pytest.mark.parametrize("kind", ["claim", "execute"])
-def test_activation_barrier(kind: str) -> None:
+def test_resource_call_before_the_leader_has_completed_its_activation_is_found(kind: str) -> None:
     with scene() as it:
         call = it.call(kind)
         it.tell(ActivationBarrier, call)
@@ -301,7 +301,7 @@ def test_call_sent_by_deposed_leader_is_found() -> None:
                 own.leaving(node, "ledger", told)
 
 
-def test_bounded_concurrency() -> None:
+def test_more_concurrent_calls_than_a_resource_allows_are_found() -> None:
     with scene() as it:
         own, client, token = it.of(BoundedConcurrency), it.leader.node.resources["ledger"], it.call().token
         client.under_way = client.concurrency

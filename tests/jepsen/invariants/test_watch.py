@@ -22,7 +22,7 @@ from .scene import MILLISECOND, SECOND, Scene, persist, scene
 
 
 class CheckEveryStep(Observer):
-    """Checks every step, without the fast path."""
+    """Checks the invariants after every step, including the routine steps that the property checker skips."""
 
     def __init__(self) -> None:
         self.steps = 0
@@ -33,7 +33,7 @@ class CheckEveryStep(Observer):
         check(node.raft)
 
 
-def test_idle_cluster_stays_on_fast_path() -> None:
+def test_steps_of_an_idle_cluster_skip_the_full_property_check() -> None:
     thorough = CheckEveryStep()
     with scene(observers=[thorough]) as it:
         looked, steps = it.properties.steps_fully_checked, thorough.steps
@@ -97,7 +97,7 @@ def answer(it: Scene, **parts: Any) -> Send:
     return Send(it.leader.name, message._replace(**parts), after)
 
 
-def test_only_routine_heartbeats_take_fast_path() -> None:
+def test_only_routine_heartbeats_skip_the_full_property_check() -> None:
     with scene() as it:
         out = StepProbe(it.leader)
         last = it.leader.raft.log.last_index
@@ -121,7 +121,7 @@ def test_only_routine_heartbeats_take_fast_path() -> None:
         assert out.step(received, Effects(sends=[heartbeat(it)]))
 
 
-def test_only_routine_acknowledgements_take_fast_path() -> None:
+def test_only_routine_acknowledgements_skip_the_full_property_check() -> None:
     with scene() as it:
         out, received = StepProbe(it.follower), Receive(0, it.leader.name, heartbeat(it).message)
         assert not out.step(received, Effects(sends=[answer(it)]))
@@ -136,7 +136,7 @@ def test_only_routine_acknowledgements_take_fast_path() -> None:
         assert out.step(received, Effects(sends=[heartbeat(it)]))
 
 
-def test_other_core_outputs_get_full_check() -> None:
+def test_core_outputs_other_than_routine_messages_get_the_full_property_check() -> None:
     with scene() as it:
         out = StepProbe(it.leader)
         for effects in (
@@ -215,7 +215,7 @@ def test_log_change_without_write_gets_full_check() -> None:
     ("name", "value"),
     [("in_flight", [(1, 1)]), ("in_flight_bytes", 1), ("snapshot", "one"), ("match_index", 99), ("next_index", 99)],
 )
-def test_progress_change_gets_full_check(name: str, value: object) -> None:
+def test_change_to_a_followers_replication_progress_gets_the_full_property_check(name: str, value: object) -> None:
     with scene() as it:
         out = StepProbe(it.leader)
         assert not out.step(Tick(0), Effects())
@@ -243,7 +243,7 @@ def test_write_is_durable_only_after_sync() -> None:
         assert not node.pending
 
 
-def test_routine_messages_are_not_rechecked() -> None:
+def test_heartbeats_of_an_idle_cluster_are_checked_only_occasionally() -> None:
     with scene() as it:
         judged: Counter[str] = Counter()
         it.properties._hooks["said"].append(lambda node, to, message: judged.update([type(message).__name__]))

@@ -26,7 +26,7 @@ def full() -> Coverage:
     return coverage
 
 
-def test_full_coverage_has_nothing_missing() -> None:
+def test_campaign_that_covers_every_fault_and_initial_state_reports_nothing_missing() -> None:
     assert full().missing(KINDS, INITIAL_STATES) == []
 
 
@@ -54,7 +54,7 @@ def result(seed: int = 1, *, nodes: int = 3, failure: Failure | None = None) -> 
     )
 
 
-def test_proof_needs_enough_seeds_hours_and_caught_mutants() -> None:
+def test_campaign_passes_only_with_enough_seeds_simulated_hours_and_caught_mutants() -> None:
     report = Report(full())
     report.add(result())
     report.add(result(nodes=5))
@@ -71,7 +71,7 @@ def test_proof_needs_enough_seeds_hours_and_caught_mutants() -> None:
     assert report.problems(**missed) == []  # type: ignore[arg-type]
 
 
-def test_violation_fails_proof() -> None:
+def test_property_violation_fails_the_campaign() -> None:
     report = Report(full())
     report.violated(7, "election safety", "fencepost jepsen replay 7", "")
     assert report.problems(seeds_min=0, hours_min=0, mutants=[]) == ["seed 7 violated election safety"]

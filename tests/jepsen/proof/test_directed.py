@@ -8,7 +8,7 @@ from fencepost.jepsen.proof.runner import Prover
 
 
 @pytest.mark.endure
-def test_directed_seeds_run_only_for_missing_coverage():
+def test_extra_seeds_run_only_for_faults_and_initial_states_that_random_seeds_missed():
     kinds, states = ["disk.old-copy", "process.kill-in-effect"], ["figure-7f"]
     prover = Prover(processes=1)
     prover.cover(kinds + states)

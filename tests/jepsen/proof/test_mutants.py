@@ -44,7 +44,7 @@ def current(target: Target) -> object:
 
 
 @pytest.mark.parametrize("group", ["simulated", *GROUPS])
-def test_each_line_is_found_replaced_and_restored(group: str) -> None:
+def test_each_mutant_finds_its_source_line_replaces_it_and_restores_it(group: str) -> None:
     for mutant in GROUPS.get(group, MUTANTS.values()):
         before = current(mutant.target)
         with mutant.plant():
@@ -84,7 +84,7 @@ def test_checker_mutant_is_caught(mutant: Mutant) -> None:
         mutant.sees()
 
 
-def test_trial_stops_at_first_failing_seed() -> None:
+def test_search_for_a_seed_that_catches_a_mutant_stops_at_the_first_failing_seed() -> None:
     trial = hunt(Task(1, SHORT, "answers do not wait for term and vote"))
     assert trial is not None
     assert trial.caught

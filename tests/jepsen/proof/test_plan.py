@@ -19,14 +19,14 @@ def test_plan_depends_only_on_seed() -> None:
     assert plan_of(1) != plan_of(2)
 
 
-def test_node_count_and_scale_change_nothing_else() -> None:
+def test_node_count_and_scale_do_not_change_the_rest_of_a_seeds_plan() -> None:
     for seed in SEEDS:
         plan = plan_of(seed)
         assert plan_of(seed, nodes=7) == plan._replace(nodes=7)
         assert plan_of(seed, SHORT).faults == plan.faults
 
 
-def test_plans_cover_all_faults_with_few_kinds_each() -> None:
+def test_plans_together_cover_all_fault_types_although_each_plan_uses_few() -> None:
     plans = [plan_of(seed) for seed in SEEDS]
     assert {fault.kind for plan in plans for fault in plan.faults} == set(KINDS)
     assert {plan.hard_state for plan in plans} == {*INITIAL_STATES, ""}

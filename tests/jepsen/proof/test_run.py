@@ -61,7 +61,7 @@ def test_cluster_recovers_from_each_initial_state(name: str) -> None:
 
 @pytest.mark.endure
 @pytest.mark.parametrize("path", sorted(Path(__file__).with_name("plans").glob("*.json")), ids=lambda path: path.stem)
-def test_plan_that_once_failed(path: Path) -> None:
+def test_saved_plan_that_once_failed_now_passes(path: Path) -> None:
     result, _ = run_plan(from_json(path.read_text(encoding="utf-8")))
     assert result.failure is None, result.failure and result.failure.text
 

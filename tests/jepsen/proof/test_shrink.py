@@ -34,19 +34,19 @@ def has(plan: Plan, *numbers: int) -> bool:
     return set(numbers) <= {fault.parameters["number"] for fault in plan.faults}
 
 
-def test_only_needed_faults_remain() -> None:
+def test_shrinking_keeps_only_the_faults_needed_for_the_failure() -> None:
     small = shrunk(lambda plan: has(plan, 3, 11))
     assert small.kept == (3, 11)
     assert [fault.kind for fault in small.faults] == ["kind-3", "kind-11"]
     assert (small.nodes, small.clients, small.hard_state, small.quiet_ns) == (3, 1, "", 0)
 
 
-def test_needed_nodes_clients_and_initial_state_remain() -> None:
+def test_shrinking_keeps_the_nodes_clients_and_initial_state_needed_for_the_failure() -> None:
     small = shrunk(lambda plan: has(plan, 5) and plan.nodes == 5 and plan.clients >= 3 and bool(plan.hard_state))
     assert (small.kept, small.nodes, small.clients, small.hard_state) == ((5,), 5, 3, "figure-8")
 
 
-def test_run_is_shortened() -> None:
+def test_shrinking_shortens_the_run() -> None:
     small = shrunk(lambda plan: has(plan, 2) and plan.safety_ns >= 4 * SECOND)
     assert 4 * SECOND <= small.safety_ns <= 8 * SECOND
 
@@ -55,7 +55,7 @@ def test_all_faults_are_removed_if_none_is_needed() -> None:
     assert shrunk(lambda plan: True).faults == ()
 
 
-def test_different_failure_is_not_accepted() -> None:
+def test_shrinking_rejects_a_plan_that_fails_in_a_different_way() -> None:
     assert shrunk(lambda plan: True, about="something else") == WHOLE
 
 

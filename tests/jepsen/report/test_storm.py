@@ -42,7 +42,7 @@ def hurried(seen: Storm) -> list[int]:
 
 @pytest.fixture
 def without_resource_backoff(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A resource that backs off as a whole would hide a fault in the other limits, so these are tested without it."""
+    """Disable the backoff of a whole resource, because it would hide a fault in the other limits on retries."""
     monkeypatch.setattr(throttle.Throttle, "allowance", lambda *_: throttle.UNLIMITED)
 
 

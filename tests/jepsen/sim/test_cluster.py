@@ -40,7 +40,7 @@ def test_commands_run_once_and_states_agree_under_load(nodes: int) -> None:
         assert {job.kind for job in load.jobs} == {Kind.SUBMIT, Kind.PROPOSE, Kind.READ}
 
 
-def test_job_records_its_requests_and_answers() -> None:
+def test_simulated_client_records_the_requests_and_answers_of_each_job() -> None:
     with running_world() as world:
         leader = world.elect().name
         other = next(name for name in world.names if name != leader)

@@ -141,7 +141,7 @@ def test_short_write_stops_at_limit() -> None:
 
 
 @pytest.mark.parametrize("nth", [1, 2, 3])
-def test_process_ends_before_nth_disk_operation(nth: int) -> None:
+def test_process_can_be_killed_just_before_a_chosen_disk_operation(nth: int) -> None:
     disk = SimDisk()
     file = written(disk, b"", synced=True)
     ended: list[str] = []
@@ -171,7 +171,7 @@ def test_lock_is_exclusive_and_dies_with_its_process() -> None:
     disk.lock(Path("/lock"), "third")
 
 
-def test_bit_rot_restore_and_wipe() -> None:
+def test_disk_can_be_corrupted_restored_from_a_copy_and_wiped() -> None:
     disk = SimDisk()
     file = written(disk, b"abc", synced=True)
     backup = disk.copy()
@@ -189,7 +189,7 @@ def test_bit_rot_restore_and_wipe() -> None:
     assert disk.used_bytes == 0
 
 
-def test_partial_reads_and_sorted_file_list() -> None:
+def test_disk_supports_partial_reads_and_lists_files_in_sorted_order() -> None:
     disk = SimDisk()
     written(disk, b"0123456789", synced=True)
     disk.make_directory(Path("/d"))

@@ -62,7 +62,7 @@ def test_unordered_link_reorders_messages() -> None:
 
 
 @pytest.mark.scenario("S35")
-def test_cut_drops_one_direction_until_pings_time_out() -> None:
+def test_cut_link_drops_messages_in_one_direction_until_pings_time_out() -> None:
     watcher = Watcher()
     with running_world(observers=[watcher], network=CALM) as world:
         leader = world.elect().name
@@ -120,7 +120,7 @@ def test_reset_link_drops_messages_notifies_sender_and_redials() -> None:
         assert watcher.between(leader.name, follower)
 
 
-def test_partition_with_bridge_node() -> None:
+def test_node_in_both_halves_of_a_partition_reaches_both_halves() -> None:
     watcher = Watcher()
     with running_world(nodes=5, observers=[watcher], network=CALM) as world:
         world.network.partition(["n1", "n2", "n3"], ["n3", "n4", "n5"])
@@ -230,7 +230,7 @@ def test_corruption_never_yields_different_message() -> None:
     assert ends["refused"] > 500
 
 
-def test_wrong_decoded_message_fails_run() -> None:
+def test_run_fails_if_a_message_decodes_to_a_different_message() -> None:
     with pytest.raises(Violation, match="corruption produced a message"):
         ByteStream().feed(encode_message(MESSAGES[1]), MESSAGES[0])
 

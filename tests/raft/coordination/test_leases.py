@@ -99,7 +99,7 @@ def test_keep_alives_are_merged_and_append_nothing_to_the_log(world):
 
 
 @pytest.mark.requirement(43, 119)
-def test_lost_renewal_replies_put_the_lease_in_jeopardy_and_then_end_it(world):
+def test_lost_renewal_replies_first_warn_the_holder_and_then_end_its_lease(world):
     worker = Worker(world)
     worker.process.reply_loss = 1
     for after_s, state in ((5.8, "held"), (0.2, "jeopardy"), (1.8, "jeopardy"), (0.2, "lost")):
@@ -115,7 +115,7 @@ def test_lost_renewal_replies_put_the_lease_in_jeopardy_and_then_end_it(world):
 
 
 @pytest.mark.requirement(43)
-def test_ready_waits_until_a_renewal_ends_the_jeopardy(world):
+def test_holder_waiting_for_ready_resumes_once_its_overdue_lease_is_renewed(world):
     worker = Worker(world, ttl_s=30)
     worker.process.reply_loss = 1
     world.run_for(18 * SECOND)
@@ -137,7 +137,7 @@ def test_lease_deadline_is_counted_from_before_the_request_was_sent(world):
 
 
 @pytest.mark.requirement(38, 39, 40, 116)
-def test_holder_notices_suspend_and_ignores_wall_clock_steps(world):
+def test_holder_notices_a_system_suspend_and_ignores_wall_clock_jumps(world):
     worker = Worker(world, ttl_s=600)
     for clock in (worker.process.clock, *world.hosts.values()):
         clock.jump(3600 * SECOND)
@@ -150,7 +150,7 @@ def test_holder_notices_suspend_and_ignores_wall_clock_steps(world):
 
 
 @pytest.mark.requirement(115)
-def test_a_paused_holder_is_replaced_and_cannot_save(world):
+def test_paused_holder_is_replaced_and_cannot_save_a_checkpoint(world):
     old, new = Worker(world, "old"), Worker(world, "new")
     result(world, old.process.spawn(old.leader.save(b"kept")))
     old.process.process.pause()
@@ -162,7 +162,7 @@ def test_a_paused_holder_is_replaced_and_cannot_save(world):
 
 
 @pytest.mark.requirement(34)
-def test_a_waiter_that_expired_queues_again(world):
+def test_contender_whose_lease_expired_while_waiting_queues_again(world):
     holder, waiter = Worker(world, "holder"), Worker(world, "waiter", ttl_s=1)
     waiter.process.process.pause()
     world.run_for(2 * SECOND)
@@ -194,7 +194,7 @@ def test_a_contender_that_gives_up_leaves_the_queue(world):
     assert ask(world, "scope.get", scope="s")["queue"] == []
 
 
-def test_request_overtaken_by_its_withdrawal_leaves_no_lease(world):
+def test_acquire_request_that_arrives_after_its_withdrawal_leaves_no_lease(world):
     process = HolderProcess(world, "h")
     delays = iter([SECOND])
     process.latency_ns = lambda: next(delays, MILLISECOND)
@@ -215,7 +215,7 @@ def test_a_release_during_an_outage_is_delivered_afterwards_and_warns_once(world
     assert warnings == ["lease_call_retrying"]
 
 
-def test_only_a_task_that_waits_for_its_own_scope_is_warned(world, warnings):
+def test_warning_is_logged_only_if_a_task_waits_for_a_scope_that_it_already_holds(world, warnings):
     process = HolderProcess(world, "h")
 
     async def nested():
@@ -285,7 +285,7 @@ def test_successor_waits_until_a_resigned_holder_exits_or_its_lease_expires(worl
 
 
 @pytest.mark.requirement(120, 133)
-def test_a_restore_ends_old_grants_and_raises_the_tokens_of_old_waiters(world):
+def test_restore_ends_held_leases_and_later_grants_have_higher_tokens(world):
     old, new = Worker(world, "old"), Worker(world, "new")
     for name in world.names:
         world.kill(name)
@@ -295,7 +295,7 @@ def test_a_restore_ends_old_grants_and_raises_the_tokens_of_old_waiters(world):
     assert (old.cancelled, old.leader.expires_in_s, new.leader.token.incarnation) == (True, 0, 2)
 
 
-def test_holder_unknown_to_recovered_cluster_gives_up_at_once(world):
+def test_holder_gives_up_at_once_if_the_recovered_cluster_does_not_know_its_lease(world):
     world.run_for(SECOND)
     world.kill("n1")
     old = Worker(world, "old", ttl_s=600)
@@ -346,7 +346,7 @@ def test_renewals_have_priority_over_many_new_requests(world, monkeypatch):
 
 
 @pytest.mark.requirement(122)
-def test_mass_expiry_is_proposed_in_small_batches(world, monkeypatch):
+def test_expiry_of_many_leases_is_proposed_in_small_batches(world, monkeypatch):
     monkeypatch.setattr(keeper, "EXPIRING_MAX", 2)
     ask(world, "lease.grant", session=bytes(16), leases=[(number, "s", 1000, "h", True) for number in range(7)])
     node = world.leader()

@@ -102,7 +102,7 @@ def test_tokens_are_comparable_only_within_a_scope():
             ScopeToken.parse("c", "s", text)
 
 
-def test_a_timetable_yields_each_key_once_and_never_early():
+def test_timetable_of_deadlines_yields_each_key_once_and_never_before_its_deadline():
     table = Timetable(10)
     for key, at_ns in (("moved", 5), ("a", 11), ("removed", 12), ("moved", 25)):
         table.set(key, at_ns)

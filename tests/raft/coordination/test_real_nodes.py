@@ -123,7 +123,7 @@ async def test_holder_and_waiter_outlive_a_killed_and_a_frozen_leader(tmp_path):
 
 
 @pytest.mark.endure
-async def test_scopes_need_the_feature_level_and_a_matching_role(tmp_path):
+async def test_using_a_scope_requires_a_high_enough_feature_level_and_an_access_role_for_that_scope(tmp_path):
     level = {"FENCEPOST_CLUSTER_INITIAL_LEVEL": "1"}
     async with LocalCluster(tmp_path / "c", nodes=["n1"], tls=True, environment=level) as cluster:
         cluster.start()
@@ -136,7 +136,7 @@ async def test_scopes_need_the_feature_level_and_a_matching_role(tmp_path):
 
 
 @pytest.mark.endure
-def test_lease_benchmark_reports_survival_wakeups_and_rate(tmp_path):
+def test_lease_benchmark_runs_and_reports_all_its_measurements(tmp_path):
     def part(name):
         sizes = "--leases 1100 --ttl 10 --contenders 100 --seconds 0.2 --rounds 1"
         run("benchmarks.leases", *sizes.split(), "--only", name, "--json", str(tmp_path / name))

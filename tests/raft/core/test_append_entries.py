@@ -18,7 +18,7 @@ def test_entries_after_the_logs_end_are_appended_in_one_write() -> None:
     assert node.durable() == [AppendEntriesResponse(1, True, 3, 0, 0, 7, SECOND)]
 
 
-def test_gap_is_refused_with_the_end_of_this_log_as_hint() -> None:
+def test_append_that_leaves_a_gap_is_refused_with_the_followers_last_index_as_hint() -> None:
     node = SingleNode(term=2, log=entries(1, 2))
     assert node.append(2, (9, 2), entries(2, start=10)) == [AppendEntriesResponse(2, False, 9, 2, 2, 7, SECOND)]
     assert (node.writes, node.raft.log.last_index) == ([], 2)

@@ -333,7 +333,7 @@ def test_acknowledgement_past_the_end_of_the_log_is_ignored() -> None:
     assert (node.raft.commit_index, node.raft.progress["n2"].match_index) == (11, 11)
 
 
-def test_staleness_is_the_time_since_last_contact() -> None:
+def test_reported_staleness_is_the_time_since_the_node_last_heard_from_the_cluster() -> None:
     node = leader()
     node.now += 5 * MILLISECOND
     assert node.raft.stale_age(node.now) == 5 * MILLISECOND

@@ -53,7 +53,7 @@ def test_learner_does_not_vote_until_promoted() -> None:
     assert change_simply(promoted, [Change(LEARNER, "n4")]) == learning
 
 
-def test_two_voters_at_once_are_refused_without_a_joint_configuration() -> None:
+def test_changing_two_voters_at_once_is_refused_without_a_joint_configuration() -> None:
     for changes in (
         [Change(VOTER, "n4"), Change(VOTER, "n5")],
         [Change(REMOVE, "n1"), Change(VOTER, "n4")],
@@ -105,7 +105,7 @@ def test_invalid_joint_transitions_are_refused() -> None:
 # -- retired ids ----------------------------------------------------------------------------------------
 
 
-def test_only_ids_of_removed_members_are_retired() -> None:
+def test_only_ids_of_removed_members_are_barred_from_reuse() -> None:
     assert change_simply(THREE_VOTERS, [Change(REMOVE, "n9")]) == THREE_VOTERS
     assert change_simply(THREE_VOTERS, [Change(LEARNER, "n4"), Change(REMOVE, "n4")]) == THREE_VOTERS
     learning = Configuration(THREE, learners=("n4",))
@@ -114,7 +114,7 @@ def test_only_ids_of_removed_members_are_retired() -> None:
 
 
 @pytest.mark.parametrize("again", [VOTER, LEARNER])
-def test_node_removed_and_added_in_one_change_is_not_retired(again: ChangeKind) -> None:
+def test_id_removed_and_added_in_one_change_is_not_barred_from_reuse(again: ChangeKind) -> None:
     through = joint(Change(REMOVE, "n3"), Change(again, "n3"), Change(VOTER, "n4"))
     assert through.retired == ()
     assert "n3" in leave_joint(through).members
@@ -163,7 +163,7 @@ def test_contradictory_configurations_are_refused(contradiction: Configuration) 
 
 @pytest.mark.parametrize("word", ["", "n 4", "n4\n", "\tn4", "n4\x00", "n4\u2028", "\ud800"])
 def test_unencodable_id_or_address_is_refused(word: str) -> None:
-    """Once committed, such an entry would crash every node that reads it, on every start."""
+    """Once committed, an unencodable entry would crash every node that reads it, on every start."""
     with pytest.raises(ConfigurationInvalid, match="one printable word"):
         change_simply(THREE_VOTERS, [Change(VOTER, word)])
     if word:

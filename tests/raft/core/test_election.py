@@ -156,7 +156,7 @@ def test_higher_term_clears_the_vote_and_the_same_term_does_not() -> None:
     assert node.writes[-1].hard_state == HardState(6, "")
 
 
-def test_vote_in_an_earlier_term_is_refused_with_the_current_one() -> None:
+def test_vote_request_of_an_earlier_term_is_refused_and_the_response_has_the_current_term() -> None:
     node = SingleNode(term=5)
     assert node.receive("n2", RequestVote(4, 9, 9, False)) == [RequestVoteResponse(5, False, "stale-term")]
     assert node.receive("n2", PreVote(4, 9, 9, 2)) == [PreVoteResponse(5, False, 2, "stale-term")]
@@ -188,7 +188,7 @@ def test_follower_grants_votes_again_after_the_minimum_election_timeout() -> Non
     assert node.receive("n3", PreVote(6, 0, 0, 1)) == [PreVoteResponse(5, True, 1, "")]
 
 
-def test_current_leader_is_granted_a_pre_vote() -> None:
+def test_follower_grants_a_pre_vote_to_its_own_current_leader() -> None:
     node = SingleNode(term=5)
     node.append(5, (0, 0), source="n2")
     assert node.receive("n2", PreVote(6, 0, 0, 1)) == [PreVoteResponse(5, True, 1, "")]

@@ -35,7 +35,7 @@ def test_followers_of_a_dead_leader_campaign_in_turn():
     assert [pre_votes_within(node, 25 * MILLISECOND) for node in (first, second)] == [0, 1]
 
 
-def test_early_attempts_are_bounded_and_do_not_postpone_the_timeout():
+def test_early_campaigns_after_a_leaders_death_are_limited_and_do_not_postpone_the_election_timeout():
     node = follower_of_n2("n2")
     assert pre_votes_within(node, SECOND - 1) == 3
     assert pre_votes_within(node, 1) == 1
@@ -58,7 +58,7 @@ def test_heartbeat_cancels_the_early_campaign():
     assert not grants(node)
 
 
-def test_lease_ignores_peers_whose_connection_broke():
+def test_leaders_lease_does_not_count_peers_whose_connection_broke():
     node = SingleNode()
     node.become_leader()
     sent_at = node.now

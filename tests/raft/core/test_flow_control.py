@@ -53,7 +53,7 @@ def test_return_to_probing_clears_messages_in_flight() -> None:
     assert (progress.state, progress.next_index, progress.in_flight_bytes, progress.probe_sent) == (PROBE, 6, 0, False)
 
 
-def test_snapshot_state_ends_when_match_reaches_the_snapshot_index() -> None:
+def test_leader_stops_sending_a_snapshot_once_the_followers_match_index_reaches_it() -> None:
     for match, state in ((0, SNAPSHOT), (9, SNAPSHOT), (10, REPLICATE), (12, REPLICATE)):
         progress = replicating()
         progress.sent(9, 10)
@@ -162,7 +162,7 @@ def test_messages_of_empty_entries_are_limited_by_entry_count() -> None:
 
 
 @pytest.mark.parametrize("start", [4, 5, 7])
-def test_compacted_log_is_sliced_by_index(start: int) -> None:
+def test_slice_of_a_compacted_log_starts_at_the_requested_log_index(start: int) -> None:
     log = RaftLog([entry(index, 1, b"12") for index in range(4, 9)], 3, 1)
     found, size = log.slice_bytes(start, 4)
     assert ([item.index for item in found], size) == ([start, start + 1], 4)
@@ -196,7 +196,7 @@ def test_follower_lacking_compacted_entries_gets_the_snapshot(hint: tuple[int, i
     assert node.raft.progress["n2"].next_index == 9
 
 
-def test_heartbeat_uses_index_zero_if_the_match_is_compacted() -> None:
+def test_heartbeat_has_previous_index_zero_if_the_followers_last_matching_entry_is_compacted() -> None:
     node = compacted_leader()
     node.acknowledge("n2", 0)
     node.unreachable("n2")

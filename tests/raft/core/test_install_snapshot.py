@@ -147,7 +147,7 @@ def test_damaged_snapshot_restarts_from_offset_zero() -> None:
     assert len(node.stores) == 2
 
 
-def test_late_store_results_change_nothing() -> None:
+def test_late_completions_of_snapshot_chunk_writes_change_nothing() -> None:
     node = behind()
     part(node, 0, b"0123")
     node.step(SnapshotUnusable(node.now, GIVEN))
@@ -215,13 +215,13 @@ def test_only_current_term_chunks_count_as_leader_contact() -> None:
     assert node.raft.last_leader_contact == node.now - SECOND // 2
 
 
-def test_snapshot_of_committed_entries_is_acknowledged_without_transfer() -> None:
+def test_snapshot_is_acknowledged_without_transfer_if_the_follower_has_committed_its_entries() -> None:
     node = behind(*[1] * 12, commit_index=11)
     assert part(node, 0, b"0123") == [InstallSnapshotResponse(3, 10, 10, True, 7, SECOND)]
     assert node.stores == []
 
 
-def test_snapshot_of_committed_entries_is_acknowledged_once_they_are_durable() -> None:
+def test_snapshot_that_the_follower_does_not_need_is_acknowledged_only_once_its_log_is_durable() -> None:
     node = behind()
     node.append(3, (0, 0), entries(*[1] * 9, 3), commit=10)
     node.take()
@@ -460,7 +460,7 @@ def test_interrupted_snapshot_transfer_resumes() -> None:
 
 
 @pytest.mark.scenario("S15")
-def test_transfer_finishes_although_snapshots_are_taken_faster() -> None:
+def test_transfer_finishes_even_if_new_snapshots_become_due_faster_than_one_can_be_sent() -> None:
     """Only two snapshots are kept, so taking a third during the transfer would delete the snapshot being sent."""
     world = Cluster(seed=1, options=QUICK)
     world.elect("n1")
@@ -484,7 +484,7 @@ def test_transfer_finishes_although_snapshots_are_taken_faster() -> None:
 
 
 @pytest.mark.scenario("S15")
-def test_exactly_one_snapshot_is_sent() -> None:
+def test_lagging_follower_is_sent_exactly_one_snapshot() -> None:
     world = behind_a_snapshot()
     sent: set[tuple[str, Snapshot]] = set()
     installed: list[Message] = []

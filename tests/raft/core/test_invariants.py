@@ -265,7 +265,7 @@ def test_sending_as_leader_without_role_or_quorum_is_detected() -> None:
         check_step(before, raft, Tick(0), Effects(chunks=[chunk]))
 
 
-def test_commit_without_proof_from_snapshot_or_leader_is_detected() -> None:
+def test_follower_commit_not_justified_by_a_snapshot_or_the_leader_is_detected() -> None:
     raft = SingleNode(term=3, log=entries(1, 1, 3), commit_index=3).raft
     before = summarize(raft)._replace(commit_index=1, commit_term=1)
     check_step(before, raft, SnapshotReceived(0, label(3, 3)), Effects())

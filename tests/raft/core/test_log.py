@@ -76,7 +76,7 @@ def test_quorum_is_a_majority(voters: int, quorum: int) -> None:
     ("values", "expected"),
     [((5, 5, 5), 5), ((9, 5, 1), 5), ((9, 1), 1), ((9,), 0), ((1, 2, 3), 2)],
 )
-def test_quorum_value_is_what_a_majority_has_reached(values: tuple[int, ...], expected: int) -> None:
+def test_quorum_value_is_the_highest_value_that_a_majority_has_reached(values: tuple[int, ...], expected: int) -> None:
     assert quorum_value(Configuration(THREE), dict(zip(THREE, values, strict=False))) == expected
     assert quorum_value(Configuration(THREE), {"x": 99, "y": 99}) == 0
 
@@ -92,7 +92,9 @@ def test_quorum_value_is_what_a_majority_has_reached(values: tuple[int, ...], ex
         ({"n1": True, "x": True, "y": True}, VoteResult.PENDING),
     ],
 )
-def test_vote_result_with_five_voters(votes: dict[str, bool], expected: VoteResult) -> None:
+def test_vote_among_five_voters_is_pending_until_a_majority_grants_or_refuses(
+    votes: dict[str, bool], expected: VoteResult
+) -> None:
     assert vote_result(Configuration(FIVE), votes) is expected
 
 
@@ -119,7 +121,7 @@ def test_conflicting_options_are_refused_with_advice() -> None:
         Options(heartbeat_interval=0)
 
 
-def test_limits_are_positive() -> None:
+def test_limit_options_must_be_positive() -> None:
     with pytest.raises(ConfigurationError, match="positive"):
         Options(append_bytes_max=0)
     with pytest.raises(ConfigurationError, match="positive"):

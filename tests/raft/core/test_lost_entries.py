@@ -43,7 +43,7 @@ def refuse(node: SingleNode, message: AppendEntries, hint: tuple[int, int], peer
 
 
 @pytest.mark.scenario("S21")
-def test_follower_that_lost_entries_is_reported_and_not_counted() -> None:
+def test_follower_that_lost_acknowledged_entries_is_reported_and_not_counted_toward_commits() -> None:
     node = SingleNode(term=1, log=entries(1, 1, 1), voters=FIVE)
     node.become_leader()
     node.acknowledge("n2", 4)
@@ -64,7 +64,7 @@ def test_follower_that_lost_entries_is_reported_and_not_counted() -> None:
 
 
 @pytest.mark.scenario("S21")
-def test_follower_counts_again_once_its_entries_are_back() -> None:
+def test_follower_counts_toward_commits_again_once_its_lost_entries_are_back() -> None:
     """The entries can come back if, for example, an operator restores the follower's data directory."""
     node = leader(log=3)
     node.acknowledge("n2", 4)
@@ -146,7 +146,7 @@ def test_new_leader_forgets_acknowledgements_of_earlier_terms() -> None:
         ((2, 3), []),  # A heartbeat.
     ],
 )
-def test_leader_lacking_committed_entries_stops_the_follower(prev: tuple[int, int], came: list[Entry]) -> None:
+def test_follower_stops_if_its_leader_lacks_committed_entries(prev: tuple[int, int], came: list[Entry]) -> None:
     """A node that lost its data helped elect this leader. Following the leader would fork the committed history."""
     node = SingleNode(term=2, log=entries(1, 1, 2), commit_index=2)
     with pytest.raises(CommittedConflict, match="entry 2 of term 1 is committed here, and n2") as caught:

@@ -120,7 +120,7 @@ def test_quorum_uses_the_current_configuration() -> None:
 # -- when a change is accepted ---------------------------------------------------------------------
 
 
-def test_only_a_leader_takes_changes() -> None:
+def test_only_a_leader_accepts_membership_changes() -> None:
     node = SingleNode(term=1)
     assert node.change(Change(LEARNER, "n4"))[:2] == ("NOT_LEADER", "")
     node.append(1, (0, 0), source="n3")
@@ -140,7 +140,7 @@ def test_second_change_is_refused_while_one_is_pending() -> None:
     assert node.change(Change(LEARNER, "n5")) == Accepted(3, 2)
 
 
-def test_no_change_while_leadership_is_handed_over() -> None:
+def test_membership_change_is_refused_during_a_leadership_transfer() -> None:
     node = leading()
     node.transfer("n2")
     assert node.change(Change(LEARNER, "n4"))[0] == "BUSY"
@@ -209,7 +209,7 @@ def test_learner_that_needs_a_snapshot_is_not_promoted() -> None:
     assert isinstance(node.change(Change(VOTER, "n4")), Accepted)
 
 
-def test_unchecked_change_adds_an_unreachable_voter() -> None:
+def test_change_with_safety_checks_disabled_can_add_an_unreachable_voter() -> None:
     node = leading()
     assert isinstance(node.change(Change(VOTER, "n4"), unchecked=True), Accepted)
     assert node.raft.configuration.voters == FOUR
@@ -227,7 +227,7 @@ def test_removal_is_refused_if_the_remaining_voters_lack_a_live_quorum() -> None
     assert isinstance(node.change(Change(REMOVE, "n3")), Accepted)  # Removing the unresponsive voter is allowed.
 
 
-def test_unchecked_change_to_unresponsive_voters_deposes_the_leader() -> None:
+def test_leader_steps_down_after_a_forced_change_to_unresponsive_voters() -> None:
     node = leading()
     node.now += SECOND // 2
     node.acknowledge("n2", 1)
@@ -258,7 +258,7 @@ def test_joint_configuration_is_left_once_both_majorities_commit_it() -> None:
     assert node.raft.commit_index == 3  # Now the new voters alone decide.
 
 
-def test_single_voter_change_is_joint_only_on_request() -> None:
+def test_changing_one_voter_uses_a_joint_configuration_only_on_request() -> None:
     node = leading()
     node.change(Change(VOTER, "n4"), unchecked=True)
     assert not node.raft.configuration.is_joint
@@ -281,7 +281,7 @@ def test_explicit_joint_configuration_is_left_on_request() -> None:
     assert node.raft.configuration == Configuration(FOUR)
 
 
-def test_leaving_a_joint_configuration_waits_for_a_leadership_transfer() -> None:
+def test_leader_does_not_leave_a_joint_configuration_during_a_leadership_transfer() -> None:
     node = leading(options=Options(transfer_timeout=5 * HEARTBEAT))
     node.change(Change(VOTER, "n4"), transition=Transition.IMPLICIT, unchecked=True)
     node.settle()
@@ -361,7 +361,7 @@ def test_removed_leader_refuses_proposals_even_if_configured_not_to_step_down() 
     assert node.propose(b"x") == ("NOT_LEADER", "", "this leader is no longer a voter")
 
 
-def test_leader_stops_tracking_a_removed_member_once_it_learns_of_its_removal() -> None:
+def test_leader_stops_tracking_a_removed_member_once_that_member_knows_of_its_removal() -> None:
     node = leading(Configuration(FOUR))
     node.acknowledge("n4", 1)
     sent(node, "n4")

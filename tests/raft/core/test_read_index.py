@@ -353,7 +353,7 @@ def test_read_index_is_refused_by_followers_and_for_non_members() -> None:
 # -- from the lease -------------------------------------------------------------------------------------
 
 
-def test_lease_read_is_immediate_until_the_lease_expires() -> None:
+def test_lease_read_is_answered_without_a_round_trip_until_the_lease_expires() -> None:
     node = leader(options=LEASES)
     sent_at = node.now - MILLISECOND
     assert node.read(1, lease=True) == [ReadReady(1, 1)]

@@ -80,7 +80,7 @@ def test_probing_sends_one_message_at_a_time() -> None:
     assert appends(node, "n2") == [(1, [2, 3])]
 
 
-def test_hint_finds_the_matching_index_in_one_step() -> None:
+def test_rejection_hint_lets_the_leader_find_the_matching_index_in_one_step() -> None:
     node = leader(log=1000)
     node.refuse("n2", 1000, (400, 1))
     assert appends(node, "n2")[0][0] == 400
@@ -89,7 +89,7 @@ def test_hint_finds_the_matching_index_in_one_step() -> None:
     assert node.raft.progress["n2"].next_index == 401
 
 
-def test_hint_skips_entries_of_later_terms() -> None:
+def test_leader_skips_its_entries_with_later_terms_than_the_rejection_hint() -> None:
     node = SingleNode(term=4, log=entries(1, 1, 2, 2, 4, 4))
     node.become_leader()
     node.refuse("n2", 6, (6, 1))  # The follower has only term 1 up to index 6, so later terms cannot match.
@@ -145,7 +145,7 @@ def test_heartbeat_response_unblocks_the_pipeline_after_all_responses_were_lost(
     assert appends(node, "n2") == [(4, [5]), (5, [6]), (6, [7])]
 
 
-def test_refusal_in_a_pipeline_goes_back_to_the_hint_not_to_the_last_match() -> None:
+def test_rejected_pipelined_append_makes_the_leader_resend_from_the_hint_not_from_the_match_index() -> None:
     node = leader()
     node.acknowledge("n2", 1)
     for _ in range(5):
@@ -193,7 +193,7 @@ def test_broken_link_resends_entries_in_flight() -> None:
     assert appends(node, "n2") == [(1, [2, 3, 4])]
 
 
-def test_broken_link_while_probing_does_not_go_back_to_the_beginning() -> None:
+def test_broken_link_while_probing_does_not_make_the_leader_resend_the_whole_log() -> None:
     node = leader(log=1000)
     for _ in range(3):
         node.unreachable("n2")
@@ -260,7 +260,7 @@ def test_gap_between_messages_is_at_most_one_and_a_half_heartbeat_intervals() ->
     assert node.raft.progress["n2"].sent_at - sent <= 3 * HEARTBEAT // 2
 
 
-def test_idle_follower_hears_of_a_commit_soon_and_once() -> None:
+def test_idle_follower_is_told_of_a_new_commit_index_promptly_and_only_once() -> None:
     node = leader()
     for peer in ("n2", "n3"):
         node.acknowledge(peer, 1)

@@ -614,7 +614,7 @@ def test_entry_timestamps_follow_the_wall_clock_but_never_go_back() -> None:
 
 @pytest.mark.scenario("S46")
 @pytest.mark.requirement(115)
-def test_no_lease_and_no_authority_after_a_suspend() -> None:
+def test_suspended_leader_has_no_lease_and_stops_acting_as_leader_when_it_resumes() -> None:
     node = SingleNode(term=1)
     node.become_leader()
     node.acknowledge("n2", 1)

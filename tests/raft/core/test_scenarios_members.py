@@ -262,7 +262,7 @@ def test_restart_keeps_an_uncommitted_configuration_until_it_is_overwritten() ->
 
 
 @pytest.mark.scenario("S25")
-def test_cluster_goes_on_after_a_restart_between_appending_and_committing() -> None:
+def test_cluster_continues_after_a_restart_between_appending_and_committing_a_membership_change() -> None:
     world = cluster()
     world.add("n4")
     world.elect("n1")

@@ -135,7 +135,7 @@ def test_follower_chooses_the_next_offset() -> None:
     assert parts(node) == [(0, 4), (8, 2), (0, 4), (10, 0)]
 
 
-def test_heartbeats_continue_at_index_zero_during_a_snapshot() -> None:
+def test_heartbeats_continue_with_previous_index_zero_during_a_snapshot_transfer() -> None:
     node = sending()
     for _ in range(5):
         node.advance(HEARTBEAT)
@@ -155,7 +155,7 @@ def test_broken_link_resends_only_the_chunk_in_flight() -> None:
     assert parts(node) == [(4, 4)]
 
 
-def test_transfer_switches_to_the_newest_snapshot_if_its_own_is_deleted() -> None:
+def test_transfer_switches_to_the_newest_snapshot_if_the_snapshot_being_sent_is_deleted() -> None:
     node = sending()
     newer = label(7, 4, size_bytes=6)
     node.step(SnapshotTaken(node.now, newer))

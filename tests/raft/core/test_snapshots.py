@@ -37,7 +37,7 @@ def taken(node: SingleNode, wanted: Snapshot | None = None) -> Snapshot:
 # -- when a snapshot is requested ------------------------------------------------------------------
 
 
-def test_snapshot_is_requested_once_per_entry_threshold() -> None:
+def test_snapshot_is_requested_once_each_time_the_configured_number_of_entries_is_applied() -> None:
     node = follower(1, 1, 1, 1)
     assert node.wanted == []
     node.append(1, (4, 1), entries(1, 1, start=5), commit=6)
@@ -143,7 +143,7 @@ def test_snapshot_metadata_describes_the_applied_index() -> None:
 # -- compaction ------------------------------------------------------------------------------------
 
 
-def test_log_is_compacted_up_to_the_retained_entries() -> None:
+def test_compaction_keeps_the_configured_number_of_entries_before_the_snapshot() -> None:
     node = follower(1, 1, 1, 2, 2, 2)
     taken(node)
     assert (node.raft.log.first_index, node.raft.log.previous_term) == (5, 2)
@@ -200,7 +200,9 @@ def test_entries_loaded_at_start_count_toward_retained_bytes() -> None:
 
 
 @pytest.mark.parametrize(("retained_bytes", "goes_to"), [(75, 0), (45, 4), (25, 6), (9, 7)])
-def test_entries_left_on_disk_at_start_are_retained_in_whole_groups(retained_bytes: int, goes_to: int) -> None:
+def test_compaction_keeps_or_drops_entries_not_loaded_at_start_in_whole_groups(
+    retained_bytes: int, goes_to: int
+) -> None:
     raft = Raft(
         node_id="n1",
         configuration=Configuration(THREE),
@@ -244,7 +246,7 @@ def test_older_snapshot_is_ignored() -> None:
 
 
 def test_leader_keeps_the_entries_after_a_snapshot_being_sent() -> None:
-    """Otherwise the follower would need another snapshot as soon as it had installed this one."""
+    """Without those entries, the follower would need a second snapshot as soon as it had installed the first."""
     node = SingleNode(term=1, log=entries(*[1] * 10), previous=(0, 0), commit_index=10, options=EVERY_FIVE)
     node.become_leader()
     node.acknowledge("n2", 11)

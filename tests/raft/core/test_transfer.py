@@ -160,7 +160,7 @@ def test_node_being_removed_is_refused_as_target() -> None:
     assert node.transfer("n2") == Refused("TRANSFER_REFUSED", "n1", "n2 is not a voter")
 
 
-def test_transfer_ends_with_the_term() -> None:
+def test_leadership_transfer_ends_when_the_term_changes() -> None:
     node = leader()
     node.transfer("n2")
     node.receive("n2", RequestVote(3, 1, 2, True))
@@ -256,7 +256,7 @@ def writing(world: Cluster, outcomes: list[Accepted | Refused]) -> None:
 @pytest.mark.scenario("S08")
 @pytest.mark.requirement(72)
 @pytest.mark.parametrize("seed", range(8))
-def test_transfer_under_steady_writes(seed: int) -> None:
+def test_leadership_transfer_under_steady_writes_loses_no_write(seed: int) -> None:
     world = Cluster(seed=seed, options=QUICK)
     world.elect("n1")
     outcomes: list[Accepted | Refused] = []

@@ -74,7 +74,9 @@ def test_terms_of_evicted_entries_are_known(shed: int) -> None:
 
 @pytest.mark.parametrize("compacted", range(10))
 @pytest.mark.parametrize("shed", range(10))
-def test_compaction_works_before_inside_and_after_the_window(shed: int, compacted: int) -> None:
+def test_log_can_be_compacted_to_an_index_before_inside_or_after_the_entries_held_in_memory(
+    shed: int, compacted: int
+) -> None:
     terms = (3, 3, 5, 5, 5, 6, 8, 8, 8)
     whole, log = RaftLog(entries(*terms)), RaftLog(entries(*terms))
     log.shed(shed, 1, 0)
@@ -89,7 +91,7 @@ def test_compaction_works_before_inside_and_after_the_window(shed: int, compacte
     assert [item.index for item in log.slice(10, 11)] == [10, 11]
 
 
-def test_eviction_stops_at_the_given_index_and_skips_a_small_excess() -> None:
+def test_eviction_from_memory_stops_at_the_given_index_and_is_skipped_if_only_slightly_over_the_limit() -> None:
     log = RaftLog(entries(*[1] * 20))
     assert log.shed(20, 18, 0) == []
     assert [item.index for item in log.shed(3, 10, 0)] == [1, 2, 3]
@@ -98,7 +100,7 @@ def test_eviction_stops_at_the_given_index_and_skips_a_small_excess() -> None:
     assert (log.window_start, log.last_index) == (11, 20)
 
 
-def test_a_window_is_bounded_by_bytes_as_well() -> None:
+def test_entries_held_in_memory_are_limited_by_bytes_as_well_as_by_count() -> None:
     log = RaftLog([entry(index, 1, b"x" * 10) for index in range(1, 11)])
     assert log.shed(10, 0, 95) == []
     assert [item.index for item in log.shed(10, 0, 55)] == [1, 2, 3, 4, 5]
@@ -118,7 +120,7 @@ def test_time_of_the_last_evicted_entry_is_known() -> None:
     assert log.last_time_ns == 50
 
 
-def test_negative_window_is_refused() -> None:
+def test_negative_limit_for_entries_held_in_memory_is_refused() -> None:
     with pytest.raises(ConfigurationError, match="window"):
         Options(window_entries=-1)
     with pytest.raises(ConfigurationError, match="window"):
@@ -157,7 +159,7 @@ def test_late_append_of_evicted_entries_is_acknowledged() -> None:
     assert (len(node.writes), node.raft.log.last_index) == (writes, 23)
 
 
-def test_snapshot_can_be_taken_at_the_edge_of_the_in_memory_window() -> None:
+def test_snapshot_can_be_taken_at_the_boundary_between_evicted_and_in_memory_entries() -> None:
     node = SingleNode(term=1, options=Options(window_entries=1, snapshot_entries=5, retained_entries=0))
     node.append(1, (0, 0), entries(*[1] * 4), commit=4)
     node.settle()
@@ -185,7 +187,7 @@ def test_slow_follower_is_sent_entries_read_from_disk() -> None:
     assert list(node.raft.progress["n2"].in_flight) == [(5, 9)]
 
 
-def test_entries_in_memory_follow_those_read_from_disk() -> None:
+def test_follower_is_sent_the_in_memory_entries_after_the_entries_read_from_disk() -> None:
     node = leader(*[1] * 20)
     start = node.raft.log.window_start
     stands_at(node, start - 3)

@@ -176,7 +176,7 @@ def test_unanswered_claim_times_out_and_is_retried() -> None:
         assert "no answer within 10 s" in world.logged("resource not active")[0]["error"]
 
 
-def test_commands_committed_with_a_second_activation_are_not_lost() -> None:
+def test_commands_committed_together_with_a_reactivation_of_their_resource_are_executed() -> None:
     """After an outage the resource is activated again, but its dispatch queue is not rebuilt.
 
     Commands that commit in the same batch as the second activation entry must still be added to the queue.
@@ -203,7 +203,7 @@ def test_commands_committed_with_a_second_activation_are_not_lost() -> None:
         world.check_store()
 
 
-def test_concurrent_batch_failures_cause_one_claim() -> None:
+def test_several_batches_failing_at_once_make_the_leader_claim_the_fence_again_only_once() -> None:
     with World(ResourceSpec(batch_limit=1, concurrency=4), seed=7) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
@@ -258,7 +258,7 @@ def test_outage_between_claim_and_activation_needs_another_claim() -> None:
 
 
 @pytest.mark.requirement(64)
-def test_stale_claim_logs_generation_regression_and_steps_down() -> None:
+def test_leader_whose_token_is_below_the_fence_logs_the_problem_and_steps_down() -> None:
     """The resource's fence is above the leader's token. That happens after a restore, or if two clusters share it."""
     with World(seed=8) as world:
         store = world.specs[0].store
@@ -283,7 +283,7 @@ def test_stale_claim_logs_generation_regression_and_steps_down() -> None:
         assert all(command.token > FencingToken(1, 4) for command in store.operations)
 
 
-def test_duplicate_generation_is_logged_and_leader_steps_down() -> None:
+def test_leader_logs_and_steps_down_if_another_holder_has_the_same_fencing_token() -> None:
     with World(seed=9) as world:
         store = world.specs[0].store
         store.fences["ledger"] = StoredFence("ledger", "cluster", FencingToken(1, 1), "impostor/1")
@@ -417,7 +417,7 @@ def test_drain_finishes_effects_before_leadership_ends() -> None:
 
 @pytest.mark.scenario("S49")
 @pytest.mark.requirement(69)
-def test_drain_is_bounded_and_leaves_the_rest_to_the_successor() -> None:
+def test_wait_for_running_effects_before_stepping_down_times_out_and_the_successor_finishes_them() -> None:
     with World(seed=13) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
@@ -435,7 +435,7 @@ def test_drain_is_bounded_and_leaves_the_rest_to_the_successor() -> None:
         world.check_store()
 
 
-def test_drain_of_a_follower_and_of_an_idle_leader_end_at_once() -> None:
+def test_follower_and_idle_leader_have_no_running_effects_to_wait_for() -> None:
     with World(seed=14) as world:
         leader = world.active_leader()
         follower = next(node for node in world.up() if node is not leader)
@@ -444,7 +444,7 @@ def test_drain_of_a_follower_and_of_an_idle_leader_end_at_once() -> None:
         assert [drain.result() for drain in drains] == [True, True]
 
 
-def test_drain_ends_when_leadership_is_lost() -> None:
+def test_wait_for_running_effects_ends_when_leadership_is_lost() -> None:
     with World(seed=15) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
@@ -484,7 +484,7 @@ def test_keyed_batch_is_not_lost_when_the_lease_lapses_for_a_moment() -> None:
         world.check_store()
 
 
-def test_wrong_cluster_error_loses_no_command_and_spares_other_resources() -> None:
+def test_resource_that_belongs_to_another_cluster_loses_no_command_and_affects_no_other_resource() -> None:
     with World(ResourceSpec("mine"), ResourceSpec("foreign"), seed=17) as world:
         leader = world.active_leader()
         leader.resources["foreign"].executes_fail = WrongCluster("this store belongs to another cluster")
@@ -498,7 +498,7 @@ def test_wrong_cluster_error_loses_no_command_and_spares_other_resources() -> No
 
 
 @pytest.mark.parametrize("guarantee", [Guarantee.FENCED, Guarantee.KEYED, Guarantee.NAKED])
-def test_outage_before_sending_causes_no_failure_and_no_doubt(guarantee: Guarantee) -> None:
+def test_outage_before_a_command_is_sent_neither_fails_it_nor_puts_it_in_doubt(guarantee: Guarantee) -> None:
     with World(ResourceSpec(guarantee=guarantee), seed=18) as world:
         leader = world.active_leader()
         leader.resource.executes_fail = ResourceUnavailable("refused to connect", outcome=Outcome.RETRY)

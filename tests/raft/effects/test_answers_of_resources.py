@@ -62,7 +62,7 @@ def test_malformed_outcome_leaves_command_in_doubt_and_node_running(odd: str) ->
 
 
 def test_oversized_result_is_dropped_and_command_succeeds() -> None:
-    """The result would not fit into an entry, so every leader would otherwise repeat the effect."""
+    """The result does not fit into a log entry. If the success went unrecorded, each leader would retry."""
     with World(ResourceSpec(effects={"credit": lambda attempt: b"x" * (RESULT_BYTES_MAX + 1)})) as world:
         leader = world.active_leader()
         (answer,) = world.done(leader, "a", lane="k")

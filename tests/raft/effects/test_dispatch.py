@@ -52,7 +52,9 @@ def hold(world: World, where: str) -> SimNode:
 @pytest.mark.requirement(54, 62)
 @pytest.mark.parametrize("guarantee", [Guarantee.FENCED, Guarantee.KEYED])
 @pytest.mark.parametrize("where", ["before", "after"])
-def test_successor_finishes_after_crash_around_the_call(where: str, guarantee: Guarantee) -> None:
+def test_next_leader_finishes_a_command_after_a_crash_just_before_or_after_its_effect(
+    where: str, guarantee: Guarantee
+) -> None:
     """The resource receives each command at least once under the same operation id, and applies it once."""
     with World(ResourceSpec(guarantee=guarantee), seed=1) as world:
         old = hold(world, where)
@@ -75,7 +77,7 @@ def test_successor_finishes_after_crash_around_the_call(where: str, guarantee: G
 
 
 @pytest.mark.scenario("S50")
-def test_crash_after_the_outcome_repeats_nothing() -> None:
+def test_leader_crash_after_a_commands_outcome_does_not_repeat_the_command() -> None:
     with World(seed=2) as world:
         old = world.active_leader()
         world.done(old, "a")
@@ -535,7 +537,7 @@ def test_batches_are_filled_up_to_their_limit() -> None:
 
 @pytest.mark.scenario("S53")
 @pytest.mark.requirement(83)
-def test_batch_size_starts_small_after_every_activation() -> None:
+def test_batch_size_starts_small_again_each_time_the_resource_is_activated() -> None:
     with World(seed=22) as world:
         leader = world.active_leader()
         world.done(leader, *[f"a{number}" for number in range(1000)])
@@ -554,7 +556,7 @@ def test_batch_size_starts_small_after_every_activation() -> None:
         assert len(world.specs[0].store.operations) == 1300
 
 
-def test_failures_inside_a_concurrent_resource_release_every_lane() -> None:
+def test_failed_calls_to_a_resource_with_concurrent_calls_leave_no_lane_blocked() -> None:
     faults: dict[str, list[Exception]] = {f"c{number}": [Retryable("503")] * (number % 3) for number in range(60)}
     with World(ResourceSpec(effects=script(faults), batch_limit=3, concurrency=4), seed=20) as world:
         leader = world.active_leader()

@@ -40,7 +40,9 @@ def left_in_doubt(world: World, where: str) -> SimNode:
 
 @pytest.mark.parametrize("final", [True, False])
 @pytest.mark.parametrize("where", ["before", "after"])
-def test_query_resolves_doubt_if_command_is_applied_or_definitely_absent(where: str, final: bool) -> None:
+def test_query_resolves_doubt_if_the_resource_proves_that_the_command_was_or_was_not_applied(
+    where: str, final: bool
+) -> None:
     with World(naked(), seed=3) as world:
         for node in world.nodes.values():
             node.resource.absence_is_final = final  # type: ignore[attr-defined]
@@ -60,7 +62,7 @@ def test_query_resolves_doubt_if_command_is_applied_or_definitely_absent(where: 
         world.check_equal()
 
 
-def test_lane_continues_when_query_finds_its_head_applied() -> None:
+def test_lane_continues_when_a_query_finds_that_its_first_command_was_applied() -> None:
     with World(ResourceSpec(guarantee=Guarantee.NAKED, queryable=True, batch_limit=1), seed=4) as world:
         old = world.active_leader()
         old.resource.hold_after = True
@@ -112,7 +114,7 @@ def test_query_that_finds_nothing_does_not_resolve_the_leaders_own_attempt() -> 
 
 
 @pytest.mark.scenario("S50")
-def test_leader_steps_down_if_query_is_refused_as_stale() -> None:
+def test_leader_steps_down_if_the_resource_refuses_a_query_for_its_stale_token() -> None:
     with World(ResourceSpec(queryable=True), seed=7) as world:
         leader = world.active_leader()
         leader.resource.query_fails = StaleLeader("it has accepted another")
@@ -125,7 +127,7 @@ def test_leader_steps_down_if_query_is_refused_as_stale() -> None:
         world.until(lambda: world.heard(request))
 
 
-def test_query_uses_last_attempt_and_current_lane_position() -> None:
+def test_query_to_a_resource_carries_the_commands_last_attempt_and_current_lane_position() -> None:
     """A redriven command's lane position is the index of the redrive, not that of its submission."""
     policy = RetryPolicy(max_attempts=1, backoff_ns=1, backoff_max_ns=1)
     fails = {"a": 1}

@@ -59,7 +59,7 @@ def test_raising_command_ends_in_doubt_if_resource_cannot_be_queried(guarantee):
         assert blocked(leader) == (1, [("bad", "in-doubt", 1)])
 
 
-def test_outage_error_that_only_one_command_gets_counts_as_its_failure():
+def test_unavailable_error_counts_as_a_commands_failure_if_other_commands_succeed_meanwhile():
     with World() as world:
         leader = world.active_leader()
         poison(leader, ResourceUnavailable("internal error", outcome=Outcome.RETRY))
@@ -110,7 +110,7 @@ def test_operator_can_stop_an_endlessly_retried_command(method, finding, state, 
 
 
 @pytest.mark.parametrize(("limit", "horizon_s", "failures"), [(None, 0, 10), (3, 5, 3), (None, 5, None)])
-def test_retries_end_at_the_limit_or_else_at_the_horizon(limit, horizon_s, failures):
+def test_retries_end_at_the_attempt_limit_or_without_a_limit_at_the_retry_horizon(limit, horizon_s, failures):
     policy, dispatch = RetryPolicy(max_attempts=limit, **QUICK), DispatchPolicy(on_dead=OnDead.BLOCK)
     with World(ResourceSpec(effects={"credit": busy}, policy=policy, dispatch=dispatch)) as world:
         for node in world.up():
@@ -127,7 +127,7 @@ def test_retries_end_at_the_limit_or_else_at_the_horizon(limit, horizon_s, failu
             assert (command.finished_ns - command.submitted_ns) // SECOND == horizon_s
 
 
-def test_all_blocked_lanes_are_counted_and_ten_are_listed():
+def test_status_counts_all_blocked_lanes_and_lists_only_ten():
     with World() as world:
         leader = world.active_leader()
         for number in range(25):
@@ -137,7 +137,7 @@ def test_all_blocked_lanes_are_counted_and_ten_are_listed():
         assert (count, [reason for _, reason, _ in lanes]) == (25, ["unknown-effect"] * 10)
 
 
-def test_a_malformed_fence_is_an_error_of_the_resource():
+def test_malformed_fence_returned_by_a_resource_is_reported_as_that_resources_error():
     async def malformed(*_):
         return True
 

@@ -36,7 +36,7 @@ def end_without_enqueuing(world, leader):
         world.settle_log()
 
 
-def test_the_next_leader_delivers_a_follow_up_that_has_no_index_yet():
+def test_next_leader_delivers_a_follow_up_that_the_old_leader_had_not_yet_enqueued():
     with shop() as world:
         old = world.lead("n1")
         end_without_enqueuing(world, old)
@@ -108,7 +108,7 @@ def test_follow_up_from_backup_is_not_repeated_at_naked_resource():
         assert (link["state"], delivered(world, new)) == ("in-doubt", [("a", "succeeded")])
 
 
-def test_call_that_outlasts_its_removed_resource_gets_a_follow_up():
+def test_command_gets_its_follow_up_even_if_its_resource_is_removed_while_it_runs():
     with shop() as world:
         leader = world.lead("n1")
         ledger = leader.resources["ledger"]

@@ -33,7 +33,7 @@ def forgotten(world: World, leader: SimNode, *operation_ids: str) -> None:
     world.until(lambda: not set(operation_ids) & set(leader.machine.commands), within_s=10)
 
 
-def test_resource_prunes_what_the_cluster_has_forgotten() -> None:
+def test_resource_deletes_its_records_of_commands_that_are_past_retention() -> None:
     with World(ResourceSpec(prunable=True), retention=WINDOW) as world:
         leader = world.active_leader()
         world.done(leader, "a", "b")
@@ -112,7 +112,7 @@ def test_pruning_keeps_records_of_commands_that_may_be_retried() -> None:
             repeated_after_a_round()
 
 
-def test_failed_pruning_is_made_up_in_the_next_round() -> None:
+def test_failed_pruning_of_a_resources_records_is_retried_in_the_next_round() -> None:
     with World(ResourceSpec(prunable=True), retention=WINDOW) as world:
         leader = world.active_leader()
         world.done(leader, "a")
@@ -128,7 +128,7 @@ def test_failed_pruning_is_made_up_in_the_next_round() -> None:
         assert leader.leads
 
 
-def test_leader_steps_down_if_pruning_is_refused_as_stale() -> None:
+def test_leader_steps_down_if_the_resource_refuses_pruning_for_its_stale_token() -> None:
     with World(ResourceSpec(prunable=True), retention=WINDOW) as world:
         leader = world.active_leader()
         world.done(leader, "a")

@@ -15,7 +15,7 @@ def last_error_after(*outcomes, gap_s=0):
     return tracker.last_error
 
 
-def test_a_rejection_does_not_hide_a_recent_transient_failure():
+def test_health_report_still_shows_a_recent_transient_failure_after_a_command_is_rejected():
     outage, declined = again("HTTP 503"), failed("HTTP 402")
     assert last_error_after(outage, declined) == "HTTP 503"
     assert last_error_after(outage, declined, gap_s=RECENT_S) == "HTTP 402"

@@ -62,7 +62,7 @@ def test_late_success_unblocks_its_lane() -> None:
         assert leader.record("a").state is CommandState.SUCCEEDED
 
 
-def test_late_success_of_dead_letter_unblocks_its_empty_lane() -> None:
+def test_late_success_of_a_dead_letter_unblocks_its_lane_even_if_no_command_waits_there() -> None:
     """An operator wrongly resolved the command as failed. Once its success is recorded, the lane must be unblocked."""
     spec = ResourceSpec(guarantee=Guarantee.NAKED, concurrency=2, dispatch=DispatchPolicy(on_dead=OnDead.BLOCK))
     with World(spec, seed=2) as world:

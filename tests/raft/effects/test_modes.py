@@ -1,4 +1,4 @@
-"""``resource.mode``: which resources have a fence mode, who may change it, and the errors otherwise."""
+"""The admin method ``resource.mode``, which reads or sets how strictly a resource enforces its fence."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def ask(made: ModeCalls, **parameters: Any) -> dict[str, Any]:
 
 @pytest.mark.parametrize("adapter", [FileResource, HttpResource, PythonResource, RedisResource, S3Resource])
 @pytest.mark.parametrize("wanted", ["", "observe"])
-def test_kind_without_modes_explains_why_and_suggests_an_alternative(adapter, wanted: str) -> None:
+def test_resource_kind_without_fence_modes_explains_why_and_suggests_an_alternative(adapter, wanted: str) -> None:
     kind = adapter.kind
     resource = Plain(kind)
     why, instead = resource.no_modes = adapter.no_modes
@@ -82,7 +82,7 @@ def test_kind_without_modes_explains_why_and_suggests_an_alternative(adapter, wa
     assert seen_json(Plain(kind)) is None  # type: ignore[arg-type]
 
 
-def test_resource_without_a_mode_report_has_no_modes() -> None:
+def test_resource_that_reports_no_fence_mode_is_treated_as_having_none() -> None:
     resource = Modal("http")
     resource.mode_seen = None
     with pytest.raises(ModeUnsupported, match="is of kind http"):
@@ -90,7 +90,7 @@ def test_resource_without_a_mode_report_has_no_modes() -> None:
     assert seen_json(resource) is None  # type: ignore[arg-type]
 
 
-def test_only_leader_sets_mode_and_any_node_reads_it() -> None:
+def test_only_the_leader_sets_a_resources_fence_mode_and_any_node_reads_it() -> None:
     resource = Modal("sqlite")
     assert ask(calls(resource))["mode"] == "off"
     for authority in (None, leading()):
@@ -106,12 +106,14 @@ def test_only_leader_sets_mode_and_any_node_reads_it() -> None:
     ("parameters", "error"),
     [({"resource": "x"}, NotFound), ({"mode": "off"}, CommandInvalid), ({"mode": "loud"}, CommandInvalid)],
 )
-def test_invalid_mode_requests_are_refused(parameters: dict[str, Any], error: type[FencepostError]) -> None:
+def test_invalid_requests_to_change_a_fence_mode_are_refused(
+    parameters: dict[str, Any], error: type[FencepostError]
+) -> None:
     with pytest.raises(error):
         ask(calls(Modal("sqlite"), leading()), **parameters)
 
 
-def test_an_invalid_report_does_not_break_the_status() -> None:
+def test_invalid_fence_mode_report_from_a_resource_does_not_break_the_status() -> None:
     resource = Modal("sqlite")
     for report in ("junk", resource.mode_seen._replace(unfenced=None)):
         resource.mode_seen = report
@@ -119,18 +121,38 @@ def test_an_invalid_report_does_not_break_the_status() -> None:
 
 
 def any_kind_that_cannot() -> None:
-    test_kind_without_modes_explains_why_and_suggests_an_alternative(S3Resource, "")
+    test_resource_kind_without_fence_modes_explains_why_and_suggests_an_alternative(S3Resource, "")
 
 
 @pytest.mark.parametrize(
     ("function", "line", "fault", "test"),
     [
-        (modal, " or resource.mode_seen is None", "", test_resource_without_a_mode_report_has_no_modes),
+        (
+            modal,
+            " or resource.mode_seen is None",
+            "",
+            test_resource_that_reports_no_fence_mode_is_treated_as_having_none,
+        ),
         (modal, "not isinstance(resource, ModalResource)", "resource.kind != 's3'", any_kind_that_cannot),
         (ModeCalls.mode, "next_step=fix", "next_step=''", any_kind_that_cannot),
-        (ModeCalls.mode, " or authority.revoked", "", test_only_leader_sets_mode_and_any_node_reads_it),
-        (ModeCalls.mode, "authority is None or ", "authority and ", test_only_leader_sets_mode_and_any_node_reads_it),
-        (seen_json, "except Exception", "except OSError", test_an_invalid_report_does_not_break_the_status),
+        (
+            ModeCalls.mode,
+            " or authority.revoked",
+            "",
+            test_only_the_leader_sets_a_resources_fence_mode_and_any_node_reads_it,
+        ),
+        (
+            ModeCalls.mode,
+            "authority is None or ",
+            "authority and ",
+            test_only_the_leader_sets_a_resources_fence_mode_and_any_node_reads_it,
+        ),
+        (
+            seen_json,
+            "except Exception",
+            "except OSError",
+            test_invalid_fence_mode_report_from_a_resource_does_not_break_the_status,
+        ),
     ],
 )
 def test_a_planted_fault_is_seen(function: Callable[..., Any], line: str, fault: str, test: Callable[[], None]) -> None:

@@ -64,7 +64,7 @@ def test_cancel_request_does_not_queue_a_waiting_retry_twice() -> None:
 
 
 @pytest.mark.parametrize("lane", ["", "k"])
-def test_deadline_that_passed_in_doubt_expires_after_resolution(lane: str) -> None:
+def test_command_whose_deadline_passed_while_in_doubt_expires_once_it_is_found_not_applied(lane: str) -> None:
     """The resource reports the command as not applied after its deadline.
 
     The command expires, and its lane continues.
@@ -112,7 +112,9 @@ def applied_without_dispatch_entry(world: World) -> SimNode:
 
 
 @pytest.mark.parametrize("under_way", [False, True])
-def test_unsent_attempt_does_not_rule_out_an_unrecorded_one(under_way: bool) -> None:
+def test_new_leaders_unsent_attempt_does_not_prove_that_the_old_leader_did_not_apply_the_command(
+    under_way: bool,
+) -> None:
     with World() as world:
         new = applied_without_dispatch_entry(world)
         state = CommandState.DISPATCHED if under_way else CommandState.COMMITTED
@@ -124,7 +126,7 @@ def test_unsent_attempt_does_not_rule_out_an_unrecorded_one(under_way: bool) -> 
 
 
 @pytest.mark.parametrize("tells", [False, True])
-def test_only_a_definite_refusal_rules_out_an_unrecorded_attempt(tells: bool) -> None:
+def test_refusal_proves_a_command_was_never_applied_only_if_the_resource_checks_the_id_first(tells: bool) -> None:
     """An HTTP 503 does not show whether an earlier attempt was applied.
 
     A fenced database's refusal does, because the database looks up the operation id first.
@@ -143,7 +145,7 @@ def test_only_a_definite_refusal_rules_out_an_unrecorded_attempt(tells: bool) ->
         world.until(lambda: new.record("a").state is ended, within_s=10)
 
 
-def test_cancel_is_definite_after_the_resource_refused_a_retry() -> None:
+def test_cancel_guarantees_no_effect_after_the_resource_refused_a_retry() -> None:
     """The resource refused the new leader's attempt. That proves that the old leader's attempt was not applied."""
     with World(ResourceSpec(effects=failing({"a": 9}), policy=RetryPolicy(backoff_ns=S, backoff_max_ns=S))) as world:
         leader = world.active_leader()

@@ -30,7 +30,7 @@ def timed(world: World, leader: SimNode, name: str, *, not_before_ns: int = 0, d
 # -- cancel -----------------------------------------------------------------------------------------------
 
 
-def test_cancel_of_a_queued_command_is_definite() -> None:
+def test_cancelling_a_queued_command_guarantees_that_it_never_runs() -> None:
     with World(ResourceSpec(batch_limit=1)) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
@@ -46,7 +46,7 @@ def test_cancel_of_a_queued_command_is_definite() -> None:
         assert world.reply(leader, "command.cancel", id="b")["did"] == "cancelled"
 
 
-def test_cancel_of_a_running_command_is_only_a_request() -> None:
+def test_cancelling_a_running_command_is_recorded_but_does_not_guarantee_that_it_stops() -> None:
     with World(ResourceSpec(effects=failing({"a": 1}), policy=POLICY)) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
@@ -86,7 +86,7 @@ def test_due_retry_does_not_overtake_an_uncommitted_cancel() -> None:
         cancelled_while_nothing_commits()
 
 
-def test_fenced_effect_does_not_overtake_a_cancel() -> None:
+def test_fenced_effect_does_not_run_if_a_cancel_precedes_its_dispatch_in_the_log() -> None:
     """The dispatch and the cancel race. Whichever entry is first in the log decides whether the effect runs."""
     with World() as world:
         leader = world.active_leader()
@@ -120,7 +120,7 @@ def test_cancel_after_failover_does_not_hide_an_applied_effect(queryable: bool) 
         assert executed(world) == ["a"]
 
 
-def test_cancel_becomes_a_request_if_the_query_hangs() -> None:
+def test_cancel_is_recorded_without_a_guarantee_if_the_query_to_the_resource_hangs() -> None:
     with World(ResourceSpec(queryable=True)) as world:
         leader = world.active_leader()
         leader.resource.hang_queries = True
@@ -142,7 +142,7 @@ def test_cancel_becomes_a_request_if_the_query_hangs() -> None:
         ("command.cancel", {}),
     ],
 )
-def test_requests_for_succeeded_or_unknown_commands_are_refused(method: str, more: dict[str, Any]) -> None:
+def test_operator_requests_for_succeeded_or_unknown_commands_are_refused(method: str, more: dict[str, Any]) -> None:
     with World() as world:
         leader = world.active_leader()
         world.done(leader, "a")
@@ -229,7 +229,7 @@ def test_idle_cluster_forgets_commands_after_retention() -> None:
 
 @pytest.mark.scenario("S52")
 @pytest.mark.parametrize("on_dead", OnDead)
-def test_on_dead_decides_whether_a_dead_letter_blocks_its_lane(on_dead: OnDead) -> None:
+def test_on_dead_setting_decides_whether_a_dead_letter_blocks_its_lane(on_dead: OnDead) -> None:
     spec = ResourceSpec(effects=failing({"a": 2}), policy=POLICY, dispatch=DispatchPolicy(on_dead=on_dead))
     with World(spec) as world:
         leader = world.active_leader()
@@ -300,7 +300,7 @@ def by_position(*, queryable: bool) -> ResourceSpec:
 
 
 @pytest.mark.scenario("S52")
-def test_unsafe_redrive_needs_the_operators_confirmation() -> None:
+def test_redrive_of_a_possibly_applied_command_needs_the_operators_confirmation() -> None:
     with World(by_position(queryable=False)) as world:
         leader = dead_letter_with_lost_attempt(world)
         command = leader.record("a")
@@ -430,7 +430,7 @@ def test_possibly_applied_command_is_not_repeated_past_the_horizon() -> None:
 
 
 def test_redrive_restarts_the_horizon() -> None:
-    """Otherwise a dead letter older than the horizon would go in doubt as soon as it is redriven."""
+    """If the horizon did not restart, an old dead letter would go in doubt as soon as it is redriven."""
     spec = ResourceSpec(effects=failing({"a": 3}), policy=POLICY, guarantee=Guarantee.KEYED)
     with World(spec) as world:
         leader = world.active_leader()
@@ -442,11 +442,11 @@ def test_redrive_restarts_the_horizon() -> None:
         world.reply(leader, "command.redrive", id="a")
         world.until(lambda: leader.record("a").state is CommandState.SUCCEEDED)
         assert [each.number for each in sent] == [1, 2, 3, 4]
-        # Every earlier attempt was refused, so no attempt counts towards the age that is compared with the horizon.
+        # The age that is compared with the horizon stays 0, because the resource refused every earlier attempt.
         assert [each.age_ns for each in sent] == [0, 0, 0, 0]
 
 
-def test_a_resource_is_claimed_again_on_demand() -> None:
+def test_operator_can_make_the_leader_claim_a_resources_fence_again() -> None:
     with World() as world:
         leader = world.active_leader()
         world.specs[0].store.fences.clear()

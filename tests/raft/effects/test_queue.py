@@ -32,7 +32,7 @@ def test_commands_without_lanes_start_in_log_order() -> None:
     assert not queue.has_ready
 
 
-def test_many_due_commands_become_ready_in_bounded_steps() -> None:
+def test_queue_makes_many_due_commands_ready_a_limited_number_at_a_time() -> None:
     queue = DispatchQueue(frozenset({"credit"}))
     for each in map(new_record, range(EXAMINED_MAX + 1)):
         each.not_before_ns = 5
@@ -43,7 +43,7 @@ def test_many_due_commands_become_ready_in_bounded_steps() -> None:
     assert (taken(queue), queue.next_wake_ns()) == ([EXAMINED_MAX], 0)
 
 
-def test_many_expired_commands_are_skipped_in_steps() -> None:
+def test_queue_skips_many_expired_commands_a_limited_number_at_a_time() -> None:
     queue, last = DispatchQueue(frozenset({"credit"})), EXAMINED_MAX + 200
     for each in map(new_record, range(last + 1)):
         each.deadline_ns = 5 if each.index < last else 0
@@ -319,7 +319,7 @@ def test_retry_after_lengthens_the_backoff(asked: int, pause: int) -> None:
     assert (row.verdict, row.next_try_ns) == (AttemptVerdict.RETRY, 5000 + pause)
 
 
-def test_age_counts_from_first_attempt_or_else_submission() -> None:
+def test_command_age_counts_from_its_first_attempt_or_from_submission_if_that_attempt_is_unknown() -> None:
     old = new_record(7)
     old.lane_position = 7
     old.submitted_ns = 100
@@ -349,7 +349,7 @@ def test_age_counts_from_first_attempt_after_a_redrive() -> None:
     assert age_ns(old, 9000) == 8900, "what is lost of its history may have been older"
 
 
-def test_only_a_possibly_applied_command_has_an_age() -> None:
+def test_age_compared_with_the_horizon_is_zero_unless_the_command_may_have_been_applied() -> None:
     """An unused idempotency key cannot expire, so a dead letter may be redriven even a week later."""
     old = new_record(7)
     old.rows.append(HistoryRow(8, 200, CommandState.DISPATCHED, 1, None, ""))

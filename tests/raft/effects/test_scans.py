@@ -50,7 +50,7 @@ def executed(world, leader):
     return [each.operation_id for each in world.specs[0].store.operations]
 
 
-def test_other_resources_are_served_while_a_queue_is_filled(world):
+def test_new_leader_serves_other_resources_while_it_rebuilds_one_resources_queue(world):
     world.done(world.leader(), *INHERITED, lane="one", wait=Wait.COMMITTED)
     leader = successor_while_filling(world)
     world.done(leader, "elsewhere", resource="other")
@@ -59,7 +59,7 @@ def test_other_resources_are_served_while_a_queue_is_filled(world):
 
 
 @pytest.mark.parametrize("position", [0, 39], ids=["already queued", "not yet queued"])
-def test_command_redriven_during_the_scan_goes_last(world, position):
+def test_command_redriven_while_a_new_leader_rebuilds_its_queue_goes_last(world, position):
     leader, ids = world.leader(), [*INHERITED, "last"]
     frame = [Command(each, "ledger", "credit", "one", b"{}") for each in ids]
     frame[position] = frame[position]._replace(deadline_ns=leader.loop.cluster_time_ns() + 8 * 10**9)
@@ -74,7 +74,7 @@ def test_command_redriven_during_the_scan_goes_last(world, position):
     assert executed(world, leader) == ids
 
 
-def test_each_loop_iteration_does_a_bounded_share_of_each_scan():
+def test_new_leader_scans_a_limited_number_of_commands_in_each_loop_iteration():
     visited = []
 
     def scan(name, count):

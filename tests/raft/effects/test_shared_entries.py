@@ -32,7 +32,7 @@ def test_calls_of_one_loop_iteration_share_log_entries(calls, entries):
         assert sorted(leader.resource.batches) == sorted([name] for name in names)
 
 
-def test_buffered_success_survives_a_step_down():
+def test_success_not_yet_written_to_the_log_survives_a_step_down():
     with World(ResourceSpec(guarantee=Guarantee.NAKED, batch_limit=1), voters=("n1",)) as world:
         leader = world.active_leader()
         dispatcher_of(leader)._on_success = lambda: leader.loop.step_down("test")

@@ -101,7 +101,9 @@ def test_batches_of_a_backlog_start_without_delay(monkeypatch):
         pytest.param([{"lane": "a", "state": CommandState.RETRY_WAIT}] * 2, [], False, id="a lane of retries"),
     ],
 )
-def test_queue_waits_to_fill_a_batch_only_for_a_trickle_of_unscheduled_commands(before, after, collects):
+def test_queue_delays_a_batch_to_fill_it_only_while_unscheduled_commands_arrive_a_few_at_a_time(
+    before, after, collects
+):
     waiting, plain = queue.DispatchQueue(frozenset({"e"})), CommandRecord("id", "r", "e", "", b"", b"", 1, 1, 1)
     for fields in before:
         waiting.offer(replace(plain, **fields))
@@ -129,7 +131,7 @@ def test_an_effect_whose_deferred_entries_are_lost_is_applied_once(crash):
         world.check_store()
 
 
-def test_entries_for_inherited_commands_are_never_deferred():
+def test_log_entries_about_commands_from_an_earlier_term_are_written_without_delay():
     """A command from an earlier term may have crashed the previous leader, so the log must count its attempts."""
     with World() as world:
         old, deferred = world.active_leader(), []

@@ -50,7 +50,7 @@ def test_resource_down_for_all_nodes_does_not_cause_endless_elections() -> None:
         assert {name: each.step_downs for name, each in leader.effects._managed.items()} == {"up": 0, "down": 0}
 
 
-def test_optional_resource_never_causes_a_step_down() -> None:
+def test_unreachable_optional_resource_never_causes_a_step_down() -> None:
     optional = ActivationPolicy(required=False, timeout_ns=SOON.timeout_ns)
     with World(ResourceSpec("up"), ResourceSpec("down", activation=optional), seed=3) as world:
         world.specs[1].store.down = True

@@ -84,7 +84,7 @@ def test_new_command_is_used_as_the_trial_call_while_old_commands_keep_failing()
         world.until(lambda: world.specs[0].store.effects, within_s=8.1)
 
 
-def test_rejections_slow_nothing_down_but_are_shown():
+def test_rejected_commands_cause_no_resource_backoff_but_appear_in_the_health_report():
     with Provider() as world:
         world.fault = lambda name: Permanent("HTTP 404")
         world.order(100)
@@ -92,7 +92,7 @@ def test_rejections_slow_nothing_down_but_are_shown():
         assert world.health()["state"] == "failing"
 
 
-def test_retry_after_delays_other_commands_too():
+def test_retry_after_response_to_one_command_also_delays_the_resources_other_commands():
     with Provider() as world:
         world.fault = lambda name: Retryable("HTTP 429", after_s=8)
         world.order(100)
@@ -138,7 +138,7 @@ def test_manual_retry_waits_while_the_resource_is_paused_and_survives_a_failover
         assert world.error(world.leader(), "command.retry", id="o0").code == "WRONG_STATE"
 
 
-def test_manual_retry_picks_the_next_trial_call_and_many_retries_cause_few_calls():
+def test_manually_retried_command_is_tried_next_at_a_failing_resource_and_many_retries_cause_few_calls():
     with Provider() as world:
         world.fault = lambda name: Retryable("HTTP 503")
         world.order(100)
@@ -171,7 +171,7 @@ def test_rate_limit_counts_retries_and_holds_across_a_failover():
         assert world.calls[-1] - world.calls[0] < 7 * S
 
 
-def test_a_pause_survives_failover_and_restart():
+def test_paused_resource_stays_paused_after_failover_and_restart():
     with Provider() as world:
         leader = world.active_leader()
         leader.resource.hold_after = True

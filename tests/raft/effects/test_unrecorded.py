@@ -95,7 +95,9 @@ def test_command_submitted_after_a_restore_is_not_put_in_doubt(level):
 
 
 @pytest.mark.parametrize(("queryable", "state"), [(True, "succeeded"), (False, "in-doubt")])
-def test_an_executed_command_past_its_deadline_is_not_dead(level, queryable, state):
+def test_command_whose_execution_was_lost_in_a_restore_does_not_become_a_dead_letter_at_its_deadline(
+    level, queryable, state
+):
     with World(ResourceSpec(queryable=queryable)) as world:
         schedule(world, world.lead("n1"), "a", in_s=1, deadline_in_s=2)
         new = lose_the_next_seconds(world)
@@ -115,7 +117,7 @@ def test_restored_dead_letter_needs_confirmation_for_a_redrive(level):
         assert executed(world) == ["a"]
 
 
-def test_a_cancel_is_not_definite_after_many_activations_of_another_resource(level):
+def test_cancel_after_failover_promises_nothing_even_if_the_old_leaders_activation_is_no_longer_on_record(level):
     with World(ResourceSpec(), ResourceSpec("other")) as world:
         old = world.lead("n1")
         old.resource.hang_claims = True
@@ -132,7 +134,7 @@ def test_a_cancel_is_not_definite_after_many_activations_of_another_resource(lev
         assert world.reply(new, "command.cancel", id="a")["did"] == "requested"
 
 
-def test_lagging_node_does_not_report_a_command_as_dead():
+def test_lagging_node_does_not_report_a_redriven_command_as_still_dead():
     with World() as world:
         leader = world.lead("n1")
         schedule(world, leader, "a", deadline_in_s=-1)
@@ -169,7 +171,7 @@ def test_command_resolved_after_a_restore_is_not_put_in_doubt_again(level):
         assert world.done(new, "a")[0].state == "dead"
 
 
-def test_a_cancel_request_does_not_strand_a_waiting_retry(level):
+def test_command_waiting_for_a_retry_still_ends_if_it_is_cancelled_after_a_failover(level):
     def busy_at_first(attempt):
         if attempt.number == 1:
             raise Retryable("busy", after_s=8)
@@ -187,7 +189,7 @@ def test_a_cancel_request_does_not_strand_a_waiting_retry(level):
         world.settle()
 
 
-def test_a_deadline_that_passes_while_a_query_is_recorded_still_expires():
+def test_command_expires_if_its_deadline_passes_while_a_query_result_is_being_committed():
     with World(ResourceSpec(guarantee=Guarantee.NAKED, queryable=True)) as world:
         old = world.lead("n1")
         old.resource.hold_before = True
@@ -212,7 +214,7 @@ def test_a_deadline_that_passes_while_a_query_is_recorded_still_expires():
         assert command.state == "dead"
 
 
-def test_a_restored_failure_may_have_been_redriven():
+def test_failed_command_is_reported_as_possibly_applied_after_a_restore_that_may_have_lost_its_redrive():
     def missing_at_first(attempt):
         if attempt.number == 1:
             raise Permanent("HTTP 404")

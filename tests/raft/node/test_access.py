@@ -70,7 +70,7 @@ def test_every_method_is_denied_without_the_required_permission(world):
     assert reader.call("unlisted").code == "NOT_FOUND"
 
 
-def test_a_submitter_reaches_only_its_resources(world):
+def test_submitter_can_use_only_the_resources_that_its_role_allows(world):
     leader = world.leader()
     assert world.done(leader, "theirs")[0].result
     shop = Caller(world, leader, "submit:mail*")
@@ -89,7 +89,7 @@ def test_a_submitter_reaches_only_its_resources(world):
     assert "ledger" not in str(probe)
 
 
-def test_a_new_token_works_at_once_on_every_running_node(world):
+def test_new_access_token_works_at_once_on_every_running_node(world):
     for name in ("all-up", "one-down"):
         token = create(world, name, "read")
         assert {node.gate.authenticate(None, token).name for node in world.up()} == {name}
@@ -128,7 +128,7 @@ def test_lease_request_needs_both_permission_for_the_scope_and_the_lease_secret(
         assert not isinstance(prod.call(method, session=session, **parameters), FencepostError)
 
 
-def test_scopes_are_granted_by_pattern(world):
+def test_access_role_grants_scopes_by_name_pattern(world):
     holder = Caller(world, world.leader(), "scope:jobs/*")
     own, other = [1, "jobs/a", 5000, "h", False], [2, "billing", 5000, "h", False]
     assert "'scope:billing'" in holder.call("lease.grant", session=b"s" * 16, leases=[own, other]).message
@@ -139,7 +139,7 @@ def test_scopes_are_granted_by_pattern(world):
     assert "s" * 16 not in str(world.logs)
 
 
-def test_only_peers_may_forward_and_only_with_the_callers_roles(world):
+def test_only_peers_may_forward_requests_and_forwarded_requests_keep_the_original_callers_roles(world):
     gate, token = world.leader().gate, create(world, "a_b", "read")
     node, ann = Certificate("n2", "1", ("peer",)), Certificate("ann", "2", ("operate",))
     assert gate.authenticate(node, "", ann).roles == ("operate",)
@@ -197,7 +197,7 @@ def test_isolated_node_stops_accepting_credentials_until_it_catches_up(world):
     assert caller.call("status").code == "UNAUTHENTICATED"
 
 
-def test_follower_that_cannot_apply_stops_accepting_credentials(world):
+def test_follower_that_cannot_apply_its_log_stops_accepting_credentials(world):
     node = follower(world)
     caller = Caller(world, node, "read")
     node.stall_log()

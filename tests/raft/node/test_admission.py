@@ -49,7 +49,7 @@ def test_resource_at_its_limit_refuses_only_its_own_new_commands(world):
     assert codes(world, commands("ef")) == ["", "BUSY"]
 
 
-def test_payloads_are_limited(world):
+def test_total_payload_size_of_unfinished_commands_is_limited(world):
     assert codes(world, commands("abc", payload=b'"%b"' % (b"x" * 600))) == ["", "", "BUSY"]
     assert "max_pending_size" in world.answer(world.submit(world.leader(), "c")[0]).detail
 
@@ -59,12 +59,12 @@ def test_scheduled_commands_have_their_own_limit(world):
     assert codes(world, commands("vwxyz")) == ["", "", "", "", "BUSY"]
 
 
-def test_refusing_a_command_also_refuses_later_ones_of_its_lane_in_the_frame(world):
+def test_refusing_a_command_also_refuses_later_commands_of_its_lane_in_the_same_request(world):
     later = commands("abcde", lane="one", not_before_ns=NEXT_CENTURY_NS)
     assert codes(world, later + commands("x", lane="one") + commands("y", lane="two"))[4:] == ["BUSY", "BUSY", ""]
 
 
-def test_new_leader_counts_only_commands_in_its_log_toward_the_limit(world):
+def test_new_leader_counts_only_commands_in_its_log_toward_the_backlog_limit(world):
     assert codes(world, commands("abc")) == ["", "", ""]
     old = world.leader()
     world.isolate(old.name)
@@ -78,7 +78,7 @@ def test_new_leader_counts_only_commands_in_its_log_toward_the_limit(world):
     assert codes(world, commands("de")) == ["", "BUSY"]
 
 
-def test_undefined_resources_share_one_limit(world, monkeypatch):
+def test_commands_for_undefined_resources_share_one_backlog_limit(world, monkeypatch):
     monkeypatch.setattr(admission, "Limits", lambda: Limits(3, 1000))
     assert codes(world, commands("ab", "typo"), commands("cd", "tpyo")) == ["", "", "", "BUSY"]
     assert codes(world, commands("e", "third") + commands("f")) == ["BUSY", ""]

@@ -15,7 +15,7 @@ from fencepost.raft.ports import AnswerStatus, SubmitRequest, Wait
 from .world import ELECTION_S, FakeConnection, ResourceSpec, SimNode, World
 
 
-def test_each_wait_level_is_answered_at_its_stage() -> None:
+def test_client_is_answered_when_its_command_is_accepted_committed_or_done_as_it_requested() -> None:
     with World(seed=1) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True
@@ -41,7 +41,7 @@ def test_each_wait_level_is_answered_at_its_stage() -> None:
             world.connection.only(request)
 
 
-def test_accepted_is_answered_once_even_for_a_replay_or_reused_id() -> None:
+def test_client_waiting_only_for_acceptance_gets_one_answer_even_for_a_replay_or_reused_id() -> None:
     """All three submissions are appended to the log before the first is applied."""
     with World(seed=2) as world:
         leader = world.active_leader()
@@ -65,7 +65,7 @@ def test_answers_of_one_loop_iteration_are_sent_in_one_frame() -> None:
 
 
 @pytest.mark.parametrize("wait", [Wait.COMMITTED, Wait.DONE])
-def test_replay_joins_a_running_command_or_gets_its_stored_result(wait: Wait) -> None:
+def test_resubmission_waits_for_the_running_command_or_gets_its_stored_result(wait: Wait) -> None:
     """Once the command has finished, a follower can answer the replay too."""
     with World(seed=4) as world:
         leader = world.active_leader()
@@ -206,7 +206,7 @@ def test_overwritten_entry_is_answered_with_leadership_lost() -> None:
 
 
 @pytest.mark.scenario("S44")
-def test_undecided_entry_is_answered_unknown_in_bounded_time() -> None:
+def test_entry_that_is_neither_committed_nor_overwritten_is_answered_as_unknown_in_bounded_time() -> None:
     with World(seed=10) as world:
         old = world.active_leader()
         world.isolate(old.name)
@@ -217,14 +217,14 @@ def test_undecided_entry_is_answered_unknown_in_bounded_time() -> None:
 
 
 @pytest.mark.scenario("S44")
-def test_waiting_clients_get_successors_outcome_or_unknown() -> None:
+def test_clients_waiting_at_a_deposed_leader_get_the_next_leaders_outcome_or_unknown() -> None:
     with World(seed=11) as world:
         old = world.active_leader()
         old.resource.hold_before = True
         (request,) = world.submit(old, "x")
         world.until(lambda: old.resource.held)
         old.loop.step_down("test")
-        # The deposed leader follows the new one, and learns the outcome from the log.
+        # The deposed leader follows the new leader, and learns the outcome from the log.
         answer = world.answer(request)
         assert (answer.status, answer.state) == (AnswerStatus.DONE, "succeeded")
         old = world.active_leader()
@@ -285,7 +285,7 @@ def test_closed_connections_stop_waiting_for_unfinished_commands() -> None:
 
 
 @pytest.mark.requirement(83)
-def test_busy_leader_refuses_clients_definitely_but_still_appends_its_own_entries() -> None:
+def test_overloaded_leader_refuses_client_commands_but_still_appends_its_own_entries() -> None:
     options = Options(
         election_timeout=300 * MILLISECOND,
         heartbeat_interval=50 * MILLISECOND,

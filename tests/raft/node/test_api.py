@@ -75,7 +75,7 @@ def test_the_node_filters_commands_by_time_and_error(world):
     assert (ids(since_ns=b.submitted_ns), ids(until_ns=b.submitted_ns), ids(error="x")) == (["b"], ["a"], [])
 
 
-def test_every_definition_is_served_and_only_diagnostics_are_stale_by_default(world):
+def test_every_admin_method_is_served_and_only_diagnostic_methods_default_to_stale_reads(world):
     served = {name: request.method for name, (request, _) in world.leader().service.router.handlers.items()}
     del served["registers.read"]
     # A simulated node has no configuration file to reload. tests/runtime/test_reload.py covers that method.

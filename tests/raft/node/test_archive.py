@@ -54,7 +54,7 @@ def test_backup_logs_a_damaged_volume():
 
 
 @pytest.mark.parametrize("how", ["submit", "query"])
-def test_a_node_that_cannot_read_a_command_stops_and_another_answers(how):
+def test_node_that_cannot_read_an_archived_command_stops_and_another_node_answers(how):
     with World(seed=2, options=SMALL) as world:
         leader = archived(world)
         leader.host.disk.unlink(volumes(leader)[0])

@@ -79,7 +79,7 @@ def test_large_chunk_is_split_into_parts_that_fit_a_frame(
         assert max(len(part["data"]) for part in parts) <= 2 * PART_BYTES
 
 
-def test_part_can_be_requested_again_but_not_skipped() -> None:
+def test_part_of_a_backup_download_can_be_requested_again_but_not_skipped() -> None:
     with World(seed=4) as world:
         leader = world.active_leader()
         world.done(leader, "a")
@@ -89,7 +89,7 @@ def test_part_can_be_requested_again_but_not_skipped() -> None:
         assert world.error(leader, "snapshot.next", session=session, sequence=2).code == "COMMAND_INVALID"
 
 
-def test_a_repeated_request_waits_for_a_slow_part() -> None:
+def test_repeated_request_for_a_backup_part_waits_until_that_part_is_ready() -> None:
     with World(seed=4) as world:
         leader = world.active_leader()
         session = world.reply(leader, "snapshot.begin")["session"]

@@ -56,7 +56,7 @@ def archived(world):
     return leader, Slow(leader, leader.machine.archive, "record")
 
 
-def test_replays_are_spread_out_and_new_commands_overtake_them(world):
+def test_many_resubmissions_are_answered_over_several_loop_iterations_without_delaying_new_commands(world):
     leader, reads = archived(world)
     *repeats, new = world.submit(leader, *IDS[::-1], "new", wait=Wait.ACCEPTED)
     world.until(lambda: world.answered([*repeats, new]))
@@ -88,7 +88,7 @@ def test_slow_entries_are_applied_over_several_iterations(world):
     assert entries.most <= SLICE_ENTRIES
 
 
-def test_a_full_queue_answers_busy(world, monkeypatch):
+def test_node_answers_busy_when_its_queue_of_requests_is_full(world, monkeypatch):
     leader, _ = archived(world)
     monkeypatch.setattr(budget, "WAITING_BYTES_MAX", 10_000)
     answers = [world.answer(each) for each in world.submit(leader, *IDS)]

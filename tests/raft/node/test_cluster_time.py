@@ -66,7 +66,7 @@ def test_the_failed_leaders_clock_breaks_the_tie_between_two_survivors(skew):
         assert (error_s(leader), leader.loop.time_uncertainty_ns() // SECOND) == (0, 0)
 
 
-def test_cluster_time_follows_most_clocks_forward_and_slows_down_if_they_go_back():
+def test_cluster_time_jumps_forward_with_a_majority_of_clocks_but_only_slows_down_if_they_jump_back():
     with World() as world:
         leader = world.active_leader()
         for skew, seconds, expected in ((100, 3, 100), (0, 100, 99)):
@@ -77,7 +77,7 @@ def test_cluster_time_follows_most_clocks_forward_and_slows_down_if_they_go_back
         assert world.logged("cluster_time_ahead")
 
 
-def test_a_single_node_ignores_a_jump_during_its_term():
+def test_single_node_ignores_a_clock_jump_during_its_term():
     with World(voters=("n1",)) as world:
         leader = world.active_leader()
         leader.clock.skew_ns = DAY
@@ -115,7 +115,7 @@ def test_cluster_time_advances_even_if_peers_report_no_clock(older, skew):
         assert error_s(hand_to(world, "n1")) == 0
 
 
-def test_a_clock_that_is_behind_causes_no_repeat_past_the_horizon():
+def test_command_is_not_retried_past_the_horizon_even_if_a_nodes_clock_is_behind():
     spec = ResourceSpec(guarantee=Guarantee.KEYED, dispatch=DispatchPolicy(horizon_ns=60 * SECOND))
     with World(spec) as world:
         leader = world.active_leader()

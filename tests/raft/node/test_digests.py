@@ -93,7 +93,7 @@ def test_digest_mismatch_is_reported_once_per_index() -> None:
     assert ledger.heard("n2", 2000, {2: B})
 
 
-def test_other_digest_versions_and_unshared_machines_are_not_compared() -> None:
+def test_digests_of_another_version_or_of_a_state_machine_that_only_one_node_has_are_not_compared() -> None:
     ledger = DigestLedger("n1")
     ledger.reached(1000, {2: A, 3: A}, TWO)
     assert ledger.heard("n2", 1000, {2: b"\x02" + A[1:], 4: B}) == []

@@ -15,7 +15,7 @@ from .world import World
 
 @pytest.mark.requirement(44, 81, 106)
 @pytest.mark.parametrize(("timeout_ms", "leaders"), [(200, 4), (1000, 1)])
-def test_too_short_election_timeout_causes_churn_but_no_duplicates(timeout_ms, leaders):
+def test_too_short_election_timeout_causes_many_elections_but_no_duplicate_effects(timeout_ms, leaders):
     with World(
         options=Options(election_timeout=timeout_ms * MILLISECOND, heartbeat_interval=60 * MILLISECOND)
     ) as world:

@@ -56,7 +56,7 @@ def levels(world):
 
 
 @pytest.mark.parametrize(("configured", "make"), [(0, World), (3, without_n3)])
-def test_a_new_cluster_has_its_level_at_index_1(initial_level, configured, make):
+def test_new_cluster_records_its_feature_level_in_its_first_log_entry(initial_level, configured, make):
     initial_level(configured)
     with make() as world:
         leader = world.leader()
@@ -66,7 +66,7 @@ def test_a_new_cluster_has_its_level_at_index_1(initial_level, configured, make)
 
 
 @pytest.mark.parametrize("cause", ["the last node appears", "a feature needs it"])
-def test_level_of_a_new_cluster_without_the_setting_rises_even_after_restarts(initial_level, cause):
+def test_feature_level_of_a_new_cluster_rises_even_after_restarts_if_no_level_is_configured(initial_level, cause):
     initial_level(0)
     with without_n3() as world:
         world.active_leader()
@@ -93,7 +93,7 @@ def test_level_of_a_new_cluster_rises_no_higher_than_every_voter_supports(initia
 
 
 @pytest.mark.requirement(109)
-def test_the_level_and_the_membership_never_change_together(initial_level):
+def test_feature_level_and_membership_never_change_at_the_same_time(initial_level):
     initial_level(1)
     calls = [("cluster.upgrade", {}), ("member.add", {"node": "n4", "address": "n4:1"})]
     for (first, second), reason in ((calls, "being raised"), (calls[::-1], "a membership change is in progress")):
@@ -107,7 +107,7 @@ def test_the_level_and_the_membership_never_change_together(initial_level):
 
 @pytest.mark.scenario("S55")
 @pytest.mark.requirement(109)
-def test_level_of_a_cluster_that_had_an_old_member_rises_only_on_request(initial_level, announced):
+def test_feature_level_rises_only_on_request_if_the_cluster_had_a_member_of_an_older_release(initial_level, announced):
     initial_level(0)
     announced["n3"] = {"supported_level": 1}
     with without_n3() as world:
@@ -179,7 +179,7 @@ def test_old_node_cannot_be_added_after_the_level_was_raised(announced):
         assert (old.raft.log.last_index, leader.raft.configuration.learners) == (0, ())
 
 
-def test_a_node_stops_when_its_peers_have_a_later_level(announced):
+def test_node_stops_when_its_peers_use_a_feature_level_that_it_does_not_support(announced):
     announced["n1"] = {"supported_level": 4, "level": 4, "level_needs": "9.9"}
     with without_n3() as world:
         node = world.nodes["n2"]
@@ -201,7 +201,7 @@ def test_unsupported_level_in_the_log_or_a_snapshot_leaves_the_state_unchanged()
     assert (applier.last_applied, applier.cluster.level) == (0, 1)
 
 
-def test_a_directory_of_a_later_level_is_left_untouched(tmp_path, monkeypatch):
+def test_data_directory_with_an_unsupported_feature_level_is_left_untouched(tmp_path, monkeypatch):
     def open_directory():
         return DataDirectory.open(tmp_path, cluster_id="c", node_id="n1", voters=["n1"], reserve_bytes=0)
 
@@ -218,7 +218,7 @@ def test_a_directory_of_a_later_level_is_left_untouched(tmp_path, monkeypatch):
     assert files() == before
 
 
-def test_state_machines_are_added_at_their_level_and_told_when_the_level_rises():
+def test_state_machines_are_enabled_at_their_feature_level_and_notified_when_the_level_rises():
     raised = []
 
     class Aware(PlainLog):

@@ -161,7 +161,7 @@ def test_dispatch_and_outcome_applied_together_count_as_one_finished_command() -
 # -- events -------------------------------------------------------------------------------------
 
 
-def test_events_record_leaders_stale_refusals_and_members() -> None:
+def test_events_record_leader_changes_stale_token_refusals_and_membership_changes() -> None:
     with World(seed=8) as world:
         leader = world.active_leader()
         leader.resource.hold_before = True

@@ -362,7 +362,7 @@ def test_several_voters_change_through_a_joint_configuration() -> None:
         assert world.answer(request).status == AnswerStatus.DONE
 
 
-def test_add_interrupted_by_step_down_reports_the_node_as_learner() -> None:
+def test_adding_a_voter_interrupted_by_a_step_down_reports_that_the_node_is_still_a_learner() -> None:
     with World(seed=18) as world:
         leader = world.active_leader()
         request = world.call(leader, "member.add", node="n4", address="n4:1", timeout_s=10.0)

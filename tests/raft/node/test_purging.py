@@ -39,7 +39,7 @@ def cluster(options, **more):
 
 @pytest.mark.parametrize("options", [RARE_SNAPSHOTS, FREQUENT_SNAPSHOTS], ids=["log", "snapshots"])
 @pytest.mark.parametrize("count", [2, 17])
-def test_an_idle_cluster_purges_and_keeps_newer_commands(options, count):
+def test_idle_cluster_erases_forgotten_commands_from_disk_and_keeps_newer_commands(options, count):
     """The newer commands are stored in the same archive block or volume as the forgotten commands."""
     with cluster(options) as world:
         world.done(world.active_leader(), *(f"old{number}" for number in range(count)), payload=b'"%s"' % SECRET)
@@ -56,7 +56,7 @@ def test_an_idle_cluster_purges_and_keeps_newer_commands(options, count):
 @pytest.mark.parametrize(
     "crash_after_s", [-1, *(pytest.param(each, marks=pytest.mark.endure) for each in (0, 0.1, 0.6)), 0.3]
 )
-def test_a_node_that_crashes_or_was_away_finishes_the_purge(crash_after_s):
+def test_node_that_crashed_or_was_down_still_erases_forgotten_commands_from_disk(crash_after_s):
     with cluster(FREQUENT_SNAPSHOTS, seed=3) as world:
         work(world, "old", 15, SECRET)
         follower = next(node for node in world.up() if not node.leads)

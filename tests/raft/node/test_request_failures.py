@@ -14,7 +14,7 @@ def broken(*_):
     raise ValueError("bug")
 
 
-def test_a_call_that_raises_after_its_change_was_committed_is_unknown(monkeypatch):
+def test_admin_call_that_raises_after_its_change_was_committed_is_answered_as_unknown(monkeypatch):
     with World(seed=1) as world:
         leader = world.active_leader()
         monkeypatch.setattr(members.Membership, "of", broken)

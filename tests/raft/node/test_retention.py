@@ -48,7 +48,7 @@ def test_next_leader_continues_to_forget_finished_commands() -> None:
 
 
 @pytest.mark.scenario("S33")
-def test_forgetting_continues_from_a_snapshot() -> None:
+def test_node_that_loaded_a_snapshot_continues_to_forget_finished_commands() -> None:
     total = 100
     with World(seed=2, options=SMALL, retention=Retention(5 * S, 0)) as world:
         leader = world.active_leader()

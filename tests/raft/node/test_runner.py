@@ -87,7 +87,7 @@ async def test_close_waits_for_running_work_and_starts_no_more() -> None:
     assert not later
 
 
-async def test_close_is_bounded() -> None:
+async def test_close_waits_only_a_limited_time_for_running_work() -> None:
     release = threading.Event()
     runner = ThreadRunner(asyncio.get_running_loop(), "hangs", close_timeout_s=0.05)
     runner.run(release.wait, Done())

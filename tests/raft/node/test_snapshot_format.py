@@ -153,7 +153,7 @@ def test_chunks_assigned_to_the_wrong_state_machine_are_refused() -> None:
         decode_snapshot([head, one, two, tail], {2: list, 3: lambda chunks: []})
 
 
-def test_a_machine_without_state_has_no_chunk() -> None:
+def test_state_machine_without_state_adds_no_chunk_to_the_snapshot() -> None:
     assert decode_snapshot(encode_snapshot([(2, []), (3, [b"x"]), (4, [])]), dict.fromkeys((2, 3, 4), list)) == {
         2: [],
         3: [b"x"],
@@ -162,7 +162,7 @@ def test_a_machine_without_state_has_no_chunk() -> None:
 
 
 @pytest.mark.scenario("S55")
-def test_newer_format_or_other_machines_are_refused_before_any_change(node: Node) -> None:
+def test_snapshot_with_a_newer_format_or_different_state_machines_is_refused_before_any_change(node: Node) -> None:
     contents = b"".join(node.applier.capture())
     before = node.state()
     with pytest.raises(StorageFormatUnknown, match="format 3"):
@@ -235,7 +235,7 @@ def test_a_planted_fault_is_seen(function: Any, line: str, fault: str) -> None:
         for test in (
             test_any_flipped_bit_is_found_and_the_old_state_stays,
             test_truncated_or_extended_snapshot_is_refused,
-            test_newer_format_or_other_machines_are_refused_before_any_change,
+            test_snapshot_with_a_newer_format_or_different_state_machines_is_refused_before_any_change,
             test_no_machine_changes_if_one_cannot_load_its_part,
             test_snapshot_holds_the_state_at_its_capture,
         ):

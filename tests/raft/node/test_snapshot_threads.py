@@ -141,7 +141,7 @@ def filled() -> OutboxMachine:
 
 
 @pytest.mark.endure
-def test_snapshots_touch_no_command_on_the_loop(busy: list[Runner]) -> None:
+def test_taking_a_snapshot_reads_no_command_record_on_the_event_loop(busy: list[Runner]) -> None:
     one, other = Node(filled()), Node(OutboxMachine())
     busy += [one.runner, other.runner]
     label = Snapshot(one.machine.last_applied, 1, 1, Configuration(("n1",)), 0)
@@ -179,4 +179,4 @@ def test_snapshots_touch_no_command_on_the_loop(busy: list[Runner]) -> None:
 )
 def test_a_planted_fault_is_seen(function: Any, line: str, fault: str, busy: list[Runner]) -> None:
     with planted(function, line, fault), pytest.raises(AssertionError):
-        test_snapshots_touch_no_command_on_the_loop(busy)
+        test_taking_a_snapshot_reads_no_command_record_on_the_event_loop(busy)

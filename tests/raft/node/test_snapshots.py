@@ -321,7 +321,7 @@ def test_deleted_snapshot_is_replaced_by_the_newest_during_transfer() -> None:
         world.check_equal()
 
 
-def test_two_snapshots_completed_in_one_turn_are_both_installed() -> None:
+def test_two_received_snapshots_completed_in_one_loop_iteration_are_both_installed() -> None:
     """A follower finishes one snapshot, and a newer one arrives in a single part. If its loop was delayed, it handles
     both completions in the same turn.
     """
@@ -368,7 +368,7 @@ def test_deposed_leader_sends_no_more_snapshot_parts() -> None:
 
 
 @pytest.mark.scenario("S55")
-def test_snapshot_of_a_later_version_stops_the_node_unchanged() -> None:
+def test_snapshot_of_a_later_version_stops_the_node_without_changing_its_state() -> None:
     with World(seed=11, options=SMALL) as world:
         leader, follower = left_behind(world)
         before, applied = follower.machine.state_hash(), follower.applier.last_applied
@@ -421,7 +421,7 @@ def test_waiting_clients_are_answered_after_a_snapshot_install() -> None:
         world.check_store()
 
 
-def test_snapshot_request_without_a_keeper_stops_the_node() -> None:
+def test_node_without_snapshot_support_stops_if_the_core_requests_a_snapshot() -> None:
     with World(seed=13, options=SMALL) as world:
         leader = world.active_leader()
         leader.loop.snapshots = None

@@ -82,7 +82,7 @@ def test_stalled_leader_steps_down_before_any_effect() -> None:
 @pytest.mark.scenario("S40")
 @pytest.mark.requirement(27)
 @pytest.mark.parametrize("isolated", [False, True])
-def test_lease_is_not_believed_after_a_stall(isolated: bool) -> None:
+def test_leader_does_not_trust_its_lease_after_a_stall(isolated: bool) -> None:
     """The stall ends the leader's right to execute effects, even if no other node has taken over."""
     with World(seed=4) as world:
         leader = world.active_leader()

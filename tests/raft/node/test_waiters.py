@@ -57,7 +57,7 @@ def waiters() -> Waiters:
     return Waiters()
 
 
-def test_each_key_gets_the_result_of_its_own_entry(waiters: Waiters, sink: Sink) -> None:
+def test_each_waiting_proposal_gets_the_result_of_its_own_entry(waiters: Waiters, sink: Sink) -> None:
     waiters.add(sink, ["a", "b"], 5, 2)
     waiters.add(sink, ["c"], 7, 2)
     apply(waiters, 4, 1, 2, 2, 2)
@@ -87,7 +87,9 @@ def test_proposal_is_lost_if_another_terms_entry_is_applied_at_its_index(waiters
 
 
 @pytest.mark.scenario("S44")
-def test_undecided_entry_becomes_unknown_at_its_deadline(waiters: Waiters, sink: Sink) -> None:
+def test_result_is_unknown_if_the_entry_is_neither_committed_nor_overwritten_by_its_deadline(
+    waiters: Waiters, sink: Sink
+) -> None:
     waiters.add(sink, ["a"], 5, 2)
     waiters.expire(10**18)
     assert not sink.heard, "a leader's own proposals have no time limit here"
@@ -141,14 +143,16 @@ def test_entries_overwritten_in_several_terms_get_the_right_results(waiters: Wai
     assert len(waiters) == 0
 
 
-def test_an_empty_batch_waits_for_nothing(waiters: Waiters, sink: Sink) -> None:
+def test_empty_batch_of_proposals_registers_no_waiter(waiters: Waiters, sink: Sink) -> None:
     waiters.add(sink, [], 5, 1)
     waiters.add(sink, ["a"], 5, 1)
     apply(waiters, 5, 1)
     assert sink.heard == {"a": "applied 5:1"}
 
 
-def test_entries_covered_by_a_snapshot_become_unknown(waiters: Waiters, sink: Sink) -> None:
+def test_proposals_whose_entries_are_replaced_by_a_snapshot_get_the_result_unknown(
+    waiters: Waiters, sink: Sink
+) -> None:
     waiters.add(sink, ["a", "b", "c"], 5, 2)
     waiters.leadership_lost(1000)
     waiters.add(sink, ["x", "y"], 6, 4)

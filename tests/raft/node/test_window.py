@@ -79,7 +79,7 @@ def test_restart_loads_only_recent_entries_and_applies_the_rest_from_disk() -> N
 
 
 @pytest.mark.scenario("S29")
-def test_node_still_replaying_its_log_reports_no_state_age() -> None:
+def test_node_still_replaying_its_log_reports_its_staleness_as_unknown() -> None:
     with World(seed=2, options=SMALL) as world:
         leader = world.active_leader()
         follower = follower_of(world, leader)

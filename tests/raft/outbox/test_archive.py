@@ -112,14 +112,14 @@ def compare(seed):
     return batched
 
 
-def test_random_logs_give_the_same_answers_and_state():
+def test_archiving_and_in_memory_replicas_give_the_same_answers_and_state_on_random_logs():
     machines = [compare(seed) for seed in range(4)]
     assert any(each.archive.volumes for each in machines)
     assert any(each.archive.first for each in machines)
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_purges_keep_replicas_equal_and_lose_no_remembered_command(seed):
+def test_erasing_forgotten_commands_keeps_replicas_equal_and_loses_no_other_command(seed):
     walk, chance = BusyWalk(seed), random.Random(seed)
     steady, restarting, purges = OutboxMachine(), OutboxMachine(), set()
     for machine in (steady, restarting):
@@ -165,13 +165,13 @@ def test_state_hash_of_commands_archived_after_an_upgrade_never_changes():
     assert finish(machine, 5).state_hash().hex() == "f520314c0c63bb33c3c9cc00bc6f9d25"
 
 
-def test_a_large_payload_does_not_archive_an_upgraded_state_at_once():
+def test_large_payload_after_an_upgrade_does_not_cause_all_old_commands_to_be_archived_at_once():
     machine = finish(OutboxMachine(), 2000, batch=100)
     machine.level_raised(2, 0)
     assert finish(machine, 1, batch=1, payload=bytes(1 << 20)).archive.count == 1100
 
 
-def test_listing_a_page_skips_archive_blocks_that_only_span_its_cursor():
+def test_listing_a_page_does_not_load_archive_blocks_that_hold_no_command_of_that_page():
     machine = compact_machine()
     write(machine, *[Command(f"slow{index}", "ledger", "credit", "", b"") for index in range(1, 21)])
     for index in range(1, 21):
@@ -201,7 +201,7 @@ def test_ids_with_equal_hashes_are_told_apart(monkeypatch):
     compare(0)
 
 
-def test_a_forgotten_id_is_not_found_through_an_equal_hash_in_its_block(monkeypatch):
+def test_forgotten_id_is_not_found_even_if_an_archived_id_has_the_same_hash(monkeypatch):
     monkeypatch.setattr(archive, "hash", len, raising=False)
     kept = finish(compact_machine(), 4, batch=2).archive
     assert kept.forget_oldest() == (["op1", "op2"], None)
@@ -219,21 +219,21 @@ def test_any_damaged_byte_is_an_error_and_never_an_unknown_id():
         machine.restore(Contents([], body))
 
 
-def test_an_upgraded_state_is_archived_a_little_at_a_time():
+def test_commands_finished_before_an_upgrade_are_archived_a_few_at_a_time():
     machine = finish(OutboxMachine(), 1000)
     machine.level_raised(2, 0)
     assert finish(machine, 5).archive.count == 40
     assert len(finish(machine, 250).by_id) < 60
 
 
-def test_large_payloads_get_blocks_of_their_own_and_bounded_volumes(monkeypatch):
+def test_large_payloads_get_their_own_archive_blocks_and_volumes_stay_within_their_size_limit(monkeypatch):
     monkeypatch.setattr(archive, "VOLUME_BYTES", 300_000)
     machine = finish(compact_machine(), 20, batch=20, payload=bytes(100_000))
     assert (len(machine.by_id), len(machine.archive.blocks)) == (0, 20)
     assert max(each.name.size for each in machine.archive.volumes) < 400_000
 
 
-def test_id_forgotten_earlier_in_a_batch_is_new_later_in_it():
+def test_id_forgotten_during_a_batch_counts_as_a_new_command_later_in_that_batch():
     machine = finish(compact_machine(), 100)
     write(machine, Retention(MINUTE_NS, 0))
     commands = [Command(name, "ledger", "credit", "", b"{}") for name in ("a", "b", "op134")]
@@ -272,11 +272,11 @@ def test_commands_are_forgotten_gradually_and_completely():
     ],
 )
 def test_a_planted_fault_is_found(function, line, fault, monkeypatch):
-    monkeypatch.setattr(lifecycle, "_NO_ROWS", [])  # A fault may write to this shared list.
+    monkeypatch.setattr(lifecycle, "_NO_ROWS", [])  # A planted fault may write to this shared list.
     with planted(function, line, fault), pytest.raises((AssertionError, KeyError, StorageCorrupt)):
         all_comparisons()
 
 
 def all_comparisons():
-    test_id_forgotten_earlier_in_a_batch_is_new_later_in_it()
+    test_id_forgotten_during_a_batch_counts_as_a_new_command_later_in_that_batch()
     test_replicas_agree_on_many_random_logs()

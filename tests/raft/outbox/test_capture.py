@@ -76,7 +76,7 @@ def test_restore_and_replay_give_the_original_state() -> None:
 
 
 @pytest.mark.scenario("S19")
-def test_capture_survives_replacement_of_the_state() -> None:
+def test_snapshot_in_progress_is_unaffected_when_the_state_is_replaced() -> None:
     walk = Walk(2)
     for _ in range(STEPS):
         walk.step(checked=False)
@@ -178,7 +178,7 @@ def test_starting_a_snapshot_reads_no_command(monkeypatch: pytest.MonkeyPatch) -
         next(chunks)
 
 
-def test_finished_and_abandoned_captures_are_dropped() -> None:
+def test_state_machine_stops_tracking_finished_and_abandoned_snapshots() -> None:
     script = Script()
     a = script.submit("a")
     drawn, given_up, begun = (script.machine.snapshot() for _ in range(3))
@@ -194,7 +194,7 @@ def test_finished_and_abandoned_captures_are_dropped() -> None:
     assert drawing(script.machine) == 0
 
 
-def test_commands_newer_than_a_capture_are_not_copied() -> None:
+def test_commands_submitted_after_a_snapshot_began_are_not_copied_for_it() -> None:
     script = Script()
     script.submit("a")
     chunks = script.machine.snapshot()
@@ -209,7 +209,7 @@ def test_commands_newer_than_a_capture_are_not_copied() -> None:
 
 
 @pytest.mark.usefixtures("one_a_chunk")
-def test_only_unread_commands_are_copied_and_only_until_read() -> None:
+def test_snapshot_in_progress_keeps_copies_only_of_commands_that_it_has_not_yet_read() -> None:
     """A snapshot in progress never holds more copies of commands than it has commands left to read."""
     script = Script()
     script.activate(1)
@@ -250,7 +250,7 @@ def any_walk() -> None:
 def copies() -> None:
     with pytest.MonkeyPatch.context() as monkeypatch:
         monkeypatch.setattr(snapshot, "COMMANDS_PER_CHUNK", 1)
-        test_only_unread_commands_are_copied_and_only_until_read()
+        test_snapshot_in_progress_keeps_copies_only_of_commands_that_it_has_not_yet_read()
 
 
 def cut_through() -> None:
@@ -277,7 +277,7 @@ def cut_through() -> None:
             capture.Capture.__init__,
             "dict(by_index.parts)",
             "by_index.parts",
-            test_capture_survives_replacement_of_the_state,
+            test_snapshot_in_progress_is_unaffected_when_the_state_is_replaced,
         ),
         (capture.Capture.records, "kept.pop(index, record)", "kept.get(index, record)", copies),
         (

@@ -72,7 +72,7 @@ def test_follow_ups_of_one_command_share_a_lane():
     assert [each for _, each in follow_ups_of(script.machine, command)] == placed
 
 
-def test_only_the_chosen_states_have_follow_ups():
+def test_follow_up_is_created_only_for_the_configured_end_states():
     script = script_with(("failed", "cancelled"))
     end(script, "succeeds")
     end(script, "dies", AttemptVerdict.DEAD, error="503")
@@ -144,7 +144,7 @@ def test_a_follow_up_inherits_the_metadata():
     assert (follow_up.metadata, restored.state_hash()) == ({"tenant": "7", "by": "web"}, script.machine.state_hash())
 
 
-def test_a_snapshot_keeps_definitions_and_waiting_follow_ups():
+def test_snapshot_keeps_follow_up_definitions_and_follow_ups_not_yet_enqueued():
     script = script_with()
     end(script, "a")
     end(script, "b")

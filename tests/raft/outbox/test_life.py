@@ -42,7 +42,7 @@ def cancel(script: Script, command: CommandRecord, *, absent: bool = False, toke
 
 
 @pytest.mark.parametrize("guarantee", ["fenced", "keyed", "naked"])
-def test_cancel_before_any_dispatch_is_definite(guarantee: str) -> None:
+def test_cancel_before_any_dispatch_ends_the_command_as_cancelled(guarantee: str) -> None:
     script = leading(guarantee=guarantee)
     command = script.submit("a")
     assert cancel(script, command) == "cancelled"
@@ -52,7 +52,7 @@ def test_cancel_before_any_dispatch_is_definite(guarantee: str) -> None:
     assert script.succeed(command, 1) == []
 
 
-def test_cancel_during_backoff_is_definite() -> None:
+def test_cancel_during_backoff_ends_the_command_as_cancelled() -> None:
     script = leading()
     command = script.submit("a")
     script.dispatch((command, 1))
@@ -61,7 +61,7 @@ def test_cancel_during_backoff_is_definite() -> None:
     assert command.next_try_ns == 0
 
 
-def test_cancel_of_inherited_fenced_command_is_only_a_request() -> None:
+def test_cancel_does_not_end_a_fenced_command_that_an_earlier_leader_may_have_executed() -> None:
     """A fenced effect can run before its dispatch entry commits, so the earlier leader may have left no record."""
     script = leading()
     command = script.submit("a")
@@ -71,7 +71,7 @@ def test_cancel_of_inherited_fenced_command_is_only_a_request() -> None:
     assert script.dispatch((command, 1)) == [command]
 
 
-def test_cancel_of_command_inherited_from_a_fenced_term_ends_in_doubt() -> None:
+def test_cancel_puts_a_command_in_doubt_if_an_earlier_leader_may_have_run_it_while_the_resource_was_fenced() -> None:
     """The resource's guarantee has changed from fenced to keyed.
 
     While it was fenced, the earlier leader may have run the effect without a committed dispatch entry.
@@ -84,7 +84,7 @@ def test_cancel_of_command_inherited_from_a_fenced_term_ends_in_doubt() -> None:
     assert cancel(script, command) == "in-doubt"
 
 
-def test_cancel_is_definite_if_query_after_the_claim_finds_nothing() -> None:
+def test_cancel_ends_the_command_if_a_query_after_the_claim_shows_that_it_was_not_applied() -> None:
     script = leading()
     command = script.submit("a")
     script.dispatch((command, 1))
@@ -134,7 +134,9 @@ def test_query_that_finds_nothing_does_not_rule_out_the_same_leaders_unanswered_
         (AttemptVerdict.SUCCEEDED, "succeeded"),
     ],
 )
-def test_cancel_request_takes_effect_if_running_attempt_was_not_applied(verdict: AttemptVerdict, state: str) -> None:
+def test_cancelled_running_command_ends_once_its_attempt_turns_out_not_to_be_applied(
+    verdict: AttemptVerdict, state: str
+) -> None:
     script = leading(guarantee="keyed")
     command = script.submit("a")
     script.dispatch((command, 1))
@@ -145,7 +147,7 @@ def test_cancel_request_takes_effect_if_running_attempt_was_not_applied(verdict:
     assert command.state == state
 
 
-def test_cancel_request_allows_a_retry_after_unanswered_fenced_attempt() -> None:
+def test_fenced_command_with_an_unanswered_attempt_is_retried_even_after_an_operator_cancels_it() -> None:
     """The resource recognises a repeated command, so another attempt reveals the outcome."""
     script = leading()
     command = script.submit("a")
@@ -173,7 +175,7 @@ def test_cancel_of_a_possibly_applied_command_ends_in_doubt(verdict: AttemptVerd
     assert command.state is CommandState.CANCELLED
 
 
-def test_new_leader_does_not_repeat_a_keyed_command_with_a_cancel_request() -> None:
+def test_keyed_command_cancelled_while_running_goes_in_doubt_instead_of_being_retried_by_the_next_leader() -> None:
     script = leading(guarantee="keyed")
     command = script.submit("a")
     script.dispatch((command, 1))
@@ -249,7 +251,9 @@ def test_deadline_leaves_a_possibly_applied_command_in_doubt() -> None:
 @pytest.mark.parametrize(
     ("verdict", "state"), [(None, "in-doubt"), (AttemptVerdict.NO_RESPONSE, "in-doubt"), (AttemptVerdict.RETRY, "dead")]
 )
-def test_deadline_leaves_a_lost_fenced_attempt_in_doubt(verdict: AttemptVerdict | None, state: str) -> None:
+def test_fenced_command_with_a_lost_attempt_goes_in_doubt_at_its_deadline_unless_a_retry_was_refused(
+    verdict: AttemptVerdict | None, state: str
+) -> None:
     """Only a command that was certainly not applied may become a dead letter. A lost attempt may have been applied."""
     script = leading()
     command = script.write(Command("a", RESOURCE, "credit", "", b"{}", 0, script.time_ns + 10)).record
@@ -351,7 +355,7 @@ def test_discarded_dead_letter_is_failed_and_cannot_be_redriven() -> None:
     assert script.write(Redrive("a", "")) == []
 
 
-def test_late_success_overrides_a_dead_letter() -> None:
+def test_late_success_changes_a_dead_letter_to_succeeded() -> None:
     script = leading()
     command = dead(script)
     script.succeed(command, 1, b"7")

@@ -52,7 +52,7 @@ def test_command_gets_the_index_and_term_of_its_entry(script: Script) -> None:
 
 
 @pytest.mark.scenario("S34")
-def test_same_id_and_payload_joins_the_pending_command(script: Script) -> None:
+def test_resubmitting_the_same_id_and_payload_creates_no_second_command(script: Script) -> None:
     """A command that was sent to two nodes at once is in the log twice, but exists only once."""
     first = script.submit_result("k", b"1")
     second = script.submit_result("k", b"1")
@@ -138,7 +138,7 @@ def test_command_listed_twice_in_a_dispatch_entry_is_dispatched_once(script: Scr
 
 
 @pytest.mark.scenario("S47")
-def test_dispatch_carried_into_a_later_term_is_a_no_op(script: Script) -> None:
+def test_dispatch_prepared_in_one_term_and_appended_in_a_later_term_is_a_no_op(script: Script) -> None:
     """The entry's term differs from the term in its fencing token, so an earlier leadership prepared the entry."""
     command = script.submit("a")
     script.term = 5
@@ -163,7 +163,7 @@ def test_dispatch_for_another_resource_is_a_no_op(script: Script) -> None:
 # -- outcomes -----------------------------------------------------------------------------------------
 
 
-def test_the_first_success_wins(script: Script) -> None:
+def test_only_the_first_recorded_success_sets_a_commands_result(script: Script) -> None:
     command = script.submit("a")
     script.dispatch((command, 1))
     assert script.succeed(command, 1, b"first") == [command]
@@ -171,7 +171,7 @@ def test_the_first_success_wins(script: Script) -> None:
     assert (command.state, command.result) == ("succeeded", b"first")
 
 
-def test_success_counts_before_its_dispatch_was_applied(script: Script) -> None:
+def test_success_is_recorded_even_if_its_dispatch_entry_was_never_applied(script: Script) -> None:
     """A fenced effect can run before its dispatch entry commits, and that entry may be lost."""
     command = script.submit("a")
     assert script.succeed(command, 1) == [command]
@@ -179,7 +179,7 @@ def test_success_counts_before_its_dispatch_was_applied(script: Script) -> None:
     assert script.dispatch((command, 1)) == []
 
 
-def test_success_of_an_earlier_attempt_counts(script: Script) -> None:
+def test_success_of_an_earlier_attempt_makes_the_command_succeed(script: Script) -> None:
     command = script.submit("a")
     script.dispatch((command, 1))
     script.outcome(command, 1, AttemptVerdict.RETRY, error="timeout", next_try_ns=5)
@@ -189,7 +189,7 @@ def test_success_of_an_earlier_attempt_counts(script: Script) -> None:
     assert command.history[-1].note == "outcome of attempt 1"
 
 
-def test_success_from_a_deposed_leader_counts(script: Script) -> None:
+def test_success_from_a_deposed_leader_makes_the_command_succeed(script: Script) -> None:
     """The resource accepted the effect under the old token, so the success is real."""
     command = script.submit("a")
     script.dispatch((command, 1))
@@ -246,7 +246,7 @@ def test_failure_count_and_backoff_survive_a_change_of_leader(script: Script) ->
 
 @pytest.mark.scenario("S51")
 @pytest.mark.parametrize(("verdict", "state"), [(AttemptVerdict.FAILED, "failed"), (AttemptVerdict.DEAD, "dead")])
-def test_definite_failure_ends_the_command_and_frees_its_lane(
+def test_failed_or_dead_verdict_ends_the_command_and_frees_its_lane(
     script: Script, verdict: AttemptVerdict, state: str
 ) -> None:
     """The failed command leaves its lane, but stays on record."""
@@ -262,7 +262,7 @@ def test_definite_failure_ends_the_command_and_frees_its_lane(
 
 @pytest.mark.scenario("S50", "S53")
 @pytest.mark.parametrize(("next_try_ns", "state"), [(0, "committed"), (77, "retry-wait")])
-def test_not_attempted_is_not_failed(script: Script, next_try_ns: int, state: str) -> None:
+def test_attempt_that_was_never_sent_does_not_count_as_a_failure(script: Script, next_try_ns: int, state: str) -> None:
     """An attempt that was never sent does not count against the retry limit."""
     command = script.submit("a")
     script.dispatch((command, 1))
@@ -271,7 +271,7 @@ def test_not_attempted_is_not_failed(script: Script, next_try_ns: int, state: st
     assert script.dispatch((command, 2)) == [command]
 
 
-def test_only_a_success_outcome_ends_doubt(script: Script) -> None:
+def test_command_in_doubt_ignores_every_attempt_outcome_except_success(script: Script) -> None:
     command = script.submit("a")
     script.dispatch((command, 1))
     script.outcome(command, 1, AttemptVerdict.IN_DOUBT, error="no answer")
@@ -369,7 +369,7 @@ def test_number_of_kept_elections_is_bounded(script: Script) -> None:
     assert script.machine.elections[-1].election.node == f"n{EVENTS_KEPT + 5}"
 
 
-def test_history_has_a_bound_and_keeps_its_first_row(script: Script) -> None:
+def test_command_history_is_limited_in_length_and_keeps_its_first_row(script: Script) -> None:
     command = script.submit("a")
     for attempt in range(1, HISTORY_ROWS_MAX + 5):
         script.dispatch((command, attempt))

@@ -58,7 +58,9 @@ def test_finished_command_is_forgotten_exactly_after_its_retention(script: Scrip
 
 
 @pytest.mark.parametrize(("level", "refused"), [(2, True), (3, False)])
-def test_a_hash_without_the_uuid_variant_is_not_taken_for_expired(script: Script, level: int, refused: bool) -> None:
+def test_id_that_only_resembles_a_uuid7_is_not_refused_as_expired_at_newer_feature_levels(
+    script: Script, level: int, refused: bool
+) -> None:
     script.machine.level_raised(level, 0)
     done(script, forgotten := id_made_at(script.time_ns))
     script.time_ns += 2 * HOUR_NS
@@ -87,7 +89,7 @@ def test_unfinished_commands_and_dead_letters_are_never_forgotten(script: Script
     assert "dead" not in script.machine.commands
 
 
-def test_count_limit_forgets_only_commands_of_a_minimum_age(script: Script) -> None:
+def test_limit_on_remembered_commands_never_forgets_commands_below_a_minimum_age(script: Script) -> None:
     script.write(Retention(0, 3))
     for number in range(5):
         done(script, f"op{number}")
@@ -98,7 +100,7 @@ def test_count_limit_forgets_only_commands_of_a_minimum_age(script: Script) -> N
 
 
 @pytest.mark.scenario("S33")
-def test_pruning_watermark_precedes_every_remembered_command(script: Script) -> None:
+def test_resources_may_prune_only_below_the_index_of_the_oldest_remembered_command(script: Script) -> None:
     machine = script.machine
     done(script, "a")
     kept = script.submit("kept")
@@ -200,7 +202,7 @@ def test_snapshot_holds_exactly_the_commands_remembered_at_capture(script: Scrip
     assert list(restored.commands) == ["a", "b"]
 
 
-def test_capture_keeps_commands_that_are_forgotten_meanwhile(script: Script) -> None:
+def test_snapshot_in_progress_keeps_commands_that_are_forgotten_while_it_is_read(script: Script) -> None:
     for number in range(20):
         done(script, f"op{number}")
     expected, chunks = list(script.machine.snapshot()), script.machine.snapshot()
@@ -210,7 +212,7 @@ def test_capture_keeps_commands_that_are_forgotten_meanwhile(script: Script) -> 
     assert list(chunks) == expected
 
 
-def test_done_watermark_precedes_the_first_unfinished_command(script: Script) -> None:
+def test_index_up_to_which_all_commands_are_finished_stops_before_the_first_unfinished_command(script: Script) -> None:
     assert script.machine.done_watermark == script.index
     first = script.submit("a")
     done(script, "b")
@@ -220,7 +222,9 @@ def test_done_watermark_precedes_the_first_unfinished_command(script: Script) ->
 
 
 @pytest.mark.parametrize(("window_ns", "refused"), [(2 * FUTURE_NS_MAX, False), (FUTURE_NS_MAX // 2, True)])
-def test_short_retention_lets_a_fast_clock_expire_new_ids(script: Script, window_ns: int, refused: bool) -> None:
+def test_too_short_retention_lets_one_fast_client_clock_get_other_new_ids_refused_as_expired(
+    script: Script, window_ns: int, refused: bool
+) -> None:
     """A fast client clock is the reason why ``outbox.retention`` must be at least twice the allowed clock skew."""
     script.write(Retention(window_ns))
     ahead = script.submit(id_made_at(script.time_ns + FUTURE_NS_MAX - SECOND_NS))

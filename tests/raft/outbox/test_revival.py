@@ -96,7 +96,7 @@ def test_a_snapshot_that_is_being_written_does_not_see_the_redrive():
         [(AttemptVerdict.DEAD, "HTTP 429")],
     ],
 )
-def test_some_failed_commands_cannot_be_redriven(attempts):
+def test_failed_command_cannot_be_redriven_if_discarded_possibly_applied_or_bound_to_fail_again(attempts):
     script = at_level(3)
     for verdict, error in attempts:
         attempt(script, "order", verdict, error)

@@ -144,7 +144,7 @@ def test_snapshot_with_a_wrong_hash_sum_is_refused(hash_sum: list[int]) -> None:
 
 
 @pytest.mark.scenario("S19")
-def test_capture_that_missed_a_change_is_refused_on_load() -> None:
+def test_snapshot_that_missed_a_change_is_refused_on_load() -> None:
     """All checksums of the snapshot are correct.
 
     Only the digest copied from the live state reveals the missed change.

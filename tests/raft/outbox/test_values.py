@@ -48,7 +48,7 @@ def test_numbers_are_parsed_as_floats_unless_that_loses_precision():
     ],
     ids=lambda text: text[:20],
 )
-def test_values_beyond_the_limits_are_refused_and_still_shown(text, message):
+def test_values_beyond_the_limits_are_refused_but_can_still_be_displayed(text, message):
     with pytest.raises(values.InvalidValue, match=re.escape(message)):
         values.parse(text)
     with pytest.raises(CommandInvalid, match=re.escape(message)):

@@ -36,7 +36,7 @@ def test_invariants_hold_after_every_entry(seed: int) -> None:
         walk.step()
 
 
-def test_walks_reach_every_state_and_transition() -> None:
+def test_random_logs_reach_every_state_and_transition() -> None:
     """If the random logs missed a state or a transition, some rules would go untested."""
     states: set[str] = set()
     transitions: set[tuple[str, str]] = set()

@@ -93,7 +93,7 @@ def test_missing_data_directory_is_refused() -> None:
         force(SimDisk())
 
 
-def test_other_members_may_stay_as_learners() -> None:
+def test_forced_recovery_can_keep_the_other_members_as_learners() -> None:
     made = recovered_configuration("n1", {"n1": "h:1", "n2": "h:2"}, ("n0", "n2"))
     assert made == Configuration(("n1",), learners=("n2",), retired=("n0",), addresses=(("n1", "h:1"), ("n2", "h:2")))
 

@@ -296,7 +296,7 @@ def test_failed_restore_does_not_affect_a_later_one_from_an_older_backup() -> No
 
 
 @pytest.mark.scenario("S14")
-def test_concurrent_backups_to_one_path_publish_no_partial_file() -> None:
+def test_concurrent_backups_to_one_path_never_leave_a_partial_file_at_that_path() -> None:
     disk = saved(b"of last week")
     first = BackupDraft(disk, FILE, backup_label(label(7, 3)), overwrite=True)
     first.append(CONTENTS)

@@ -97,7 +97,7 @@ def test_free_space_is_measured_after_the_write_is_acknowledged(monkeypatch: pyt
 
 
 @pytest.mark.scenario("S11")
-def test_full_disk_releases_the_reserve_before_the_log_fails() -> None:
+def test_full_disk_makes_the_store_delete_its_reserve_file_before_the_log_fails() -> None:
     disk = SimDisk()
     log = open_with_reserve(disk)
     log.wait(log.write(entries(1, 1), hard_state=HardState(1, "n1")))
@@ -169,7 +169,7 @@ def test_reserve_is_recreated_after_compaction_frees_space() -> None:
 
 @pytest.mark.scenario("S11")
 @pytest.mark.parametrize("segment_bytes", [1 << 20, 16 * 512])
-def test_start_on_a_full_disk_uses_the_reserve(segment_bytes: int) -> None:
+def test_start_on_a_full_disk_gets_space_by_deleting_the_reserve_file(segment_bytes: int) -> None:
     disk = SimDisk()
     log = open_with_reserve(disk, segment_bytes=segment_bytes)
     for index in range(1, 12):
@@ -227,7 +227,7 @@ def test_sync_failing_with_no_space_stops_the_store_despite_the_reserve_file() -
 
 
 @pytest.mark.scenario("S11")
-def test_a_spare_segment_is_given_up_before_the_reserve() -> None:
+def test_full_disk_makes_the_store_delete_its_spare_segment_before_its_reserve_file() -> None:
     disk = SimDisk()
     log = open_with_reserve(disk, segment_bytes=16 * 512)
     index = 0

@@ -67,7 +67,7 @@ def test_compaction_syncs_and_updates_the_manifest_before_deleting() -> None:
     log.close()
 
 
-def test_a_small_log_keeps_its_entries() -> None:
+def test_compaction_does_not_start_a_new_segment_while_the_log_is_small() -> None:
     """Compaction starts a new segment only if the active segment has reached an eighth of its full size."""
     disk = SimDisk()
     log = open_stepped(disk, segment_bytes=8 * 4096)
@@ -102,7 +102,7 @@ def test_a_log_that_is_compacted_as_it_grows_stays_small() -> None:
     assert found.previous_index >= 890
 
 
-def test_log_never_starts_at_a_segment_followed_by_an_earlier_truncation() -> None:
+def test_compaction_keeps_an_earlier_segment_if_a_later_record_truncates_back_into_it() -> None:
     """A replay that started at such a segment would have to truncate entries that it has not read."""
     disk = SimDisk()
     log = open_stepped(disk)

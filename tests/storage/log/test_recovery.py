@@ -130,7 +130,7 @@ def test_malformed_record_body_is_refused(body: bytes) -> None:
         Replay().apply(PATH, Record(0, RecordType.WRITES, body, 1))
 
 
-def test_seal_record_that_contradicts_the_log_is_refused() -> None:
+def test_end_record_that_contradicts_the_log_is_refused() -> None:
     made = replay([write(entries(1, 3), hard_state=(1, "n1"), commit_index=2)])
     made.apply(PATH, Record(1, RecordType.SEAL, msgpack.packb((1, "n1", 3, 2)), 2))
     assert made.sealed

@@ -153,7 +153,7 @@ def test_every_sector_of_a_record_in_a_recycled_segment_may_be_lost() -> None:
     log.close()
 
 
-def test_salt_that_would_validate_stale_records_is_not_used() -> None:
+def test_recycled_segment_never_gets_a_checksum_salt_under_which_its_old_records_are_valid() -> None:
     disk = SimDisk()
     with opened(disk, segment_bytes=SEGMENT_BYTES, stepped=True) as log:
         write_each(log, 1, 7)
@@ -167,7 +167,7 @@ def test_salt_that_would_validate_stale_records_is_not_used() -> None:
     assert salt_seed(b"another salt of it"[:16]) != header.seed
 
 
-def test_zeroed_spare_is_ready_when_the_active_segment_fills() -> None:
+def test_zero_filled_spare_segment_is_ready_when_the_active_segment_fills() -> None:
     disk = SimDisk()
     log = open_stepped(disk)
     sizes: list[int] = []

@@ -26,7 +26,7 @@ def is_sealed(disk: SimDisk) -> bool:
     return load_log(left, ROOT / "log", bytes.fromhex(read_identity(left, ROOT).instance_id)).sealed
 
 
-def test_nothing_happens_between_two_steps() -> None:
+def test_store_without_a_thread_does_nothing_until_the_caller_steps_it() -> None:
     disk = SimDisk()
     before = threading.active_count()
     log = open_stepped(disk)
@@ -45,7 +45,7 @@ def test_nothing_happens_between_two_steps() -> None:
     log.close()
 
 
-def test_seal_record_is_written_on_request_only_after_new_writes() -> None:
+def test_empty_end_record_is_written_on_request_only_after_new_writes() -> None:
     disk = SimDisk()
     log = open_stepped(disk)
     assert not log.store.seal()
@@ -87,7 +87,7 @@ def test_first_failure_in_a_step_stops_the_store(operation: str, code: int, kind
 
 
 @pytest.mark.scenario("S12")
-def test_failed_write_of_a_seal_record_stops_the_store() -> None:
+def test_failed_write_of_the_empty_end_record_stops_the_store() -> None:
     disk = SimDisk()
     log = open_stepped(disk)
     log.wait(log.write(entries(1, 1)))
@@ -168,7 +168,7 @@ def test_store_cannot_be_started_twice_or_stepped_after_close(misuse: Callable[[
     log.close()
 
 
-def test_a_store_with_a_thread_is_not_stepped() -> None:
+def test_store_with_a_writer_thread_refuses_to_be_stepped_by_the_caller() -> None:
     log = open_log(SimDisk())
     for drive in (log.store.step, log.store.seal):
         with pytest.raises(AssertionError, match="without a thread"):

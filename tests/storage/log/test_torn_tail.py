@@ -125,7 +125,7 @@ def test_unsynced_record_is_recovered_whole_or_not_at_all() -> None:
 
 @pytest.mark.scenario("S10")
 @STRIDES
-def test_every_bit_flip_is_repaired_as_promised_or_refused(
+def test_bit_flip_is_repaired_in_the_last_record_and_refused_in_earlier_records(
     running: tuple[SimDisk, bytes, list[int]], stride: int
 ) -> None:
     """A bit flip in the last record is treated as a torn write, as documented.
@@ -187,7 +187,7 @@ def test_after_a_clean_close_every_bit_flip_of_an_entry_is_refused() -> None:
 
 
 @pytest.mark.scenario("S10")
-def test_idle_log_appends_a_seal_record_while_it_is_open() -> None:
+def test_idle_log_appends_an_empty_end_record_while_it_is_open() -> None:
     """If an idle node is killed, damage to its last write is still distinguished from a torn write."""
     disk = SimDisk()
     sealed = threading.Event()
@@ -220,7 +220,7 @@ def _is_sealed(disk: SimDisk) -> bool:
 
 
 @pytest.mark.scenario("S10")
-def test_a_torn_tail_below_a_recorded_commit_index_is_damage() -> None:
+def test_missing_entries_below_a_recorded_commit_index_are_reported_as_corruption() -> None:
     """A later record's commit index proves that the missing entries were once durable."""
     disk = SimDisk()
     with opened(disk) as log:

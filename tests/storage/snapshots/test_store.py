@@ -368,7 +368,7 @@ def test_snapshot_name_round_trips(place: tuple[int, int]) -> None:
     assert parse_snapshot_name(snapshot_name(label(*place))) == place
 
 
-def test_names_are_compared_as_numbers() -> None:
+def test_snapshot_file_names_are_ordered_numerically() -> None:
     disk = with_snapshots(9999999999999999, 10**16)
     assert newest_of(disk) == label_of(CONTENTS, 10**16)
 

@@ -127,7 +127,7 @@ def test_a_volume_is_deleted_once_no_snapshot_or_reader_needs_it():
     assert set(files(disk)) == {2, 3}
 
 
-def test_a_full_disk_leaves_the_volume_in_memory():
+def test_volume_stays_in_memory_if_the_disk_is_too_full_to_write_it():
     (disk, store), contents = holding(), state(1)
     disk.capacity_bytes = disk.capacity_bytes - disk.capacity_left + SIZE // 2
     with pytest.raises(StorageFull):
@@ -137,7 +137,7 @@ def test_a_full_disk_leaves_the_volume_in_memory():
     assert holds(open_store(disk), 1)
 
 
-def test_a_failed_rewrite_leaves_the_old_file():
+def test_failed_rewrite_of_a_volume_leaves_the_old_file():
     disk, _ = holding(1)
     volume = state(1).volumes[0]
     disk.rot(files(disk)[1], SIZE - 1, 1)
@@ -149,7 +149,7 @@ def test_a_failed_rewrite_leaves_the_old_file():
     assert not volumes.has(volume.name)
 
 
-def test_a_transfer_that_fills_the_disk_frees_it_again():
+def test_snapshot_transfer_that_fills_the_disk_deletes_what_it_wrote():
     (_, leader), (disk, follower) = holding(1, 2, 3, 4, 5), holding(1, index=10)
     disk.capacity_bytes = disk.capacity_bytes - disk.capacity_left + 3 * SIZE
     with pytest.raises(StorageFull):

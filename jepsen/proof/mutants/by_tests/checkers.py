@@ -11,12 +11,12 @@ from ..mutant import caught_by_tests
 
 _mutant = caught_by_tests("checkers", "tests/jepsen/checkers")
 _EXAMPLES = (
-    "test_register.py::test_legal",
-    "test_register.py::test_illegal",
-    "test_append.py::test_legal",
-    "test_append.py::test_illegal",
-    "test_fenced.py::test_legal",
-    "test_fenced.py::test_illegal",
+    "test_register.py::test_legal_history_is_accepted",
+    "test_register.py::test_illegal_history_is_rejected",
+    "test_append.py::test_legal_history_is_accepted",
+    "test_append.py::test_illegal_history_is_rejected",
+    "test_fenced.py::test_legal_history_is_accepted",
+    "test_fenced.py::test_illegal_history_is_rejected",
 )
 """The tests of hand-written histories."""
 
@@ -51,7 +51,7 @@ MUTANTS = (
         search._Search._in_log,
         "if operation.position",
         "if False and operation.position",
-        "test_oracle.py::test_small_histories",
+        "test_oracle.py::test_checker_agrees_with_brute_force_on_small_histories",
     ),
     # -- outcomes
     _mutant(
@@ -159,14 +159,14 @@ MUTANTS = (
         fence_properties._lower_after_higher,
         "each.answer != Answer.STALE",
         "each.answer == Answer.ACCEPTED",
-        "test_fenced.py::test_illegal",
+        "test_fenced.py::test_illegal_history_is_rejected",
     ),
     _mutant(
         "concurrent applies count as ordered",
         fence_properties._lower_after_higher,
         "passed[returned].end < each.operation.invoke",
         "passed[returned].end < each.end",
-        "test_oracle.py::test_small_histories",
+        "test_oracle.py::test_checker_agrees_with_brute_force_on_small_histories",
     ),
     # -- settling and explanations
     _mutant(
@@ -195,13 +195,13 @@ MUTANTS = (
         settling.settle,
         "history[place]._replace(position=position)",
         "history[place]",
-        "test_settle.py::test_positions_order_concurrent_operations",
+        "test_settle.py::test_log_positions_decide_the_order_of_concurrent_operations",
     ),
     _mutant(
         "an answer before the blocked one is blamed",
         explanation.explain,
         "places[returns[illegal - 1]]",
         "places[returns[legal - 1]]",
-        "test_explanation.py::test_blocked_operation_ends_shortest_illegal_prefix",
+        "test_explanation.py::test_blamed_operation_is_the_last_of_the_shortest_illegal_prefix",
     ),
 )

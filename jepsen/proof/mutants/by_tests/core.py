@@ -128,7 +128,7 @@ MUTANTS = (
         Raft._unreachable,
         "if progress.state is ProgressState.REPLICATE:",
         "if True:",
-        "test_replication.py::test_broken_link_while_probing_does_not_go_back_to_the_beginning",
+        "test_replication.py::test_broken_link_while_probing_does_not_make_the_leader_resend_the_whole_log",
     ),
     _mutant(
         "no check of the quorum",

@@ -45,7 +45,7 @@ MUTANTS = (
         configuration.change_simply,
         "> 1:",
         "> 2:",
-        "test_configuration.py::test_two_voters_at_once_are_refused_without_a_joint_configuration",
+        "test_configuration.py::test_changing_two_voters_at_once_is_refused_without_a_joint_configuration",
     ),
     _mutant(
         "leaving a joint configuration drops demoted voters",
@@ -74,7 +74,7 @@ MUTANTS = (
         RaftState.__init__,
         "self._note_configurations(entries)",
         "pass",
-        "test_scenarios_members.py::test_cluster_goes_on_after_a_restart_between_appending_and_committing",
+        "test_scenarios_members.py::test_cluster_continues_after_a_restart_between_appending_and_committing_a_membership_change",
     ),
     _mutant(
         "nobody leaves a joint configuration",
@@ -165,7 +165,7 @@ MUTANTS = (
         membership.drop_removed_peers,
         "if told or away:",
         "if True:",
-        "test_membership.py::test_leader_stops_tracking_a_removed_member_once_it_learns_of_its_removal",
+        "test_membership.py::test_leader_stops_tracking_a_removed_member_once_that_member_knows_of_its_removal",
     ),
     _mutant(
         "a leader that is removed leaves the others to their timeouts",
@@ -201,21 +201,21 @@ MUTANTS = (
         election.handle_timeout_now,
         "campaign(state, transfer=True)",
         "start_election(state)",
-        "test_transfer.py::test_transfer_under_steady_writes",
+        "test_transfer.py::test_leadership_transfer_under_steady_writes_loses_no_write",
     ),
     _mutant(
         "a transfer's vote request lacks the transfer flag",
         election.handle_timeout_now,
         "campaign(state, transfer=True)",
         "campaign(state, transfer=False)",
-        "test_transfer.py::test_transfer_under_steady_writes",
+        "test_transfer.py::test_leadership_transfer_under_steady_writes_loses_no_write",
     ),
     _mutant(
         "a transfer outlives its term",
         RaftState.become_follower,
         "    self.transfer = None\n",
         "",
-        "test_transfer.py::test_transfer_ends_with_the_term",
+        "test_transfer.py::test_leadership_transfer_ends_when_the_term_changes",
     ),
     # -- reads
     _mutant(
@@ -265,7 +265,7 @@ MUTANTS = (
         read_index.lease_allows_reads,
         "< state.options.shortened_for_drift(state.lease_bound())",
         "< 2 * state.options.shortened_for_drift(state.lease_bound())",
-        "test_read_index.py::test_lease_read_is_immediate_until_the_lease_expires",
+        "test_read_index.py::test_lease_read_is_answered_without_a_round_trip_until_the_lease_expires",
     ),
     _mutant(
         "a lease in spite of a transfer",
@@ -350,7 +350,7 @@ MUTANTS = (
         snapshot.ask_for_snapshot,
         "and not is_sending_older_snapshot(state)",
         "",
-        "test_install_snapshot.py::test_transfer_finishes_although_snapshots_are_taken_faster",
+        "test_install_snapshot.py::test_transfer_finishes_even_if_new_snapshots_become_due_faster_than_one_can_be_sent",
     ),
     _mutant(
         "a stalled follower delays new snapshots",
@@ -364,7 +364,7 @@ MUTANTS = (
         install_snapshot._answer_installed,
         "0 if state.durable_index >= snapshot.last_index else state.write_sequence",
         "0",
-        "test_install_snapshot.py::test_snapshot_of_committed_entries_is_acknowledged_once_they_are_durable",
+        "test_install_snapshot.py::test_snapshot_that_the_follower_does_not_need_is_acknowledged_only_once_its_log_is_durable",
     ),
     _mutant(
         "a chunk is stored at an unexpected offset",
@@ -434,7 +434,7 @@ MUTANTS = (
         RaftState.__init__,
         "self.sizes.add(last_index, size)",
         "pass",
-        "test_snapshots.py::test_entries_left_on_disk_at_start_are_retained_in_whole_groups",
+        "test_snapshots.py::test_compaction_keeps_or_drops_entries_not_loaded_at_start_in_whole_groups",
     ),
     _mutant(
         "cluster time restarts after a snapshot",

@@ -53,14 +53,14 @@ MUTANTS = (
         Authority.revoke,
         "self._revoked = True",
         "pass",
-        "node/test_stalls.py::test_lease_is_not_believed_after_a_stall",
+        "node/test_stalls.py::test_leader_does_not_trust_its_lease_after_a_stall",
     ),
     _mutant(
         "the lease is not checked before a send",
         Authority.valid,
         "return not self._revoked and self._holds_lease()",
         "return not self._revoked",
-        "node/test_stalls.py::test_lease_is_not_believed_after_a_stall",
+        "node/test_stalls.py::test_leader_does_not_trust_its_lease_after_a_stall",
     ),
     _mutant(
         "authority is not checked when the effect starts",
@@ -81,7 +81,7 @@ MUTANTS = (
         Waiters.leadership_lost,
         "batch.expires_at = expires_at",
         "pass",
-        "node/test_answers.py::test_undecided_entry_is_answered_unknown_in_bounded_time",
+        "node/test_answers.py::test_entry_that_is_neither_committed_nor_overwritten_is_answered_as_unknown_in_bounded_time",
     ),
     _mutant(
         "a proposal overwritten on this node is reported as lost",
@@ -95,7 +95,7 @@ MUTANTS = (
         ClientService.role_changed,
         "elif self._done_waiters and not self._done_expire_at:",
         "elif False:",
-        "node/test_answers.py::test_waiting_clients_get_successors_outcome_or_unknown",
+        "node/test_answers.py::test_clients_waiting_at_a_deposed_leader_get_the_next_leaders_outcome_or_unknown",
     ),
     _mutant(
         "done-waiters of closed connections kept",
@@ -109,7 +109,7 @@ MUTANTS = (
         _SubmissionSink.applied,
         "if key[_WAIT] != _UNTIL_ACCEPTED:",
         "if True:",
-        "node/test_answers.py::test_accepted_is_answered_once_even_for_a_replay_or_reused_id",
+        "node/test_answers.py::test_client_waiting_only_for_acceptance_gets_one_answer_even_for_a_replay_or_reused_id",
     ),
     _mutant(
         "empty proposals make a batch",
@@ -193,14 +193,14 @@ MUTANTS = (
         lifecycle.apply_activation,
         "if after is None or command.token is None or command.token >= token:",
         "if True:",
-        "effects/test_dispatch.py::test_successor_finishes_after_crash_around_the_call",
+        "effects/test_dispatch.py::test_next_leader_finishes_a_command_after_a_crash_just_before_or_after_its_effect",
     ),
     _mutant(
         "commands committed with a second activation not offered",
         Tenure.applied,
         "if session is not None and session.filled:",
         "if session is not None and session.state is ActivationState.ACTIVE:",
-        "effects/test_activation.py::test_commands_committed_with_a_second_activation_are_not_lost",
+        "effects/test_activation.py::test_commands_committed_together_with_a_reactivation_of_their_resource_are_executed",
     ),
     _mutant(
         "an error between claim and activation is ignored",
@@ -214,7 +214,7 @@ MUTANTS = (
         ResourceSession.fill,
         "self.dispatcher.queue.offer(command)",
         "pass",
-        "effects/test_dispatch.py::test_successor_finishes_after_crash_around_the_call",
+        "effects/test_dispatch.py::test_next_leader_finishes_a_command_after_a_crash_just_before_or_after_its_effect",
     ),
     _mutant(
         "batch dropped when the lease lapses for a moment",
@@ -249,7 +249,7 @@ MUTANTS = (
         Dispatcher.resume,
         "self._batch_max = self._dispatch_policy.slow_start",
         "pass",
-        "effects/test_dispatch.py::test_batch_size_starts_small_after_every_activation",
+        "effects/test_dispatch.py::test_batch_size_starts_small_again_each_time_the_resource_is_activated",
     ),
     _mutant(
         "an exception in a completion callback is ignored",
@@ -389,7 +389,7 @@ MUTANTS = (
         SnapshotKeeper._received,
         "self._prepared[snapshot] = result",
         "self._prepared = {snapshot: result}",
-        "node/test_snapshots.py::test_two_snapshots_completed_in_one_turn_are_both_installed",
+        "node/test_snapshots.py::test_two_received_snapshots_completed_in_one_loop_iteration_are_both_installed",
     ),
     _mutant(
         "a part of a snapshot is sent after the leadership",

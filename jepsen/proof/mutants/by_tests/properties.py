@@ -23,7 +23,7 @@ MUTANTS = (
         election._count_votes,
         "if result is VoteResult.WON:",
         "if result is not VoteResult.LOST:",
-        "test_scenes.py::test_leader_failures_under_load",
+        "test_scenes.py::test_leader_failures_under_load_violate_no_property",
         violates="election safety",
     ),
     _mutant(
@@ -31,7 +31,7 @@ MUTANTS = (
         election._vote_refusal,
         "if not state.log.is_up_to_date(last_log_index, last_log_term):",
         "if False:",
-        "test_scenes.py::test_a_node_left_behind_campaigns",
+        "test_scenes.py::test_campaign_of_a_lagging_node_violates_no_property",
         violates="leader completeness",
     ),
     _mutant(
@@ -39,7 +39,7 @@ MUTANTS = (
         StepExecutor.execute,
         "if send.after > self.durable_sequence:",
         "if False:",
-        "test_scenes.py::test_leader_failures_under_load",
+        "test_scenes.py::test_leader_failures_under_load_violate_no_property",
         violates="durable before said",
     ),
     _mutant(
@@ -47,7 +47,7 @@ MUTANTS = (
         ActiveSegment.append,
         "self._file.sync_data()",
         "pass",
-        "test_scenes.py::test_a_node_loses_power",
+        "test_scenes.py::test_power_loss_of_a_node_violates_no_property",
         violates="disks",
     ),
     _mutant(
@@ -55,7 +55,7 @@ MUTANTS = (
         RaftState.note_contact,
         "peer: progress.contact_at for peer, progress",
         "peer: self.now for peer, progress",
-        "test_scenes.py::test_leader_failures_under_load",
+        "test_scenes.py::test_leader_failures_under_load_violate_no_property",
         violates="authority",
     ),
     _mutant(
@@ -63,7 +63,7 @@ MUTANTS = (
         RaftState.has_live_leader,
         "return self.now - self.last_leader_contact < self.options.election_timeout",
         "return False",
-        "test_scenes.py::test_a_node_does_not_hear_its_leader",
+        "test_scenes.py::test_node_that_does_not_hear_its_leader_violates_no_property",
         violates="lease",
     ),
     _mutant(
@@ -71,7 +71,7 @@ MUTANTS = (
         read_index.confirm_reads,
         "while pending and pending[0].begun_at <= contact:",
         "while pending:",
-        "test_scenes.py::test_a_leader_is_isolated_during_its_leadership_transfer",
+        "test_scenes.py::test_isolating_a_leader_during_its_leadership_transfer_violates_no_property",
         violates="reads",
     ),
     _mutant(
@@ -79,7 +79,7 @@ MUTANTS = (
         snapshot._load_head,
         "state.cluster_time_ns = head.cluster_time_ns",
         "pass",
-        "test_scenes.py::test_leader_failures_under_load",
+        "test_scenes.py::test_leader_failures_under_load_violate_no_property",
         violates="snapshot equals replay",
     ),
     _mutant(
@@ -87,7 +87,7 @@ MUTANTS = (
         EffectsCoordinator.role_changed,
         "if self._drains:",
         "if self._tenure.entries_applied(1 << 60) or self._drains:",
-        "test_scenes.py::test_a_leader_is_elected",
+        "test_scenes.py::test_ordinary_election_violates_no_property",
         violates="activation barrier",
     ),
     _mutant(
@@ -95,7 +95,7 @@ MUTANTS = (
         Dispatcher.pump,
         "self._running + others < self._concurrency()",
         "True",
-        "test_scenes.py::test_leader_failures_under_load",
+        "test_scenes.py::test_leader_failures_under_load_violate_no_property",
         violates="bounded concurrency",
     ),
     _mutant(
@@ -103,7 +103,7 @@ MUTANTS = (
         Authority.revoke,
         "self._revoked = True",
         "pass",
-        "test_scenes.py::test_effects_are_held_up_while_the_leader_changes",
+        "test_scenes.py::test_effects_delayed_across_a_leader_change_violate_no_property",
         violates="activation barrier",
     ),
     _mutant(
@@ -111,7 +111,7 @@ MUTANTS = (
         _SubmissionSink.accepted,
         "if wait == _UNTIL_ACCEPTED:",
         "if True:",
-        "test_scenes.py::test_leader_failures_under_load",
+        "test_scenes.py::test_leader_failures_under_load_violate_no_property",
         violates="acknowledged",
     ),
     _mutant(
@@ -119,7 +119,7 @@ MUTANTS = (
         ledger.check_fence,
         "if token < stored.token:",
         "if token < stored.token:\n        return False\n    if False:",
-        "test_scenes.py::test_an_old_leaders_resource_call_arrives_after_a_new_election",
+        "test_scenes.py::test_old_leaders_resource_call_after_a_new_election_violates_no_property",
         violates="F1 token order",
     ),
     _mutant(
@@ -127,7 +127,7 @@ MUTANTS = (
         FakeResource._apply,
         "if known is not None and self.guarantee is not Guarantee.NAKED:",
         "if False:",
-        "test_scenes.py::test_leader_failures_under_load",
+        "test_scenes.py::test_leader_failures_under_load_violate_no_property",
         violates="F2 effect once",
     ),
 )
