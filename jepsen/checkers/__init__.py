@@ -1,10 +1,11 @@
-"""Checkers of recorded histories.
+"""Checks whether a recorded history of client operations is linearizable.
 
     judgement = check(history, Register())
     if judgement.verdict is not Verdict.OK:
         print(judgement.explanations)
 
-``settle`` comes first where a committed log can say what became of unknown outcomes.
+If the committed log is available, call ``settle`` on the history before ``check``. It uses the log to decide whether
+each operation with an unknown outcome took effect.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ ORDER_SHOWN = 12
 
 
 class Explanation(NamedTuple):
-    """Why the verdict on one key is not OK. Operations are identified by their index in the history."""
+    """Why the operations on one key were not found linearizable. Operations are identified by their history index."""
 
     key: int | str
     verdict: Verdict
@@ -35,8 +35,8 @@ def explain(
 ) -> tuple[tuple[int, ...], object, int | None]:
     """Return the order, state and blocked operation of an :class:`Explanation` for one key.
 
-    ``operations`` are frozen, and ``places`` are their indexes in the whole history. Extending an illegal prefix never
-    makes it legal, so binary search finds the shortest one.
+    ``operations`` have hashable values, and ``places`` are their indexes in the whole history. A binary search finds
+    the shortest illegal prefix of the history, which works because extending an illegal prefix never makes it legal.
     """
     returns = sorted(
         (i for i, operation in enumerate(operations) if operation.status in (Status.OK, Status.DONE)),

@@ -100,7 +100,7 @@ def _repeated(answered: list[_Apply]) -> Iterator[Violation]:
 
 
 def _without_reason(applies: list[_Apply], answered: list[_Apply]) -> Iterator[Violation]:
-    """Duplicate or stale answers that no earlier operation justifies."""
+    """Find "duplicate" and "stale" answers that no earlier operation justifies."""
     first_use: dict[str | int, int] = {}
     for each in applies:
         if each.answer in (None, Answer.ACCEPTED):

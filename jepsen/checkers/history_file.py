@@ -88,10 +88,11 @@ def _refuse(name: str, wrong: Sequence[tuple[int, str]]) -> NoReturn:
 
 
 def recognise(operations: Sequence[Operation]) -> tuple[Model, int, str]:
-    """Infer the model. Also returns the index and description of an operation that does not fit, if any.
+    """Infer the model from the operations. Also returns the index and description of an operation that does not fit
+    that model, if any.
 
-    ``apply`` means a fenced resource and ``sappend`` a string. ``append`` means a list, unless a string is read or
-    written. The default is a register.
+    An ``apply`` operation implies a fenced resource, and ``sappend`` implies a string. ``append`` implies a list,
+    unless a string is read or written. The default is a register.
     """
     used = {operation.op for operation in operations}
     if used <= _REGISTER:
@@ -169,7 +170,8 @@ def _operation(fields: Mapping[str, Any]) -> Operation:
         raise _Malformed(f"unknown op {op!r}; expected one of {', '.join(sorted(_KNOWN))}")
     status = _status(fields)
     answers = status is Status.OK and op in ("read", "cas", "apply")
-    # If an "ok" line has no ``return`` field, this function reports it. Validation reports a null ``return``.
+    # An "ok" line without a ``return`` field is reported here. A ``return`` of null is left to the module
+    # ``validation``.
     heard = status is Status.OK if "return" not in fields else fields["return"] is not None
     return Operation(
         process=_field(fields, "process", int, str),

@@ -87,8 +87,8 @@ def identity_of(operation: Operation) -> Identity:
 
 
 def own_order(operation: Operation) -> tuple[int, float]:
-    """Sort key for the operations of one process. If two were invoked at the same time, an operation without a response
-    comes first. Operations that took no time keep their recorded order.
+    """Sort key that puts the operations of one process in the order in which the process issued them. If two were
+    invoked at the same time, an operation without a response comes first.
     """
     if operation.return_ is None or operation.status is Status.INFO:
         return operation.invoke, -inf

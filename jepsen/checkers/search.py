@@ -53,11 +53,11 @@ class _Placed(NamedTuple):
     operation: int
     state: Hashable
     forced: bool
-    """True if the search had no choice here, so backtracking has no alternative to try."""
+    """True if the operation was added without any alternative. Backtracking skips over such operations."""
 
 
 def search(operations: Sequence[Operation], model: Model, steps_max: int) -> Found:
-    """Search for a linearization of ``operations``, which must be frozen, valid and all on one key.
+    """Search for a linearization of ``operations``, which must be hashable, valid and all on one key.
 
     ``steps_max`` limits the total number of times that an operation is tried in a state.
     """
@@ -94,7 +94,8 @@ class _Search:
         """Bit set of the operations in the order whose outcome is unknown."""
         self._placed: list[_Placed] = []
         self._visited: dict[tuple[int, Hashable], list[int]] = {}
-        """The ``_used`` sets visited for each ``(_done, _state)``."""
+        """The search states seen so far: for each pair of ``_done`` and ``_state``, the values that ``_used`` has had.
+        """
 
     def _counts(self, i: int) -> bool:
         """Whether the search must consider operation ``i``. It skips failed operations, and reads without a result."""
@@ -198,8 +199,8 @@ class _Search:
         self._unlink(i)
 
     def _backtrack(self) -> int | None:
-        """Undo the last choice and the forced moves after it. Returns the operation that had been chosen, or None if no
-        choice is left to undo.
+        """Remove from the order the last freely chosen operation and everything after it. Returns that operation, or
+        None if no choice is left to undo.
         """
         while self._placed:
             i, self._state, forced = self._placed.pop()
@@ -226,8 +227,8 @@ class _Search:
 
 
 def _own_order(operations: Sequence[Operation]) -> list[int]:
-    """For each operation, a bit mask of the operation that must precede it although their timestamps touch. That is the
-    same process's previous operation, if it returned exactly when the next was invoked.
+    """For each operation, a bit mask of its process's previous operation, if that returned at the very time at which
+    this one was invoked. The timestamps alone would make the two operations look concurrent.
     """
     after = [0] * len(operations)
     latest: dict[int | str, int] = {}

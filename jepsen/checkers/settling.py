@@ -68,7 +68,7 @@ class Disagreement(NamedTuple):
     about: Contradiction
     operation: Operation
     other: Operation | None
-    """For DISORDER: an operation that began after ``operation`` returned, yet has a lower log position."""
+    """For DISORDER: a second operation, which began after ``operation`` returned and yet has a lower log position."""
 
     def __str__(self) -> str:
         beside = f"; {describe(self.other)}" if self.other is not None else ""

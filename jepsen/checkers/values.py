@@ -1,7 +1,7 @@
-"""Converts JSON values to hashable ones with JSON's equality.
+"""Converts JSON values to hashable values that are equal exactly if the JSON values are equal.
 
-In Python ``True == 1``, lists are unhashable, and a tuple of pairs could be an array or an object. Confusing these
-would accept impossible results.
+In Python ``True == 1``, lists are unhashable, and a tuple of pairs could be an array or an object. A checker that
+confused such values would accept impossible results.
 """
 
 from __future__ import annotations

@@ -51,7 +51,8 @@ def compare_commands(commands: Mapping[str, CommandRecord], ledger: Ledger) -> I
 
 
 def _same_command(command: CommandRecord, row: AcceptedOperation) -> bool:
-    # After a restore, a command that is submitted again gets a new index, while the ledger keeps its old row.
+    # After a restore of the cluster, a resubmitted command gets a new log index. The resource's ledger still has the
+    # command's old index.
     restored = command.token is not None and command.token.incarnation > row.token.incarnation
     return (row.digest, row.effect) == (command.digest, command.effect) and (restored or row.log_index == command.index)
 

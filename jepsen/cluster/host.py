@@ -15,7 +15,9 @@ DESCRIPTORS = 512
 
 
 class Host:
-    """Controls one node's machine. The node must run :attr:`prelude` first; its stderr is then copied to ``log``."""
+    """Controls one node's machine. The node's process must run the Python code in :attr:`prelude` at startup. The
+    node's stderr is then copied to the file ``log``.
+    """
 
     def __init__(self, log: Path) -> None:
         self.prelude = f"from {__name__} import attach_to_host\nattach_to_host({str(log)!r})\n"

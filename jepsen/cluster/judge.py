@@ -160,7 +160,9 @@ def _first_answers(commands: Mapping[str, CommandRecord], record: ResourceRecord
 
 
 def _fence_decreases(evidence: Evidence) -> Iterator[str]:
-    """Check that the sampled fences never decrease, even across server restarts, nor fall below an accepted token."""
+    """Check that the samples of each resource's fence never decrease, even across server restarts. A sample must also
+    be at least the token that a leader had already reported as active.
+    """
     highest: dict[str, FencingToken] = {}
     for sample in evidence.samples:
         before = max(highest.get(sample.resource, sample.at_least), sample.at_least)

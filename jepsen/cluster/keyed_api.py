@@ -36,7 +36,9 @@ class KeyedApi:
             log.truncate(sum(len(json.dumps(row)) + 1 for row in rows))
 
     def record(self, key: str, body: bytes, **details: Any) -> dict[str, Any]:
-        """Log a call and return the first call with its key. Nothing is awaited, so this is atomic."""
+        """Log a call, and return the first logged call that has the same idempotency key. This method is atomic because
+        it awaits nothing.
+        """
         self._calls += 1
         row = {"call": self._calls, "time_ns": time.time_ns(), "key": key, "payload": body.decode()}
         row |= {"replayed": key in self.first, "result": {"place": self._calls}, **details}
@@ -89,7 +91,9 @@ class KeyedApi:
 
 
 def read_calls(path: Path) -> list[dict[str, Any]]:
-    """The calls in a log. A line cut short by a crash was never answered and is left out."""
+    """Read the calls from the API's log file. A line that a crash cut short is left out, because that call was never
+    answered.
+    """
     if not path.exists():
         return []
     text = path.read_text(encoding="utf-8")

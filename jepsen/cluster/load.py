@@ -14,7 +14,9 @@ PASSES_MAX = 5
 
 
 class Load:
-    """``answers`` holds each command's state and result. ``rate`` is in commands per second; 0 means unlimited."""
+    """Submits commands and keeps each command's state and result in ``answers``. ``rate`` is in commands per second; 0
+    means unlimited.
+    """
 
     def __init__(self, client: Client, *, rate: float = 0.0, window: int = 128) -> None:
         self.answers: dict[str, tuple[str, bytes]] = {}
@@ -32,7 +34,7 @@ class Load:
         self._heard = 0.0
 
     async def run(self, commands: Sequence[Command], tell: Callable[[int], None] = lambda done: None) -> None:
-        """Submit the commands, and resubmit those without a definite result. Makes at most ``PASSES_MAX`` passes."""
+        """Submit the commands, then resubmit those whose outcome is unknown, for at most ``PASSES_MAX`` rounds."""
         self._heard = time.monotonic()
         left = list(commands)
         for number in range(PASSES_MAX):

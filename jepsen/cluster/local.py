@@ -89,7 +89,7 @@ def _source() -> str:
 def free_peer_addresses(
     nodes: Sequence[str], randomness: random.Random | None = None, *, reserved: contextlib.ExitStack | None = None
 ) -> dict[str, str]:
-    """Loopback addresses by node id, whose peer and client ports are both free.
+    """Return a loopback address for each node id, with a free peer port and a free client port.
 
     Until ``reserved`` closes, other callers in any process skip these ports, but a server can still bind them.
     """

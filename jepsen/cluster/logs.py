@@ -9,10 +9,11 @@ from ...storage.log.recovery import Recovered
 
 
 def committed_index(logs: Mapping[str, Recovered]) -> int:
-    """The highest index that the logs of **all** stopped voters prove committed.
+    """The highest index that is provably committed, given the logs of **all** voters after they have stopped.
 
-    Either a log records it as the commit index, or a majority holds that entry and it has the highest term of any log.
-    A candidate without such an entry cannot win an election (Raft thesis section 3.6.1).
+    An index is committed if a log records it as the commit index. It is also committed if a majority holds its entry
+    and the entry has the highest term of any log, because no candidate without that entry can win (Raft thesis section
+    3.6.1).
     """
     proven = max(log.commit_index for log in logs.values())
     highest = max(log.last_term for log in logs.values())

@@ -149,8 +149,8 @@ class Nemesis:
         self._network.heal()
 
     async def _jump_clock(self, leader: str) -> None:
-        """Get a node elected while its wall clock is wrong, then make the clock jump the other way while the node
-        leads.
+        """Set a node's wall clock wrong and get the node elected. While the node leads, make its clock jump in the
+        opposite direction.
         """
         node = self._chance.choice([each for each in self._cluster.nodes if each != leader])
         for offset_ns in (CLOCK_JUMP_NS, -CLOCK_JUMP_NS):
@@ -170,7 +170,9 @@ class Nemesis:
         await until(leads, within_s=RECOVERS_WITHIN_S, what=f"{node} as leader")
 
     async def _flood(self, leader: str) -> None:
-        """Open more connections to the leader than it has file descriptors, while its log keeps needing new files."""
+        """Exhaust the leader's file descriptors by opening many connections, while the leader needs new files for its
+        Raft log.
+        """
         endpoint = self._cluster.endpoints[leader]
         async with AsyncExitStack() as stack:
             clients = [await stack.enter_async_context(Client([endpoint], timeout_s=2)) for _ in range(FLOOD_CLIENTS)]

@@ -1,7 +1,8 @@
-"""Presents a real run's records as a simulated world, so that ``jepsen/invariants`` can check them.
+"""Presents a real run's records in the form of a simulated world, so that ``jepsen/invariants`` can check them.
 
-Calls are reconstructed from each resource's own records: effects from the application's table, and tokens, results,
-refusals and claims from the fence tables. Effects and claims are ordered by the resource's counters, refusals by time.
+The calls to a resource are reconstructed from that resource's own records. Effects come from the application's table.
+Tokens, results, refusals and claims come from the fence tables. Effects and claims are ordered by the resource's
+counters, and refusals by time.
 """
 
 from __future__ import annotations
@@ -34,7 +35,9 @@ ACCEPTED = "accepted"
 
 
 class RecordedResource:
-    """The part of ``sim.resource.OutsideResource`` that the properties use. ``store`` is the final state."""
+    """A real resource's records, with the attributes of ``sim.resource.OutsideResource`` that the properties read.
+    ``store`` is the resource's final state.
+    """
 
     def __init__(self, record: ResourceRecord) -> None:
         self.name = record.name
@@ -50,8 +53,8 @@ class RecordedResource:
 
 
 class Recorded:
-    """The records of a real run, in the form that the simulator's properties read. Construct a property from
-    ``ledger``.
+    """The records of a real run, in the form that the simulator's property checks read. The attribute ``ledger`` holds
+    the leaders and committed entries, and is the argument for a property's constructor.
     """
 
     def __init__(self, evidence: Evidence) -> None:
@@ -107,7 +110,8 @@ class Recorded:
         def claim() -> Iterator[ResourceCall]:
             nonlocal highest
             made = claims.popleft()
-            # Before this claim, yield the refusals that preceded it and the repeated commands under the previous token.
+            # Two kinds of call come before this claim: the earlier refusals, and the retries that used the previous
+            # token.
             while refusals and _precedes(refusals[0], made):
                 yield _refusal(record.name, refusals.popleft())
             if highest is not None:
@@ -140,9 +144,10 @@ class Recorded:
     def _repeats(
         self, record: ResourceRecord, noted: dict[str, deque[AcceptedOperation]]
     ) -> tuple[dict[FencingToken, list[ResourceCall]], dict[str, list[ResourceCall]]]:
-        """Successful retries of commands that the resource had already accepted, by the retry's token.
+        """Reconstruct the successful retries of commands that the resource had already applied. Returns two mappings.
 
-        Retries with a lower token than the original are returned separately, by operation id, to be placed after it.
+        The first groups the retries by their token. The second holds, by operation id, the retries whose token is lower
+        than that of the original attempt. The caller yields those directly after the original.
         """
         found: defaultdict[FencingToken, list[ResourceCall]] = defaultdict(list)
         late: defaultdict[str, list[ResourceCall]] = defaultdict(list)
@@ -166,7 +171,9 @@ class Recorded:
 
 
 def _precedes(refusal: Refusal, claim: ClaimRecord) -> bool:
-    """Whether the refusal came before the claim. If a clock jump has made the timestamps useless, the tokens decide."""
+    """Whether the refusal came before the claim. Compares their timestamps, unless they are so far apart that a clock
+    may have jumped. In that case it compares their tokens.
+    """
     apart_ns = claim.claimed_ns - refusal.refused_ns
     return apart_ns > 0 if abs(apart_ns) < CLOCK_JUMP_NS // 2 else refusal.stored < claim.token
 

@@ -52,7 +52,9 @@ class Outcome(NamedTuple):
 
 
 async def run(folder: Path, settings: Settings, out: Callable[[str], None] = print) -> Outcome:
-    """Run in the empty ``folder``, which the database server's user must be able to enter."""
+    """Run one fault test in the empty directory ``folder``. The database server's system account must be able to enter
+    that directory.
+    """
     began = time.monotonic()
     commands = list(make_commands(settings.seed, settings.commands))
     async with AsyncExitStack() as stack:

@@ -73,7 +73,9 @@ query = "/operations/{{operation_id}}"
 
 
 def definitions(*, api: str, database: str) -> str:
-    """TOML for every node, given the resources' URLs. The tables have no unique key, so duplicates would show."""
+    """The resource definitions for every node, as TOML, given the resources' URLs. The tables have no unique key, so an
+    effect that is applied twice leaves two rows.
+    """
     return DEFINITIONS.format(api=api, database=database)
 
 

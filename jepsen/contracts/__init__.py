@@ -1,3 +1,3 @@
-"""Fault scenarios that test users' handlers and resources, published as ``fencepost.testing``. Each scenario is called
-a *cell*, and together they form the *fault matrix*.
+"""Fault scenarios that test users' handlers and resources. Users import them from ``fencepost.testing``. Each scenario
+is called a *cell*, and together they form the *fault matrix*.
 """

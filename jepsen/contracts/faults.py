@@ -9,9 +9,10 @@ from .world import NotShown
 
 
 def lost_answer(setting: Setting, findings: Findings) -> None:
-    """A lost response must not be reported as a failure, because the effect may have been applied.
+    """Check that a lost response is not reported as a failure, because the effect may have been applied.
 
-    Without ``World.lost_answer``, a connection error is raised at each step of the handler.
+    If the user has not implemented ``World.lost_answer``, a connection error is raised at each line of the handler in
+    turn.
     """
     try:
         with setting.stage() as stage:

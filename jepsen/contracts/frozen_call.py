@@ -15,8 +15,8 @@ T = TypeVar("T")
 
 @dataclass
 class FrozenCall:
-    """A node that is frozen in the middle of ``call``. With ``if_needed``, the node is resumed only if it blocks
-    others.
+    """A node that is frozen in the middle of ``call``. With ``if_needed``, the node is resumed only if it blocks other
+    nodes.
     """
 
     resume: Callable[[], object]
@@ -26,9 +26,10 @@ class FrozenCall:
     if_needed: bool = False
 
     def while_frozen(self, script: Script) -> tuple[list[Reply], Reply]:
-        """Run ``script`` and return its outcomes and the frozen call's outcome.
+        """Run the other nodes' calls (``script``) while this node is frozen. Returns their outcomes and the frozen
+        call's outcome.
 
-        The node resumes after at most ``patience_s``. A script that failed is then retried once.
+        The frozen node resumes after at most ``patience_s``. If the script failed, it is then run once more.
         """
         running = Background(script)
         replies = running.wait(self.patience_s)

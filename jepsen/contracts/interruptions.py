@@ -1,7 +1,7 @@
 """Fault scenarios that freeze or crash a node before each line (*step*) that its handler executes.
 
-A successor runs meanwhile. If the frozen node's locks block it, the node is resumed or crashed and the successor
-retries.
+The next leader runs while the node is frozen. If the frozen node's locks block the next leader, the frozen node is
+resumed or crashed, and the next leader retries.
 """
 
 from __future__ import annotations
@@ -53,7 +53,9 @@ def _end(setting: Setting, findings: Findings, scene: Scene) -> bool:
 
 
 def _took_effect(scene: Scene) -> bool:
-    """Whether the frozen node's effect is visible. If the read blocks, the node's transaction has not committed."""
+    """Whether the frozen node's effect is visible. A read that blocks counts as "not visible", because the node's
+    transaction is then still open.
+    """
     seen = Background(scene.stage.effects).wait(scene.patience_s)
     return seen is not None and "a" in seen
 

@@ -66,7 +66,9 @@ def _drop(*_: Any) -> Any:
 
 
 _SILENCE = structlog.wrap_logger(None, processors=[_drop])
-"""A logger that drops the handler's messages. They would report the injected fault again for every line tested."""
+"""A logger that drops the handler's log messages, which would otherwise report the injected fault once for every line
+tested.
+"""
 
 
 class PendingCall:
@@ -216,14 +218,16 @@ class Node:
 
 
 def _log_unless_injected(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """An injected crash can hit a callback of the loop instead of the call. That is no error of the code under test."""
+    """Log an event loop's error unless it is an injected crash. Such a crash can hit one of the loop's callbacks, and
+    is not a bug in the code under test.
+    """
     if not isinstance(context.get("exception"), Ended):
         loop.default_exception_handler(context)
 
 
 def _release(error: BaseException) -> None:
-    """Release the connections and locks held by the traceback's frames, as a crash would. Only the cycle collector
-    frees sqlite3 connections.
+    """Release the connections and locks held by the traceback's frames, as a crash would. This needs a garbage
+    collection, because reference counting alone does not free sqlite3 connections.
     """
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", ResourceWarning)

@@ -68,7 +68,7 @@ def other_payload(setting: Setting, findings: Findings) -> None:
 
 
 def lost_outcome(setting: Setting, findings: Findings) -> None:
-    """Each leader executes the command and crashes before committing the outcome."""
+    """Successive leaders each execute the same command, and crash before they commit its outcome."""
     with setting.stage() as stage:
         first = stage.done(stage.node(), 1, "a")
         for term in (2, 3, 4):

@@ -39,9 +39,11 @@ class CellReport:
     reproduce: str = ""
     """Python code that runs only this scenario; empty unless the guarantee was violated."""
     rather: Guarantee | None = None
-    """If the declared guarantee is violated, the strongest guarantee that this scenario does not violate."""
+    """The strongest guarantee that held in this scenario. Set only if the scenario violated the declared guarantee."""
     note: str = ""
-    """Why the scenario was not tested or is not covered, or at how many lines of the handler it was tested."""
+    """A remark for the report: why the scenario was skipped, or at how many lines of the handler the fault was
+    injected.
+    """
     verdicts: tuple[tuple[Guarantee, Verdict], ...] = ()
     """The verdict for every guarantee."""
 
@@ -54,7 +56,10 @@ class CellReport:
 
     @property
     def fallback(self) -> Guarantee | None:
-        """The strongest guarantee that still holds if the declared one is violated. Another name for ``rather``."""
+        """The strongest guarantee that held in this scenario, if the scenario violated the declared guarantee.
+
+        None if the declared guarantee was not violated, or if no guarantee held. Returns the field ``rather``.
+        """
         return self.rather
 
     def lines(self) -> list[str]:
@@ -75,7 +80,9 @@ class Report:
     declared: Guarantee
     cells: tuple[CellReport, ...]
     cells_of_all: int = 0
-    """The total number of scenarios if ``only`` selected some of them, otherwise 0."""
+    """How many scenarios a full run has. Set only if the run was limited to some scenarios with the argument ``only``;
+    otherwise 0.
+    """
 
     @property
     def violated(self) -> tuple[CellReport, ...]:
@@ -102,7 +109,7 @@ class Report:
 
     @property
     def total_cells(self) -> int:
-        """Another name for ``cells_of_all``."""
+        """How many scenarios a full run has, or 0 if this run was a full one. Returns the field ``cells_of_all``."""
         return self.cells_of_all
 
     def cell(self, name: str) -> CellReport:

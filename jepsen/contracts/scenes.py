@@ -17,7 +17,9 @@ class Scene(NamedTuple):
     stage: Stage
     old: Node
     other: Node
-    """A second node. It is opened before the first node freezes, because the frozen node's locks might block that."""
+    """A second node. It is opened before the first node freezes, because the frozen node's locks could keep it from
+    opening.
+    """
     call: PendingCall
     patience_s: float
     """How long another node may take before it counts as blocked."""
@@ -43,9 +45,11 @@ def steps_of(setting: Setting) -> Steps:
 
 
 def each_step(setting: Setting, findings: Findings, *, lane: str = "", ending: bool = False) -> Iterator[Scene]:
-    """Yield a node frozen before each line of its handler in turn. Violations found meanwhile name that line.
+    """Yield a node frozen before each line of its handler in turn. A violation found while the node is frozen names
+    that line.
 
-    ``ending`` skips steps at which no error can be raised. Raises :class:`NotShown` if no step is reached.
+    Pass ``ending`` if the caller will crash the node: lines at which no error can be injected are then skipped. Raises
+    :class:`NotShown` if the node never freezes.
     """
     total, patience_s = steps_of(setting)
     chosen = [setting.only_step] if setting.only_step else _spread(total, setting.steps_max)
@@ -68,7 +72,7 @@ def each_step(setting: Setting, findings: Findings, *, lane: str = "", ending: b
 
 
 def _spread(total: int, most: int) -> list[int]:
-    """Up to ``most`` evenly spaced steps; all of them if ``most`` is 0."""
+    """Choose up to ``most`` evenly spaced numbers out of ``total`` handler lines. If ``most`` is 0, choose all."""
     if not most or total <= most:
         return list(range(1, total + 1))
     if most == 1:

@@ -78,7 +78,7 @@ class Stepper:
         ``__exit__`` and leak locks, which a real fault would not do.
         """
         self.halted = threading.Event()
-        """Set when the node freezes. A waiter may substitute its own event."""
+        """Set when the node freezes. A caller may replace this event with one that it already waits for."""
 
     def arm(self, stop_before: int = 0) -> None:
         """Restart the count, and freeze before step ``stop_before`` (0: never)."""

@@ -31,9 +31,10 @@ class NotShown(Exception):
 
 
 class World(ABC):
-    """The external system under test. Each fault scenario (*cell*) gets a new, empty instance.
+    """The external system under test. Each fault scenario gets a new, empty instance.
 
-    :meth:`node` and :meth:`effects` are required. Cells that need a missing optional method are reported as not shown.
+    :meth:`node` and :meth:`effects` are required. A scenario that needs an optional method which is not implemented
+    gets the verdict "not shown".
     """
 
     payload: Any = b'{"cents":1}'

@@ -25,9 +25,11 @@ MIXED = 2
 def crash_states(
     disk: SimDisk, place: str, *, mixed: int = MIXED, systematic: bool = True
 ) -> Iterator[tuple[str, Image]]:
-    """Yield each disk state that a crash could leave now, with its name. ``place`` seeds the random ``mixed`` states.
+    """Yield each disk state that a crash could leave now, with its name. ``place`` seeds the random choice of which
+    unsynced changes survive.
 
-    Without ``systematic``, the torn, drop and names states are left out, which makes a search several times faster.
+    Without ``systematic``, the states that tear or drop one particular change are left out, which makes a search
+    several times faster.
     """
     yield "kill", disk.image()
     yield "power", disk.after_power_loss().image()
@@ -52,7 +54,9 @@ def _one_change_lost(disk: SimDisk) -> Iterator[tuple[str, Image]]:
 def _image(
     top: Directory, files: dict[Inode, Content], names: dict[Directory, Names], *, power: bool = False, above: str = ""
 ) -> Image:
-    """The disk after a kill or, with ``power``, a power loss, with the given ``files`` and ``names`` substituted."""
+    """The disk's contents after a kill or, with ``power``, after a power loss. ``files`` and ``names`` override the
+    contents of particular files and directories.
+    """
     found: Image = {}
     for name, node in names.get(top, top.synced if power else top.seen).items():
         path = f"{above}/{name}"

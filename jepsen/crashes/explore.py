@@ -23,12 +23,12 @@ PROBLEMS_KEPT = 20
 
 
 class Explored(NamedTuple):
-    """Exploration counts. States are distinguished by the contents of the whole disk."""
+    """How many crash states were explored. Two states are distinct if the contents of the disk differ anywhere."""
 
     boundaries: int
     states: int
     judged: int
-    """Distinct pairs of a state and what had been acknowledged at the time."""
+    """How many checks were distinct. The same disk state counts again if different steps had been acknowledged."""
     kinds: Counter[str]
     """Checked states, by kind of crash."""
     problems: list[str]
@@ -38,9 +38,10 @@ class Explorer:
     """Explores workloads deterministically."""
 
     def __init__(self, *, every: int = 1, again_every: int = 1, problems_max: int = PROBLEMS_KEPT) -> None:
-        """Check every ``every``-th crash state. For every ``again_every``-th state, also crash its recovery (0: never).
+        """Check only one crash state in ``every``. For one state in ``again_every`` (0: none), also inject crashes into
+        the recovery.
 
-        Stops after ``problems_max`` problems.
+        The exploration stops after ``problems_max`` problems.
         """
         self._every = every
         self._again_every = again_every
@@ -104,7 +105,9 @@ class Explorer:
     # -- crashes during recovery -----------------------------------------------------------------------
 
     def _recover(self, image: Image, known: Known, moment: tuple[int, int], place: str) -> None:
-        """Recover, check the result and write once more. Also check crashes during those steps."""
+        """Recover from ``image``, check the recovered state, and append one more entry. Also check the states that a
+        crash during this work can leave.
+        """
         disk = SimDisk(image)
         expected = (known._replace(more_openings=1), "recovering")
 
@@ -146,7 +149,7 @@ def _quiet() -> AbstractContextManager[None]:
 
 
 def probed(state: State) -> State:
-    """The state after one more write."""
+    """The expected state after the extra write that tests whether a recovered log is usable."""
     term = state.hard_state.term + 1
     index = state.last_index + 1
     row = Entry(index, term, EntryKind.OUTBOX, FIRST_TIME_NS + index, b"written after the crash")

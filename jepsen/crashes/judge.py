@@ -1,6 +1,7 @@
-"""Checks that a crash preserved everything acknowledged and invented nothing.
+"""Checks that recovery after a crash finds every acknowledged write, and nothing that was never written.
 
-Beyond the last acknowledgement only the step in progress may be present, completely or not at all.
+The only unacknowledged step that may be on disk is the one that was in progress. It must be there completely or not at
+all.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ class Opened(NamedTuple):
 
 
 class Known(NamedTuple):
-    """What to expect from an interrupted run."""
+    """What recovery may find after a workload has crashed."""
 
     possible: tuple[State, ...]
     """The states that recovery may legally find, the earliest first."""
@@ -46,7 +47,9 @@ class Known(NamedTuple):
     Empty until the workload has acknowledged its first opening of the directory.
     """
     more_openings: int = 0
-    """How many more times the directory may have been opened by a process that crashed before acknowledging that."""
+    """By how much the directory's count of openings may exceed the expected count. A process may open the directory and
+    crash before it acknowledges the opening.
+    """
 
 
 def known_after(plan: Plan, acknowledged: int, instance_id: str = "") -> Known:
@@ -85,9 +88,11 @@ def refusal(error: FencepostError) -> str:
 
 
 def match(found: Opened, known: Known) -> tuple[int, list[str]]:
-    """The index of the expected state that the recovered stores match, or the problems if they match none.
+    """Return the index of the expected state that the recovered stores match, and a list of problems if they match
+    none.
 
-    Prefers the latest match, because a compaction is invisible until its entries are deleted.
+    If several states match, the latest is chosen. The states before and after a compaction look alike until the
+    compacted entries are deleted.
     """
     reasons: list[str] = []
     for number in reversed(range(len(known.possible))):

@@ -130,11 +130,15 @@ class Plan(NamedTuple):
     states: tuple[State, ...]
     """``states[n]`` is the expected state after n acknowledgements."""
     reach: tuple[int, ...]
-    """``reach[n]`` is the acknowledgement count at the end of the step that is running after n acknowledgements."""
+    """``reach[n]`` is the number of acknowledgements that there will be once the step that follows acknowledgement n
+    has finished.
+    """
 
 
 def contents(label: Snapshot) -> bytes:
-    """A snapshot's contents: a body longer than two sectors and, usually, a volume shared with nearby snapshots."""
+    """A snapshot's contents. The body is longer than two sectors. Most snapshots also have an archive volume, which
+    they share with snapshots at nearby indexes.
+    """
     name, number = b"%d:%d:" % (label.last_index, label.last_term), label.last_index // 8
     data = b"volume %d " % number * 60
     volumes = [Volume(VolumeName(number, len(data), google_crc32c.value(data)), data)] if number else []

@@ -76,7 +76,7 @@ def read_acks(text: str) -> Acks | None:
 class Judgement(NamedTuple):
     acknowledged: int
     second_crashes: int
-    """How many states from crashes during recovery were checked."""
+    """How many disk states were checked that came from a second crash, during recovery."""
     problems: list[str]
 
 
@@ -127,8 +127,8 @@ def _recover(folder: Path, known: Known) -> list[str]:
         problems += _recover_resource(folder / LEDGER, known, entries)
         if problems:
             return problems
-        # Nothing was written since the first recovery, so a second must find the same state. Then write and check
-        # again.
+        # Nothing was written since the first recovery, so a second recovery must find the same state. After that,
+        # append an entry and check the state again.
         state = known.possible[number]._replace(opened=boot)
         with opened(disk, root) as again:
             _, problems = match(again, Known((state,), again.directory.instance_id))

@@ -197,9 +197,9 @@ def open_directory(disk: Disk, root: Path, entropy: Callable[[int], bytes]) -> D
 
 
 class _ExclusiveConnection(SqliteConnection):
-    """Keeps the WAL index on the heap instead of in a mapped file.
+    """A SQLite connection that keeps the WAL index on the heap instead of in a mapped file.
 
-    SQLite rebuilds the index after a crash, so this does not change what is durable.
+    SQLite rebuilds the index after a crash, so the index's location does not affect what is durable.
     """
 
     def _prepare(self, connection: sqlite3.Connection) -> None:

@@ -170,7 +170,7 @@ def _check_restore(
     source, target, end = _Run(script, point), _Run(script, target_at), len(script.encoded)
     try:
         chunks = source.adapter.snapshot()
-        if late:  # A node consumes the chunks on another thread, while it applies more commands.
+        if late:  # A real node reads a snapshot's chunks while it applies more commands.
             source.advance(end)
         target.adapter.restore(list(chunks))
     except Exception as error:

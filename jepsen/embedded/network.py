@@ -44,7 +44,8 @@ class Network:
         if not self.connected(source, target):
             raise OSError(errno.EHOSTUNREACH, f"{source} is partitioned from {target}")
         if target in self.down:
-            # Refuse here, because a relay would accept the connection. A refusal makes nodes start an election sooner.
+            # Refuse the connection here, because a relay would accept it. A node whose connection to the leader is
+            # refused starts an election sooner.
             raise ConnectionRefusedError(errno.ECONNREFUSED, f"{target} is stopped")
         if (source, port) not in self._relays:
             loop = asyncio.get_running_loop()

@@ -53,7 +53,8 @@ class Acknowledged(Property):
             if job.name in self.ledger.redriven and self._is_failure(self._outcomes.get(job.name)):
                 del self._outcomes[job.name]
             if job.name in self.ledger.redriven and self._is_failure(promise):
-                # A redrive may have undone this failure. ``TrueAnswers`` checks that the answer was true at the time.
+                # The command may have been redriven since it failed, so its outcome may change. ``TrueAnswers`` checks
+                # that the reported failure was true at the time.
                 return
             before = self._outcomes.setdefault(job.name, promise)
             if (before.answer.state, before.answer.result) != (answer.state, answer.result):

@@ -1,7 +1,8 @@
 """A leader calls resources only after activation (docs/lifecycle.md).
 
-Any call requires the term's no-op to be applied. An effect also requires a granted claim and an applied activation, and
-must be sent while the node leads.
+Before any call, the leader must have applied its term's no-op. Before it executes a command, the resource must also
+have granted its claim, and the leader must have applied the activation entry. The command must be sent while the node
+still leads.
 """
 
 from __future__ import annotations

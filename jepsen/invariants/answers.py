@@ -54,8 +54,8 @@ class TrueAnswers(Property):
         self._denials: dict[str, _Denial] = {}
         self._asked_at: dict[int, int] = {}
         self._rolled_back: set[str] = set()
-        """The resources that were restored from a backup. Their fences were rolled back, so an old call can still apply
-        a command that was reported as not applied.
+        """The resources that were restored from a backup. A restore lowers the fence, so a deposed leader's delayed
+        call can still apply a command that was reported as not applied.
         """
 
     def resource_restored(self, resource: OutsideResource) -> None:
@@ -78,8 +78,8 @@ class TrueAnswers(Property):
                 raise self.broken(f"{denial.told}, and then it took effect in {text(call)}")
 
     def incarnation_began(self, kept_index: int) -> None:
-        """Forget the "not applied" answers that depended on entries after the backup, because those entries are
-        lost.
+        """After a restore of the cluster, forget the "not applied" answers that depended on log entries which the
+        restore lost.
         """
         self._denials = {
             name: denial
@@ -131,8 +131,9 @@ class TrueAnswers(Property):
             raise self.broken(f"{denial.told}, and it took effect in {text(call)}")
 
     def _check_not_inherited(self, told: str, operation_id: str, asked_at: int) -> None:
-        """If a previous leader applied the command, the answer must not say that it cannot have been applied. The
-        current leader's calls are exempt, because they may have been in flight when the answer was given.
+        """Check an answer which says that a command cannot have been applied: fail if an earlier leader applied the
+        command. The current leader's calls are not counted, because they may have been in flight when the answer was
+        given.
         """
         call, _ = self._effects.get(operation_id, (None, []))
         if call is None or call.resource in self._rolled_back:

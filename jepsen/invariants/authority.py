@@ -1,6 +1,7 @@
-"""A leader without quorum contact for an election timeout stops sending heartbeats (thesis section 6.2).
+"""A leader that has not heard from a quorum for an election timeout stops sending heartbeats (thesis section 6.2).
 
-Contact with a peer dates from when the newest message that it answered in this term was sent.
+The time of the last contact with a peer is the time at which the leader sent the newest message that the peer has
+answered in this term.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ def accepted(call: ResourceCall) -> bool:
 
 
 def effects_of(call: ResourceCall) -> Iterator[AttemptRecord]:
-    """The attempts that took effect in this call, excluding replays."""
+    """The attempts that took effect in this call. Attempts that the resource recognised as duplicates are left out."""
     for attempt in call.attempts:
         outcome = attempt.outcome
         if outcome is not None and outcome.status == AttemptStatus.SUCCEEDED and not outcome.replayed:

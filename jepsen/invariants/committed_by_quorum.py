@@ -1,6 +1,7 @@
 """An entry is committed only once a quorum holds it durably (thesis section 3.6.2).
 
-Checked against the disks, not the core's view. A joint configuration needs both majorities.
+The check reads the simulated disks, and does not rely on what the leader believes. In a joint configuration, both the
+old and the new voters need a majority.
 """
 
 from __future__ import annotations

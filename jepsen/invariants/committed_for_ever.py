@@ -1,6 +1,7 @@
 """Committed entries stay on every disk that held them, and on a quorum.
 
-Disks declared lost, restored or damaged are exempt. Nothing is promised once they are a majority.
+Disks that the test has wiped, restored or damaged are exempt. If a majority of the disks is exempt, committed entries
+may be lost.
 """
 
 from __future__ import annotations

@@ -9,7 +9,9 @@ from .property import Property
 
 
 class Core(Property):
-    """Checks the steps that change the core's state. The module ``watch`` checks the steps that change nothing."""
+    """Runs the Raft core's own assertions after each step that changes the core's state. The module ``watch`` checks
+    the other steps.
+    """
 
     name = "core"
 

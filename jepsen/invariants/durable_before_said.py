@@ -1,4 +1,6 @@
-"""A node sends a term, vote or acknowledgement only after it is durable. Checked against the sender's disk alone."""
+"""A node sends a term, vote or acknowledgement only after it is durable. Each message is compared with the sender's
+disk.
+"""
 
 from __future__ import annotations
 

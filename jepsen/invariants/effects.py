@@ -28,8 +28,8 @@ class EffectOnce(Property):
         self._effects: dict[tuple[str, str], int] = {}
         """The number of the call that applied each command, by resource and operation id."""
         self._attempts: dict[tuple[str, str, int, int], int] = {}
-        """The call that executed each attempt at a naked resource. Keyed by incarnation too, as a restore reuses
-        attempt numbers.
+        """The number of the call that executed each attempt at a naked resource. The key includes the incarnation,
+        because a restored cluster reuses attempt numbers.
         """
 
     def called(self, call: ResourceCall, resource: OutsideResource) -> None:
@@ -103,13 +103,17 @@ class EffectCommitted(Property):
             raise self.broken(f"{what}, with {sent}; committed there is {known}")
 
     def _submitted_at(self, place: int) -> int:
-        """The index at which a command was submitted, given its lane position, which may be the index of a redrive."""
+        """The log index at which the command with lane position ``place`` was submitted. The two numbers differ if the
+        command was redriven.
+        """
         entry = self.ledger.entry(place)
         redrive = decode(entry.data) if entry is not None and entry.kind == EntryKind.OUTBOX else None
         return self.ledger.first_index.get(redrive.operation_id, 0) if isinstance(redrive, Redrive) else place
 
     def _check_older(self, what: str, call: ResourceCall, attempt: AttemptRecord) -> None:
-        """Check a follow-up, or a command that predates the known log, against the replayed state."""
+        """Check the effect of a command whose submission the checker has not seen: a follow-up, or a command from
+        before this run. The attempt is compared with the command's record in the reference state machine.
+        """
         operation = self.ledger.reference.at_end().machine.commands.get(attempt.operation_id)
         if (
             operation is None
@@ -121,16 +125,22 @@ class EffectCommitted(Property):
 
 
 _ENDED = (*TERMINAL, CommandState.IN_DOUBT)
-"""The states that count as a recorded outcome. A command in doubt blocks its lane until an operator resolves it."""
+"""The states that count as a recorded outcome. "In doubt" counts too, because such a command may stay unchanged until
+an operator resolves it.
+"""
 
 
 def _in_its_lane(operation: CommandRecord) -> tuple[bool, int]:
-    """Sort key that puts dead letters first, because a dead letter can block its lane from any position."""
+    """Sort key for the commands of a lane: dead letters first, then by position. A dead letter can block its lane from
+    any position.
+    """
     return operation.state is not CommandState.DEAD, operation.lane_position
 
 
 class OutcomeRecorded(Property):
-    """In the end every command took effect once, or has a recorded outcome that its guarantee allows."""
+    """By the end of the run, every command has taken effect once, or has a recorded outcome that its resource's
+    guarantee allows.
+    """
 
     name = "F4 outcome recorded"
     spans_incarnations = True
@@ -225,9 +235,9 @@ class LaneOrder(Property):
 
 
 class FirstResult(Property):
-    """A repeated command gets its first result.
+    """A resource answers a repeated command with the result of the command's first execution.
 
-    A resource treats a command as a repeat only if it was applied before.
+    A resource treats a command as a repeat only if it has applied the command before.
     """
 
     name = "F7 first result"

@@ -135,7 +135,9 @@ def _check_waiters(node: SimNode) -> None:
 
 
 def _check_disk(node: ObservedNode) -> None:
-    """Check that the real recovery code, run after a power loss, finds what the checker's model says is durable."""
+    """Check the checker's model of the node's disk: after a power loss, the real recovery code must find what the model
+    says is durable.
+    """
     disk = node.node.host.disk.copy()
     disk.lose_power(None)
     directory = DataDirectory.open(
@@ -169,8 +171,8 @@ def _check_disk(node: ObservedNode) -> None:
 
 def _check_clients(properties: Properties) -> None:
     ledger, jobs = properties.ledger, list(properties.jobs)
-    # Only this incarnation's client requests are known. Skip older entries, whose clients may have proposed the same
-    # bytes.
+    # Skip the entries from before this run or this incarnation. The checker does not know the requests behind those
+    # entries, and a current client may have proposed the same bytes again.
     inherited_to = max(ledger.adopted_to, ledger.forced_index)
     twice = repeated(jobs, [entry for entry in ledger.committed if entry.index > inherited_to])
     if twice:

@@ -15,14 +15,16 @@ from .property import Property
 from .reference import state_hash
 
 EVERY_LEAST = 64
-"""The interval between checks is this many entries or 1/PART of the log, whichever is larger."""
+"""The least number of entries between two state checks. In a long log, the interval grows to 1/PART of the log's
+length.
+"""
 PART = 4
 BEHIND_MAX = 8
 """For how many applied batches the check of a lagging node may be postponed."""
 
 
 class EqualState(Property):
-    """Compares each node's state with reference state machines that replay the committed log."""
+    """Compares each node's state with reference state machines, to which the checker applies the committed log."""
 
     name = "equal state"
 
@@ -43,8 +45,8 @@ class EqualState(Property):
         behind = index < self.ledger.reference.applied and index not in self._held
         passed = self._passed.get(node.name, 0)
         if behind and passed < BEHIND_MAX:
-            # The reference replay is past this index. Postpone the check instead of replaying from the start, because
-            # the node may catch up with its next batch.
+            # The reference state machines have already applied entries beyond this index. Rebuilding them from the
+            # start is slow, so postpone the check: the node may catch up with its next batch.
             self._passed[node.name] = passed + 1
             return
         self._passed[node.name] = 0
@@ -62,7 +64,7 @@ class EqualState(Property):
         wanted = self.ledger.reference.hash_at(index)
         if wanted is not None and held != wanted:
             raise self.broken(f"at index {index} {node} has state {held.hex()}; replaying the log gives {wanted.hex()}")
-        try:  # The hash omits derived data such as indexes, so check those separately.
+        try:  # The hash omits derived data, such as lookup tables, so check that data here.
             check(node.node.machine)
         except AssertionError as error:
             raise self.broken(f"{node} at index {index}: {error}") from error

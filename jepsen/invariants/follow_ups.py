@@ -1,7 +1,7 @@
 """Each time a command ends in a way that calls for a follow-up, exactly one is created (docs/follow-ups.md).
 
-The expected follow-ups come from the definitions of the simulated resources, not from those in the log, so a leader
-that fails to record them is caught too. The properties of effects then hold for follow-ups as for any other command.
+The expected follow-ups are derived from the simulated resources' own definitions. So the check also catches a leader
+that fails to write those definitions to the log. The properties in ``effects`` check follow-ups like any other command.
 """
 
 from __future__ import annotations

@@ -52,8 +52,8 @@ NO_PAST = Past()
 def of_registers(
     jobs: Iterable[Job], committed: Iterable[Entry], values: Mapping[str, Any], now_ns: int, past: Past = NO_PAST
 ) -> History:
-    """The history of the registers and lists. It ends with one added read of each key, which returns its entry in
-    ``values``.
+    """Build the history of the clients' operations on registers and lists. A read of each key is added at the end, with
+    the key's final value from ``values`` as its result.
     """
     jobs, committed = list(jobs), [entry for entry in committed if entry.index > past.adopted_to]
     positions = _positions(committed, EntryKind.EMBEDDED)
@@ -92,8 +92,8 @@ def _is_clients(entry: Entry) -> bool:
 
 
 def repeated(jobs: Iterable[Job], committed: Iterable[Entry]) -> dict[str, tuple[int, ...]]:
-    """Proposals that were committed more often than clients requested them. Retries cannot explain this, because
-    clients retry a proposal only after a definite refusal.
+    """The proposals that were committed more often than clients requested them. Retries cannot explain this, because a
+    client retries a proposal only if it knows that the earlier try was not executed.
     """
     positions = _positions(committed, EntryKind.EMBEDDED)
     asked: dict[bytes, list[str]] = {}
@@ -153,7 +153,9 @@ def is_list(operations: Iterable[Operation]) -> bool:
 def of_log(
     jobs: Iterable[Job], first_index: Mapping[str, int], committed: Iterable[Entry], adopted_to: int = 0
 ) -> History:
-    """All submissions and proposals after ``adopted_to``, as appends to one list."""
+    """Build a history in which each submission or proposal is an append to one list, the log. Entries up to
+    ``adopted_to`` predate the clients and are left out.
+    """
     committed = list(committed)
     proposals, commands = _positions(committed, EntryKind.EMBEDDED), _positions(committed, EntryKind.OUTBOX)
     history = History([], {})

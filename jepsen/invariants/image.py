@@ -1,4 +1,6 @@
-"""A model of a log, built only from writes so that it can be compared with the core's view."""
+"""The checker's model of a node's log. It is built only from the node's writes, so it is independent of the Raft core's
+own view of the log.
+"""
 
 from __future__ import annotations
 

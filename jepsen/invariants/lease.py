@@ -1,7 +1,8 @@
 """No deposed leader still holds its lease when a new leader is elected (thesis section 6.4.1).
 
-``Raft.holds_lease`` does not promise this within an election timeout of a voter's restart, or after a forced campaign
-or a leadership transfer, and clock drift shortens the promise. The stricter lease for reads has no such exceptions.
+``Raft.holds_lease`` makes exceptions: for an election timeout after a voter's restart, after a forced campaign, and
+after a leadership transfer. It also does not allow for clock drift. The stricter lease that is used for reads has no
+such exceptions.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ class Lease(Property):
         options = node.raft.options
         self._timeout_ns = max(self._timeout_ns, options.election_timeout)
         if not options.lease_reads:
-            self._exempt()  # Without lease reads, a restarted node may vote at once, although it had promised to wait.
+            self._exempt()  # Without lease reads, a restarted node may vote while a leader's lease still runs.
 
     def disk_changed(self, node: ObservedNode, fate: DiskFate) -> None:
         self._exempt()
@@ -47,8 +48,8 @@ class Lease(Property):
             self._told[message.term] = to
 
     def _exempt(self) -> None:
-        """Suspend the check, because a voter may break its promise not to vote while it has a leader. The suspension
-        lasts two election timeouts, to allow for slow clocks.
+        """Suspend the check after an event that lets a voter vote while the old leader's lease still runs. The
+        suspension lasts two election timeouts, to allow for slow clocks.
         """
         self._exempt_until_ns = self.ledger.now_ns + 2 * self._timeout_ns
 

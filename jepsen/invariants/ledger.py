@@ -1,4 +1,4 @@
-"""The global view of a cluster: its leaders and its committed log."""
+"""The checker's record of a cluster's leaders and committed log. It is unrelated to the ledger at a resource."""
 
 from __future__ import annotations
 
@@ -41,15 +41,15 @@ class Ledger:
         self.redriven: set[str] = set()
         """Ids for which a redrive was committed."""
         self.unknowable: set[str] = set()
-        """Ids of commands whose state may be wrong because a restore or forced recovery lost entries
-        (docs/backup.md).
+        """The ids of commands whose state in the cluster may be wrong, because a restore or forced recovery lost log
+        entries about them (docs/backup.md).
         """
         self.nodes: dict[str, ObservedNode] = {}
         self.base = 0
         """Entries up to this index are committed, but their contents are unknown."""
         self.base_term = 0
         self.adopted_to = 0
-        """Entries up to this index were already committed on the initial disks."""
+        """Entries up to this index were already committed when the run began."""
         self.committed: list[Entry] = []
         """The committed entries after ``base``, as seen by the first node to commit them."""
         self.committed_in: list[int] = []
@@ -113,14 +113,19 @@ class Ledger:
         self.committed_in.clear()
 
     def successor(self, kept_index: int, kept_term: int, *, forced: bool) -> Ledger:
-        """The ledger of the next incarnation, whose log continues after this index and term."""
+        """Create the checker's record for the cluster that follows a restore or forced recovery.
+
+        ``kept_index`` and ``kept_term`` identify the last entry that survived. The new record lists the commands that
+        were lost.
+        """
         ledger = Ledger(self.world, self.incarnation + 1)
         ledger.forced_index = kept_index + 1 if forced else 0
         ledger.lost_commands = [self.commands[index] for index in self.first_index.values() if index > kept_index]
         ledger.unknowable = {command.operation_id for command in ledger.lost_commands}
         lost = (decode(each.data) for each in self.slice(kept_index + 1, self.last_index) if _is_outbox(each, REDRIVE))
         ledger.unknowable |= {each.operation_id for each in lost if isinstance(each, Redrive)}
-        # A forced recovery can commit entries that the old cluster had overwritten.
+        # A forced recovery can commit entries that the old cluster had overwritten. The state of any command may then
+        # be wrong.
         if self.term_at(kept_index) != kept_term:
             ledger.unknowable |= {*self.first_index, *self.reference.at_end().machine.commands}
         return ledger
@@ -148,7 +153,9 @@ def all_voters(configuration: Configuration) -> list[str]:
 
 
 def lacking(configuration: Configuration, holders: Sequence[str]) -> str:
-    """The voter set in which ``holders`` lack a majority; empty if they are a quorum."""
+    """Describe the set of voters (current or outgoing) of which ``holders`` are not a majority. Returns an empty string
+    if ``holders`` are a quorum.
+    """
     for part, voters in (("voters", configuration.voters), ("outgoing voters", configuration.outgoing)):
         if voters and len([name for name in voters if name in holders]) < len(voters) // 2 + 1:
             return f"{part} {', '.join(voters)}"

@@ -1,5 +1,5 @@
-"""A leader's timestamps are never ahead of the time that a majority's clocks have reached, and never behind all
-clocks.
+"""A leader never stamps an entry with a time that a majority of the clocks have not reached, nor with a time that is
+earlier than every clock.
 """
 
 from __future__ import annotations

@@ -101,9 +101,9 @@ _LENGTH = "its log ends at"
 
 
 def _difference(held: LogImage, image: LogImage) -> str:
-    """Why ``held`` cannot have been recovered from ``image``; empty if it can.
+    """Why the recovered log ``held`` cannot have come from a disk that contained ``image``; empty if it can.
 
-    A disk may still hold compacted entries, and a snapshot that was not yet reported.
+    A disk may still hold compacted entries, and a snapshot that the Raft core has not been told about yet.
     """
     if held.hard_state != image.hard_state:
         return f"{held.hard_state} instead of {image.hard_state}"
@@ -121,7 +121,7 @@ def _difference(held: LogImage, image: LogImage) -> str:
 
 
 def _superseded(held: LogImage, image: LogImage) -> bool:
-    """Whether power failed between publishing a received snapshot and resetting the log."""
+    """Whether the power failed after a received snapshot was stored, but before the log was reset to that snapshot."""
     snapshot = held.snapshot
     return (
         snapshot is not None

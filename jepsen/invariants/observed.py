@@ -26,7 +26,7 @@ class Leadership(NamedTuple):
     start_index: int
     """The index of this leader's no-op."""
     runs: tuple[tuple[int, int], ...]
-    """(first index, term) of each run of equal terms in its log, starting at the compaction point."""
+    """The terms in this leader's log, as (first index, term) pairs. Compacted entries are not covered."""
 
     def term_at(self, index: int) -> int:
         """The term of this leader's entry at ``index``, or -1 if it was compacted. The answer stays valid after the
@@ -70,14 +70,16 @@ class ObservedNode:
         self.votes: dict[tuple[int, str], None] = {}
         """(term, candidate) of every vote that was ever durable here."""
         self.lost: LogImage | None = None
-        """What the disk held when it was declared lost, restored or damaged."""
+        """What the disk held before the test wiped, restored or damaged it."""
         self.fate: str = ""
         """How the test has changed this node's disk since the last start (see ``DiskFate``); empty if it has not."""
         self.restoring: Snapshot | None = None
         """A snapshot being restored, to be checked at the next event."""
         self.summary: Summary
         self.state: tuple[object, ...] = ()
-        """The core's state after the last checked event. See ``watch``."""
+        """The Raft core's state after the last checked event. The module ``watch`` uses it to detect steps that change
+        nothing.
+        """
         self.settled = False
         self.in_force: Configuration
         """The core's configuration at the last check."""
@@ -88,7 +90,9 @@ class ObservedNode:
         """The term on disk. A heartbeat with this term or an earlier one needs no further check of durability."""
         self.vouched_term = 0
         self.vouched_index = 0
-        """This node may acknowledge entries up to this index in ``vouched_term``: they are known to be durable."""
+        """The node's log is known to be durable up to this index. Acknowledgements up to this index in the term
+        ``vouched_term`` need no further check.
+        """
         self.renews_until = 0
         """Until this time on its own clock, the leader may send heartbeats without hearing from a quorum again."""
         self.contacts: dict[str, int] = {}

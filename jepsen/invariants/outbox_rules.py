@@ -1,6 +1,7 @@
 """Checks each outbox entry against the transition rules (docs/lifecycle.md).
 
-A bug in the state machine affects all replicas alike, so the rules are deliberately restated here.
+The rules are deliberately implemented a second time here. Comparing replicas would not reveal a bug in the state
+machine, because all replicas share it.
 """
 
 from __future__ import annotations
@@ -67,8 +68,8 @@ class RuleState(NamedTuple):
     """Cancellation was requested."""
 
     def all_attempts_settled(self, entry: Entry, *, fenced: bool) -> bool:
-        """Whether every attempt has a definite outcome. At a fenced resource, an outcome from the current leader is
-        enough, because the fence stops the unanswered attempts of earlier leaders.
+        """Whether it is certain that no attempt so far has applied the command or still can. At a fenced resource, an
+        outcome from the current leader is enough, because the fence stops the unanswered attempts of earlier leaders.
         """
         settled = fenced and self.token is not None and self.token.term == entry.term
         return not self.maybe_applied and (settled or not self.lost)
@@ -184,8 +185,8 @@ class OutboxRules(Property):
     def _failed(
         self, entry: Entry, operation: CommandRecord, was: RuleState, row: OutcomeRow, *, counts: bool, fenced: bool
     ) -> None:
-        """Check an entry that reports a failure. It is recorded only if it is from the active leader and the current
-        attempt.
+        """Check an entry that reports a failed attempt. The state machine must record the failure only if it comes from
+        the active leader and concerns the current attempt.
         """
         verdict = AttemptVerdict(row.verdict)
         was_unsure = was.maybe_applied or (counts and verdict in _UNSURE)
@@ -210,8 +211,8 @@ class OutboxRules(Property):
         current = _is_current(entry, made.token, highest)
         for operation, was in touched.values():
             left = was.state is CommandState.DISPATCHED and was.token is not None and was.token < made.token
-            # Below feature level 3, a command that may have been applied and was then cancelled goes in doubt even at a
-            # fenced resource.
+            # Below feature level 3, cancelling a command that may have been applied puts it in doubt, even at a fenced
+            # resource.
             not_repeated = made.guarantee == "keyed" or (was.maybe_applied and replay.applier.cluster.level < 3)
             doubtful = made.guarantee == "naked" or (was.unwanted and not_repeated)
             after = CommandState.IN_DOUBT if doubtful else CommandState.COMMITTED
@@ -224,8 +225,8 @@ class OutboxRules(Property):
             raise self.broken(f"{_text(entry)} activates {made.token} at {made.resource}, and {stands} is active there")
 
     def _retried(self, entry: Entry, made: Retry, touched: Touched, due: dict[int, int]) -> None:
-        """Check an operator's retry request. It ends the backoff after the attempt that it names, and changes nothing
-        else.
+        """Check an operator's retry request. The request must end the backoff that follows the attempt it names, and
+        change nothing else.
         """
         for index, (operation, was) in touched.items():
             self._expect(entry, operation, was, was)
@@ -241,13 +242,14 @@ class OutboxRules(Property):
             then = was._replace(
                 state=CommandState.COMMITTED, failures=0, lost=0, place=entry.index, maybe_applied=False, unwanted=False
             )
-            # An archived command is read as a copy, so look up its current record.
+            # Reading a command from the archive gives a copy, which may be out of date. Look up the command's current
+            # record.
             operation = replay.machine.commands.get(known.operation_id) or known
             self._expect(entry, operation, was, then if revived or was.state is CommandState.DEAD else was)
 
     def _operator_request(self, entry: Entry, made: object, touched: Touched, replay: Replay) -> None:
-        """Check an entry that cancels, discards, resolves or expires commands, or that flags them as possibly applied
-        after a restore.
+        """Check an entry that cancels, discards, resolves or expires commands. Also checks the entry that flags
+        commands as possibly applied after a restore.
         """
         for operation, was in touched.values():
             token = getattr(made, "token", None)
@@ -300,8 +302,9 @@ def _is_fenced(replay: Replay, operation: CommandRecord) -> bool:
 
 
 def _may_be_sent_again(operation: CommandRecord, replay: Replay) -> bool:
-    """Whether a command may be redriven from the failed state. Every attempt must have been answered, the failure must
-    not have come from the resource's stored records, and no operator may have discarded the command.
+    """Whether a failed command may be redriven. Every attempt must have been answered, and no operator may have
+    discarded the command. The failure must also not come from the resource's ledger, which would give the same answer
+    again.
     """
     if operation.state is not CommandState.FAILED or replay.applier.cluster.level < 3:
         return False
@@ -315,8 +318,8 @@ def _is_over(entry: Entry, operation: CommandRecord) -> bool:
 
 
 def _after_cancel(entry: Entry, made: Cancel, operation: CommandRecord, was: RuleState, *, fenced: bool) -> RuleState:
-    """The expected state after a cancel request. The command becomes cancelled only if no attempt with an unrecorded
-    outcome has applied it or still can.
+    """The expected state after a cancel request. The command is cancelled only if it is certain that no attempt has
+    applied it or still can.
     """
     if was.state is CommandState.DISPATCHED:
         return was._replace(unwanted=True)
@@ -325,7 +328,8 @@ def _after_cancel(entry: Entry, made: Cancel, operation: CommandRecord, was: Rul
     cancelled, unwanted = was._replace(state=CommandState.CANCELLED, unwanted=True), was._replace(unwanted=True)
     heard = was.all_attempts_settled(entry, fenced=fenced)
     if not fenced:
-        # This case is simple because a simulated resource keeps its guarantee: it cannot have been fenced earlier.
+        # The product also handles a resource that used to be fenced. That case is omitted here, because a simulated
+        # resource never changes its guarantee.
         return cancelled if heard else unwanted._replace(state=CommandState.IN_DOUBT)
     timed = operation.not_before_ns > 0 or operation.deadline_ns > 0
     of_this_leader = operation.term == entry.term or (was.token is not None and was.token.term == entry.term)

@@ -113,8 +113,8 @@ class Properties(Observer):
         self.jobs: dict[Job, None] = {}
         """All client jobs, in order."""
         self.steps_fully_checked = 0
-        """The number of core steps that all properties checked, because the fast path in ``watch`` could not accept
-        them.
+        """The number of Raft steps that were passed to all properties. The remaining steps changed nothing, and got
+        only the cheap checks in the module ``watch``.
         """
         self._hooks: dict[str, list[Callable[..., None]]] = {hook: [] for hook in HOOKS}
         for kind in (*NODE_PROPERTIES, *RESOURCE_PROPERTIES):
@@ -135,7 +135,9 @@ class Properties(Observer):
                 callback.append(getattr(added, hook))
 
     def begin_incarnation(self, kept_index: int, kept_term: int, *, forced: bool) -> None:
-        """Start over with a new ledger after the cluster was lost. See :attr:`Property.spans_incarnations`."""
+        """Start a new record of leaders and committed entries after the cluster was lost and recovered. Properties are
+        created anew unless they set :attr:`Property.spans_incarnations`.
+        """
         ledger = self.ledger = self.ledger.successor(kept_index, kept_term, forced=forced)
         self.reference, self._nodes, self.jobs = ledger.reference, ledger.nodes, {}
         properties, self.all, self._hooks = self.all, [], {hook: [] for hook in HOOKS}
@@ -164,13 +166,15 @@ class Properties(Observer):
         node.raft.step = watched(seen, self._check_step)  # type: ignore[method-assign, assignment]
 
     def _adopt(self, seen: ObservedNode) -> None:
-        """Record as committed the entries that a disk written before the run says are committed."""
+        """Add to the checker's committed log the entries that were already committed on this node's disk before the
+        run.
+        """
         raft, ledger, image = seen.raft, self.ledger, seen.asked
         if raft.commit_index <= ledger.last_index:
             return
         if image.previous_index > ledger.last_index:
-            # This node has compacted entries that the checker never saw, so restart the committed log at the node's
-            # snapshot.
+            # This node has compacted entries that the checker never saw. Make the checker's record of the committed log
+            # begin at the node's snapshot.
             ledger.begin_at(image.previous_index, image.previous_term)
             self.reference.begin_at(seen.applied, seen.node.applier)
         elif seen.applied > self.reference.start_index and seen.applied > ledger.base and not self.reference.applied:

@@ -38,9 +38,11 @@ class DiskFate(StrEnum):
 
 
 class Property:
-    """Override the hooks you need, and raise :meth:`broken` on a violation.
+    """A rule that is checked during a run. A subclass overrides the hooks that it needs, and raises :meth:`broken` on a
+    violation.
 
-    The :class:`ObservedNode` is updated before a hook runs. The ledger has an entry once any node has committed it.
+    The :class:`ObservedNode` is updated before a hook runs. ``self.ledger`` is the checker's record of the committed
+    log, and gains an entry as soon as any node commits it.
     """
 
     name: ClassVar[str]
@@ -66,7 +68,9 @@ class Property:
     def ended(self, node: ObservedNode, why: str) -> None: ...
 
     def stepped(self, node: ObservedNode, before: Summary, event: Event, effects: Effects) -> None:
-        """The core handled an event that changed its state or produced more than routine messages."""
+        """Called after the Raft core has handled an event. Not called if the step changed no state and sent only
+        routine messages, such as heartbeats.
+        """
 
     def special(self, node: ObservedNode, before: Summary, event: Event, effects: Effects) -> None:
         """Like ``stepped``, but called only if the event is of a rare type or produced a read result or snapshot
@@ -87,13 +91,17 @@ class Property:
         """The commit index of a node has moved up."""
 
     def first_committed(self, node: ObservedNode, entries: Sequence[Entry], before: Summary) -> None:
-        """These entries were committed for the first time on any node. They are not in the ledger yet."""
+        """These entries were committed for the first time on any node. The checker's record of the committed log does
+        not include them yet.
+        """
 
     def syncing(self, node: ObservedNode, write: Persist) -> None:
         """A write has become durable; ``node.disk`` does not include it yet."""
 
     def said(self, node: ObservedNode, to: str, message: Message) -> None:
-        """A node sent a message. Not called for routine messages that earlier checks already cover."""
+        """A node sent a message. Not called for routine messages, such as heartbeats, that only repeat what has already
+        been checked.
+        """
 
     def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None: ...
 
@@ -118,9 +126,9 @@ class Property:
     def answered(self, invocation: Invocation, answer: Answer | Reply | None) -> None: ...
 
     def incarnation_began(self, kept_index: int) -> None:
-        """The cluster was lost and recovered with the entries up to ``kept_index``.
+        """The cluster was lost, and has been recovered with the entries up to ``kept_index``.
 
-        ``self.ledger`` has been replaced.
+        ``self.ledger``, the checker's record of the committed log, is now a new object for the recovered cluster.
         """
 
     # -- the end ------------------------------------------------------------------------------------

@@ -14,15 +14,17 @@ from .property import Property
 
 
 class Reads(Property):
-    """Checks the core's read index, and the applied index in the response."""
+    """Checks that each read sees all earlier commits, both by the Raft core's read index and by the applied index in
+    the response.
+    """
 
     name = "reads"
 
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._asked: dict[tuple[str, int, int], tuple[int, bool, int]] = {}
-        """By node, boot and request id: the commit index at arrival, whether it is a lease read, and the latest
-        leader's term.
+        """What was true when each read arrived: the commit index, whether it was a lease read, and the latest leader's
+        term. Keyed by node, boot and request id.
         """
         self._invoked: dict[int, int] = {}
         """The commit index when each request was sent, by request id."""

@@ -1,7 +1,7 @@
-"""Reference state machines that replay the committed log.
+"""Reference state machines, to which the checker itself applies the committed log.
 
-Comparing replicas with these catches errors that all replicas share. Replay is lazy; a second replay serves indexes
-that the first has passed.
+Comparing the nodes with these machines catches errors that all nodes share. Entries are applied only when a check needs
+them. A second set of machines serves checks at indexes that the first set has already passed.
 """
 
 from __future__ import annotations
@@ -38,14 +38,17 @@ class Replay:
 
 
 class Reference:
-    """Replays of the ledger's committed log."""
+    """Computes the state that a node should have at a given index, by applying the committed log to separate state
+    machines.
+    """
 
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger
         self.start_index = 0
-        """The log index at which replays start. The state at an earlier index cannot be computed."""
+        """The log index at which the reference state machines start. The state at an earlier index cannot be computed.
+        """
         self._start: list[bytes] = []
-        """The snapshot from which replays start, if the beginning of the log is unknown."""
+        """The snapshot from which the reference state machines start, if the beginning of the log is unknown."""
         self._front = self.fresh()
         self._rear: Replay | None = None
         self._hashes: dict[int, bytes] = {}
@@ -55,23 +58,26 @@ class Reference:
         return self._front.applier.last_applied
 
     def begin_at(self, index: int, applier: Applier) -> None:
-        """Start all replays from the state of ``applier``, which has applied the log up to ``index``."""
+        """Restart the reference state machines from the state of ``applier``, which has applied the log up to
+        ``index``.
+        """
         self.start_index = index
         self._start = list(applier.capture())
         self._front, self._rear = self.fresh(), None
         self._hashes.clear()
 
     def fresh(self) -> Replay:
-        """A new replay, positioned at :attr:`start_index`."""
+        """A new set of reference state machines, with the state at :attr:`start_index`."""
         made = Replay(self._ledger.world.application())
         if self._start:
             made.applier.adopt(made.applier.prepare(self._start), self.start_index)
         return made
 
     def caught_up(self, replay: Replay | None, index: int) -> Replay:
-        """Advance ``replay`` to at least ``index``.
+        """Apply committed entries to the state machines in ``replay`` until they reach at least ``index``, and return
+        them.
 
-        If ``replay`` is None or out of date, start a new replay instead.
+        If ``replay`` is None or out of date, a new set of state machines is used.
         """
         if replay is None or replay.applier.last_applied < self.start_index:
             replay = self.fresh()
@@ -82,11 +88,13 @@ class Reference:
         return self._advance(self._front, self._ledger.last_index)
 
     def values_at(self, index: int) -> dict[str, Any]:
-        """Registers and lists after ``index``, which must not be before :attr:`start_index`."""
+        """The values of the registers and lists after the entry at ``index``, which must not be before
+        :attr:`start_index`.
+        """
         return dict(self._at(max(index, self.start_index)).registers.values)
 
     def hash_at(self, index: int) -> bytes | None:
-        """The hash of the state after ``index``, or None if that index cannot be replayed."""
+        """The hash of the state after the entry at ``index``, or None if that state cannot be computed."""
         if index < self.start_index or index > self._ledger.last_index:
             return None
         found = self._hashes.get(index)

@@ -1,5 +1,5 @@
-"""The safety properties of scopes. They are checked in true (simulator) time against the log, the leaders' replies and
-the holders' actions.
+"""The safety properties of scopes. The checks compare the log, the leaders' replies and the holders' actions, using the
+simulator's true time instead of any node's clock.
 """
 
 from __future__ import annotations
@@ -49,7 +49,9 @@ class ScopeProperties(Observer):
         self._restored = False
 
     def restored(self) -> None:
-        """The cluster was restored and lost part of its log. From now on, only check tokens."""
+        """Record that the cluster was restored and lost part of its log. From now on, only the properties of tokens are
+        checked.
+        """
         self._restored = True
 
     # -- the cluster --------------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""Restoring a snapshot gives the same state as replaying the log (thesis chapter 5)."""
+"""Restoring a snapshot gives the same state as applying the log up to the snapshot's index (thesis chapter 5)."""
 
 from __future__ import annotations
 

@@ -14,7 +14,9 @@ from .property import Property
 
 
 class PauseHolds(Property):
-    """Once a node has applied the pause of a resource, it sends only the calls already handed to its effects thread."""
+    """Once a node has applied the entry that pauses a resource, the node starts no new calls to that resource. Calls
+    that were already handed to its effects thread may still be sent.
+    """
 
     name = "pause"
 
@@ -42,8 +44,8 @@ class PauseHolds(Property):
 class RateHolds(Property):
     """In any time T, a resource is sent at most ``burst + rate * T`` attempts, whichever leaders send them.
 
-    Attempts are counted when they are sent, which can be long after they were started. So the batches that two leaders
-    can have waiting are allowed in addition.
+    The limit applies when an attempt starts, but this check counts the attempt when it is sent, which can be much
+    later. To cover that delay, the check also allows for as many waiting batches as two leaders can have.
     """
 
     name = "rate"

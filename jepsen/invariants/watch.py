@@ -1,7 +1,8 @@
-"""A fast path for checking steps that change nothing, such as heartbeats.
+"""Cheap checks for Raft steps that change no state, such as heartbeats.
 
-If the state that ``raft.core.invariants`` reads is unchanged, ``check`` still holds, and ``check_step`` depends only on
-the messages sent. Routine messages are checked here; any other step goes to all properties.
+If a step leaves the state unchanged, the invariants in ``raft.core.invariants`` about that state still hold, and only
+the step's messages need checking. This module checks routine messages itself, and passes every other step to all
+properties.
 """
 
 from __future__ import annotations
@@ -20,7 +21,9 @@ FullCheck = Callable[[ObservedNode, Event, Effects], None]
 
 
 def state_of(raft: SimRaft) -> tuple[object, ...]:
-    """The state that the invariants read, except what :func:`watched` checks directly."""
+    """The part of the Raft core's state that the invariants read. Fields that :func:`watched` checks directly are left
+    out.
+    """
     entries = raft.log._entries
     return (
         raft.current_term,
@@ -46,7 +49,9 @@ def state_of(raft: SimRaft) -> tuple[object, ...]:
 
 
 def is_settled(raft: SimRaft) -> bool:
-    """Whether the core is idle enough for the fast path to check its steps, for as long as its state is unchanged."""
+    """Whether steps that leave this state unchanged may skip the full check. That requires a working leader or follower
+    whose term and vote are durable, and which has entries in memory.
+    """
     return (
         not raft.failed
         and raft.hard_state_sequence <= raft.durable_sequence
@@ -56,7 +61,9 @@ def is_settled(raft: SimRaft) -> bool:
 
 
 def watched(node: ObservedNode, full_check: FullCheck) -> Callable[[Event], Effects]:
-    """Wrap ``node.raft.step``. The wrapper calls ``full_check`` for each step that the fast path cannot accept."""
+    """Wrap ``node.raft.step`` so that every step is checked. Steps that change no state and send only routine messages
+    get a cheap check. All other steps are passed to ``full_check``.
+    """
     raft = node.raft
     step, log = raft.step, raft.log
     entries = log._entries

@@ -101,8 +101,8 @@ class Contenders:
             for step in range(steps):
                 await leader.ready()
                 properties.works(leader)
-                # Model a blocking call: the write happens even if the process is paused and this task is cancelled
-                # meanwhile.
+                # Model a blocking call to the resource: the write happens even if the process is paused and this task
+                # is cancelled before the call returns.
                 holder.process.loop.call_after_ns(self.ttl_ns // 12, self._write, leader.token)
                 if holder.random.random() < 0.3:
                     await leader.save(checkpoint := b"%06d %02d" % (rank, step))
@@ -127,7 +127,7 @@ class Contenders:
             self._properties.accepted(token)
 
     def heal(self) -> None:
-        """Stop competing for scopes anew. Processes that are already queued for a scope keep waiting."""
+        """Make the processes stop asking for scopes. Processes that are already queued for a scope keep waiting."""
         self._repeat = False
         for holder in self.holders:
             holder.heal()

@@ -29,7 +29,9 @@ def rot_somewhere(disk: SimDisk, place: int, mask: int) -> bool:
 
 
 def _rottable_bytes(disk: SimDisk, path: Path) -> int:
-    """The length of the prefix that may be damaged, which excludes the log's last record."""
+    """How many bytes at the start of the file may be damaged. The log's last record is excluded, because damage there
+    looks like a torn write.
+    """
     content = disk.read(path)
     if path.name == "lock":
         return 0

@@ -45,7 +45,9 @@ class Disaster(NamedTuple):
 
 
 def save_backup(stage: Stage, name: str, saved: Callable[[Callable[[World], Recovery]], None]) -> None:
-    """Download a backup from a node, as ``fencepost snapshot save`` does. After an error there is no backup."""
+    """Download a backup from a node, as ``fencepost snapshot save`` does. If the download fails, ``saved`` is not
+    called.
+    """
     client, disk = stage.other_client(), SimDisk()
 
     def call(method: str, then: Callable[[Any], None], **parameters: Any) -> None:

@@ -25,8 +25,8 @@ class FaultChecks(Observer):
         self._held: dict[str, LogImage] = {}
 
     def on_answered(self, invocation: Invocation, answer: Answer | Reply | None) -> None:
-        """Check that a client waiting for completion gets DONE only for a finished command, and that garbage is
-        refused.
+        """Check two things about an answer. A client that waits for completion gets DONE only if its command has
+        finished. A malformed submission is refused.
         """
         job = invocation.job
         if job.kind is Kind.GARBAGE and isinstance(answer, Answer) and answer.status != AnswerStatus.REFUSED:
@@ -57,14 +57,18 @@ class FaultChecks(Observer):
             )
 
     def node_ended(self, node: SimNode, why: str) -> None:
-        """Check that a node is stopped for losing acknowledged entries only if its directory was restored from an old
-        copy.
+        """Fail if a node exited with ``AcknowledgedLost`` without cause.
+
+        That error says that the node's log lacks entries which the node once acknowledged. It is expected only after a
+        fault has replaced the node's data directory with an old copy.
         """
         if AcknowledgedLost.code in why and node.name not in self._stage.rolled_back:
             raise PropertyViolated("nothing lost", f"{node.name}, whose directory was not put back: {why}")
 
     def check_outsiders(self) -> None:
-        """Periodic check: peers reject a node whose disk was wiped, and a node that never ran is not a voter."""
+        """Check that peers reject a node whose disk was wiped, and that a node which never ran is not a voter. Called
+        periodically.
+        """
         world = self._stage.world
         for name in self._stage.operator.absent:
             voters = {node.name: node.raft.configuration.voters for node in world.up()}

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from .stage import Stage
 
 LEADER_WITHIN_NS = 40 * SECOND
-"""The time allowed for a leader to become active. It covers claim retries (2 s), slow calls (5 s) and graceful
-shutdowns (3 s).
+"""The time allowed for a leader to become active. It leaves room for retried claims (2 s), slow calls (5 s) and
+graceful shutdowns (3 s).
 """
 ALIVE_WITHIN_NS = 120 * SECOND
 POLL_NS = 100 * MILLISECOND

@@ -26,7 +26,9 @@ VOTERS_MIN = 3
 
 
 class Step(NamedTuple):
-    """One membership change. It is requested repeatedly until ``reached`` accepts the configuration, or time is up."""
+    """One membership change. The operator keeps requesting it until the function ``reached`` returns True for the
+    cluster's configuration, or time is up.
+    """
 
     changes: Sequence[Change]
     reached: Callable[[Configuration], bool]

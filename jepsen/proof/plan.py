@@ -40,7 +40,9 @@ class Plan(NamedTuple):
     """The duration of the fault-free phase after recovery."""
     faults: tuple[Fault, ...]
     kept: tuple[int, ...] | None = None
-    """For a shrunk plan: the indexes of its faults in the original plan."""
+    """If this plan was made by removing faults from another plan: the indexes that the remaining faults had in the
+    original.
+    """
 
     def keeping(self, places: Iterable[int]) -> Plan:
         """A copy with only the faults at these indexes."""
@@ -59,7 +61,7 @@ def to_json(plan: Plan) -> str:
 
 
 def from_json(text: str) -> Plan:
-    """Raises ValueError if the text is not a plan."""
+    """Parse a plan that :func:`to_json` wrote. Raises ValueError if the text is not a plan."""
     try:
         body: dict[str, Any] = json.loads(text)
         faults = tuple(
@@ -72,7 +74,9 @@ def from_json(text: str) -> Plan:
 
 
 def command(plan: Plan, whole: Plan, *, mutant: str = "") -> str:
-    """The command line that replays ``plan``, given that its seed generates ``whole``."""
+    """The command line that runs ``plan`` again. ``whole`` is the full plan that the same seed generates, from which
+    ``plan`` may have been reduced.
+    """
     parts = [f"fencepost jepsen replay {plan.seed}"]
     if plan.nodes != whole.nodes:
         parts.append(f"--nodes {plan.nodes}")

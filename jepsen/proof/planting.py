@@ -19,8 +19,8 @@ class NotPlanted(AssertionError):
 def planted(function: Callable[..., Any], line: str, fault: str) -> Iterator[None]:
     """Replace ``line`` of ``function`` by ``fault`` while the block runs.
 
-    Swaps the code object, so existing references see the fault too. Pass ``fget`` for a property and ``__func__`` for a
-    class method. Raises :class:`NotPlanted`.
+    The function's code object is swapped, so existing references to the function see the fault too. Pass ``fget`` for a
+    property and ``__func__`` for a class method. Raises :class:`NotPlanted`.
     """
     if not isinstance(function, FunctionType):
         raise NotPlanted(f"{function!r} is not a function")

@@ -1,4 +1,4 @@
-"""Replays and shrinks plans."""
+"""Runs a fault plan again, and reduces a failing plan to a smaller one."""
 
 from __future__ import annotations
 
@@ -19,7 +19,8 @@ EVENTS_MAX = 2_000_000
 
 def run_plan(plan: Plan, *, mutant: str = "", events_max: int = EVENTS_MAX) -> tuple[Result, Run]:
     """Run a plan, optionally with a mutant. Also returns the ``Run`` for inspection."""
-    # A simulated world is one large reference cycle. Free the previous world now, and skip collections during the run.
+    # A simulated world is one large reference cycle, which only the garbage collector frees. Free the previous world
+    # now. For speed, do not collect garbage during the run.
     gc.collect()
     gc.disable()
     try:

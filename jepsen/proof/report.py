@@ -1,4 +1,4 @@
-"""Aggregates the results of a proof, as text and JSON."""
+"""Aggregates the results of ``make prove``, as text and JSON."""
 
 from __future__ import annotations
 

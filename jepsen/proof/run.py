@@ -127,7 +127,9 @@ class Run:
         self.world.run_for(for_ns)
 
     def _recover(self, disaster: Disaster) -> Stage:
-        """Start the next incarnation, and inject the plan's first faults again."""
+        """Recover the cluster after its total loss, and inject the plan's first faults again into the recovered
+        cluster.
+        """
         world, plan = self.world, self.plan
         self.load.abandon()
         stage = self.stage = self.stage.recover(disaster)

@@ -61,7 +61,7 @@ def hunt(task: Task) -> Trial:
 
 
 def _exposed(mutant: Mutant, plan: Plan) -> str:
-    """How the mutant changes the verdict on this plan; empty if it does not."""
+    """Run the plan with the mutant planted, and describe how the mutant was caught; empty if it was not caught."""
 
     def violated(planted: str = "") -> str:
         failure = run_plan(plan, mutant=planted, events_max=MUTANT_EVENTS_MAX)[0].failure
@@ -78,8 +78,8 @@ def _exposed(mutant: Mutant, plan: Plan) -> str:
 
 
 def _seen(mutant: Mutant, sees: Check) -> str:
-    """How the check ``sees`` fails with the mutant planted. Empty if the check passes, or also fails without the
-    mutant.
+    """Run the check ``sees`` with the mutant planted, and describe its failure. Returns an empty string if the check
+    passes, or if it also fails without the mutant.
     """
     try:
         sees()
@@ -156,7 +156,8 @@ class Prover:
     # -- tasks --------------------------------------------------------------------------------------
 
     def _tasks(self, seeds: int, trials: int) -> Iterator[Task]:
-        # Mutant trials vary most in duration, so start one trial per mutant first to keep the workers balanced.
+        # Mutant trials vary most in duration. Start one trial per mutant first, so that no worker is left with a long
+        # trial at the end.
         if trials:
             yield from self._hunts(0)
         for seed in range(self._first_seed, self._first_seed + seeds):
@@ -187,8 +188,8 @@ class Prover:
             )
 
     def _violated(self, seed: int, failure: Failure) -> None:
-        """Print the command line that replays the failure. For the first violation, also shrink the plan and print that
-        replay.
+        """Print the command line that reproduces the failure. For the first violation, also shrink the plan and print
+        the command line for the smaller plan.
         """
         plan = plan_of(seed)
         whole = replay_command(plan)

@@ -33,7 +33,7 @@ class Scale(NamedTuple):
 
 
 class Focus(NamedTuple):
-    """Fixes parts of a plan that the seed would otherwise choose."""
+    """Overrides the parts of a plan that the seed would otherwise choose."""
 
     kinds: str = ""
     """The kinds of fault, separated by spaces."""
@@ -46,7 +46,9 @@ class Focus(NamedTuple):
 NO_FOCUS = Focus(nodes=0)
 USUAL = Scale()
 SHORT = Scale(quiet_heartbeats=12)
-"""Runs with a short fault-free phase. They suit mutants, which show up during faults or recovery if at all."""
+"""The durations for runs with a short fault-free phase. Such runs are used for mutants, because a mutant is caught
+during the faults or the recovery, if at all.
+"""
 
 OFTEN = {"resource.zombie": 0.65, "membership.in-partition": 0.3}
 """The minimum share of runs that include these kinds of fault."""
@@ -86,7 +88,7 @@ DIRECTED = {
     "observed.upgrade": Focus("cluster.upgrade", {"level": 1}),
 }
 DIRECTED_SEEDS = range(900_000_000, 900_000_000 + 20 * len(DIRECTED))
-"""Seeds reserved for coverage. Each forces one kind of fault or one initial state, and replays like any other seed."""
+"""Seeds reserved for coverage. Each of them always produces one particular kind of fault or initial state."""
 
 
 def directed_seeds(name: str) -> range:
@@ -117,8 +119,8 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
         faults += _extras(stream(seed, "extra faults"), safety_ns, disasters=not holders)
         faults = tuple(sorted(faults, key=lambda fault: fault.at_ns))
     if settings["skew_s"] or any(fault.kind.startswith("clock.") for fault in faults):
-        # Horizons and rate limits use cluster time, but are checked in true time. Turn them off if clocks will be
-        # wrong.
+        # The cluster measures horizons and rate limits in cluster time, but the checks use true time. Turn both
+        # features off if the plan makes clocks wrong.
         settings |= {"horizon_s": 0, "rate": 0}
     if holders:
         # Spread the faults out. At the usual pace, the cluster is seldom available long enough for a lease to expire.
@@ -146,8 +148,8 @@ def _faults(random: Random, chosen: list[str], safety_ns: int, pace_ns: int) -> 
 
 
 def _extras(random: Random, safety_ns: int, *, disasters: bool) -> tuple[Fault, ...]:
-    """Draw the faults in ``EXTRAS``. ``disasters`` allows those that lose the whole cluster. Runs with scope holders
-    pass False, because they have a restore of their own.
+    """Draw the additional faults listed in ``EXTRAS``. Faults that destroy the whole cluster are drawn only with
+    ``disasters``. Runs with scope holders pass False, because they restore the cluster in their own way.
     """
     names = [name for name, share in EXTRAS.items() if random.random() < share and (disasters or name not in DISASTERS)]
     return tuple(Fault(random.randint(0, 3 * safety_ns // 4), name, KINDS[name].draw(random)) for name in names)

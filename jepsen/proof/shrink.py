@@ -1,7 +1,7 @@
-"""Shrinks a failing plan.
+"""Reduces a failing plan to a smaller plan that fails in the same way.
 
-Delta debugging (Zeller and Hildebrandt, 2002) over the faults, alternating with shorter runs, fewer nodes, fewer
-clients and empty disks. Each try is a full run.
+Faults are removed by delta debugging (Zeller and Hildebrandt, 2002). In between, the shrinker tries shorter runs, fewer
+nodes, fewer clients and empty initial disks. Each try is a full run.
 """
 
 from __future__ import annotations
@@ -36,7 +36,9 @@ class Shrunk(NamedTuple):
 
 
 class Shrinker:
-    """``attempt`` runs a plan. After ``tries_max`` runs, the smallest failing plan so far is returned."""
+    """Searches for a smaller failing plan, using the function ``attempt`` to run each candidate. After ``tries_max``
+    runs, it returns the smallest failing plan so far.
+    """
 
     def __init__(self, attempt: Try, *, tries_max: int = 200) -> None:
         self._attempt = attempt
@@ -82,7 +84,7 @@ class Shrinker:
         return best
 
     def _fewer_faults(self, best: Shrunk) -> Shrunk:
-        """Delta debugging: leave out ever smaller parts of the list."""
+        """Remove faults by delta debugging: try leaving out ever smaller parts of the plan's list of faults."""
         parts = 2
         while best.plan.faults:
             places = list(range(len(best.plan.faults)))

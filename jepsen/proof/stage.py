@@ -45,8 +45,8 @@ class Stage:
     """
 
     def __init__(self, world: World, previous: Stage | None = None) -> None:
-        """If the cluster was lost and recovered, ``previous`` is the old cluster's stage. Its counts and properties
-        carry over.
+        """If the cluster was lost and recovered, ``previous`` is the old cluster's ``Stage``. The new one takes over
+        its fault counts and its property checks.
         """
         self.world = world
         self.happened: Counter[str] = previous.happened if previous else Counter()
@@ -69,8 +69,8 @@ class Stage:
         self.sleepers: list[Client] = []
         """Clients that missed an answer, and retry only at the end of the run."""
         self.rolled_back: dict[str, None] = {}
-        """Nodes whose directory was replaced by an old copy. The leader detects the lost entries and stops such a node
-        each time it starts, so the operator must replace the node.
+        """Nodes whose data directory was replaced by an old copy. Each time such a node starts, the leader detects its
+        lost entries and stops it. The operator must therefore replace the node.
         """
         self.wiped: dict[str, tuple[str, ...]] = {}
         """For each node whose directory was wiped, the peers that knew its previous identity."""
@@ -82,7 +82,7 @@ class Stage:
         self._refusals: Counter[str] = Counter()
         self._supervising = False
         self._destroyed: set[str] = set()
-        """Nodes of a lost cluster that the recovered one does not use."""
+        """Nodes that belonged to a lost cluster and are not part of the recovered cluster."""
 
     # -- targets ------------------------------------------------------------------------------------
 
@@ -115,8 +115,8 @@ class Stage:
         return names[:size], names[size:]
 
     def old_and_new(self) -> tuple[list[str], list[str]]:
-        """Split the members into a majority of the old voters and the rest. In a joint configuration, a buggy
-        implementation could take either group for a quorum.
+        """Split the members into two groups: a majority of the old voters, and all others. In a joint configuration, a
+        buggy implementation could mistake either group for a quorum.
         """
         leader = self.world.leader()
         configuration = leader.raft.configuration if leader is not None else self.world.configuration()
@@ -143,8 +143,9 @@ class Stage:
     def when_effect_in_flight(
         self, kind: str, act: Callable[[str], object], *, within_ns: int = IN_FLIGHT_WITHIN_NS
     ) -> bool:
-        """Call ``act`` on the leader when the leader next has an effect in flight. The fault is counted at that moment,
-        so this method always returns False ("not counted yet").
+        """Call ``act`` on the leader when the leader next has an effect in flight.
+
+        Always returns False, which tells the caller not to count the fault yet. The fault is counted when ``act`` runs.
         """
         leader = self.world.leader()
         if leader is None:
@@ -309,8 +310,8 @@ class Stage:
     # -- disks --------------------------------------------------------------------------------------
 
     def may_damage(self, name: str) -> bool:
-        """Whether every node's configuration would keep a quorum of intact disks if this node's disk were damaged
-        too.
+        """Whether this node's disk may be damaged. The nodes with intact disks must still be a quorum afterwards, in
+        every configuration that any node has.
         """
         if name in self.damaged or self.operator.busy:
             return False
@@ -385,7 +386,9 @@ class Stage:
     # -- the end ------------------------------------------------------------------------------------
 
     def recover(self, disaster: Disaster) -> Stage:
-        """Lose the cluster, and return the stage of the next incarnation, whose nodes are still down."""
+        """Destroy the cluster and prepare its recovery. Returns the ``Stage`` of the recovered cluster, whose nodes are
+        still down.
+        """
         world = self.world
         self.happened[disaster.kind] += 1
         world.lose_cluster()

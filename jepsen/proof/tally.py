@@ -27,12 +27,14 @@ OBSERVED = (
     "observed.stale-holder",
     "observed.upgrade",
 )
-"""Events that faults cause indirectly. Coverage counts and requires them like faults. A read-back is an entry read from
-disk for a follower; a stale holder is a former holder whose write was refused."""
+"""Events that faults cause indirectly. The coverage report counts them and requires each to occur, as it does for
+faults. A "read-back" is an entry that a leader reads from disk for a follower. A "stale holder" is a former holder of a
+scope whose write was refused.
+"""
 
 
 class Tally(Property):
-    """Uses the property hooks for counting, and checks nothing."""
+    """Counts notable events in a run. It is a ``Property`` only to receive the hooks, and checks nothing."""
 
     name = "tally"
     spans_incarnations = True

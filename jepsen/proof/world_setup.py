@@ -24,7 +24,9 @@ POLICY = RetryPolicy(max_attempts=6, backoff_ns=50 * MILLISECOND, backoff_max_ns
 ACTIVATION = ActivationPolicy(required=True, timeout_ns=10 * SECOND)
 LATENCIES = ResourceSettings(tail=0.004, tail_ns=30 * MILLISECOND, tail_max_ns=30 * SECOND)
 KEY_MARGIN_NS = 100 * SECOND
-"""A keyed resource remembers ids for this long beyond the horizon. No call is ever delayed for longer than this."""
+"""A keyed resource remembers operation ids for this long beyond its horizon. The margin exceeds the longest delay of
+any call.
+"""
 BURST = 15
 PERMANENT_SHARE = 0.2
 """The share of failing commands that fail permanently."""

@@ -100,9 +100,11 @@ class Storm:
 
 
 def bounds(pending: int) -> dict[str, int]:
-    """The most calls per second that the policies allow, assuming two successive leaders in one second."""
+    """The most calls per second that the policies allow at each endpoint. The bounds assume that the leader changes
+    once within that second.
+    """
     by_name = {spec.name: spec for spec in specs(RetryPolicy())}
-    # After a refusal the leader backs off exponentially, and claims the endpoint before retrying.
+    # After a refused connection, the leader backs off exponentially. It claims the endpoint again before each retry.
     claims, paused_s = 1, 0.0
     while (paused_s := paused_s + min(CLAIM_RETRY_MIN_S * 2 ** (claims - 1), CLAIM_RETRY_MAX_S)) < 1.0:
         claims += 1

@@ -109,10 +109,12 @@ class Agenda:
 
 
 class Endless(BaseException):
-    """Raised when a run would never end. It is not an Exception, because the code under test would catch it and
-    continue.
+    """Raised when a run would never end. It derives from BaseException, so that the code under test does not catch it
+    and continue.
     """
 
 
 class ProcessEnded(BaseException):
-    """Unwinds a process killed during a callback. Not an Exception, because SIGKILL cannot be caught."""
+    """Unwinds the stack of a process that is killed during a callback. It derives from BaseException, because a process
+    cannot catch SIGKILL.
+    """

@@ -1,7 +1,7 @@
 """Simulated clients, whose requests and answers form a run's history.
 
-A command is retried with the same operation id after ``retry``, ``unknown`` or a timeout. A plain proposal has no id,
-so an unknown outcome is final.
+A client retries a command with the same operation id after the answer ``retry`` or ``unknown``, or after a timeout. A
+plain proposal has no id, so the client cannot safely retry it if its outcome is unknown.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ BACKOFF_MAX_NS = 1 * SECOND
 
 
 class SimConnection:
-    """``ports.Connection`` of one client to one process."""
+    """One client's connection to one node process. Implements ``ports.Connection``."""
 
     def __init__(self, client: Client, node: SimNode) -> None:
         self.client = client
@@ -58,7 +58,9 @@ class SimConnection:
 
 
 class Client:
-    """Runs one job at a time. ``at`` names the node to try first; by default the client looks for the leader."""
+    """A simulated client, which runs one job (a request with its retries) at a time. In its methods, ``at`` names the
+    node to try first. By default the client looks for the leader.
+    """
 
     def __init__(self, world: World, name: str) -> None:
         self.world = world
@@ -273,8 +275,8 @@ class Client:
 
 
 def _fate_of_refusal(job: Job, answer: Answer) -> Fate:
-    """Classify a refusal as the real clients do. If an earlier try had an unknown outcome, the job's outcome stays
-    unknown.
+    """Decide a job's outcome after its last try was refused, as the real clients do. If an earlier try may have been
+    executed, the outcome is unknown despite the refusal.
     """
     earlier = [each.answer for each in job.tries[:-1] if each.boot]
     unknown = any(not isinstance(each, Answer) or each.status == AnswerStatus.UNKNOWN for each in earlier)

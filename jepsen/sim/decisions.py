@@ -1,7 +1,7 @@
-"""An operator who cancels, retries, redrives, discards and resolves commands.
+"""A simulated operator who cancels, retries, redrives, discards and resolves commands.
 
-Resolutions are always correct: the operator checks the resource, and says "not applied" only if no attempt can still
-arrive.
+The operator's resolutions are always correct. The operator looks at the resource, and resolves a command as not applied
+only if no attempt can still arrive.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class Decisions:
         request = self._decide(leader, operation, cancels)
         if request is not None:
             method, parameters = request
-            # A resolution as "not applied" may be false by the time of a retry, so send it only once.
+            # Send a "not applied" resolution only once. By the time of a retry, the command may have been applied.
             once = parameters.get("as") == "failed"
             at = leader.name if once else ""
             self.client.call(method, at=at, once=once, id=operation.operation_id, timeout_s=3.0, **parameters)
@@ -84,7 +84,8 @@ class Decisions:
             return "command.resolve", {"as": "done", "note": "looked"}
         if operation.state is CommandState.DEAD:
             if self._world.incarnation > 1 and resource is not None and resource.expects(operation.operation_id):
-                # The cluster had redriven this command before it was lost, and that call is still in flight.
+                # Leave the command alone. The previous incarnation redrove it, and that call to the resource is still
+                # in flight.
                 return None
             return ("command.discard", {"note": "of no use"}) if drawn < 0.3 else ("command.redrive", {"note": "again"})
         if operation.state is CommandState.IN_DOUBT:

@@ -29,7 +29,7 @@ class Dialling:
     # -- processes and peers ------------------------------------------------------------------------
 
     def joined(self, transport: SimTransport) -> None:
-        """A process starts listening."""
+        """Record that a process has started listening for connections."""
         network = self._network
         network.running[transport.name] = transport
         for link in list(network.links.values()):
@@ -48,8 +48,8 @@ class Dialling:
         self._outside.call_after_ns(0, self._dial, link, link.attempt)
 
     def hang_up(self, link: Link, transport: SimTransport) -> None:
-        """Stop dialling a peer. Messages in flight still arrive, unless sending switches to the connection that the
-        peer dialled.
+        """Stop dialling a peer. If the peer has its own connection to this node, sending switches to that connection
+        and the messages in flight are lost. Otherwise they still arrive.
         """
         if link.up:
             transport.loop.call_soon(transport.handler.unreachable, link.to)
@@ -59,8 +59,8 @@ class Dialling:
         self._take_back(link)
         arrived = self._network.links.get((link.to, link.source))
         if arrived is not None and arrived.up and arrived.dialled_by is not None and arrived.reached is transport:
-            # Send on the connection that the peer dialled instead, unless that connection leads to an earlier process
-            # of this node.
+            # From now on, send on the connection that the peer dialled. The condition above ensures that it leads to
+            # this node's current process.
             self._lend(arrived, arrived.dialled_by, transport)
 
     # -- replying on incoming connections -----------------------------------------------------------
@@ -83,7 +83,9 @@ class Dialling:
                 receiver.loop.call_soon(receiver.handler.unreachable, link.source)
 
     def left(self, transport: SimTransport, *, told: bool) -> None:
-        """A process has ended. With ``told`` its connections are reset; otherwise they time out."""
+        """Record that a process has ended. With ``told``, its peers see their connections reset. Otherwise the
+        connections time out.
+        """
         network = self._network
         if network.running.get(transport.name) is transport:
             del network.running[transport.name]
@@ -125,8 +127,8 @@ class Dialling:
         self._redial(link)
 
     def suspect(self, source: str, to: str) -> None:
-        """Start the ping timeouts after a cut. A cut in one direction affects both connections between the two nodes:
-        one loses its pings, and the other its pongs.
+        """Start the ping timeouts after a link is cut. A cut in one direction affects both connections between the two
+        nodes: one loses its pings, and the other loses the replies to its pings.
         """
         self._suspect_link(self._network.link(source, to))
         self._suspect_link(self._network.link(to, source))
@@ -231,7 +233,7 @@ class Dialling:
             sender.loop.call_after_ns(self.latency_ns(), self._answered, link, attempt, receiver, answer)
 
     def _skip_backoff(self, link: Link) -> None:
-        """Skip the backoff for a peer that has just dialled us."""
+        """Redial a peer at once, without waiting for the backoff, because the peer has just dialled this node."""
         if link.dialled_by is not None and not link.up and not link.dialling:
             link.attempt += 1
             self._outside.call_after_ns(0, self._dial, link, link.attempt)

@@ -39,7 +39,9 @@ def _error(code: int, *path: Path) -> OSError:
 
 
 class SimDisk:
-    """:class:`fencepost.storage.disk.Disk` of one node; it outlives the node's processes. Thread-safe."""
+    """One node's disk, which outlives the node's processes. Implements :class:`fencepost.storage.disk.Disk`, and is
+    thread-safe.
+    """
 
     def __init__(self, image: Image | None = None) -> None:
         self.top = Directory()
@@ -47,7 +49,7 @@ class SimDisk:
         self.capacity_bytes = NO_LIMIT
         """The limit on the total size of all files. A write that exceeds it is cut short."""
         self.write_bytes_max = NO_LIMIT
-        """Longer writes are cut short."""
+        """The most bytes that one write stores. A longer write is cut short."""
         self.broken: dict[str, int] = {}
         """Operations that always fail, with their errno."""
         self.after_step: Callable[[str], None] = lambda operation: None
@@ -265,7 +267,7 @@ class SimLock(NamedTuple):
 
 
 class SimFile:
-    """:class:`fencepost.storage.disk.File`, as one process has it open."""
+    """A file that one process has open on the simulated disk. Implements :class:`fencepost.storage.disk.File`."""
 
     def __init__(self, disk: SimDisk, inode: Inode) -> None:
         self._disk = disk

@@ -1,7 +1,7 @@
 """A node's disk threads on virtual time.
 
-Each runs one job at a time and touches the disk at the end of the job's duration. A process that ends earlier may be
-cut off at any disk operation of the job.
+Each thread runs one job at a time. A job's disk operations all happen at the end of its simulated duration. If the
+process ends before then, the job may be interrupted at any one of those operations.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class DiskWorker(ABC):
             self.thread.call_after_ns(0, self._finish)
 
     def cut_off(self) -> None:
-        """The process ended during a job: run the job up to the operation set with ``SimDisk.end_at``."""
+        """Run the job of a process that has ended, up to the disk operation chosen with ``SimDisk.end_at``."""
         with suppress(ProcessEnded):
             self._work()
 
@@ -60,7 +60,7 @@ class DiskWorker(ABC):
 
 
 class SimRunner(DiskWorker):
-    """``raft.node.runner.BlockingRunner``."""
+    """Runs a node's blocking disk jobs on virtual time. Implements ``raft.node.runner.BlockingRunner``."""
 
     def __init__(self, node: SimLoop, thread: SimLoop, duration_ns: Callable[[], int]) -> None:
         super().__init__(thread, duration_ns)

@@ -16,7 +16,7 @@ from .settings import tail_delay_ns
 
 
 class SimRuntime:
-    """``EffectsRuntime`` on a simulated thread. Switching threads takes no time."""
+    """Runs effects on a simulated thread. Implements ``EffectsRuntime``. Switching threads takes no virtual time."""
 
     def __init__(self, node: SimLoop, effects: SimLoop) -> None:
         self._node = node
@@ -85,8 +85,8 @@ class ResourceClient:
         except ResourceUnavailable as error:
             if self.guarantee is Guarantee.FENCED:
                 raise
-            # An unfenced handler reports a timeout or refused connection as each attempt's outcome, not as a failure of
-            # the call.
+            # Imitate an unfenced handler. It reports a timeout or a refused connection as the outcome of each attempt,
+            # and does not fail the whole call.
             definite = error.outcome.value != "unknown"
             status = AttemptStatus.RETRY if definite else AttemptStatus.UNKNOWN
             return [AttemptOutcome(status, b"", str(error), False)] * len(attempts)
@@ -128,7 +128,7 @@ class ResourceClient:
 
 
 class QueryableClient(ResourceClient):
-    """``ports.QueryableResource``."""
+    """A resource client that can also ask whether a command was applied. Implements ``ports.QueryableResource``."""
 
     absence_is_final = True
 

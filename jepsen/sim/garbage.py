@@ -39,7 +39,7 @@ def damaged(data: bytes, random: Random) -> bytes:
 
 
 def submission(random: Random) -> bytes:
-    """Bytes that are not a command: a damaged one, or an entry that only leaders may write."""
+    """Bytes that a node must refuse as a submission: a damaged command, or an entry that only leaders may write."""
     if random.random() < 0.3:
         return encode(random.choice((Cancel("x", _TOKEN, True, ""), Activation("x", _TOKEN, "x", "x"), Retention(1))))
     while True:

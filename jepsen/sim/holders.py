@@ -1,4 +1,4 @@
-"""A simulated client process that runs the shipped holder logic over an unreliable connection."""
+"""A simulated client process that holds scopes. It runs the real client's lease code over an unreliable connection."""
 
 from __future__ import annotations
 

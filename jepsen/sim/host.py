@@ -40,7 +40,7 @@ class Host:
         self.node: SimNode | None = None
         """The running process, if any."""
         self.starting = 0
-        """Incremented to cancel a pending start."""
+        """The number of the latest scheduled start. Incrementing it cancels a start that is still pending."""
         self.ends: list[tuple[int, str]] = []
         """(time, reason) of every exit and failed start."""
         self.refused: BaseException | None = None
@@ -59,7 +59,9 @@ class Host:
         return SimClock(self._agenda, offset_ns=offset_ns, rate_ppm=self.rate_ppm, skew_ns=self.skew_ns)
 
     def between(self, low: int, high: int) -> int:
-        """``ports.Randomness``. Not exactly uniform over ranges above 2**53."""
+        """A random integer from ``low`` to ``high``. Implements ``ports.Randomness``. The distribution is not exactly
+        uniform over ranges above 2**53.
+        """
         return low + int(self.chance.random() * (high - low + 1))
 
     def sync_ns(self) -> int:

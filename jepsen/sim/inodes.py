@@ -1,7 +1,7 @@
 """The durability rules of the simulated disk: what a write, a truncation, a sync and a power loss leave.
 
-A file's bytes and a directory's names are kept twice, in the cache and on the medium. Between the two lie the
-pending changes that no sync has covered. Contents are immutable, so copying a tree costs only its list of files.
+A file's bytes and a directory's entries exist twice: in the page cache and on the durable medium. The unsynced changes
+are listed separately. File contents are immutable, so a copy of a tree can share them.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ class Change(NamedTuple):
 
 
 class Content(NamedTuple):
-    """A file's bytes: ``head``, padded with zeros to ``size``. The zeros are not stored, because each write would
-    otherwise copy a segment's preallocated mebibyte.
+    """A file's bytes: ``head``, padded with zeros to ``size``. The zeros are not stored. Otherwise every write to a log
+    segment would copy the mebibyte that the segment has preallocated.
     """
 
     head: bytes
@@ -71,7 +71,8 @@ class Inode:
         """Make pending changes durable. A failed sync marks its pages clean without writing them, so the next sync
         succeeds although that data is missing.
 
-        Without ``metadata`` (fdatasync) a truncation stays pending, but cannot remove data synced after it.
+        Without ``metadata``, as with fdatasync, a truncation does not become durable. If it takes effect in a later
+        power loss, it does not remove data that was synced after it.
         """
         covered = [change for change in self.pending if metadata or change.data is not None]
         if not fails:

@@ -41,7 +41,9 @@ class Link:
     """The receiving process."""
     receive: Callable[[str, Message], None] = field(init=False)
     lender: Link | None = None
-    """If the sender has not dialled this peer, the opposite link, on whose connection the sender replies."""
+    """Set if the sender has not dialled this peer, and replies on the connection that the peer dialled. It is the link
+    in the opposite direction, which owns that connection.
+    """
     arrived_at_ns: int = 0
     """When the last message sent on this connection arrives."""
     stream: ByteStream | None = None

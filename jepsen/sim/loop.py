@@ -36,7 +36,9 @@ class SimLoop(asyncio.AbstractEventLoop):
         self._busy_until_ns = 0
         self._backlog: deque[Handle] = deque()
         self._awaited = False
-        """Whether ``_free`` is scheduled."""
+        """Whether a call of ``_free``, which runs the queued callbacks once the thread is free again, is already
+        scheduled.
+        """
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._prune_above = TASKS_KEPT
 
@@ -161,7 +163,9 @@ class SimLoop(asyncio.AbstractEventLoop):
 
 
 class _Free:
-    """A dummy loop that owns the ``_free`` callbacks, because they must run even while their real thread is stalled."""
+    """A dummy event loop for the callbacks that end a thread's stall. They cannot belong to the stalled loop, which
+    would not run them.
+    """
 
     hindered = False
 

@@ -1,4 +1,4 @@
-"""A deterministic in-memory resource that follows the real ones' rules and records everything it does."""
+"""A deterministic in-memory resource. It follows the real resources' rules, and records everything it does."""
 
 from __future__ import annotations
 
@@ -35,14 +35,15 @@ class MemoryStore:
         self.down = False
 
     def ledger(self) -> Ledger:
-        """The equivalent of ``audit.read_ledger``."""
+        """The fence and the records of applied commands, as ``audit.read_ledger`` returns them for a real resource."""
         return Ledger(sorted(self.fences.values()), list(self.claims), list(self.operations), list(self.refusals))
 
 
 class FakeResource:
-    """``raft.ports.Resource`` over a :class:`MemoryStore`. ``keyed`` skips the fence, ``naked`` also deduplication.
+    """A resource that keeps its data in a :class:`MemoryStore`. Implements ``raft.ports.Resource``. A keyed resource
+    does not check the fence, and a naked resource does not deduplicate either.
 
-    ``gate`` is awaited before the atomic step, so that a test can hold a batch as a paused leader would.
+    ``gate`` is awaited just before a batch is applied, so that a test can delay the batch as a paused leader would.
     """
 
     kind = "memory"
@@ -83,7 +84,7 @@ class FakeResource:
         return self.guarantee is Guarantee.FENCED
 
     async def query(self, attempt: Attempt) -> Answered:
-        """Whether a command was applied. The store knows this under every guarantee."""
+        """Whether a command was applied. The store records every effect, so it can answer even for a naked resource."""
         self._reach()
         if self.guarantee is Guarantee.FENCED and (claimed := self._claimed) is not None:
             still_holds(self.name, self.store.fences.get(self.name), self._cluster_id, *claimed)

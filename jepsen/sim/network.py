@@ -147,9 +147,9 @@ class Network:
         self._agenda.put(arrives_ns, Handle(link.loop, link.deliver, (link.epoch, message)))
 
     def forget_stale(self) -> None:
-        """Drop the delayed duplicates.
+        """Drop the duplicate messages that are still waiting for delivery.
 
-        A real handshake would keep messages of one incarnation from reaching the next.
+        They must not reach the cluster's next incarnation, because the real transport's handshake would prevent that.
         """
         self._stale_epoch += 1
 

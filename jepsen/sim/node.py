@@ -1,4 +1,4 @@
-"""One process of a node: the shipped wiring on a simulated process, clock, disk, network and resources."""
+"""One process of a node: the production code, running on a simulated process, clock, disk, network and resources."""
 
 from __future__ import annotations
 
@@ -28,7 +28,9 @@ if TYPE_CHECKING:
 CLUSTER_ID = "sim"
 DATA_DIRECTORY = "/data"
 POINT_ENTRIES = 32
-"""Entries between state digest comparisons; small, because simulated logs are short."""
+"""The number of log entries between two comparisons of the nodes' state digests. It is small because simulated logs are
+short.
+"""
 
 
 def client_address(name: str) -> str:

@@ -83,8 +83,8 @@ class Hooks:
         self.on_answered: list[Callable[[Invocation, Answer | Reply | None], None]] = []
 
     def call(self, callbacks: Sequence[Callable[..., None]], *arguments: object) -> None:
-        """Call hooks from inside a node. Their errors are passed to ``failed``, because the node would otherwise catch
-        them.
+        """Call observers' hooks from inside a node. An error in a hook is passed to ``failed`` and not raised, because
+        the node would catch it.
         """
         try:
             for callback in callbacks:

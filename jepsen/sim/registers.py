@@ -26,7 +26,9 @@ class ReadRegister(Query[Register]):
 
 
 class Registers:
-    """``ports.Machine``, and the query ``registers.read``."""
+    """A state machine of named registers and lists. It implements ``ports.Machine``, and clients read its values with
+    the query ``registers.read``.
+    """
 
     def __init__(self) -> None:
         self.values: dict[str, Any] = {}

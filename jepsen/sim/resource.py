@@ -1,6 +1,7 @@
-"""An external resource: :class:`FakeResource` with outages, lost answers and a record of every call.
+"""A simulated external resource: a :class:`FakeResource` with outages, lost answers and a record of every call.
 
-A call in flight arrives even if its process has died. If a newer leader was elected meanwhile, it is a *zombie*.
+A call in flight arrives even if the calling process has died. A call that arrives after a newer leader was elected is
+called a *zombie*.
 """
 
 from __future__ import annotations
@@ -45,8 +46,8 @@ class ResourceSpec(NamedTuple):
     settings: ResourceSettings = ResourceSettings()
     dispatch: DispatchPolicy = DispatchPolicy()
     queryable: bool = False
-    """Whether the resource answers queries about commands. It must be fenced, or an attempt could still arrive after
-    the answer "not applied".
+    """Whether the resource can be asked if a command was applied. Such a resource must be fenced. Otherwise an attempt
+    could still arrive after the answer "not applied".
     """
     key_lifetime_ns: int = 0
     """How long a keyed resource remembers an operation id; 0 for ever."""

@@ -20,7 +20,7 @@ from ...raft.core.state import RaftState
 
 LINES = 200
 HASH_AFTER = 4096
-"""Numbers are hashed in batches of this size."""
+"""Numbers are buffered, and added to the run's hash once this many have accumulated."""
 
 _KINDS: dict[type, int] = {kind: number for number, kind in enumerate(get_args(Event), 1)}
 

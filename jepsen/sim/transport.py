@@ -1,7 +1,7 @@
-"""``ports.Transport`` over simulated links, with the real handshake checks (:class:`PeerIdentities`).
+"""A simulated ``ports.Transport``, which uses the real handshake checks (:class:`PeerIdentities`).
 
-As in the real transport, a node sends on the connection it dialled, or on the incoming one if it does not dial that
-peer.
+As in the real transport, a node sends on the connection that it dialled. If it does not dial a peer, it sends on the
+connection that the peer dialled.
 """
 
 from __future__ import annotations

@@ -41,8 +41,8 @@ from .violation import Violation
 RUNAWAY = 2_000_000
 """A run fails as a message storm if one ``run_for`` or ``run_until`` exceeds this many events per virtual minute."""
 CUT_OPERATIONS_MAX = 6
-"""A kill interrupts a running write at one of its first this many disk operations, chosen at random. A write with fewer
-operations may complete.
+"""A kill interrupts a running write at a random disk operation, numbered from 1 to this limit. A write that needs fewer
+operations than the chosen number completes.
 """
 
 
@@ -225,7 +225,8 @@ class World:
     def start(self, name: str, *, after_ns: int = -1, cut_at: int = 0, power: bool = False) -> None:
         """Start a node unless it is running, after ``after_ns`` (default: a random startup time).
 
-        ``cut_at`` kills it at that disk operation of its startup, by a power cut if ``power`` is set.
+        If ``cut_at`` is set, the node is killed at the disk operation with that number during its startup. With
+        ``power``, it loses power there.
         """
         host = self.hosts[name]
         host.starting += 1

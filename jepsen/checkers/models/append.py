@@ -18,16 +18,17 @@ class Beyond(Enum):
 
 
 BEYOND = Beyond.BEYOND
-"""Represents every state that is not a prefix of any value read. No read can succeed in such a state until a write
-replaces the value.
+"""Stands for every state that is not a prefix of any value that a client read. In such a state, no recorded read can be
+linearized until a write replaces the value.
 """
 
 
 class Append:
-    """Initially empty; null counts as empty. ``append`` and ``sappend`` are synonyms.
+    """The model of a string or list. It starts empty, and null counts as empty. ``append`` and ``sappend`` are
+    synonyms.
 
-    :meth:`narrowed` uses the values that were read to avoid trying every permutation of concurrent appends. All states
-    that no read can follow are merged into :data:`BEYOND`, and an append is placed only where it was read.
+    :meth:`narrowed` uses the values that clients read to avoid trying every order of concurrent appends. It merges all
+    states that no read can follow into :data:`BEYOND`, and allows an append only at the offset where a read saw it.
     """
 
     operations = frozenset({"read", "write", "append", "sappend"})
@@ -116,9 +117,10 @@ class Append:
         return append.value if self._kind is str else (append.value,)
 
     def _bounded(self, state: Value) -> Hashable:
-        """Return ``state`` if some read starts with it.
+        """Simplify the state after an append or write, to shrink the search.
 
-        Otherwise return BEYOND, or IMPOSSIBLE if a read rules it out.
+        A state that is a prefix of a value that a client read is returned unchanged. Any other state becomes IMPOSSIBLE
+        if it contradicts the longest read, and BEYOND if it does not.
         """
         reads = self._reads
         if reads is None or reads.has_prefix(state):

@@ -19,14 +19,20 @@ class FenceState(NamedTuple):
 
 
 class Alone(NamedTuple):
-    """Replaces an :class:`ApplyValue` whose id is unique in the history and so need not be remembered."""
+    """Replaces an :class:`ApplyValue` whose operation id occurs only once in the history. The model need not remember
+    such an id, because no duplicate can follow.
+    """
 
     rank: tuple[int, int]
 
 
 class Fenced:
-    """The fence is checked before deduplication, so a stale leader gets *stale* even for its own finished operation.
-    Equal tokens pass, and a higher one is stored whether or not the id is new (docs/guarantees.md)."""
+    """The model of a fenced resource (docs/guarantees.md).
+
+    The token is checked before the operation id, so a deposed leader is answered "stale" even for an operation that it
+    has already applied. A token equal to the fence passes. A higher token raises the fence, even if the id is a
+    duplicate.
+    """
 
     name = "fenced"
     operations = frozenset({"apply"})

@@ -16,15 +16,16 @@ class Impossible(Enum):
 
 
 IMPOSSIBLE = Impossible.IMPOSSIBLE
-"""Returned by ``step`` if the result is impossible in that state. None cannot be used, because a register may hold
-null.
+"""Returned by ``step`` if the operation's recorded result is impossible in the given state. None cannot serve this
+purpose, because a register may hold null.
 """
 
 
 class Model(Protocol):
     """A deterministic object at one key, with immutable states.
 
-    Operations are frozen (``values.freeze``). The results of INFO and DONE operations are unknown and not compared.
+    Operations have been made hashable by ``values.freeze``. The results of INFO and DONE operations are unknown, and
+    are not compared.
     """
 
     @property
@@ -53,9 +54,9 @@ class Model(Protocol):
         ...
 
     def narrowed(self, operations: Sequence[Operation]) -> tuple[Model, Sequence[Operation]]:
-        """Return a model and operations that are cheaper to search, given all frozen operations of one key. The new
-        operations correspond one to one to the old ones and have the same linearizations. Both may be returned
-        unchanged.
+        """Given all operations on one key, return a model and operations that are cheaper to search. The new operations
+        correspond one to one to the old ones and have the same linearizations. A model may return itself and the
+        operations unchanged.
         """
         ...
 
@@ -64,5 +65,7 @@ class Model(Protocol):
         ...
 
     def remarks(self, operations: Sequence[Operation]) -> list[str]:
-        """Violations found without a search in one key's operations, as recorded. Each proves the history illegal."""
+        """Describe the violations in one key's operations that can be found without a search. Each of them proves the
+        history illegal.
+        """
         ...

@@ -13,10 +13,10 @@ Value = Any
 
 
 class Reads:
-    """An index of the values that clients read (``values``). Each began as an initial or written value (``starts``) and
-    grew by appended strings or lists (``pieces``).
+    """An index of the strings or lists that clients read (``values``). Each of them began as an initial or written
+    value (``starts``), and grew by appends (``pieces``).
 
-    All of them must be sortable.
+    The values, starts and pieces must be sortable.
     """
 
     def __init__(self, values: Iterable[Value], starts: Iterable[Value], pieces: Iterable[Value]) -> None:

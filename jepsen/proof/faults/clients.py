@@ -73,7 +73,9 @@ def _uuid7(time_ns: int, random: Random) -> str:
 
 @kind("clients.read-at-old-leader", number("after_ms", 0, 30), number("pick", 0, 999), lasting(500, 3000), weight=3)
 def at_old_leader(stage: Stage, leader: SimNode, after_ms: int, pick: int, for_ns: int) -> bool:
-    """The leader transfers leadership, is isolated before it learns of its successor, and then receives reads."""
+    """The leader transfers leadership, and is isolated before it learns of its successor. Clients then send reads to
+    the old leader.
+    """
     if not stage.operator.transfer(pick):
         return False
     name = leader.name

@@ -56,7 +56,9 @@ def write_fails(stage: Stage, name: str, nth: int) -> None:
     weight=3,
 )
 def sync_fails(stage: Stage, name: str, nth: int, which: str) -> None:
-    """One sync fails and loses its data. A second sync would report success without writing that data."""
+    """One sync fails, and the data that it should have written is lost. As on Linux, a second sync would then report
+    success without writing that data.
+    """
     stage.world.hosts[name].disk.fail(which, nth, errno.EIO)
 
 
@@ -115,10 +117,10 @@ def lost(stage: Stage, name: str, for_ns: int) -> bool:
 
 @kind("disk.old-copy", target_node("follower", "any"), number("age_ms", 200, 6000), lasting(50, 2000), weight=0.7)
 def old_copy(stage: Stage, name: str, age_ms: int, for_ns: int) -> bool:
-    """Roll a node's directory back to an older copy.
+    """Replace a node's data directory with an older copy.
 
-    Only the leader can detect this, and not at once. So it is done only if the other nodes hold everything that this
-    node forgets (``Stage.is_redundant``).
+    Raft cannot stay safe if a node forgets entries, and the leader detects the loss only later. The fault is therefore
+    injected only if the other nodes hold everything that this node forgets (``Stage.is_redundant``).
     """
     copy = stage.world.hosts[name].disk.copy()
     age_ns = age_ms * MILLISECOND

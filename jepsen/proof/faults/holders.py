@@ -47,8 +47,8 @@ def requests_repeated(stage: Stage, holder: HolderProcess, ttls: float, for_ns: 
 
 @kind("holder.drift", _PICK, one_of("ppm", -5000, -5000, 5000, 100_000))
 def drift(stage: Stage, holder: HolderProcess, ppm: int) -> None:
-    """A holder's clock drifts. A slow clock is the dangerous case, because the holder overestimates its lease. Together
-    with the fault ``clock.rate`` on the leader, the drift nears the 1% that leases tolerate.
+    """A holder's clock drifts. A slow clock is the dangerous case, because the holder then overestimates how long its
+    lease lasts. If the leader's clock drifts too, the difference nears the 1% that leases tolerate.
     """
     holder.clock.set_rate(ppm)
 

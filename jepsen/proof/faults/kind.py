@@ -12,9 +12,11 @@ from ..plan import Parameters
 from ..stage import Stage
 
 Act = Callable[..., bool | None]
-"""Injects a fault now. Returns False if the fault must not be counted as having happened.
+"""The type of a function that injects a fault. The function returns False if the fault must not be counted as having
+happened.
 
-Its first argument is the stage. The others are matched by name to the drawn parameters and to ``TARGETS``.
+Its first argument is the ``Stage``. Its other arguments are filled by name, from the fault's random parameters and from
+``TARGETS``.
 """
 Draw = Callable[[Random], dict[str, Any]]
 
@@ -37,7 +39,7 @@ class Kind(NamedTuple):
         return {name: value for part in self.draws for name, value in part(random).items()}
 
     def inject(self, stage: Stage, parameters: Parameters) -> bool:
-        """Returns whether the fault happened."""
+        """Inject this kind of fault with the given parameters, and return whether it happened."""
         # Convert each parameter to the type that is normally drawn. A plan edited by hand may have 1e9 for an integer.
         types = {name: type(value) for name, value in self.draw(Random(0)).items()}
         drawn = {name: types[name](value) for name, value in parameters.items() if name in types}
@@ -64,7 +66,9 @@ def kind(name: str, *draws: Draw, weight: float = 1.0) -> Callable[[Act], Act]:
 
 
 def target_node(*roles: str) -> Draw:
-    """Draw a target node: one of these roles, and a number that selects among the nodes in that role."""
+    """Draw the parameters that choose a fault's target node: one of ``roles``, and a number that selects among the
+    nodes in that role.
+    """
     return lambda random: {"role": random.choice(roles), "pick": random.randrange(1000)}
 
 

@@ -7,8 +7,8 @@ from ..stage import Stage, between
 from .kind import kind, lasting, number, one_of, target_node
 
 _INTERRUPTION = one_of("then", "nothing", "nothing", "kill", "isolate", "pause", "power", "others", "part", "part")
-"""The fault that interrupts a change: one that hits the leader, a pause of all other nodes ("others"), or a partition
-between a majority of the old voters and the rest ("part").
+"""Draws the fault that interrupts a membership change. Most choices hit the leader. "others" pauses all other nodes,
+and "part" partitions a majority of the old voters from the rest.
 """
 
 

@@ -89,8 +89,8 @@ def backlog(stage: Stage, leader: SimNode, resource: OutsideResource, count: int
 
 @kind("operator.lagging-node", *_BACKLOG, target_node("follower", "follower", "leader"))
 def lagging_node(stage: Stage, leader: SimNode, name: str, resource: OutsideResource, count: int, pick: int) -> None:
-    """Isolate a node that knows of dead letters. The node keeps answering clients while the others redrive those
-    commands.
+    """Isolate a node from its peers while some commands are dead letters. The other nodes redrive those commands, while
+    the isolated node keeps answering clients from its outdated state.
     """
     for_ns = 3 * SECOND + 2 * stage.world.options.election_timeout
 
@@ -135,7 +135,9 @@ def reload(
 
 @kind("operator.retry", *_BACKLOG, lasting(2000, 5000))
 def retry(stage: Stage, leader: SimNode, resource: OutsideResource, count: int, pick: int, for_ns: int) -> None:
-    """A busy resource loses answers. An operator cuts the resulting backoffs short and sends other requests too."""
+    """A busy resource loses its responses, so commands wait to be retried. An operator asks for immediate retries, and
+    sends other requests too.
+    """
     client, random = stage.other_client(), Random(pick)
 
     def retry_one() -> None:
@@ -152,10 +154,12 @@ def retry(stage: Stage, leader: SimNode, resource: OutsideResource, count: int, 
 
 @kind("operator.many-claims", number("which", 0, 999))
 def many_claims(stage: Stage, leader: SimNode, resource: OutsideResource) -> bool:
-    """Cancel a command that may have been applied, after its resource's activation has left the recent history.
+    """Cancel a command that may have been applied, after the cluster has dropped the record of its resource's
+    activation.
 
     The leader executes the command and is isolated before it records the outcome. While the resource is down, a second
-    resource is claimed more than ``EVENTS_KEPT`` times.
+    resource is claimed more than ``EVENTS_KEPT`` times. The cluster keeps only that many activations, so these claims
+    push out the first resource's activation.
     """
     world, operation_id = stage.world, stage.new_id()
     other = next((name for name in world.resources if name != resource.name), None)

@@ -94,7 +94,9 @@ def step_down(stage: Stage, times: int, for_ns: int) -> bool:
     weight=2,
 )
 def contest(stage: Stage, leader: SimNode, spread_ms: int, how: str, late: int, for_ns: int) -> None:
-    """Kill or isolate the leader. Once the election timeout has passed, all other nodes campaign almost at once."""
+    """Kill or isolate the leader. Once the election timeout has passed, all other nodes start an election at almost the
+    same time.
+    """
     if how == "kill":
         stage.end(leader.name, for_ns, stage.world.kill)
     else:

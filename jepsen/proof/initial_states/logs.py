@@ -27,17 +27,18 @@ def _log_of(terms: tuple[int, ...]) -> Log:
 
 
 def _figure_7(past: Past, letter: str) -> None:
-    """One node gets the log of the figure's leader, one that of follower ``letter``, and the rest random ones.
+    """Give the nodes logs from figure 7 of the Raft paper. One node gets the leader's log, one gets the log of follower
+    ``letter``, and the others get random followers' logs.
 
-    The leader of term 8 has not been elected yet. The leader of the newest term in any log was elected by a majority,
-    so those voters get that term too. Each node knows part of the committed prefix.
+    The state is from before the election of term 8. A majority must have voted in the newest term that occurs in any
+    log, so those voters get that term as their current term. Each node's commit index is a random committed index.
     """
     letters = ["leader", letter, *(past.random.choice("abcdef") for _ in past.names[2:])]
     logs = {name: _FIGURE_7[each] for name, each in zip(past.names, letters, strict=True)}
     newest = max(max(terms) for terms in logs.values())
     leader = max(past.names, key=lambda name: (max(logs[name]) == newest, len(logs[name])))
-    # The newest leader campaigned with only the entries of earlier terms. Nodes with more recent logs did not vote for
-    # it.
+    # Find the nodes that could have voted for the newest leader. When it campaigned, its log had only the entries of
+    # earlier terms, so nodes with more recent logs refused their votes.
     inherited = tuple(term for term in logs[leader] if term < newest)
     voters = [name for name in past.names if name == leader or _may_vote(logs[name], inherited, newest)]
     voters = voters[: len(past.names) // 2 + 1] if leader in voters[: len(past.names) // 2 + 1] else voters
@@ -88,10 +89,11 @@ def no_op_uncommitted(past: Past) -> None:
 
 @initial_state("figure-8")
 def figure_8(past: Past) -> None:
-    """An entry of an old term is on a majority and not committed: the next leader may still overwrite it.
+    """Figure 8 (c) of the Raft paper: a majority holds an entry of an old term, but the next leader may still overwrite
+    it.
 
-    The first node led term 2 and wrote its entry to itself alone; the last led term 3 and did the same; the
-    first led term 4 and sent its old entry to a majority, as in (c) of the figure.
+    The first node led term 2, and wrote an entry only to its own log. The last node did likewise in term 3. The first
+    node then led term 4, and sent its entry of term 2 to a majority.
     """
     *majority, last = past.names
     log = Log().extended(1, 0)

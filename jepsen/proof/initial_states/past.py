@@ -51,9 +51,9 @@ class Log:
         return self.add(term, EntryKind.NO_OP)
 
     def extended(self, term: int, count: int) -> Log:
-        """A copy with ``count`` more plain entries, after a no-op if the term is new.
+        """A copy of this log with ``count`` more entries, preceded by a no-op if the term is new.
 
-        They are proposals of an unknown format, which earlier versions let into the log.
+        The entries are proposals in an unknown format, which earlier releases accepted into the log.
         """
         log = self.copy()
         if not log.entries or log.entries[-1].term != term:
@@ -128,8 +128,8 @@ class Past:
             world.leaders[term] = node
             world.newest_token = max(world.newest_token, FencingToken(INCARNATION, term))
         for resource in world.resources.values():
-            # The properties never saw the leaders that made the earlier calls, so hide those calls. Their effects
-            # remain.
+            # Remove the calls from before the run, because the properties never saw the leaders that made them and
+            # would report violations. The effects of those calls remain.
             resource.calls.clear()
         directories = {name: self._open(name) for name in self.names}
         for name, directory in directories.items():

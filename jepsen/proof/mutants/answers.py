@@ -1,6 +1,6 @@
-"""Bugs that make the cluster repeat an effect or give a false answer, or that let a client crash it.
+"""Bugs that make the cluster repeat an effect or give a false answer, or that let a client crash the cluster.
 
-Each is exposed only by an operator, a restore or an unusual client.
+Each bug shows only after an operator's request, a restore or an unusual client request.
 """
 
 from __future__ import annotations

@@ -49,8 +49,8 @@ class Mutant(NamedTuple):
     If None, simulated runs are tried until a run fails.
     """
     hides: tuple[str, str] | None = None
-    """Set if the fault is in a property check: the property's name, and a product fault that the broken check
-    misses.
+    """Set only for a fault that is planted in a property check. Holds the property's name, and the name of a product
+    fault that the check then fails to catch.
     """
     also: tuple[tuple[Target, str, str], ...] = ()
     """Further (target, line, fault) replacements, for a rule that the product enforces in several places."""

@@ -1,5 +1,5 @@
-"""The faults and settings that expose mutants which ordinary seeds rarely catch. A search for such a mutant tries them
-first.
+"""Some mutants are rarely caught by ordinary seeds. This module lists the faults and settings that expose them, which a
+search for such a mutant tries first.
 """
 
 from __future__ import annotations

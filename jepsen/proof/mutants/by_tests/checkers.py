@@ -1,4 +1,6 @@
-"""Faults in the history checkers. A fault that accepts a wrong history matters most, because nobody would notice it."""
+"""Planted bugs in the history checkers. A bug that makes a checker accept an illegal history matters most, because
+nobody would notice it.
+"""
 
 from __future__ import annotations
 

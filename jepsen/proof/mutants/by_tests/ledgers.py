@@ -1,4 +1,4 @@
-"""Faults in how a ledger answers queries and prunes old records."""
+"""Planted bugs in how a resource's ledger of applied commands answers queries and prunes old records."""
 
 from __future__ import annotations
 

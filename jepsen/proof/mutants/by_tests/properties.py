@@ -1,4 +1,6 @@
-"""Faults that one particular property must report, and that the core's own assertions cannot see."""
+"""Planted bugs that the Raft core's own assertions cannot detect. For each, a named property check must report a
+violation.
+"""
 
 from __future__ import annotations
 
