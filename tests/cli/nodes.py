@@ -197,7 +197,7 @@ class Cluster:
         )
 
     def call(self, method: str, **parameters: Any) -> Any:
-        """The leader's reply, as it is on the wire."""
+        """Call an admin method on the leader, and return the reply in its wire form."""
         return self.client.call(method, parameters, leader=True)
 
     def get(self, operation_id: str) -> dict[str, Any]:

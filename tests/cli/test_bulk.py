@@ -81,7 +81,9 @@ def test_order_within_a_lane_survives_refusals(cluster: Cluster, tmp_path: Path)
     assert cluster.tap.turned_away == {"a0": [], "a3": [], "b1": []}
 
 
-def test_commands_of_one_lane_do_not_wait_for_execution(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_command_is_submitted_without_waiting_for_the_previous_one_of_its_lane_to_execute(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     cluster.held.add("m0")
     source = write(tmp_path / "rows", [{"id": f"m{number}", "lane": "m"} for number in range(3)])
     process = start("submit", "bank", "pay", "--bulk", source, "--lane-field", "lane", "--endpoints", cluster.endpoints)
@@ -110,14 +112,14 @@ def test_malformed_lines_are_refused_and_the_others_are_submitted(cluster: Clust
     assert "warning: line 3: refused: COMMAND_INVALID: the line has no 'id', where --id-field looks " in result.stderr
 
 
-def test_invalid_utf8_and_a_byte_order_mark(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_byte_order_mark_is_ignored_and_a_line_of_invalid_utf8_is_refused(cluster: Cluster, tmp_path: Path) -> None:
     (tmp_path / "rows").write_bytes(b'\xef\xbb\xbf{"id": "bom"}\n{"id": "\xff"}\n')
     code, body = bulk(cluster, f"@{tmp_path}/rows")
     assert (code, counts(body), cluster.ids()) == (2, {"done": 1, "refused": 1}, ["bom"])
     assert body["problems"][0]["message"] == "not UTF-8 at character 9; save the file as UTF-8"
 
 
-def test_fields_by_dotted_path(cluster: Cluster, tmp_path: Path) -> None:
+def test_nested_fields_can_be_named_by_a_dotted_path(cluster: Cluster, tmp_path: Path) -> None:
     rows = [{"m": [{"k": "x"}], "p": {"v": 1}, "w": {"l": "L"}}, {"m": [{"k": "y"}], "w": {"l": None}}]
     source = write(tmp_path / "rows", rows)
     flags = ("--id-field", "m.0.k", "--lane-field", "w.l", "--payload-field", "p")
@@ -129,7 +131,7 @@ def test_fields_by_dotted_path(cluster: Cluster, tmp_path: Path) -> None:
     assert body["problems"][-1]["message"] == "the line has no 'w.l', where --lane-field looks for the lane"
 
 
-def test_conflicts_and_failures(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_reused_id_exits_with_6_and_a_failed_command_with_8(cluster: Cluster, tmp_path: Path) -> None:
     rows = [{"id": "twice", "v": 1}, {"id": "twice", "v": 2}, {"id": "once"}]
     code, body = bulk(cluster, write(tmp_path / "rows", rows), "--window", "1")
     assert (code, counts(body), body["conflicts"]) == (6, {"done": 2, "refused": 1}, 1)
@@ -139,7 +141,7 @@ def test_conflicts_and_failures(cluster: Cluster, tmp_path: Path) -> None:
         assert (code, counts(body)) == (8, {"failed": 1})
 
 
-def test_stop_on_error(cluster: Cluster, tmp_path: Path) -> None:
+def test_stop_on_error_submits_nothing_after_the_first_bad_line(cluster: Cluster, tmp_path: Path) -> None:
     source = write(tmp_path / "rows", [{"id": "before"}, "{", {"id": "after"}])
     code, body = bulk(cluster, source, "--stop-on-error", "--window", "1")
     assert (code, counts(body)) == (2, {"done": 1, "refused": 1})
@@ -289,7 +291,7 @@ def test_an_interrupted_run_still_prints_its_summary(cluster: Cluster, tmp_path:
             stream.close()
 
 
-def test_the_precedence_of_exit_codes() -> None:
+def test_the_exit_code_of_a_run_with_mixed_outcomes_follows_a_fixed_precedence() -> None:
     def code(error: NoLeader | None = None, conflicts: int = 0, **fates: int) -> int:
         return Summary(
             fates=Counter({Fate(fate): number for fate, number in fates.items()}),
@@ -306,7 +308,9 @@ def test_the_precedence_of_exit_codes() -> None:
     assert code(None, 0, done=3, replayed=1) == 0
 
 
-async def test_progress_as_lines(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_progress_is_printed_as_plain_lines_without_a_terminal(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     (tmp_path / "rows").write_text("{}\n\n{}\n{}\n")
     summary = Summary(fates=Counter({Fate.DONE: 1, Fate.REFUSED: 1}))
     with (tmp_path / "rows").open("rb") as stream:
@@ -317,7 +321,7 @@ async def test_progress_as_lines(tmp_path: Path, capsys: pytest.CaptureFixture[s
     assert capsys.readouterr().err.splitlines()[0] == "2 of 3 lines: 1 done, 1 refused"
 
 
-def test_progress_on_a_terminal(cluster: Cluster, tmp_path: Path) -> None:
+def test_progress_is_displayed_on_a_terminal(cluster: Cluster, tmp_path: Path) -> None:
     source = write(tmp_path / "rows", [{"id": f"bar{number}"} for number in range(5)])
     terminal, inner = pty.openpty()
     command = ("submit", "bank", "pay", "--bulk", source, "--endpoints", cluster.endpoints)
@@ -343,7 +347,7 @@ def _read(terminal: int) -> bytes:
         return b""
 
 
-def test_wait_committed_asks_once(cluster: Cluster, tmp_path: Path) -> None:
+def test_wait_committed_submits_each_command_only_once(cluster: Cluster, tmp_path: Path) -> None:
     source = write(tmp_path / "rows", [{"id": "w1", "lane": "w"}, {"id": "w2"}])
     code, body = bulk(cluster, source, "--wait", "committed", "--lane-field", "lane")
     assert (code, counts(body)) == (0, {"done": 2})
@@ -367,7 +371,7 @@ def test_a_lane_field_that_no_line_has_is_reported(cluster, tmp_path, field, war
     assert (result.exit_code, "not ordered" in result.stderr) == (0, warns)
 
 
-async def test_the_counts_add_up_after_an_interrupt_with_a_full_window():
+async def test_summary_counts_add_up_after_an_interrupt_with_the_most_commands_in_flight():
     sent = asyncio.Event()
 
     class Silent:

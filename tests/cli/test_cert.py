@@ -69,7 +69,7 @@ def test_invalid_arguments_are_named_and_nothing_is_written():
 @pytest.mark.parametrize(
     ("nodes", "warns"), [("n1=n1.invalid:1", True), ("n1=n1.invalid:1 --insecure", False), ("n1=localhost:1", False)]
 )
-def test_plain_connections_beyond_loopback_warn_until_accepted(nodes, warns):
+def test_unencrypted_connections_beyond_loopback_warn_unless_explicitly_allowed(nodes, warns):
     for line in (f"cluster init --out plain --nodes {nodes}", "node check-config plain/n1.toml"):
         result = run(*line.split())
         assert (result.exit_code, "insecure = true" in result.stderr) == (0, warns)
@@ -92,6 +92,6 @@ def test_credentials_come_from_one_source_and_paths_are_relative_to_their_file(t
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_a_token_file_may_come_from_windows(encoding):
+def test_a_token_file_saved_on_windows_is_read_correctly(encoding):
     Path("token").write_bytes("secret\r\n".encode(encoding))
     assert resolve({"token_file": "token"}, {}).credentials()._token == "secret"

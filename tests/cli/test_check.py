@@ -22,7 +22,7 @@ def rows(cluster: Cluster, *words: str) -> tuple[int, dict[str, tuple[bool, str]
     return code, {row["name"]: (row["ok"], row["found"]) for row in body["items"]}
 
 
-def test_live_requires_only_running_processes(trio: Cluster, leaderless: Cluster) -> None:
+def test_check_live_requires_only_running_processes(trio: Cluster, leaderless: Cluster) -> None:
     code, found = rows(trio, "live")
     assert (code, len(found)) == (0, 3)
     code, found = rows(leaderless, "live")
@@ -33,7 +33,7 @@ def test_live_requires_only_running_processes(trio: Cluster, leaderless: Cluster
     assert run("check", "live", "--endpoints", unused_address()).exit_code == 3
 
 
-def test_ready_needs_a_confirmed_leader(trio: Cluster, leaderless: Cluster) -> None:
+def test_check_ready_needs_a_confirmed_leader(trio: Cluster, leaderless: Cluster) -> None:
     assert rows(trio, "ready") == (
         0, {"leader": (True, "n2 in term 1, confirmed"), "resource ledger": (True, "active")},
     )  # fmt: skip
@@ -56,7 +56,7 @@ def test_a_leader_that_is_stopping_is_not_ready(tmp_path: Path) -> None:
 
 
 @pytest.mark.requirement(66)
-def test_ready_needs_the_required_resources_only(tmp_path: Path) -> None:
+def test_check_ready_ignores_resources_that_are_not_required(tmp_path: Path) -> None:
     broken = LEDGER.replace("ledger.db", "missing/ledger.db")
     optional = broken.replace("resources.ledger", "resources.extra") + "required = false\n"
     with Cluster(tmp_path, definitions=broken + optional) as cluster:
@@ -72,7 +72,7 @@ def test_ready_needs_the_required_resources_only(tmp_path: Path) -> None:
         assert (code, found["ledger"][0], "missing" in found["ledger"][1]) == (8, False, True)
 
 
-def test_lag_uses_the_leaders_view_of_every_member(trio: Cluster, degraded: Cluster) -> None:
+def test_check_lag_uses_the_leaders_view_of_every_member(trio: Cluster, degraded: Cluster) -> None:
     trio.settle()
     code, found = rows(trio, "lag", "--entries", "0")
     assert (code, found["n2"]) == (0, (True, "leads; lacks 0 entries"))
@@ -90,7 +90,7 @@ def test_lag_uses_the_leaders_view_of_every_member(trio: Cluster, degraded: Clus
     assert (code, found["n1"]) == (8, (False, "heard 0.1 s ago; lacks 7 entries"))
 
 
-def test_a_node_can_be_spared_only_if_a_majority_remains(trio: Cluster, degraded: Cluster) -> None:
+def test_a_node_is_safe_to_stop_only_if_a_majority_remains(trio: Cluster, degraded: Cluster) -> None:
     code, found = rows(trio, "quorum-critical", "n3")
     assert (code, found) == (0, {"voters": (True, "2 of 3 without it, 2 needed")})
     code, found = rows(trio, "quorum-critical", "n2")
@@ -116,7 +116,7 @@ def test_during_a_membership_change_the_old_majority_may_need_a_node(degraded: C
     assert found["outgoing"] == (False, "1 of 3 without it, 2 needed")
 
 
-def test_fences_must_be_at_the_leaders_token(tmp_path: Path) -> None:
+def test_check_fails_unless_each_fence_equals_the_leaders_token(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster, closing(sqlite3.connect(tmp_path / "ledger.db")) as ledger:
         assert rows(cluster, "fences") == (0, {"ledger": (True, f"1.1, held by {cluster.nodes['n1'].effects.holder}")})
         cluster.tap.rewrite["resource.fences"] = lambda body: {

@@ -10,7 +10,7 @@ from fencepost.raft.core.errors import ConfigurationError
 from fencepost.transport.client.settings import DEFAULT_ENDPOINTS, resolve
 
 
-def test_precedence_is_flag_environment_context_file_default(tmp_path: Path) -> None:
+def test_settings_come_from_flag_then_environment_then_context_then_file_then_default(tmp_path: Path) -> None:
     (tmp_path / "fencepost.toml").write_text(
         '[client]\nendpoints = ["file:1"]\ntimeout = "1s"\noutput = "tsv"\ncolor = "never"\n'
         '[contexts.far]\nendpoints = ["context:1"]\ntimeout = "2s"\noutput = "json"\n'
@@ -55,7 +55,7 @@ def test_invalid_settings_name_their_source(
     assert any(line.startswith(says) for line in (*raised.value.tried, raised.value.message))
 
 
-def test_an_unknown_key_of_the_client_file(tmp_path: Path) -> None:
+def test_an_unknown_key_in_the_client_file_is_reported(tmp_path: Path) -> None:
     (tmp_path / "fencepost.toml").write_text("[client]\nendpoint = []\n[context.x]\n")
     with pytest.raises(ConfigurationError) as raised:
         resolve({}, {}, tmp_path)

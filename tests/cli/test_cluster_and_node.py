@@ -38,7 +38,7 @@ def test_node_start_runs_the_node_and_takes_its_exit_code(tmp_path: Path, monkey
     assert run("node", "start", FENCEPOST_CONFIG=f"{tmp_path}/n1.toml").exit_code == 8
 
 
-def test_check_config(tmp_path: Path) -> None:
+def test_check_config_accepts_a_valid_file_and_reports_mistakes(tmp_path: Path) -> None:
     path = tmp_path / "n1.toml"
     path.write_text(GOOD + LEDGER)
     result = run("node", "check-config", str(path))
@@ -92,7 +92,7 @@ def test_cluster_init_writes_what_node_start_reads(tmp_path: Path, monkeypatch: 
     ],
 )
 def test_cluster_init_accepts_only_resource_definitions(tmp_path: Path, text: str, says: str) -> None:
-    """A node's own configuration file must be refused, because it would produce files that no node can read."""
+    """Passing a node's whole configuration file as the definitions is refused: the generated files would be invalid."""
     (tmp_path / "resources.toml").write_text(text)
     init = ("cluster", "init", "--nodes", "n1=127.0.0.1:7001", "--out", str(tmp_path / "out"))
     result = run(*init, "--resources", str(tmp_path / "resources.toml"))

@@ -47,13 +47,13 @@ def test_list_follows_pages_and_filters(filled: Cluster) -> None:
     assert ids(filled, "--after-index", str(filled.get("op-2")["index"])) == ["op-3", "op-4"]
 
 
-def test_list_newest_first(filled: Cluster) -> None:
+def test_list_can_show_the_newest_commands_first(filled: Cluster) -> None:
     assert ids(filled, "--newest") == [f"op-{number}" for number in (4, 3, 2, 1, 0)]
     _, first = run_json("command", "list", "--newest", "-n", "2", "--endpoints", filled.endpoints)
     assert ids(filled, "--newest", "--after-index", str(first["next_after_index"])) == ["op-2", "op-1", "op-0"]
 
 
-def test_newest_first_is_refused_by_a_leader_that_would_ignore_it(cluster: Cluster) -> None:
+def test_listing_newest_first_fails_if_the_leader_would_ignore_the_option(cluster: Cluster) -> None:
     cluster.tap.rewrite["status"] = lambda status: status | {"supported_level": 1}
     result = run("command", "list", "--newest", "--endpoints", cluster.endpoints)
     assert (result.stdout, "lists only the oldest first" in result.stderr) == ("", True)
@@ -97,7 +97,7 @@ def test_a_table_cell_has_no_newlines_or_terminal_escapes(cluster: Cluster) -> N
     assert r"error first\nsecond \x1b[2J" in re.sub(" +", " ", result.stdout)
 
 
-def test_show(filled: Cluster) -> None:
+def test_show_prints_the_state_token_and_result_of_a_command(filled: Cluster) -> None:
     result = run("command", "show", "op-1", "--endpoints", filled.endpoints, "--time", "iso")
     shown = dict(line.split(None, 1) for line in result.stdout.splitlines())
     assert (shown["state"], shown["token"], shown["submitted"]) == ("succeeded", "1.1", submitted(filled, "op-1"))
@@ -105,7 +105,7 @@ def test_show(filled: Cluster) -> None:
     assert (code, body["result"], "history" in body) == (0, {"rows": 1}, False)
 
 
-def test_show_history(filled: Cluster) -> None:
+def test_show_with_history_prints_each_state_that_the_command_went_through(filled: Cluster) -> None:
     result = run("command", "show", "op-3", "--history", "--endpoints", filled.endpoints, "--time", "iso")
     table = result.stdout.split("\n\n")[1].splitlines()
     assert [line.split()[2:5] for line in table] == [
@@ -123,7 +123,7 @@ def test_an_unknown_id_exits_with_7(cluster: Cluster) -> None:
     assert run("command", "watch", "nobody", "--endpoints", cluster.endpoints).exit_code == 7
 
 
-def test_watch_prints_the_steps_and_ends_with_the_command(filled: Cluster) -> None:
+def test_watch_prints_each_change_of_state_and_exits_when_the_command_ends(filled: Cluster) -> None:
     result = run("command", "watch", "op-0", "--endpoints", filled.endpoints, "-o", "jsonl")
     assert result.exit_code == 0
     assert [json.loads(line)["state"] for line in result.stdout.splitlines()] == [

@@ -69,7 +69,7 @@ def sql(path, statement):
 
 
 @pytest.mark.servers
-def test_sample_needs_no_file_and_leaves_nothing(dev, tmp_path, monkeypatch):
+def test_the_built_in_sample_needs_no_file_and_leaves_no_files_behind(dev, tmp_path, monkeypatch):
     monkeypatch.setenv("FENCEPOST_NODE_DATA_DIR", str(tmp_path / "real"))
     with dev() as node:
         with urlopen(node.printed["page"]) as page:
@@ -82,7 +82,7 @@ def test_sample_needs_no_file_and_leaves_nothing(dev, tmp_path, monkeypatch):
 
 
 @pytest.mark.endure
-def test_creates_sources_and_reloads(dev, tmp_path):
+def test_dev_creates_source_tables_and_reloads_its_definitions(dev, tmp_path):
     file = tmp_path / "app" / "definitions.toml"
     file.parent.mkdir()
     file.write_text(LEDGER + SOURCE.format(name="first"))
@@ -102,7 +102,7 @@ def test_creates_sources_and_reloads(dev, tmp_path):
 
 
 @pytest.mark.endure
-def test_next_run_takes_over_the_databases(dev, tmp_path):
+def test_a_second_dev_run_can_use_the_databases_of_the_first(dev, tmp_path):
     (tmp_path / "resources.toml").write_text(LEDGER + SOURCE.format(name="app"))
     for cents in (1, 2):
         with dev() as node:
@@ -113,7 +113,7 @@ def test_next_run_takes_over_the_databases(dev, tmp_path):
 
 
 @pytest.mark.endure
-async def test_leaves_the_database_of_a_real_cluster_alone(dev, tmp_path):
+async def test_dev_leaves_the_database_of_a_real_cluster_alone(dev, tmp_path):
     async with LocalCluster(tmp_path, nodes=["n1"], definitions=LEDGER, cluster_id="real") as cluster:
         cluster.start()
         await cluster.ready()
@@ -132,7 +132,7 @@ async def test_leaves_the_database_of_a_real_cluster_alone(dev, tmp_path):
         (LEDGER, ("--address", "0.0.0.0:7001"), "only on loopback"),
     ],
 )
-def test_refuses_to_start(tmp_path, text, flags, says):
+def test_dev_exits_with_2_on_invalid_input_and_says_why(tmp_path, text, flags, says):
     if text:
         (tmp_path / "given.toml").write_text(text)
     address = free_peer_addresses(["n1"])["n1"]

@@ -21,7 +21,7 @@ RESOURCES = LEDGER.replace("path =", 'schema = "@schema.sql"\npath =')
 @pytest.mark.parametrize(
     ("encoding", "newline"), [("utf-8-sig", "\r\n"), ("utf-16", "\r\n"), ("utf-16-be", "\n"), ("utf-8", "\r")]
 )
-def test_every_file_is_read_as_the_editor_saved_it(tmp_path, monkeypatch, encoding, newline):
+def test_files_are_read_in_the_encodings_that_editors_save(tmp_path, monkeypatch, encoding, newline):
     monkeypatch.chdir(tmp_path)
     client = '[client]\nendpoints = ["127.0.0.1:9"]\n'
     for name, text in {

@@ -64,7 +64,7 @@ def test_unreachable_nodes_are_named(degraded: Cluster) -> None:
     assert run("cluster", "events", "--endpoints", unused_address()).exit_code == 3
 
 
-def test_an_election_appears_once_with_its_latest_stages() -> None:
+def test_an_election_is_listed_once_with_its_latest_progress() -> None:
     def election(index: int, term: str, *stages: str) -> Election:
         return Election(index, index, "n1", Token("1", term), [Stage(stage, 1.0) for stage in stages])
 

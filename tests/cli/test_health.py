@@ -32,7 +32,7 @@ def test_a_failing_resource_is_shown_and_the_node_stays_ready(fresh: Cluster) ->
     fresh.until(lambda: fresh.nodes["n1"].machine.commands["b1"].attempt == 2, "b1 is tried again")
 
 
-def test_a_pause_names_what_is_in_flight_and_fails_the_check(cluster: Cluster) -> None:
+def test_pausing_a_resource_reports_commands_in_flight_and_fails_the_health_check(cluster: Cluster) -> None:
     to = ("--endpoints", cluster.endpoints)
     cluster.add("dispatched", "p1")
     code, body = run_json("resource", "pause", "bank", "--note", "audit", *to)

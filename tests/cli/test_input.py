@@ -42,7 +42,7 @@ def read(tmp_path, data, id_field="id"):
 
 
 @pytest.mark.parametrize("name", FORMATS)
-def test_every_format_in_every_encoding(tmp_path, name):
+def test_every_input_format_is_read_in_every_encoding(tmp_path, name):
     for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-32"):
         data = FORMATS[name].encode(encoding)
         assert read(tmp_path, data) == read(tmp_path, gzip.compress(data)) == ROWS
@@ -92,13 +92,13 @@ def test_a_bulk_file_given_as_one_payload_gets_a_hint(cluster, name, hint):
     assert hint in run("submit", "ledger", "credit", "-", "--endpoints", cluster.endpoints, input=FORMATS[name]).stderr
 
 
-def test_keys_with_dots():
+def test_a_dotted_path_also_finds_keys_that_contain_dots():
     assert find({"a": {}, "a.b": [{"c.d": 1}]}, "a.b.0.c.d") == 1
     assert find({"a.b": 1, "a": {"b": 2}}, "a.b") == 2
 
 
 @pytest.mark.parametrize("name", ["佐藤\u3000花子", "می\u200cروم", "🧑\u200d🚀", "10\xa0kg"])
-def test_names_in_any_script_are_accepted_and_printed(cluster, name):
+def test_non_ascii_names_are_accepted_and_printed(cluster, name):
     result = run("submit", "ledger", "credit", "--id", name, "--lane", name, "--endpoints", cluster.endpoints)
     assert (result.exit_code, result.stdout.count(name)) == (0, 2)
 
@@ -127,7 +127,7 @@ def test_a_piped_payload_is_left_unread_with_a_warning(cluster):
     assert done.stdout.endswith(b'{"cents": 5}')
 
 
-def test_no_warning_without_input(monkeypatch):
+def test_empty_stdin_causes_no_warning_about_an_unread_payload(monkeypatch):
     with open("/dev/null") as empty:
         monkeypatch.setattr("sys.stdin", empty)
         assert not stdin_has_input()

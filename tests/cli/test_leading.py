@@ -107,7 +107,7 @@ def test_a_job_keeps_its_locale(given):
     assert subprocess.check_output(job, env=variables, text=True, timeout=60) == f"{given}\n"
 
 
-def test_a_standby_survives_sighup(launch):
+def test_a_process_waiting_to_lead_survives_sighup(launch):
     holder = launch("lock hup", "echo; cat")
     words(holder)
     standby = launch("lead hup", "echo elected")
@@ -117,7 +117,7 @@ def test_a_standby_survives_sighup(launch):
     assert words(standby) == ["elected"]
 
 
-def test_mistakes_leave_the_scope_free(node):
+def test_a_failed_invocation_does_not_leave_the_scope_held(node):
     for name, text in {"garbage": "#!./n1.toml", "no-shebang": "exit $1"}.items():
         (node.folder / name).touch(0o755)
         (node.folder / name).write_text(f"{text}\n")
@@ -130,7 +130,7 @@ def test_mistakes_leave_the_scope_free(node):
     assert scope("b")["state"] == "free"
 
 
-def test_signals_end_a_waiter_and_are_forwarded_by_a_holder_that_keeps_its_lease(launch):
+def test_a_signal_ends_a_waiting_process_but_a_lease_holder_forwards_it_and_keeps_the_lease(launch):
     holder = launch(
         "lead c", "trap 'echo HUP' HUP; trap 'echo TERM' TERM; echo up; until read x; do :; done; kill -9 $$"
     )
@@ -148,7 +148,7 @@ def test_signals_end_a_waiter_and_are_forwarded_by_a_holder_that_keeps_its_lease
     assert holder.returncode == 137
 
 
-def test_a_default_timeout_does_not_end_a_standby(launch):
+def test_the_default_timeout_does_not_end_a_process_waiting_to_lead(launch):
     holder = launch("lock k --ttl 60s", "echo; cat")
     words(holder)
     standby = launch("lead k", "echo elected", FENCEPOST_TIMEOUT="1s")
@@ -167,7 +167,7 @@ def test_list_reads_all_pages_and_a_dry_run_resigns_nobody(node, monkeypatch):
 
 
 @pytest.mark.requirement(94)
-def test_a_successor_starts_after_the_whole_group_of_a_resigned_holder_has_ended(launch):
+def test_a_successor_starts_only_after_all_processes_of_the_resigned_holder_have_ended(launch):
     holder = launch("lock d --ttl 5s", f"timeout 120 {STUBBORN}")  # timeout starts another process group.
     pid, token = words(holder)
     watcher = launch("scope watch d -o jsonl")
@@ -179,7 +179,7 @@ def test_a_successor_starts_after_the_whole_group_of_a_resigned_holder_has_ended
     assert (words(holder), holder.wait(60)) == (["TERM"], 5)
 
 
-def test_a_forwarded_signal_leaves_no_orphan_in_another_group(launch):
+def test_a_forwarded_signal_leaves_no_orphan_in_another_process_group(launch):
     wrapper = launch("lock j", f"timeout 120 sh -c 'echo $$; exec {FOREVER}'; :")
     [pid] = words(wrapper)
     wrapper.terminate()

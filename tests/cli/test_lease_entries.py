@@ -23,7 +23,7 @@ KEY = lease_key(b"\xab" * 16, 17)
         (Checkpoint(1, KEY, "1.2", 1, b"\xff"), "lease.checkpoint abababab/17"),
     ],
 )
-def test_each_change_names_its_lease(change, line):
+def test_each_lease_entry_is_shown_with_the_lease_that_it_changes(change, line):
     row = entry_json(Entry(3, 1, EntryKind.COORDINATION, 0, encode(change)))
     assert summary(json.loads(json.dumps(row))) == line
 

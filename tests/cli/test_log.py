@@ -60,7 +60,7 @@ def test_damage_is_named_by_file_offset_and_index(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["identity", "boot", "instances", "log/manifest"])
-def test_damage_of_a_small_file_is_found_too(folder: Path, name: str) -> None:
+def test_damage_to_a_small_file_of_the_data_directory_is_reported(folder: Path, name: str) -> None:
     path = folder / "n1" / name
     path.write_bytes(flipped(path.read_bytes(), -1))
     result = run("log", "verify", "n1", "-o", "json")
@@ -73,7 +73,7 @@ def test_an_invalid_or_half_written_directory_is_reported(folder: Path) -> None:
     assert "DIRECTORY_UNFINISHED" in run("log", "verify", "n1").stderr
 
 
-def test_the_directory_may_be_in_use(folder: Path) -> None:
+def test_a_data_directory_can_be_read_while_it_is_in_use(folder: Path) -> None:
     directory = DataDirectory.open(folder / "n1", cluster_id="c1", node_id="n1", voters=("n1",))
     try:
         assert run("log", "verify", "n1").exit_code == 0
@@ -86,7 +86,7 @@ def test_the_directory_may_be_in_use(folder: Path) -> None:
 # -- tail and get -----------------------------------------------------------------------------------
 
 
-def test_entries_are_shown_by_content(folder: Path) -> None:
+def test_entries_are_shown_with_their_decoded_content(folder: Path) -> None:
     lines = [
         line.split(None, 3) for line in run("log", "tail", "--data-dir", "n1", "--time", "iso").stdout.splitlines()
     ]

@@ -243,7 +243,7 @@ def test_commands_reach_the_nodes_only_through_typed_requests() -> None:
 # -- errors -----------------------------------------------------------------------------------------
 
 
-def test_usage_errors() -> None:
+def test_usage_errors_say_what_is_wrong_and_that_nothing_was_sent() -> None:
     for arguments, says in (
         (("stauts",), "error USAGE: no command 'stauts'; did you mean 'status'?; nothing was sent"),
         (("command", "lst"), "error USAGE: no command 'lst'; did you mean 'list'?; nothing was sent"),
@@ -284,7 +284,7 @@ def test_a_future_time_is_not_shown_as_past():
     assert [Renderer().time(time.time_ns() + days * day_ns) for days in (-5, 5)] == ["5 d ago", "in 5 d"]
 
 
-def test_an_endpoint_from_the_settings_names_its_source() -> None:
+def test_an_error_says_which_setting_supplied_the_endpoint() -> None:
     result = run("status", "--timeout", "200ms", FENCEPOST_ENDPOINTS=unused_address())
     assert "\n  (endpoints from environment FENCEPOST_ENDPOINTS; --endpoints names others)\n" in result.stderr
 
@@ -304,7 +304,7 @@ def test_a_missing_majority_names_the_node_to_start(
     assert "Start one" not in result.stderr
 
 
-def test_colour_only_where_it_is_wanted() -> None:
+def test_output_to_a_pipe_is_coloured_only_on_request() -> None:
     assert "\x1b[" not in run("explain", "NOPE").stderr
     assert run("explain", "NOPE", "--color", "always").stderr.startswith("\x1b[1;31merror NOT_FOUND\x1b[0m: ")
     assert run("explain", "--color", "always").stdout.startswith("\x1b[1mCODE")
@@ -349,7 +349,7 @@ def test_every_error_code_is_explained() -> None:
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-def test_completion(shell: str) -> None:
+def test_a_completion_script_is_printed_for_each_supported_shell(shell: str) -> None:
     result = run("completion", shell)
     assert (result.exit_code, "_FENCEPOST_COMPLETE" in result.stdout) == (0, True)
     assert run("completion", "tcsh").exit_code == 2
@@ -382,7 +382,7 @@ def completions(line: str, **variables: str) -> list[str]:
         ("explain outcome", "OUTCOME_UNKNOWN"),
     ],
 )
-def test_completion_completes(shop: Cluster, line: str, offered: str) -> None:
+def test_shell_completion_suggests_the_expected_words(shop: Cluster, line: str, offered: str) -> None:
     assert completions(line, FENCEPOST_ENDPOINTS=shop.endpoints) == offered.split()
 
 
@@ -393,7 +393,7 @@ def test_completion_uses_the_flags_and_is_silent_without_a_cluster(shop: Cluster
     assert completions("submit l", **nowhere) == completions("submit l", FENCEPOST_ENDPOINTS="invalid") == []
 
 
-def test_a_command_loads_only_what_it_needs() -> None:
+def test_a_cli_command_imports_only_the_modules_that_it_needs() -> None:
     script = (
         "import sys; from fencepost.cli.main import fencepost; "
         "fencepost.main(['completion', 'fish'], standalone_mode=False); "
@@ -437,7 +437,7 @@ def test_showing_help_does_not_import_the_jepsen_package() -> None:
     assert found.stdout.splitlines()[-1] == "[]"
 
 
-def test_a_closed_pipe_is_quiet(tmp_path: Path) -> None:
+def test_a_closed_output_pipe_causes_no_error_message(tmp_path: Path) -> None:
     process = start("explain", cwd=tmp_path)
     assert process.stdout is not None
     process.stdout.close()
@@ -446,6 +446,6 @@ def test_a_closed_pipe_is_quiet(tmp_path: Path) -> None:
     assert process.returncode == 0
 
 
-def test_no_command_shows_the_help() -> None:
+def test_running_without_a_command_shows_the_help() -> None:
     result: Any = run()
     assert "Commands:" in result.stdout + result.stderr

@@ -44,7 +44,7 @@ def configuration(cluster: Cluster) -> dict[str, Any]:
 # -- list -------------------------------------------------------------------------------------------
 
 
-def test_list_does_not_count_an_unreachable_voter_as_spare(degraded: Cluster) -> None:
+def test_list_counts_an_unreachable_voter_when_it_says_how_many_more_may_be_lost(degraded: Cluster) -> None:
     last_line = run(*at(degraded, "member", "list")).stdout.splitlines()[-1]
     assert last_line == "3 voters, a majority is 2; n3 does not answer: none may be lost"
 
@@ -75,7 +75,9 @@ def test_list_shows_members_and_their_progress(own: Cluster) -> None:
     ]  # fmt: skip
 
 
-def test_without_a_leader_a_stale_list_must_be_requested(leaderless: Cluster, trio: Cluster) -> None:
+def test_without_a_leader_members_are_listed_only_if_a_stale_read_is_requested(
+    leaderless: Cluster, trio: Cluster
+) -> None:
     result = run(*at(leaderless, "member", "list", "--timeout", "300ms"))
     assert (result.exit_code, "fencepost member list --stale" in result.stderr) == (4, True)
     stale = run(*at(leaderless, "member", "list", "--stale"))
@@ -132,7 +134,9 @@ def test_a_node_that_does_not_start_is_reported_and_stays_a_learner(own: Cluster
     assert (code, body["action"], body["part"], body["configuration"]["voters"][-1]) == (0, "promote", "voter", "n4")
 
 
-def test_a_partial_addition_is_not_reported_as_uncommitted(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_addition_that_fails_halfway_is_not_reported_as_having_committed_nothing(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     Renderer().error(NotPromoted("n4 is a learner and not yet a voter"))
     assert "nothing was committed" not in capsys.readouterr().err
 
@@ -187,7 +191,7 @@ def test_remove_has_to_be_confirmed(trio: Cluster) -> None:
 
 
 @pytest.mark.parametrize(("typed", "code", "left"), [("y", 0, 2), ("n", 130, 3)])
-def test_remove_asks_at_a_terminal(own: Cluster, typed: str, code: int, left: int) -> None:
+def test_remove_asks_for_confirmation_at_a_terminal(own: Cluster, typed: str, code: int, left: int) -> None:
     ours, theirs = pty.openpty()
     command = [*PROGRAM, *at(own, "member", "remove", "n1")]
     process = subprocess.Popen(
@@ -254,7 +258,7 @@ def test_remove_reports_its_effect_on_the_majority() -> None:
 # -- handing leadership over ------------------------------------------------------------------------
 
 
-def test_transfer_leader(own: Cluster) -> None:
+def test_transfer_leader_moves_leadership_and_may_be_repeated(own: Cluster) -> None:
     code, body = run_json(*at(own, "cluster", "transfer-leader", "n3"))
     assert (code, body["kind"], body["leader"], body["previous_leader"]) == (0, "LeadershipChange", "n3", "n2")
     assert (body["term"], body["drained"]) == (2, True)
@@ -274,7 +278,7 @@ def test_a_failed_transfer_reports_that_the_leader_stays(degraded: Cluster) -> N
     assert degraded.call("status")["node_id"] == "n2"
 
 
-def test_step_down(tmp_path: Path) -> None:
+def test_step_down_leads_to_a_new_term(tmp_path: Path) -> None:
     with Cluster(tmp_path, definitions="", election_timeout="150ms") as cluster:
         before = cluster.call("status")["term"]
         code, body = run_json(*at(cluster, "cluster", "step-down"))

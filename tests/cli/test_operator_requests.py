@@ -15,7 +15,7 @@ from .running import error_of, run, run_json
 S = 1_000_000_000
 
 
-def test_a_cancel_says_whether_it_is_certain(cluster: Cluster) -> None:
+def test_cancel_reports_whether_the_command_is_certain_not_to_run(cluster: Cluster) -> None:
     cluster.add("committed", "a")
     code, body = run_json("command", "cancel", "a", "--note", "ordered twice", "--endpoints", cluster.endpoints)
     assert (code, body["did"], body["definite"], body["state"]) == (0, "cancelled", True, "cancelled")
@@ -80,7 +80,7 @@ def test_resources_are_listed_and_claimed(cluster: Cluster) -> None:
     assert run("resource", "claim", "nothing", "--endpoints", cluster.endpoints).exit_code == 7
 
 
-def test_a_submission_carries_its_times(cluster: Cluster) -> None:
+def test_the_time_options_of_submit_reach_the_command(cluster: Cluster) -> None:
     before_ns = time.time_ns()
     arguments = ("--not-before", "+10m", "--deadline", "2099-01-01T00:00Z", "--endpoints", cluster.endpoints)
     assert run("submit", "ledger", "credit", "--id", "later", "--wait", "committed", *arguments).exit_code == 0
@@ -121,12 +121,12 @@ def test_an_invalid_time_exits_with_2_and_sends_nothing(cluster: Cluster, argume
         ("1970-01-03 01:00z", 176_400 * S),
     ],
 )
-def test_accepted_time_formats(text: str, ns: int) -> None:
+def test_each_supported_time_format_is_accepted(text: str, ns: int) -> None:
     assert parse_time(text, 10_000 * S) == ns
 
 
 @pytest.mark.parametrize("text", ["2027-01-31T08:00", "2027-01-31 08", "2027-W05-1", "31.01.2027", "2027-02-30"])
-def test_every_suggested_time_works(text: str) -> None:
+def test_every_time_format_that_an_error_suggests_is_accepted(text: str) -> None:
     with pytest.raises(ValueError, match="; write ") as raised:
         parse_time(text, 0)
     suggestions = re.findall(r"[-+\d]\S*[^\s,]", str(raised.value).partition("; write ")[2])

@@ -15,7 +15,7 @@ from ..end_to_end.support import FAST, LEDGER, credit, fencepost
 pytestmark = [pytest.mark.servers, pytest.mark.endure]
 
 
-async def test_a_real_leader_without_descriptors_is_reported_as_busy(tmp_path):
+async def test_a_leader_that_is_out_of_file_descriptors_is_reported_as_busy(tmp_path):
     command = node_command("import resource; resource.setrlimit(resource.RLIMIT_NOFILE, (128, 128))")
     async with LocalCluster(tmp_path, definitions=LEDGER, command=command) as cluster, AsyncExitStack() as held:
         cluster.start()

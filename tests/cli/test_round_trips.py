@@ -62,7 +62,7 @@ async def submit_bytes(endpoint, operation_id, payload):
 @given(text=json_texts())
 @example(text=LONG)
 @example(text="[" * (DEPTH_MAX - 2) + LONG + "]" * (DEPTH_MAX - 2))
-def test_command_line_bulk_and_client(endpoint, text):
+def test_values_come_back_exactly_through_submit_bulk_submit_and_the_client(endpoint, text):
     single = cli(endpoint, "submit", "-o", "json", "mirror", "echo", "--", text)
     assert exact(single.stdout)["result"] == exact(text)
     line = f'{{"id": "{(name := str(uuid.uuid4()))}", "v": {text}}}'
@@ -71,7 +71,7 @@ def test_command_line_bulk_and_client(endpoint, text):
     assert exact(asyncio.run(submit_bytes(endpoint, uuid.uuid4(), text.encode())).result) == exact(text)
 
 
-def test_long_numbers_in_every_output(endpoint):
+def test_long_numbers_keep_their_digits_in_every_output_format(endpoint):
     for output in ("table", "tsv", "jsonl"):
         assert LONG in cli(endpoint, "submit", "mirror", "echo", LONG, "--id", "long", "-o", output).stdout
         assert LONG in cli(endpoint, "command", "show", "long", "-o", output).stdout
@@ -109,7 +109,7 @@ def test_a_misspelt_name_is_reported_with_a_cancel_command_that_works(endpoint, 
 
 
 @pytest.mark.parametrize(("answer", "code"), [("n", 2), ("y", 0)])
-def test_a_terminal_is_asked_before_an_unknown_name_is_committed(endpoint, answer, code):
+def test_submit_at_a_terminal_asks_before_committing_an_unknown_resource_or_effect(endpoint, answer, code):
     ours, theirs = pty.openpty()
     words = ["--endpoints", endpoint, "submit", "mirror", "ehco", "--id", answer, "--wait", "committed"]
     try:
@@ -134,7 +134,7 @@ def mirror(payload_type):
     return outbox, echo, received
 
 
-async def test_embedded(tmp_path):
+async def test_values_come_back_exactly_through_an_embedded_outbox(tmp_path):
     outbox, echo, _ = mirror(Any)
     loop = asyncio.get_running_loop()
 
@@ -159,7 +159,7 @@ class Order:
     tags: set[str]
 
 
-async def test_typed_payloads_keep_decimals_and_replay_sets_stored_in_any_order(tmp_path):
+async def test_typed_payloads_keep_decimals_and_a_set_in_another_order_is_still_a_replay(tmp_path):
     outbox, echo, received = mirror(Order)
     amounts = [Decimal("1.10"), Decimal("98765432109876543.21")]
     async with counting(tmp_path, outbox=lambda: outbox) as cluster:

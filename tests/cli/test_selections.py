@@ -36,7 +36,7 @@ def test_a_refused_redrive_stops_its_lane_and_no_other(fresh, monkeypatch):
     assert (result.exit_code, error_of(result)["committed"]) == (6, "yes")
 
 
-def test_redrive_selects_failed_commands_only_by_state(fresh):
+def test_redrive_includes_failed_commands_only_if_that_state_is_asked_for(fresh):
     for each in ("a1", "b1"):
         assert fresh.client.submit(Command(each, "ledger", "debit", each[0])).state == "failed"
     assert command(fresh, "redrive", "--all", "--yes").exit_code == 0
@@ -62,7 +62,7 @@ def test_cancel_starts_at_the_end_of_a_lane_and_filters_locally_for_older_nodes(
 
 @pytest.fixture(scope="module")
 def unsettled(tmp_path_factory):
-    """Requests are recorded and refused, so that the commands stay as they are for the next test."""
+    """A cluster that records and refuses operator requests, so that its commands stay unchanged for the next test."""
     with Cluster(tmp_path_factory.mktemp("unsettled"), handlers=True) as cluster:
         cluster.add("dead", "a1", "a2", "a3")
         cluster.add("in-doubt", "b1")
@@ -102,7 +102,7 @@ def test_only_what_was_selected_and_confirmed_is_sent(unsettled, arguments, code
     assert (command(unsettled, *arguments).exit_code, sent(unsettled)) == (code, expected)
 
 
-def test_a_terminal_is_asked_first(fresh, monkeypatch):
+def test_a_request_for_many_commands_asks_for_confirmation_at_a_terminal(fresh, monkeypatch):
     monkeypatch.setattr("fencepost.cli.app.at_terminal", lambda: True)
     fresh.add("dead", "a1", "a2")
     assert "Discard 2 commands (2 dead on bank)?" in command(fresh, "discard", "--all", input="n\n").stderr

@@ -57,7 +57,7 @@ def state_of(cluster: Cluster) -> bytes:
     return b"".join(cluster.do(cluster.nodes["n2"].applier.capture))
 
 
-def test_save_may_ask_another_node(folder: Path, trio: Cluster) -> None:
+def test_save_can_fetch_the_snapshot_from_a_node_other_than_the_leader(folder: Path, trio: Cluster) -> None:
     source = trio.addresses["n3"]
     code, body = run_json("snapshot", "save", "a.snapshot", "--endpoints", trio.endpoints, "--from", source)
     assert (code, body["node"]) == (0, "n3")

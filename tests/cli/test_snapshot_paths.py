@@ -64,7 +64,7 @@ def test_a_named_pipe_is_written_and_read_in_place() -> None:
     assert run_json("snapshot", "inspect", "pipe")[1]["index"] == COMMITTED
 
 
-def test_a_link_stays_and_its_target_keeps_its_mode() -> None:
+def test_saving_to_a_symbolic_link_keeps_the_link_and_its_targets_permissions() -> None:
     Path("store").mkdir()
     Path("store/old").touch(0o600)
     Path("latest").symlink_to("store/old")
@@ -90,7 +90,7 @@ def test_a_replaced_backup_keeps_its_owner() -> None:
 
 
 @as_root
-def test_root_recovers_and_restores_for_the_owner() -> None:
+def test_files_that_root_recovers_or_restores_belong_to_the_directorys_owner() -> None:
     save("file")
     Path("service").mkdir(0o750)
     for path in [Path("service"), Path("n1"), *Path("n1").rglob("*")]:
@@ -100,7 +100,7 @@ def test_root_recovers_and_restores_for_the_owner() -> None:
     assert owners("n1") == owners("service") == {(OTHER_USER, OTHER_USER)}
 
 
-def test_another_user_may_not_recover(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_user_who_does_not_own_the_directory_may_not_recover_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: OTHER_USER)
     result = run("cluster", "recover", "--unsafe", "--yes", "--data-dir", "n1")
     assert (result.exit_code, "belongs to user" in result.stderr) == (2, True)

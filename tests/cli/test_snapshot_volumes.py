@@ -37,7 +37,7 @@ def test_the_archive_is_not_loaded_into_memory(backup):
 
 
 @pytest.mark.parametrize("offset", [10, 100_000], ids=["catalog", "payload"])
-def test_damage_is_blamed_on_the_backup(backup, offset):
+def test_a_damaged_archive_is_reported_as_damage_to_the_backup(backup, offset):
     with backup.path.open("r+b") as file:
         file.seek(backup.contents_at + offset)
         file.write(b"\xff")

@@ -24,7 +24,7 @@ from .running import error_of, run, run_json, start
 
 
 @pytest.mark.requirement(94)
-def test_the_table_and_the_json(trio: Cluster) -> None:
+def test_status_shows_every_node_as_a_table_and_as_json(trio: Cluster) -> None:
     result = run("status", "--endpoints", trio.endpoints)
     assert result.exit_code == 0
     lines = result.stdout.splitlines()
@@ -285,7 +285,7 @@ def test_watch_ends_quietly_when_its_reader_has_gone(trio: Cluster) -> None:
     assert process.communicate(timeout=20)[1] == b""
 
 
-def test_wait_for_leader_ready_and_applied(trio: Cluster) -> None:
+def test_wait_succeeds_for_the_conditions_leader_ready_and_applied(trio: Cluster) -> None:
     code, body = run_json("wait", "--for", "leader", "--endpoints", trio.endpoints)
     assert (code, body["found"]) == (0, "leader n2 in term 1, confirmed")
     code, body = run_json("wait", "--for", "ready", "--endpoints", trio.endpoints)
@@ -338,7 +338,7 @@ def test_a_frozen_node_does_not_use_up_the_timeout(trio: Cluster, monkeypatch: p
     assert result.stdout.splitlines()[3].endswith("no answer within 0.2 s")
 
 
-def test_wait_for_a_command(trio: Cluster) -> None:
+def test_wait_can_wait_for_the_state_of_a_command(trio: Cluster) -> None:
     wait = ("--endpoints", trio.endpoints, "--timeout", "300ms")
     assert run("wait", "--for", "command=a:b:done", *wait).exit_code == 8
     run("submit", "ledger", "credit", "--id", "a:b", "--endpoints", trio.endpoints)
@@ -355,7 +355,7 @@ def test_wait_refuses_an_unknown_state() -> None:
     assert "no state 'succeded'; did you mean 'succeeded'?" in result.stderr
 
 
-def test_wait_without_a_leader_or_endpoint(leaderless: Cluster) -> None:
+def test_wait_exits_with_4_without_a_leader_and_with_3_without_a_reachable_node(leaderless: Cluster) -> None:
     assert run("wait", "--for", "leader", "--endpoints", leaderless.endpoints, "--timeout", "300ms").exit_code == 4
     assert run("wait", "--for", "ready", "--endpoints", unused_address(), "--timeout", "300ms").exit_code == 3
 
@@ -366,7 +366,7 @@ def test_an_unknown_condition_is_a_usage_error(text: str) -> None:
     assert (result.exit_code, "write leader, ready, node=ID:caught-up, applied=N" in result.stderr) == (2, True)
 
 
-def test_resource_fences(trio: Cluster) -> None:
+def test_resource_fences_shows_the_token_and_holder_of_each_fence(trio: Cluster) -> None:
     holder = trio.nodes["n2"].effects.holder
     result = run("resource", "fences", "--endpoints", trio.endpoints)
     assert result.stdout.splitlines()[1].split() == ["ledger", "sqlite", "fenced", "1.1", holder, "active", "-"]

@@ -43,7 +43,7 @@ def test_the_same_id_is_replayed_and_another_payload_is_a_conflict(cluster: Clus
     assert error["next"] == "fencepost command show op-1"
 
 
-def test_payload_from_file_and_stdin(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_payload_can_come_from_a_file_or_from_stdin(cluster: Cluster, tmp_path: Path) -> None:
     (tmp_path / "p.json").write_text('{"from": "file", "a": 2}')
     # Delay the commands, because the payload of a finished command is not kept and could not be checked.
     common = ("--endpoints", cluster.endpoints, "-q", "--not-before", "+1h", "--wait", "committed")
@@ -54,7 +54,7 @@ def test_payload_from_file_and_stdin(cluster: Cluster, tmp_path: Path) -> None:
     assert payloads == {"f": '{"a":2,"from":"file"}', "s": '{"from":"stdin"}', "e": "{}"}
 
 
-def test_wait_committed_and_accepted(cluster: Cluster) -> None:
+def test_submit_can_wait_only_until_the_command_is_committed_or_accepted(cluster: Cluster) -> None:
     for wait in ("committed", "accepted"):
         code, body = run_json("submit", "ledger", "credit", "--wait", wait, "--endpoints", cluster.endpoints)
         assert (code, body["wait"], body["state"]) == (0, wait, wait)
@@ -90,7 +90,7 @@ def test_malformed_json_is_refused_before_anything_is_sent(payload: str, says: s
     assert result.stderr.startswith(f"error COMMAND_INVALID: {says}; nothing was committed\n")
 
 
-def test_no_leader(leaderless: Cluster) -> None:
+def test_submit_without_a_leader_exits_with_4_and_commits_nothing(leaderless: Cluster) -> None:
     result = run("submit", "ledger", "credit", "--endpoints", leaderless.endpoints, "--timeout", "300ms", "-o", "json")
     assert result.exit_code == 4
     error = error_of(result)
@@ -99,7 +99,7 @@ def test_no_leader(leaderless: Cluster) -> None:
     assert error["next"]
 
 
-def test_one_node_reachable_and_it_does_not_lead(minority: Cluster) -> None:
+def test_submit_to_a_minority_exits_with_4_and_lists_every_node(minority: Cluster) -> None:
     result = run("submit", "ledger", "credit", "--endpoints", minority.endpoints, "--timeout", "300ms")
     assert result.exit_code == 4
     assert "error NO_LEADER: " in result.stderr
@@ -109,7 +109,7 @@ def test_one_node_reachable_and_it_does_not_lead(minority: Cluster) -> None:
         assert f"\n  {address}" in result.stderr
 
 
-def test_wrong_endpoint() -> None:
+def test_submit_to_an_unreachable_endpoint_exits_with_3() -> None:
     address = unused_address()
     result = run("submit", "ledger", "credit", "--endpoints", address, "--timeout", "300ms")
     assert result.exit_code == 3
@@ -117,7 +117,7 @@ def test_wrong_endpoint() -> None:
     assert f"  {address}  " in result.stderr
 
 
-def test_another_clusters_endpoint(cluster: Cluster) -> None:
+def test_submit_to_another_cluster_exits_with_3_and_commits_nothing(cluster: Cluster) -> None:
     result = run(
         "submit", "ledger", "credit", "--endpoints", cluster.endpoints, "--timeout", "2s", FENCEPOST_CLUSTER_ID="other"
     )
@@ -134,8 +134,8 @@ def test_no_answer_is_an_unknown_outcome_and_suggests_a_next_step(cluster: Clust
     assert "fencepost command show op-9" in result.stderr
 
 
-def test_a_waiting_command_reports_why(cluster: Cluster) -> None:
-    """A command with a misspelt effect is committed and waits, so its submitter must be told."""
+def test_submit_reports_why_a_committed_command_is_still_waiting(cluster: Cluster) -> None:
+    """A command with a misspelt effect is committed but cannot run. The submitter must be told the reason."""
     submit = ("submit", "ledger", "credti", "--endpoints", cluster.endpoints, "--id", "misspelt")
     index = run_json(*submit, "--wait", "committed")[1]["index"]
     result = run(*submit, "--timeout", "300ms")
@@ -165,7 +165,7 @@ def test_a_signal_while_waiting_says_what_is_unknown(cluster: Cluster, number: i
 
 
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
-def test_a_signal_while_reading_stdin(number: int, code: int) -> None:
+def test_a_signal_ends_submit_while_it_reads_stdin(number: int, code: int) -> None:
     process = start("submit", "ledger", "credit", "-")
     assert process.stdin is not None
     process.stdin.write(b"{")

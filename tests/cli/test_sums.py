@@ -75,7 +75,7 @@ def test_only_a_bounded_number_of_possible_total_rows_is_held_back():
         passed.append(number)
 
 
-def test_the_other_rows_run_and_the_sum_can_be_submitted_anyway(cluster):
+def test_a_row_of_totals_does_not_stop_other_rows_and_allow_sums_submits_it(cluster):
     words = ("submit", "ledger", "credit", "--bulk", "-", "--endpoints", cluster.endpoints)
     text = ORDERS + "Total,,1220.25,\n"
     code, body = run_json(*words, input=text)

@@ -35,7 +35,7 @@ class Nodes:
         pytest.param({"commit": 9000, "now": 60, "heard_at": 60}, False, id="reached an outdated target"),
     ],
 )
-async def test_a_node_must_answer_and_reach_a_recent_commit_index(later, holds):
+async def test_a_node_is_caught_up_only_if_it_answers_and_reaches_a_recent_commit_index(later, holds):
     nodes = Nodes()
     probe = CaughtUp("n2", lambda: nodes.now)
     assert not (await probe(nodes))[0]

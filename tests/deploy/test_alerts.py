@@ -52,7 +52,7 @@ def test_every_alert_has_a_remedy():
 
 
 @pytest.mark.endure
-def test_each_alert_fires_for_its_own_trouble_only(tmp_path):
+def test_each_alert_fires_only_for_the_problem_that_it_describes(tmp_path):
     bystanders = [
         series("holds_lease", "0x20", instance="n2"),
         series('resource_activation state="active"', "0x20", instance="n2"),

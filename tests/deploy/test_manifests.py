@@ -129,7 +129,9 @@ def replace_lost_volume(section, hosts, nodes, env, stack):
 
 
 @pytest.mark.parametrize(("title", "read"), [("systemd", systemd), ("Compose", compose), ("Kubernetes", kubernetes)])
-def test_the_setup_forms_a_cluster_that_refuses_strangers(request, tmp_path, monkeypatch, title, read):
+def test_the_deployment_forms_a_cluster_that_refuses_callers_without_credentials(
+    request, tmp_path, monkeypatch, title, read
+):
     if not in_own_network(request):
         return
     monkeypatch.chdir(tmp_path)

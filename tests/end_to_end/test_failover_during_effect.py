@@ -146,6 +146,6 @@ async def test_a_frozen_leaders_late_write_is_refused(make_cluster: Callable[...
     assert refusal.operations == ["victim"]
     assert refusal.reason == "STALE_LEADER"
     assert (refusal.token.term, refusal.stored.term) == (leader["term"], successor["term"])
-    # The deposed leader's outcome was ignored, so it caused neither a failure nor a third attempt.
+    # The outcome that the deposed leader reported was ignored: it caused neither a failure nor a third attempt.
     assert found.machine.commands["victim"].failures == 0
     assert found.machine.commands["victim"].attempt == 2

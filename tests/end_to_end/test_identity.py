@@ -116,7 +116,7 @@ async def test_node_of_another_cluster_at_a_peer_address_is_refused(
 
 @pytest.mark.scenario("S39", "S57")
 @pytest.mark.endure
-async def test_a_changed_address_is_accepted(make_cluster: Callable[..., LocalCluster]) -> None:
+async def test_a_node_may_restart_at_a_different_address(make_cluster: Callable[..., LocalCluster]) -> None:
     """A node's identity comes from its data directory, not from its address."""
     cluster = make_cluster()
     cluster.start()

@@ -21,7 +21,7 @@ def evidence(tmp_path_factory: pytest.TempPathFactory) -> Evidence:
     return asyncio.run(record(tmp_path_factory.mktemp("recording")))
 
 
-def test_correct_recording_passes_with_the_right_counts(evidence: Evidence) -> None:
+def test_a_recording_of_a_correct_run_passes_with_the_right_counts(evidence: Evidence) -> None:
     verdict = judge(evidence)
     assert verdict.violations == {}
     assert verdict.figures == {
@@ -250,7 +250,9 @@ def claim_record_lost(evidence: Evidence) -> Evidence:
     ],
     ids=lambda value: value if isinstance(value, str) else value.__name__,
 )
-def test_a_fault_in_the_records_is_found_by_its_check(evidence: Evidence, check: str, fault: Fault) -> None:
+def test_each_fault_planted_in_the_recording_is_found_by_the_matching_check(
+    evidence: Evidence, check: str, fault: Fault
+) -> None:
     verdict = judge(fault(evidence))
     assert check in verdict.violations, verdict.violations
     assert not verdict.holds

@@ -67,7 +67,9 @@ async def _kill_under_load(cluster: LocalCluster, seed: int, submissions: int, k
 @pytest.mark.scenario("S05", "S13", "S50")
 @pytest.mark.requirement(108)
 @pytest.mark.endure
-async def test_kill_any_node_during_5000_submissions(make_cluster: Callable[..., LocalCluster]) -> None:
+async def test_killing_nodes_during_5000_submissions_loses_and_repeats_no_command(
+    make_cluster: Callable[..., LocalCluster],
+) -> None:
     await _kill_under_load(make_cluster(definitions=LEDGER), seed=1, submissions=5000, kills=6)
 
 
@@ -109,5 +111,5 @@ async def _restart_all(cluster: LocalCluster, seed: int, rounds: int) -> None:
 
 @pytest.mark.scenario("S03")
 @pytest.mark.endure
-async def test_all_nodes_killed_and_restarted_with_a_late_third(make_cluster):
+async def test_no_command_is_lost_if_all_nodes_are_killed_and_one_restarts_late(make_cluster):
     await _restart_all(make_cluster(), seed=4, rounds=6)

@@ -36,7 +36,7 @@ def logged(cluster: LocalCluster, node: str, event: str) -> list[dict[str, Any]]
 
 @pytest.mark.scenario("S02", "S20", "S28", "S57")
 @pytest.mark.endure
-async def test_members_come_and_go_under_load(make_cluster: Callable[..., LocalCluster]) -> None:
+async def test_members_are_added_and_removed_under_load(make_cluster: Callable[..., LocalCluster]) -> None:
     cluster = make_cluster(definitions=FAST + SMALL + LEDGER)
     cluster.start()
     first = await cluster.ready()

@@ -148,7 +148,7 @@ class Operator:
         assert Counter(answer.state for answer in load.answers.values()) == {"succeeded": len(self.submitted)}
 
 
-async def test_every_procedure_keeps_the_majority_and_every_command(make_cluster):
+async def test_the_manuals_procedures_never_lose_the_majority_or_a_command(make_cluster):
     cluster = make_cluster(tls=True, initial_level=1, definitions=LEDGER)
     for file in cluster.folder.glob("n?.toml"):
         file.write_text(file.read_text().replace("[cluster]", "[cluster]\ninitial_level = 1"))

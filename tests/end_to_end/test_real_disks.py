@@ -268,7 +268,7 @@ def fill_up(ballast: Path) -> None:
 
 
 @pytest.mark.scenario("S12")
-def test_failed_sync_is_final_although_a_retry_would_succeed(mounts: Mounts, tmp_path: Path) -> None:
+def test_a_failed_sync_fails_the_store_although_a_second_sync_would_succeed(mounts: Mounts, tmp_path: Path) -> None:
     """Uses an ext4 image stored on a tmpfs. While the tmpfs is full, writeback to the image fails and loses data."""
     if shutil.which("mkfs.ext4") is None:
         pytest.skip("there is no mkfs.ext4 here: apt-get install e2fsprogs")

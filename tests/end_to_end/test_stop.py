@@ -109,7 +109,10 @@ async def test_stopping_leader_finishes_running_effects(make_cluster: Callable[.
 @pytest.mark.scenario("S45", "S58")
 @pytest.mark.endure
 async def test_endless_effect_does_not_block_a_stop(make_cluster: Callable[..., LocalCluster]) -> None:
-    """The process exits when the wait for running effects times out. The fence refuses a late write."""
+    """The process exits when its wait for running effects times out.
+
+    If the effect writes later, the fence refuses the write.
+    """
     cluster = make_cluster(definitions=FAST + LEDGER)
     cluster.start()
     leader = (await cluster.ready())["node_id"]

@@ -12,7 +12,7 @@ from .programs import copied, running
 from .shop import Shop
 
 
-def test_definitions_differ_only_in_the_database():
+def test_the_sqlite_and_postgres_definitions_differ_only_in_the_database():
     def without_database(name):
         tables = tomllib.loads((ROOT / "examples" / "shop" / name).read_text())
         for table in (tables["sources"]["shop"], tables["resources"]["shop"]):
@@ -23,7 +23,7 @@ def test_definitions_differ_only_in_the_database():
     assert without_database("resources.toml") == without_database("resources.postgres.toml")
 
 
-def test_the_page_quotes_the_example():
+def test_the_manual_quotes_the_examples_code_correctly():
     sources = "".join(text for _, text in example_files("shop"))
     excerpts = [each for each in blocks(ROOT / "docs" / "application.md", ROOT) if each.language in ("python", "toml")]
     assert excerpts

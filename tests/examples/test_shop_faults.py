@@ -117,7 +117,10 @@ class Run:
         """Customers stop after this many orders. The limit rises in steps, so that orders run during every fault."""
         self.done = Counter()
         self.nobody_frozen = asyncio.Lock()
-        """A frozen leader may still send its request later, so no in-doubt command is resolved while one is frozen."""
+        """Held while a node is frozen.
+
+        In-doubt commands are not resolved then, because a frozen leader may still send its request.
+        """
 
     # -- customers and the operator -------------------------------------------------------------------
 

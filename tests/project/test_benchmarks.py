@@ -78,7 +78,9 @@ def test_effects_are_compared_with_a_bare_client() -> None:
     assert rows == [["tls", "256", "100"], ["nats", "16", "0"], ["block2", "64", "100"]]
 
 
-async def test_rounds_alternate_wait_for_quiet_and_discard_disturbed_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_benchmark_rounds_alternate_wait_for_an_idle_cpu_and_discard_disturbed_runs(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.syspath_prepend(str(ROOT))
     rounds = importlib.import_module("benchmarks.rounds")
     shares = iter([0.5, 0, 0.5])  # Other programs use the CPU before the first run, stop, and then disturb that run.

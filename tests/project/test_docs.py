@@ -44,7 +44,7 @@ def runs(block: Block) -> bool:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=page_id)
-def test_every_block_has_a_language_and_every_omission_a_reason(page: Path) -> None:
+def test_every_code_block_has_a_language_and_every_unexecuted_block_a_reason(page: Path) -> None:
     for block in blocks(page, ROOT):
         place = f"{block.page}:{block.line}"
         assert block.language in RUN | SHOWN, f"{place}: language {block.language!r}; say text if it is only to be read"
@@ -68,7 +68,7 @@ def anchors(page: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=page_id)
-def test_links_lead_somewhere(page: Path) -> None:
+def test_every_link_in_the_manual_has_an_existing_target(page: Path) -> None:
     for target, anchor in re.findall(r"\]\(([^)#\s:]*)(?:#([^)]*))?\)", prose(page)):
         place = page.parent / target if target else page
         assert place.exists(), f"{page_id(page)} links to {target}"
@@ -199,7 +199,7 @@ def _page(page: Path) -> Any:
 
 @pytest.mark.servers
 @pytest.mark.parametrize("page", [_page(page) for page in PAGES if any(map(runs, blocks(page, ROOT)))], ids=page_id)
-def test_the_page_does_what_it_says(page: Path, tmp_path: Path) -> None:
+def test_the_commands_of_each_page_print_the_output_that_the_page_shows(page: Path, tmp_path: Path) -> None:
     script = Script(page, tmp_path)
     ran = 0
     for place, command, output, status in script.run():

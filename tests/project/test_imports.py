@@ -98,7 +98,7 @@ def lint_imports(sources: Path) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_import_linter_follows_the_links(tmp_path: Path) -> None:
+def test_import_linter_follows_symbolic_links(tmp_path: Path) -> None:
     """If import-linter did not follow the symbolic links, its contracts would pass for any code."""
     sources = copy_sources(tmp_path / "sources")
     shutil.copy(ROOT / "pyproject.toml", sources)

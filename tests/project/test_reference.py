@@ -31,12 +31,12 @@ def test_a_changed_limit_changes_the_page(monkeypatch: pytest.MonkeyPatch) -> No
     assert "12,345" in reference.pages()["limits.md"]
 
 
-def test_a_setting_that_kinds_share_is_listed_once() -> None:
+def test_a_setting_shared_by_several_resource_kinds_is_listed_once() -> None:
     page = reference.pages()["configuration.md"].partition("## [sources.NAME]")[0]  # Sources have their own table.
     assert page.count("| `on_dead` |") == page.count("| `url_env` |") == 1
 
 
-def test_every_json_kind_is_described_and_no_other() -> None:
+def test_the_reference_describes_exactly_the_json_document_types_that_are_printed() -> None:
     # The renderer itself prints the document types Error and Notice, so `reference.kinds()` does not find them.
     assert set(reference.kinds()) | {"Error", "Notice"} == set(facts.KINDS)
 

@@ -73,5 +73,5 @@ def test_a_planted_sleep_is_found(source: str) -> None:
     assert len(list(sleeps(f"async def f():\n    {source.splitlines()[-1]}", "x.py"))) == 1
 
 
-def test_yielding_does_not_count_as_sleeping() -> None:
+def test_asyncio_sleep_of_zero_does_not_count_as_sleeping() -> None:
     assert not list(sleeps("async def f():\n    await asyncio.sleep(0)", "x.py"))

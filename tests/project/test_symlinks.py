@@ -30,13 +30,13 @@ def test_every_folder_with_modules_is_a_package(folder: str) -> None:
 
 
 @pytest.mark.parametrize("folder", FOLDERS)
-def test_a_bare_import_does_not_work_in_tests(folder: str) -> None:
+def test_a_source_folder_cannot_be_imported_without_the_package_prefix(folder: str) -> None:
     """`import storage` must fail here as it does for a user, however pytest was started."""
     with pytest.raises(ModuleNotFoundError):
         importlib.import_module(folder)
 
 
-def test_a_bare_import_would_work_with_the_root_on_the_path() -> None:
+def test_a_source_folder_could_be_imported_without_the_prefix_if_the_root_were_on_the_path() -> None:
     """Shows that `import storage` can succeed, so the test that expects it to fail really checks something."""
     run = subprocess.run([sys.executable, "-c", "import storage"], cwd=ROOT, check=False)
     assert run.returncode == 0

@@ -21,7 +21,7 @@ def settings() -> dict[str, Any]:
     return tools
 
 
-def test_pytest_sees_the_package_and_not_the_folders(settings: dict[str, Any]) -> None:
+def test_pytest_imports_the_package_and_not_the_top_level_source_folders(settings: dict[str, Any]) -> None:
     options = settings["pytest"]["ini_options"]
     assert options["pythonpath"] == ["src"]
     assert "--import-mode=importlib" in options["addopts"]
@@ -33,7 +33,7 @@ def test_mypy_checks_the_package_by_name(settings: dict[str, Any]) -> None:
     assert settings["mypy"]["mypy_path"] == "src"
 
 
-def test_pyright_is_told_the_real_folders(settings: dict[str, Any]) -> None:
+def test_pyright_is_configured_with_the_real_folders_and_not_their_links(settings: dict[str, Any]) -> None:
     assert set(FOLDERS) <= set(settings["pyright"]["include"])
 
 
@@ -54,7 +54,7 @@ def test_coverage_counts_modules_that_nobody_imports(tmp_path: Path) -> None:
     assert {str(path.relative_to(ROOT)) for path in module_files()} <= counted
 
 
-def test_dependencies_have_their_decision_page() -> None:
+def test_dependencies_are_explained_in_a_design_decision_page() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     pages = "\n".join(path.read_text(encoding="utf-8") for path in (ROOT / "docs" / "decisions").glob("*.md"))
     extras = [extra for name, extra in project["optional-dependencies"].items() if name != "dev"]

@@ -1,4 +1,4 @@
-"""The main job on an installed wheel: real webhooks into PostgreSQL and an HTTP API while the leader is killed."""
+"""Runs the installed wheel end to end: webhooks go into PostgreSQL and an HTTP API while the leader is killed."""
 
 import asyncio
 import json

@@ -44,7 +44,7 @@ class FencedContract(QueryContract):
                 accepted = [each.operation_id for each in subject.ledger().operations if each.resource == name]
                 assert subject.world(name) == accepted, "dedupe and effect do not agree"
 
-    async def test_reports_its_properties(self, nodes: Nodes) -> None:
+    async def test_the_resource_reports_its_properties(self, nodes: Nodes) -> None:
         resource = await nodes()
         assert resource.guarantee is Guarantee.FENCED
         assert resource.effects == frozenset({"credit"})
@@ -66,7 +66,7 @@ class FencedContract(QueryContract):
         assert await resource.claim(token(3), "n1") == Fence(token(3), "n1")
 
     @pytest.mark.requirement(21)
-    async def test_claim_outlives_its_node(self, subject: Subject, nodes: Nodes) -> None:
+    async def test_a_claim_persists_after_the_claiming_node_has_closed(self, subject: Subject, nodes: Nodes) -> None:
         first = await nodes()
         await first.claim(token(3), "n1")
         await first.close()
@@ -130,7 +130,7 @@ class FencedContract(QueryContract):
             await resource.execute(token(1), "n1", [])
 
     @pytest.mark.requirement(50)
-    async def test_a_greater_token_raises_the_fence_by_writing(self, nodes: Nodes) -> None:
+    async def test_executing_with_a_higher_token_raises_the_fence_without_a_claim(self, nodes: Nodes) -> None:
         resource = await nodes()
         await resource.claim(token(1), "n1")
         await resource.execute(token(2), "n2", [attempt("a")])
@@ -158,7 +158,9 @@ class FencedContract(QueryContract):
         with pytest.raises(StaleLeader):
             await resource.execute(token(10), "n1", [attempt("a")])
 
-    async def test_a_token_of_another_cluster_is_not_compared(self, subject: Subject, nodes: Nodes) -> None:
+    async def test_a_token_of_another_cluster_is_refused_whatever_its_value(
+        self, subject: Subject, nodes: Nodes
+    ) -> None:
         resource, foreign = await nodes(), await nodes(cluster_id="another")
         await resource.claim(token(1), "n1")
         for term in (0, 1, 9):
@@ -193,7 +195,7 @@ class FencedContract(QueryContract):
         assert subject.world() == ["a", "b"]
 
     @pytest.mark.scenario("S34", "S50")
-    async def test_same_id_from_two_leaders(self, subject: Subject, nodes: Nodes) -> None:
+    async def test_an_id_that_a_new_leader_repeats_is_applied_once(self, subject: Subject, nodes: Nodes) -> None:
         """The effect was applied, and its leader died before the outcome was committed."""
         old, new = await nodes(), await nodes()
         (first,) = await old.execute(token(1), "n1", [attempt("a", 1)])
@@ -202,7 +204,7 @@ class FencedContract(QueryContract):
         assert (again.status, again.replayed, again.result) == (SUCCEEDED, True, first.result)
         assert subject.world() == ["a"]
 
-    async def test_two_attempts_in_one_term(self, subject: Subject, nodes: Nodes) -> None:
+    async def test_two_attempts_in_one_term_are_applied_once(self, subject: Subject, nodes: Nodes) -> None:
         """The token alone cannot distinguish a hung first attempt from the second."""
         resource = await nodes()
         await resource.execute(token(1), "n1", [attempt("a", 1, number=2)])
@@ -210,13 +212,13 @@ class FencedContract(QueryContract):
         assert hung.replayed
         assert subject.world() == ["a"]
 
-    async def test_same_id_twice_in_one_batch(self, subject: Subject, nodes: Nodes) -> None:
+    async def test_an_id_that_appears_twice_in_one_batch_is_applied_once(self, subject: Subject, nodes: Nodes) -> None:
         resource = await nodes()
         first, again = await resource.execute(token(1), "n1", [attempt("a", 1), attempt("a", 1)])
         assert (first.replayed, again.replayed, again.result) == (False, True, first.result)
         assert subject.world() == ["a"]
 
-    async def test_same_id_with_another_payload(self, subject: Subject, nodes: Nodes) -> None:
+    async def test_an_id_that_is_reused_with_another_payload_fails(self, subject: Subject, nodes: Nodes) -> None:
         resource = await nodes()
         await resource.execute(token(1), "n1", [attempt("a", 1, cents=1)])
         (other,) = await resource.execute(token(1), "n1", [attempt("a", 1, cents=2)])
@@ -285,12 +287,16 @@ class FencedContract(QueryContract):
         assert (other.status, free.status) == (SUCCEEDED, SUCCEEDED)
         assert subject.world() == ["later", "other", "free"]
 
-    async def test_out_of_order_within_one_batch(self, subject: Subject, nodes: Nodes) -> None:
+    async def test_an_attempt_fails_if_a_later_command_of_its_lane_precedes_it_in_the_batch(
+        self, subject: Subject, nodes: Nodes
+    ) -> None:
         resource = await nodes()
         first, second = await resource.execute(token(1), "n1", [attempt("b", 7, lane="k"), attempt("a", 5, lane="k")])
         assert (first.status, second.status) == (SUCCEEDED, FAILED)
 
-    async def test_a_replay_of_a_whole_lane_is_not_out_of_order(self, subject: Subject, nodes: Nodes) -> None:
+    async def test_repeating_all_commands_of_a_lane_is_not_refused_as_out_of_order(
+        self, subject: Subject, nodes: Nodes
+    ) -> None:
         old, new = await nodes(), await nodes()
         lane = [attempt(f"k{index}", index, lane="k") for index in range(1, 6)]
         await old.execute(token(1), "n1", lane[:3])
@@ -298,13 +304,15 @@ class FencedContract(QueryContract):
         assert [outcome.replayed for outcome in outcomes] == [True, True, True, False, False]
         assert subject.world() == ["k1", "k2", "k3", "k4", "k5"]
 
-    async def test_a_restored_cluster_restarts_its_indexes(self, subject: Subject, nodes: Nodes) -> None:
+    async def test_a_restored_cluster_may_reuse_lower_log_indexes(self, subject: Subject, nodes: Nodes) -> None:
         resource = await nodes()
         await resource.execute(token(9), "n1", [attempt("before", 100, lane="k")])
         (after,) = await resource.execute(token(1, incarnation=2), "n1", [attempt("after", 40, lane="k")])
         assert after.status is SUCCEEDED
 
-    async def test_an_unknown_effect_waits_with_its_reason(self, subject: Subject, nodes: Nodes) -> None:
+    async def test_a_command_with_an_undefined_effect_waits_and_reports_why(
+        self, subject: Subject, nodes: Nodes
+    ) -> None:
         resource = await nodes()
         waits, behind, other = await resource.execute(
             token(1),
@@ -320,7 +328,9 @@ class FencedContract(QueryContract):
     @pytest.mark.scenario("S48")
     @pytest.mark.requirement(2, 24, 51)
     @pytest.mark.parametrize("order", ["old first", "new first"])
-    async def test_old_and_new_leader_at_once(self, subject: Subject, nodes: Nodes, order: str) -> None:
+    async def test_a_batch_that_the_old_and_new_leader_both_send_is_applied_once(
+        self, subject: Subject, nodes: Nodes, order: str
+    ) -> None:
         """The two leaders call in either order, or concurrently."""
         old, new = await nodes(), await nodes()
         batch = [attempt(f"a{index}", index) for index in range(1, 20)]
@@ -337,7 +347,9 @@ class FencedContract(QueryContract):
     @pytest.mark.scenario("S48")
     @pytest.mark.requirement(37, 125)
     @pytest.mark.parametrize("seed", range(8))
-    async def test_random_leaders(self, subject: Subject, nodes: Nodes, seed: int) -> None:
+    async def test_random_attempts_by_random_leaders_never_change_a_successful_result(
+        self, subject: Subject, nodes: Nodes, seed: int
+    ) -> None:
         """Leaders with random tokens send a mix of new, repeated, failing and overtaken attempts.
 
         The fixture audits the ledger at the end. This test checks that successful results never change.

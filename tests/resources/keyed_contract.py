@@ -54,7 +54,7 @@ class KeyedContract:
             await resource.close()
         assert len(subject.world()) == len(set(subject.world())), "an operation took effect twice"
 
-    async def test_reports_its_properties(self, nodes: Nodes) -> None:
+    async def test_the_resource_reports_its_properties(self, nodes: Nodes) -> None:
         resource = await nodes()
         assert resource.guarantee is Guarantee.KEYED
         assert resource.effects == frozenset({"credit"})
@@ -68,7 +68,7 @@ class KeyedContract:
         assert first.result == again.result != between.result
         assert subject.world() == ["a", "b"]
 
-    async def test_the_same_id_from_two_leaders(self, subject: KeyedSubject, nodes: Nodes) -> None:
+    async def test_an_id_that_a_new_leader_repeats_is_applied_once(self, subject: KeyedSubject, nodes: Nodes) -> None:
         """The effect was applied, and its leader died before the outcome was committed."""
         old, new = await nodes(), await nodes()
         first = await one(old, token(1), attempt("a", 1))
@@ -77,7 +77,7 @@ class KeyedContract:
         assert (again.status, again.result) == (SUCCEEDED, first.result)
         assert subject.world() == ["a"]
 
-    async def test_a_stale_leader_is_harmless(self, subject: KeyedSubject, nodes: Nodes) -> None:
+    async def test_a_stale_leader_cannot_apply_an_operation_twice(self, subject: KeyedSubject, nodes: Nodes) -> None:
         old, new = await nodes(), await nodes()
         await old.claim(token(1), "n1")
         await new.claim(token(2), "n2")
@@ -86,7 +86,7 @@ class KeyedContract:
         assert late.status is SUCCEEDED
         assert subject.world() == ["a"]
 
-    async def test_the_same_id_with_another_payload(self, subject: KeyedSubject, nodes: Nodes) -> None:
+    async def test_an_id_that_is_reused_with_another_payload_fails(self, subject: KeyedSubject, nodes: Nodes) -> None:
         resource = await nodes()
         await one(resource, token(1), attempt("a", 1, cents=1))
         other = await one(resource, token(1), attempt("a", 1, cents=2))
@@ -101,13 +101,17 @@ class KeyedContract:
         assert outcome.error
         assert subject.world() == []
 
-    async def test_an_unknown_effect_waits_with_its_reason(self, subject: KeyedSubject, nodes: Nodes) -> None:
+    async def test_a_command_with_an_undefined_effect_waits_and_reports_why(
+        self, subject: KeyedSubject, nodes: Nodes
+    ) -> None:
         outcome = await one(await nodes(), token(1), attempt("a", 1, effect="unheard-of"))
         assert outcome.status is AttemptStatus.NOT_ATTEMPTED
         assert "unheard-of" in outcome.error
         assert subject.world() == []
 
-    async def test_old_and_new_leader_at_once(self, subject: KeyedSubject, nodes: Nodes) -> None:
+    async def test_an_attempt_that_the_old_and_new_leader_send_at_once_is_applied_once(
+        self, subject: KeyedSubject, nodes: Nodes
+    ) -> None:
         old, new = await nodes(), await nodes()
         for index in range(1, 6):
             each = attempt(f"a{index}", index)
@@ -118,7 +122,9 @@ class KeyedContract:
         assert sorted(subject.world()) == [f"a{index}" for index in range(1, 6)]
 
     @pytest.mark.parametrize("seed", range(4))
-    async def test_random_leaders(self, subject: KeyedSubject, nodes: Nodes, seed: int) -> None:
+    async def test_random_attempts_by_random_leaders_never_change_a_successful_result(
+        self, subject: KeyedSubject, nodes: Nodes, seed: int
+    ) -> None:
         chance = random.Random(seed)
         handles = [await nodes(), await nodes(), await nodes()]
         results: dict[str, bytes] = {}

@@ -24,14 +24,14 @@ async def ask(resource: Resource, each: Attempt) -> Answered:
 class QueryContract:
     """A fenced resource knows which commands it applied. It answers "not applied" only to the holder of its fence."""
 
-    async def test_a_query_needs_a_claim(self, nodes: Nodes) -> None:
+    async def test_a_query_is_answered_only_after_the_fence_was_claimed(self, nodes: Nodes) -> None:
         old, new = await nodes(), await nodes()
         assert await ask(new, attempt("a")) == Answered(Found.UNKNOWN)
         await old.claim(token(1), "n1")
         await old.execute(token(1), "n1", [attempt("a")])
         assert await ask(new, attempt("a")) == Answered(Found.UNKNOWN)
 
-    async def test_an_applied_operation_returns_its_first_result(self, nodes: Nodes) -> None:
+    async def test_querying_an_applied_operation_returns_its_first_result(self, nodes: Nodes) -> None:
         old, new = await nodes(), await nodes()
         await old.claim(token(1), "n1")
         first, *_ = await old.execute(token(1), "n1", [attempt("a", 1, lane="k"), attempt("b", 2), attempt("c", 3)])
@@ -42,7 +42,7 @@ class QueryContract:
         assert (again.replayed, again.result) == (True, first.result)
 
     @pytest.mark.scenario("S50")
-    async def test_an_absent_operation_cannot_be_applied_by_an_older_leader(
+    async def test_an_operation_reported_as_not_applied_cannot_be_applied_later_by_an_older_leader(
         self, subject: Subject, nodes: Nodes
     ) -> None:
         old, new = await nodes(), await nodes()
@@ -65,7 +65,7 @@ class QueryContract:
             with pytest.raises(StaleLeader):
                 await ask(old, each)
 
-    async def test_a_refused_or_overtaken_operation_is_not_applied(self, nodes: Nodes) -> None:
+    async def test_a_refused_or_overtaken_operation_is_reported_as_not_applied(self, nodes: Nodes) -> None:
         resource = await nodes()
         await resource.claim(token(1), "n1")
         await resource.execute(token(1), "n1", [attempt("a", 1, cents=-1), attempt("b", 3, lane="k")])
@@ -74,7 +74,9 @@ class QueryContract:
         assert await ask(resource, attempt("a", 1, cents=-1)) == NOT_APPLIED
         assert await ask(resource, attempt("c", 2, lane="k")) == NOT_APPLIED
 
-    async def test_another_command_with_the_same_id_does_not_count(self, nodes: Nodes) -> None:
+    async def test_a_query_does_not_mistake_another_command_with_the_same_id_for_the_queried_one(
+        self, nodes: Nodes
+    ) -> None:
         resource = await nodes()
         await resource.claim(token(1), "n1")
         await resource.execute(token(1), "n1", [attempt("a", cents=1)])

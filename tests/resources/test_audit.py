@@ -22,7 +22,7 @@ from .subjects import CREDIT, SCHEMA, attempt, token
 
 
 class WithoutFence(SqliteResource):
-    """Planted fault: remembers the highest token, and does not compare."""
+    """A planted fault: this resource stores the highest token, but never refuses a lower one."""
 
     def _pass_fence(
         self, connection: sqlite3.Connection, stored: StoredFence | None, token: FencingToken, holder: str
@@ -33,7 +33,7 @@ class WithoutFence(SqliteResource):
 
 
 class WithoutDedupe(SqliteResource):
-    """Planted fault: never finds an earlier application."""
+    """A planted fault: this resource never notices that it has already applied an operation."""
 
     def _known(self, connection: sqlite3.Connection, attempts: Sequence[Attempt]) -> dict[str, Known]:
         connection.execute("DROP INDEX IF EXISTS fencepost_operations_by_id")
@@ -51,7 +51,7 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "ledger.db"
 
 
-async def test_a_resource_without_faults_passes(path: Path) -> None:
+async def test_the_audit_passes_a_resource_without_faults(path: Path) -> None:
     resource = await opened(SqliteResource, path)
     await resource.claim(token(1), "n1")
     await resource.execute(token(1), "n1", [attempt("a", 1, lane="k"), attempt("b", 2, lane="k")])
@@ -64,7 +64,7 @@ async def test_a_resource_without_faults_passes(path: Path) -> None:
     assert [claim.accepted_before for claim in ledger.claims] == [0, 2]
 
 
-async def test_a_late_write_past_a_missing_fence_is_found(path: Path) -> None:
+async def test_the_audit_finds_a_late_write_that_a_resource_without_a_fence_accepted(path: Path) -> None:
     resource = await opened(WithoutFence, path)
     await resource.claim(token(1), "n1")
     await resource.claim(token(2), "n2")
@@ -74,7 +74,7 @@ async def test_a_late_write_past_a_missing_fence_is_found(path: Path) -> None:
     assert "'late' was accepted under token 1.1 of n1 after token 1.2" in violation
 
 
-async def test_a_late_write_after_newer_writes_is_found(path: Path) -> None:
+async def test_the_audit_finds_an_old_leaders_write_after_a_newer_leaders_writes(path: Path) -> None:
     resource = await opened(WithoutFence, path)
     await resource.execute(token(2), "n2", [attempt("a", 1)])
     await resource.execute(token(1), "n1", [attempt("late", 2)])
@@ -83,7 +83,7 @@ async def test_a_late_write_after_newer_writes_is_found(path: Path) -> None:
     assert len(check_ledger(read_ledger(path))) == 1
 
 
-async def test_a_second_effect_past_a_missing_dedupe_is_found(path: Path) -> None:
+async def test_the_audit_finds_an_effect_repeated_by_a_resource_without_deduplication(path: Path) -> None:
     resource = await opened(WithoutDedupe, path)
     await resource.execute(token(1), "n1", [attempt("a", 1)])
     await resource.execute(token(2), "n2", [attempt("a", 1)])
@@ -92,7 +92,7 @@ async def test_a_second_effect_past_a_missing_dedupe_is_found(path: Path) -> Non
     assert "'a' was accepted twice" in violation
 
 
-async def test_the_index_alone_keeps_an_operation_from_being_accepted_twice(path: Path) -> None:
+async def test_the_unique_index_alone_keeps_an_operation_from_being_accepted_twice(path: Path) -> None:
     """With the lookup of earlier operations disabled, the unique index on operation ids still rejects a repeat."""
 
     class WithoutLookUp(SqliteResource):
@@ -145,7 +145,9 @@ def ledger(claims: list[ClaimRecord], operations: list[AcceptedOperation]) -> Le
         ([claim(1, 1)], [operation(1, 1, lane="k", index=5), operation(2, 1, lane="j", index=4)], None),
     ],
 )
-def test_rules(claims: list[ClaimRecord], operations: list[AcceptedOperation], found: str | None) -> None:
+def test_each_audit_rule_reports_exactly_its_own_violation(
+    claims: list[ClaimRecord], operations: list[AcceptedOperation], found: str | None
+) -> None:
     violations = check_ledger(ledger(claims, operations))
     if found is None:
         assert violations == []
@@ -154,14 +156,14 @@ def test_rules(claims: list[ClaimRecord], operations: list[AcceptedOperation], f
         assert found in violations[0]
 
 
-def test_a_fence_that_was_lowered_by_hand_is_found() -> None:
+def test_the_audit_finds_a_fence_that_was_lowered_by_hand() -> None:
     lowered = ledger([claim(1, 5)], [])._replace(fences=[StoredFence("ledger", "cluster", token(3), "n3")])
     (violation,) = check_ledger(lowered)
     assert "stands at 1.3 of n3" in violation
 
 
 @pytest.mark.parametrize("content", [None, b"", b"no database at all, and long enough to be looked at" * 20])
-def test_a_file_without_a_ledger_does_not_pass(path: Path, content: bytes | None) -> None:
+def test_the_audit_fails_a_file_without_a_ledger(path: Path, content: bytes | None) -> None:
     if content is not None:
         path.write_bytes(content)
     with pytest.raises(CheckFailed):

@@ -15,7 +15,7 @@ MISHAPS = ("none", "lost", "lost and done", "lost, done and overwritten", "lost 
 
 
 class Store:
-    """A document, and the fault that each successive replacement meets."""
+    """A fake store with one document. Each successive write to the document meets the next fault of a given list."""
 
     def __init__(self, mishaps: tuple[str, ...] = ()) -> None:
         self.data: bytes | None = None
@@ -73,7 +73,7 @@ async def _at_once(_: int) -> None:
 
 
 def apply(word: str) -> Callable[[bytes | None], tuple[bytes | None, str]]:
-    """Dedupes and applies, as every resource does."""
+    """Return a function that adds ``word`` to the document, or reports a replay if the word is already there."""
 
     def decide(data: bytes | None) -> tuple[bytes | None, str]:
         state = json.loads(data or b"[]")
@@ -90,7 +90,7 @@ async def tell(document: CompareAndSet, word: str) -> str | Outcome:
 
 
 @pytest.mark.parametrize("length", [1, 2, 3, 4])
-async def test_every_sequence_of_faults(length: int) -> None:
+async def test_each_operation_is_applied_once_under_every_sequence_of_faults(length: int) -> None:
     for mishaps in itertools.product(MISHAPS, repeat=length):
         store = Store(mishaps)
         document = CompareAndSet(store, _at_once)
@@ -115,7 +115,7 @@ async def test_without_faults_one_read_serves_many_writes() -> None:
     assert store.reads == 1
 
 
-async def test_an_answer_without_a_write_needs_a_fresh_read() -> None:
+async def test_an_answer_that_needs_no_write_is_checked_against_a_fresh_read() -> None:
     """The cached state may be out of date, so it is never the only basis of an answer."""
     store = Store()
     document = CompareAndSet(store, _at_once)

@@ -36,7 +36,7 @@ class TestSqliteObserving(FencedContract):
 
 
 class TestSqliteEnforcing(FencedContract):
-    """The guard refuses nothing that passes the fence."""
+    """Runs the contract in the fence mode ``enforce``, which must refuse no write that has a valid token."""
 
     @pytest.fixture
     def subject(self, memory_path: Path) -> SqliteSubject:

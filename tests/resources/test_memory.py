@@ -14,7 +14,7 @@ from fencepost.raft.ports import Attempt, AttemptStatus, Guarantee
 from .subjects import attempt, token
 
 
-async def test_keyed_deduplicates_and_ignores_tokens() -> None:
+async def test_a_keyed_resource_deduplicates_and_ignores_tokens() -> None:
     resource = FakeResource(guarantee=Guarantee.KEYED)
     await resource.claim(token(2), "n2")
     (first,) = await resource.execute(token(2), "n2", [attempt("a")])
@@ -23,14 +23,14 @@ async def test_keyed_deduplicates_and_ignores_tokens() -> None:
     assert resource.store.effects == [("ledger", "a")]
 
 
-async def test_naked_repeats_the_effect() -> None:
+async def test_a_naked_resource_repeats_the_effect() -> None:
     resource = FakeResource(guarantee=Guarantee.NAKED)
     for _ in range(2):
         await resource.execute(token(1), "n1", [attempt("a")])
     assert resource.store.effects == [("ledger", "a")] * 2
 
 
-async def test_a_gate_holds_a_batch_before_its_atomic_step() -> None:
+async def test_a_test_gate_pauses_a_batch_before_it_is_applied() -> None:
     store, gate = MemoryStore(), asyncio.Event()
 
     async def wait() -> None:

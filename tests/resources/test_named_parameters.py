@@ -27,7 +27,7 @@ from fencepost.resources.common.named_parameters import number_parameters
         ("SELECT x$1y, :b", "SELECT x$1y, $1", ("b",)),
     ],
 )
-def test_each_name_has_one_number(sql: str, numbered: str, names: tuple[str, ...]) -> None:
+def test_a_parameter_name_that_is_used_twice_gets_one_number(sql: str, numbered: str, names: tuple[str, ...]) -> None:
     found = number_parameters(sql)
     assert (found.sql, found.names) == (numbered, names)
 
@@ -37,7 +37,7 @@ def test_numbered_parameters_are_refused() -> None:
         number_parameters("SELECT $1")
 
 
-def test_the_word_list_skips_strings_and_comments() -> None:
+def test_the_words_extracted_from_sql_exclude_string_literals_and_comments() -> None:
     found = number_parameters(
         """INSERT /* fencepost */ INTO "FencePost".x VALUES ('fencepost', :fencepost) -- fencepost"""
     )

@@ -33,50 +33,50 @@ async def keeps(subject: Subject, resource: object) -> None:
         assert await opened.query(attempt("never", 25, lane="k")) == NOT_APPLIED
 
 
-async def test_a_file_resource_forgets(tmp_path: Path) -> None:
+async def test_a_file_resource_forgets_old_operations(tmp_path: Path) -> None:
     subject = FileSubject(tmp_path)
     await forgets(subject, subject.node(kept=KEPT, batch_limit=KEPT))
 
 
 @pytest.mark.servers
 @pytest.mark.endure
-async def test_an_s3_resource_forgets(s3: S3Server) -> None:
+async def test_an_s3_resource_forgets_old_operations(s3: S3Server) -> None:
     subject = S3Subject(s3)
     await forgets(subject, subject.node(kept=KEPT, batch_limit=KEPT))
 
 
 @pytest.mark.servers
 @pytest.mark.endure
-async def test_a_postgres_resource_with_ordered_lanes_forgets(postgres: PostgresServer) -> None:
+async def test_a_postgres_resource_with_ordered_lanes_forgets_old_operations(postgres: PostgresServer) -> None:
     subject = PostgresSubject(postgres, Dedupe.ORDERED_LANE)
     await forgets(subject, subject.node(lane_results=KEPT, batch_limit=KEPT))
 
 
-async def test_a_resource_in_memory_keeps_everything() -> None:
+async def test_a_resource_in_memory_remembers_every_operation() -> None:
     subject = MemorySubject()
     await keeps(subject, subject.node())
 
 
-async def test_a_sqlite_resource_keeps_everything(tmp_path: Path) -> None:
+async def test_a_sqlite_resource_remembers_every_operation(tmp_path: Path) -> None:
     subject = SqliteSubject(tmp_path)
     await keeps(subject, subject.node())
 
 
 @pytest.mark.servers
 @pytest.mark.endure
-async def test_a_postgres_resource_with_a_table_keeps_everything(postgres: PostgresServer) -> None:
+async def test_a_postgres_resource_with_table_deduplication_remembers_every_operation(postgres: PostgresServer) -> None:
     subject = PostgresSubject(postgres, Dedupe.TABLE)
     await keeps(subject, subject.node())
 
 
 @pytest.mark.servers
-async def test_a_redis_resource_keeps_everything(redis: RedisServer) -> None:
+async def test_a_redis_resource_remembers_every_operation(redis: RedisServer) -> None:
     subject = RedisSubject(redis)
     await keeps(subject, subject.node())
 
 
 @pytest.mark.servers
-async def test_a_redis_resource_with_expiry_never_reports_an_absence(
+async def test_a_redis_resource_whose_records_expire_never_answers_not_applied(
     redis: RedisServer,
 ) -> None:
     subject = RedisSubject(redis)
@@ -88,7 +88,7 @@ async def test_a_redis_resource_with_expiry_never_reports_an_absence(
 
 
 @pytest.mark.servers
-async def test_absence_is_not_final_on_a_redis_server_that_may_lose_data(redis: RedisServer) -> None:
+async def test_the_answer_not_applied_is_not_final_on_a_redis_server_that_may_lose_data(redis: RedisServer) -> None:
     resource = RedisSubject(redis).node()
     await resource.open()
     redis.call("CONFIG", "SET", "appendfsync", "everysec")

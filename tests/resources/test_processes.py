@@ -155,7 +155,7 @@ async def test_a_holder_frozen_inside_its_transaction_is_reported_and_harmless(l
 
 @pytest.mark.requirement(71)
 async def test_a_leader_frozen_in_its_effect_is_refused_by_the_ledger(leaders: Leaders) -> None:
-    """The leader is frozen with a real SIGSTOP."""
+    """The leader's process is stopped with a real SIGSTOP, and its write is refused after it resumes."""
     old = leaders.start(1, "think")
     assert [old.hears(), old.hears()] == ["claimed", "thinking"]
     old.signal(signal.SIGSTOP)
@@ -173,7 +173,7 @@ async def test_a_leader_frozen_in_its_effect_is_refused_by_the_ledger(leaders: L
     assert refusal.operations == [f"a{index}" for index in range(1, 11)]
 
 
-async def test_a_leader_that_commits_first_is_recognised(leaders: Leaders) -> None:
+async def test_a_new_leader_recognises_an_effect_that_the_old_leader_committed_first(leaders: Leaders) -> None:
     """The old leader commits its effect before the new leader claims. The new leader does not repeat the effect."""
     old = leaders.start(1, "think")
     assert [old.hears(), old.hears()] == ["claimed", "thinking"]
@@ -188,7 +188,7 @@ async def test_a_leader_that_commits_first_is_recognised(leaders: Leaders) -> No
 @pytest.mark.scenario("S48")
 @pytest.mark.requirement(79)
 @pytest.mark.parametrize("seed", range(3))
-def test_old_and_new_leader_hammer_one_file(leaders: Leaders, seed: int) -> None:
+def test_two_leaders_writing_to_one_file_concurrently_apply_each_operation_once(leaders: Leaders, seed: int) -> None:
     """Two processes execute the same 300 operations, and the newer one joins midway."""
     old = leaders.start(1, last=300)
     for _ in range(random.Random(seed).randrange(1, 25)):
@@ -201,7 +201,7 @@ def test_old_and_new_leader_hammer_one_file(leaders: Leaders, seed: int) -> None
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_killed_at_any_moment(leaders: Leaders, seed: int) -> None:
+def test_operations_are_applied_once_although_successive_leaders_are_killed(leaders: Leaders, seed: int) -> None:
     """Successive leaders are killed after a few answers. Every answered operation is applied exactly once."""
     chance = random.Random(seed)
     answered: set[str] = set()

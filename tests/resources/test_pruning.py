@@ -24,22 +24,22 @@ from .subjects import MAIL, SCHEMA, SqliteSubject, attempt, token
 __all__ = ["postgres", "postgres_server"]
 
 
-async def test_sqlite(tmp_path: Path) -> None:
+async def test_sqlite_prunes_the_rows_of_forgotten_operations(tmp_path: Path) -> None:
     await check_forgetting(SqliteSubject(tmp_path))
 
 
-async def test_sqlite_fence(tmp_path: Path) -> None:
+async def test_sqlite_pruning_respects_the_fence_and_the_incarnation(tmp_path: Path) -> None:
     await check_fence_and_incarnation(SqliteSubject(tmp_path))
 
 
 @pytest.mark.servers
-async def test_postgres(postgres: PostgresServer) -> None:
+async def test_postgres_prunes_the_rows_of_forgotten_operations(postgres: PostgresServer) -> None:
     await check_forgetting(PostgresSubject(postgres, Dedupe.TABLE))
 
 
 @pytest.mark.servers
 @pytest.mark.endure
-async def test_postgres_fence(postgres: PostgresServer) -> None:
+async def test_postgres_pruning_respects_the_fence_and_the_incarnation(postgres: PostgresServer) -> None:
     await check_fence_and_incarnation(PostgresSubject(postgres, Dedupe.TABLE))
 
 

@@ -59,7 +59,7 @@ def test_a_pipe_or_a_huge_file_is_refused_at_once(tmp_path):
             read_secret({}, SecretFile(tmp_path / name))
 
 
-def test_paths_in_a_shared_file_start_at_that_file_and_names_are_defined_once(tmp_path):
+def test_paths_in_shared_definitions_are_relative_to_that_file_and_duplicate_names_are_refused(tmp_path):
     (tmp_path / "shared").mkdir()
     (tmp_path / "shared" / "all.toml").write_text(HTTP + 'url_file = "url"\n')
     shared = 'definitions = "shared/all.toml"\n'

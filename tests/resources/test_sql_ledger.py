@@ -43,7 +43,7 @@ def back_up(db):
 
 @pytest.mark.parametrize("term", [1, 2])
 @pytest.mark.parametrize("first", ["execute", "set_mode", "query", "claim"])
-def test_a_restore_is_reported_by_whichever_call_comes_first(db, term, first):
+def test_whichever_call_first_follows_a_database_restore_reports_the_restore(db, term, first):
     resource = db.effect("SELECT 1")
     db.send(1)
     restore = back_up(db)
@@ -120,7 +120,7 @@ async def test_a_node_takes_over_a_released_ledger_and_enforces_foreign_keys(tmp
 
 
 @pytest.mark.parametrize(("enforced", "state", "warned"), [(True, "failed", []), (False, "succeeded", [["t"]])])
-def test_sqlite_foreign_keys(lite, enforced, state, warned):
+def test_sqlite_enforces_foreign_keys_as_configured_and_warns_about_unenforced_ones(lite, enforced, state, warned):
     with capture_logs() as logs:
         lite.effect("INSERT INTO t VALUES (:v)", schema=KEYS, foreign_keys=enforced)
     assert [log["tables"] for log in logs] == warned
@@ -144,7 +144,9 @@ def test_the_journal_mode_in_force_decides_the_guarantee(lite, mode, guarantee, 
 
 
 @pytest.mark.parametrize(("root", "inner", "guarantee"), [("ext4", "nfs4", "keyed"), ("nfs4", "ext4", "fenced")])
-def test_a_network_file_system_is_not_fenced(lite, tmp_path, monkeypatch, root, inner, guarantee):
+def test_a_sqlite_file_on_a_network_file_system_loses_the_fenced_guarantee(
+    lite, tmp_path, monkeypatch, root, inner, guarantee
+):
     mounts = tmp_path / "mounts"
     mounts.write_text(f"a / {root} rw 0 0\nb {tmp_path} {inner} rw 0 0\n")
     monkeypatch.setattr(sqlite_connection, "MOUNTS", mounts)

@@ -1,4 +1,6 @@
-"""Skipping the lookup and merging inserts must not change any outcome."""
+"""Two optimisations must not change any outcome: skipping the duplicate lookup, and merging several INSERTs
+into one.
+"""
 
 import pytest
 
@@ -41,7 +43,7 @@ def test_a_successor_recognises_a_repeat_among_new_commands(db):
     assert db.sql("SELECT v FROM t ORDER BY v") == [(1,), (2,)]
 
 
-def test_new_commands_take_one_insert_and_no_lookup(lite):
+def test_new_commands_need_one_insert_and_no_duplicate_lookup(lite):
     resource = lite.effect(INSERT, schema="CREATE TABLE t (v, id UNIQUE DEFAULT (random()))")
     lite.send(0)
     seen = []
@@ -106,7 +108,7 @@ COUNTING = "CREATE TRIGGER c AFTER INSERT ON t BEGIN UPDATE t SET n = (SELECT co
     "values",
     [(1, 2.5, '"3"', 4, 5, 5, 6, 7, 8), (1, 2.5, '"3"', 4, 5, 5, 6, 7, 2**53 + 1, 8), (4, -(2**53) - 1), (4, "[1]")],
 )
-def test_merged_inserts_end_as_they_would_one_by_one(lite, table, sql, values):
+def test_merged_inserts_have_the_same_outcomes_as_separate_ones(lite, table, sql, values):
     lite.effect(sql, schema=f"CREATE TABLE t {table}", foreign_keys="REFERENCES" in table)
     together = lite.send(*values), repr(lite.sql("SELECT * FROM t"))
     lite.sql("DELETE FROM t")

@@ -53,7 +53,7 @@ TEXTS = strings.filter(lambda text: "\0" not in text)
         ("nummultirange", "[[1.5,2],[3]]", '"{[1.5,2],[3,)}"', "7", "'v' is 7"),
     ],
 )
-def test_postgres_column(pg, column, good, returned, bad, named):
+def test_a_postgres_column_stores_a_value_exactly_or_the_command_fails(pg, column, good, returned, bad, named):
     pg.effect(PUT, schema=f"{TYPES} CREATE TABLE t (v {column})")
     refused, written = pg.send(bad, good)
     assert written.error == ""
@@ -99,7 +99,7 @@ def test_nanoseconds_are_rounded_with_a_warning(pg):
         ("REAL", "9007199254740992", 2.0**53, "9007199254740993"),
     ],
 )
-def test_sqlite_column(lite, sql, column, good, stored, bad):
+def test_a_sqlite_column_stores_a_value_exactly_or_the_command_fails(lite, sql, column, good, stored, bad):
     lite.effect(sql, schema=f"CREATE TABLE t (v {column})")
     refused, written = lite.send(bad, good)
     assert refused.status.name == "FAILED"
@@ -108,7 +108,7 @@ def test_sqlite_column(lite, sql, column, good, stored, bad):
     assert lite.sql("SELECT v FROM t") == [(stored,)]
 
 
-def test_an_infinite_result_is_not_null(lite):
+def test_an_infinite_result_is_not_returned_as_null(lite):
     lite.effect("SELECT -1e999 AS v, NULL AS w")
     assert lite.send(1)[0].result == b'{"v":"-Infinity","w":null}'
 
@@ -137,7 +137,7 @@ def test_an_undecodable_payload_fails_alone(db):
     ],
 )
 @pytest.mark.endure
-def test_postgres_round_trip(pg, column, texts):
+def test_values_come_back_from_postgres_unchanged(pg, column, texts):
     pg.effect(PUT, schema=f"CREATE TABLE t (v {column})")
 
     @settings(max_examples=40)
@@ -232,7 +232,7 @@ MERGE = "MERGE INTO t USING (SELECT {} AS v) s ON id = 1 WHEN MATCHED THEN UPDAT
         ("INSERT INTO t VALUES (1, :v) ON CONFLICT (id) DO UPDATE SET w = :v", "numeric(9, 3)", "succeeded"),
     ],
 )
-def test_rounding_that_the_plan_does_not_show(pg, sql, other, state):
+def test_unrequested_rounding_fails_the_command_also_in_upserts_and_merges(pg, sql, other, state):
     if "MERGE" in sql and int(pg.sql("SHOW server_version_num")[0][0]) < 150000:
         pytest.skip("MERGE needs PostgreSQL 15")
     pg.effect(sql, schema=f"CREATE TABLE t (id int UNIQUE, v numeric(9, 2), w {other}); INSERT INTO t VALUES (1)")

@@ -73,7 +73,7 @@ def test_escaped_text_is_parsed_back_unchanged(kind, body, read, text):
         ("{a.b.c-d}", {"a.b": {"c-d": "nested"}}, "nested"),
     ],
 )
-def test_json_bodies(body, payload, sent):
+def test_payload_values_are_encoded_into_a_json_body_template(body, payload, sent):
     assert bind(payload, body=body).body.decode() == sent
 
 
@@ -107,11 +107,11 @@ def test_a_value_that_cannot_be_escaped_is_named_in_the_error(value, place, says
         bind({"v": value}, **place)
 
 
-def test_an_affix_or_a_query_value_may_be_empty():
+def test_an_empty_value_is_allowed_in_part_of_a_path_segment_or_in_the_query_string():
     assert bind({"v": ""}, "/{v}items{v}/?q={v}").path == "/items/?q="
 
 
-def test_a_file_is_escaped_by_its_extension_and_needs_a_name():
+def test_file_content_is_escaped_according_to_the_extension_and_the_file_needs_a_name():
     step = Step("files", "put", ["write", "out/{v}.xml", "<a>{v}</a>"])
     with capture_logs() as logs:
         assert step.bind(Values(attempt_of({"v": "a/&"}))) == ("out/a/&.xml", b"<a>a/&amp;</a>")
@@ -131,7 +131,7 @@ def test_a_file_is_escaped_by_its_extension_and_needs_a_name():
         (FORM, "k={payload}", b"a=1", b"k=a%3D1"),
     ],
 )
-def test_a_payload_in_the_format_of_its_envelope_is_not_escaped(kind, body, payload, sent):
+def test_a_whole_payload_in_the_same_format_as_the_body_template_is_not_escaped(kind, body, payload, sent):
     assert bind(payload, body=body, kind=kind).body == sent
 
 

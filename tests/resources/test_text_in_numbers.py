@@ -36,7 +36,7 @@ def test_text_after_many_numbers_is_stored_and_reported_once(lite, warned, kind,
 
 
 @pytest.mark.parametrize("kind", ["TEXT", "", "DATETIME", "JSON", "POINT"])
-def test_columns_that_are_meant_for_text(lite, warned, kind):
+def test_a_string_in_a_column_meant_for_text_causes_no_warning(lite, warned, kind):
     lite.effect("INSERT INTO t VALUES (1, :v)", schema=f"CREATE TABLE t (n INT, v {kind})")
     assert (lite.states('"12,5"'), warned()) == ("succeeded", [])
 
@@ -63,7 +63,7 @@ def test_each_column_is_reported_once_for_all_effects(lite, warned):
     assert warned() == ["t.a", "t.b"]
 
 
-def test_reading_back_does_not_trip_over_invalid_text_in_the_row(lite, warned):
+def test_invalid_text_elsewhere_in_the_row_does_not_break_the_check_of_stored_values(lite, warned):
     schema = "CREATE TABLE t (v REAL, name TEXT); INSERT INTO t VALUES (0, CAST(x'e9' AS TEXT))"
     lite.effect("UPDATE t SET v = :v", schema=schema)
     assert (lite.states('"$1"'), warned()) == ("succeeded", ["t.v"])
@@ -71,7 +71,7 @@ def test_reading_back_does_not_trip_over_invalid_text_in_the_row(lite, warned):
     assert lite.states('"$1"') == "failed"
 
 
-def test_inserts_are_merged_again_once_a_strings_column_is_known(lite):
+def test_inserts_are_merged_again_once_the_column_that_receives_a_string_is_known(lite):
     resource = lite.effect(PUT, schema="CREATE TABLE t (id TEXT, v REAL)")
     lite.send('"$1"')
     seen = []
@@ -80,6 +80,6 @@ def test_inserts_are_merged_again_once_a_strings_column_is_known(lite):
     assert sum(sql.startswith("INSERT INTO t ") for sql in seen) == 1
 
 
-def test_a_strict_table_fails_the_command(lite, warned):
+def test_a_string_in_a_numeric_column_of_a_strict_table_fails_the_command(lite, warned):
     lite.effect(PUT, schema="CREATE TABLE t (id TEXT, v REAL) STRICT")
     assert (lite.states('"12.5"', '"$12.5"'), warned()) == ("succeeded failed", [])

@@ -42,7 +42,7 @@ async def claim(settings):
         await resource.claim(token(1), "n1")
 
 
-async def test_s3(files):
+async def test_s3_connects_with_a_private_ca_and_a_client_certificate(files):
     keys = {"AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b"}
     async with strict_server(files, answer=b"HTTP/1.1 404 None\r\nContent-Length: 0\r\n\r\n") as server:
         settings = S3Settings(name="r", bucket="b", endpoint=server.url, **settings_of(files))
@@ -50,7 +50,7 @@ async def test_s3(files):
     assert len(server.requests) == 1
 
 
-async def test_redis(files, tmp_path):
+async def test_redis_connects_with_a_private_ca_and_a_client_certificate(files, tmp_path):
     server, port = RedisServer(tmp_path), free_port()
     paths = {"tls_ca_cert_file": files.ca, "tls_cert_file": files.cert, "tls_key_file": files.key}
     await server.start(tls_port=str(port), **{name: str(path) for name, path in paths.items()})
@@ -66,7 +66,7 @@ async def test_redis(files, tmp_path):
         server.end()
 
 
-async def test_nats(files, tmp_path):
+async def test_nats_connects_with_a_private_ca_and_a_client_certificate(files, tmp_path):
     class Secure(NatsServer):
         def command(self):
             options = [f"--tlscacert={files.ca}", f"--tlscert={files.cert}", f"--tlskey={files.key}"]

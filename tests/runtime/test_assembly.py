@@ -36,7 +36,7 @@ def wired_in(source):
     return (made & PARTS) | {f"loop.{node.attr}" for node in stores if name(node.value) == "loop"}
 
 
-def test_no_part_is_wired_outside_the_assembly():
+def test_node_components_are_constructed_only_in_the_assembly_module():
     paths = [path for folder in ("runtime", "cli", "jepsen", "benchmarks") for path in (ROOT / folder).rglob("*.py")]
     paths.append(ROOT / "tests/raft/node/world.py")
     found = {path: parts for path in paths if (parts := wired_in(path.read_text()))}
@@ -54,12 +54,12 @@ def test_no_part_is_wired_outside_the_assembly():
         "node.loop.transport = mine",
     ],
 )
-def test_wiring_is_detected(source):
+def test_the_source_check_detects_code_that_wires_node_components(source):
     assert wired_in(source)
 
 
 @pytest.mark.parametrize("kind", [Server, SimNode])
-def test_no_node_overrides_a_step_of_the_assembly(kind):
+def test_no_subclass_overrides_a_step_of_assembling_a_node(kind):
     assert issubclass(kind, assembly.WiredNode)
     steps = {name: step for name, step in vars(assembly.WiredNode).items() if not name.startswith("__")}
     assert {name: getattr(kind, name) for name in steps} == steps

@@ -29,7 +29,7 @@ allow_duplicates = true
 """
 
 
-def test_minimal_configuration_and_defaults(tmp_path: Path) -> None:
+def test_a_minimal_configuration_loads_with_defaults(tmp_path: Path) -> None:
     found = read(tmp_path, GOOD)
     assert found.voters == ("n1", "n2", "n3")
     assert found.node.data_dir == tmp_path / "n1"
@@ -45,7 +45,7 @@ def test_a_node_that_joins_begins_without_members(tmp_path: Path) -> None:
     assert read(tmp_path, GOOD, "cluster.join=true").voters == ()
 
 
-def test_snapshot_settings(tmp_path: Path) -> None:
+def test_snapshot_settings_have_defaults_and_can_be_overridden(tmp_path: Path) -> None:
     found = read(tmp_path, GOOD).snapshots
     assert (found.entries, found.payload_bytes, found.retained) == (100_000, 64 << 20, 10_000)
     assert found.retained_payload_bytes == 64 << 20
@@ -58,7 +58,7 @@ def test_snapshot_settings(tmp_path: Path) -> None:
     ]
 
 
-def test_resources(tmp_path: Path) -> None:
+def test_resource_definitions_are_loaded_with_their_settings(tmp_path: Path) -> None:
     ledger = LEDGER.replace('path = "ledger.db"', 'path = "/x/l.db"\nschema = "@schema.sql"\nbackoff = "1s"')
     (tmp_path / "schema.sql").write_text("CREATE TABLE IF NOT EXISTS entries(account, cents)")
     found = read(tmp_path, GOOD + ledger + 'think = "2s"\n' + MAIL + 'timeout = "5s"\n').resources
@@ -75,7 +75,7 @@ def test_resources(tmp_path: Path) -> None:
     }
 
 
-def test_handlers_per_effect(tmp_path: Path) -> None:
+def test_each_effect_can_have_its_own_handler(tmp_path: Path) -> None:
     text = MAIL + '[resources.mail.effects.send]\n[resources.mail.effects.bounce]\nhandler = "m:f"\ntimeout = "1s"\n'
     resource = read(tmp_path, GOOD + text).resources["mail"]
     assert resource.kind == "python"
@@ -85,7 +85,7 @@ def test_handlers_per_effect(tmp_path: Path) -> None:
     }
 
 
-def test_precedence_is_flag_environment_file_default(tmp_path: Path) -> None:
+def test_settings_come_from_flag_then_environment_then_file_then_default(tmp_path: Path) -> None:
     text = GOOD + '[raft]\nheartbeat = "50ms"\nelection_timeout = "500ms"\n'
     found = read(
         tmp_path, text, "raft.heartbeat=20ms", FENCEPOST_RAFT_HEARTBEAT="30ms", FENCEPOST_STORAGE_SEGMENT="1MiB"
@@ -270,7 +270,7 @@ def test_mistakes_in_flags_and_environment_name_their_source(tmp_path: Path) -> 
     ]  # fmt: skip
 
 
-def test_a_file_that_cannot_be_read(tmp_path: Path) -> None:
+def test_a_file_that_cannot_be_read_is_named_in_the_error(tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match=r"cannot read .*: No such file or directory"):
         load(tmp_path / "none.toml")
     assert problems(tmp_path, GOOD + LEDGER.replace("path =", 'schema = "@none.sql"\npath =')) == [

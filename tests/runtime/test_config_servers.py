@@ -32,7 +32,7 @@ commands = [["HINCRBY", "account:{account}", "cents", "{cents}"]]
 """
 
 
-def test_minimal_postgres_resource(tmp_path: Path) -> None:
+def test_a_minimal_postgres_resource_loads_with_defaults(tmp_path: Path) -> None:
     found = read(tmp_path, GOOD + POSTGRES).resources["ledger"]
     assert found.kind == "postgres"
     assert (found.url, found.url_env, found.dedupe, found.guarantee) == (
@@ -44,7 +44,7 @@ def test_minimal_postgres_resource(tmp_path: Path) -> None:
     assert found.effects["credit"].sql.startswith("INSERT INTO entries")
 
 
-def test_minimal_redis_resource(tmp_path: Path) -> None:
+def test_a_minimal_redis_resource_loads_with_defaults(tmp_path: Path) -> None:
     """The server's durability is unknown until the node connects, so the guarantee starts as keyed."""
     found = read(tmp_path, GOOD + REDIS).resources["counters"]
     assert found.kind == "redis"
@@ -173,7 +173,7 @@ def test_effects_are_checked_without_a_server(tmp_path: Path, text: str, says: s
     assert re.search(says, found[0]), found
 
 
-def test_a_variable_that_is_not_set_here_is_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unset_environment_variable_is_only_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """An unset variable is only a warning, because the node may run in a different environment than the check."""
     monkeypatch.delenv("LEDGER_URL", raising=False)
     found, warnings = check_definitions(read(tmp_path, GOOD + POSTGRES))
@@ -192,6 +192,8 @@ def test_a_variable_that_is_not_set_here_is_a_warning(tmp_path: Path, monkeypatc
         (REDIS, REDIS.replace('"cents"', '"pence"'), False),
     ],
 )
-def test_digest_covers_effects_but_not_addresses(tmp_path: Path, before: str, after: str, same: bool) -> None:
+def test_the_definitions_digest_covers_effects_but_not_addresses(
+    tmp_path: Path, before: str, after: str, same: bool
+) -> None:
     first, second = read(tmp_path, GOOD + before), read(tmp_path, GOOD + after)
     assert (definitions_digest(first) == definitions_digest(second)) is same

@@ -43,7 +43,7 @@ query = "/operations/{operation_id}"
 SECRETS = {"AWS_ACCESS_KEY_ID": "AKID", "AWS_SECRET_ACCESS_KEY": "hunter2", "API_TOKEN": "Bearer hunter2"}
 
 
-def test_minimal_resource_of_each_kind(tmp_path: Path) -> None:
+def test_a_minimal_resource_of_each_kind_loads_with_defaults(tmp_path: Path) -> None:
     found = read(tmp_path, GOOD + FILE + S3 + HTTP).resources
     files, objects, api = found["files"], found["objects"], found["api"]
     assert files.kind == "file"

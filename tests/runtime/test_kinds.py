@@ -27,7 +27,7 @@ TUTORIAL = {block.file: block.text for block in blocks(PAGES / "add-a-resource.m
 SPOOL, LETTERS = TUTORIAL["spool/fencepost_spool.py"], TUTORIAL["resources.toml"].partition("[resources.office]")[0]
 
 
-def test_digests_equal_those_of_the_previous_version(tmp_path):
+def test_definitions_digests_equal_those_of_the_previous_version(tmp_path):
     found = read(tmp_path, GOOD + Path(__file__).with_name("digests.toml").read_text(encoding="utf-8"))
     digests = [definitions_digest(replace(found, resources={"r": each})) for each in found.resources.values()]
     assert digests == list(found.resources)

@@ -153,7 +153,7 @@ def test_every_line_is_written_or_reported_as_dropped():
     assert reported + sum(line.startswith("x") for line in lines) == 10_000
 
 
-def test_every_logger_comes_from_one_module():
+def test_every_logger_is_obtained_through_the_one_logging_module():
     pattern = re.compile(r"structlog\S*\.get_logger|from structlog\S* import .*get_logger|getLogger\(")
     assert [str(path.relative_to(ROOT)) for path in module_files() if pattern.search(path.read_text())] == [
         "raft/logs.py"

@@ -39,7 +39,7 @@ def test_the_advertised_address_of_a_follower_is_recorded(moving):
     recorded_everywhere(moving, "n3", advertised)
 
 
-def test_a_leader_records_its_own_move(moving):
+def test_a_leader_records_its_own_new_address_in_the_log(moving):
     moving.stop(*THREE)
     edit(moving, "n2", moving.peers["n2"], moving.peers["free"])
     moving.start(*THREE)

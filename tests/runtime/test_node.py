@@ -143,7 +143,7 @@ def says(node: Server, peer: str, why: str) -> bool:
 
 
 @pytest.mark.scenario("S57")
-async def test_node_joins_by_snapshot_and_membership_overrides_file(
+async def test_a_node_joins_from_a_snapshot_and_the_logs_membership_overrides_the_configuration_file(
     tmp_path: Path,
 ) -> None:
     first = ("n1", "n2", "n3")

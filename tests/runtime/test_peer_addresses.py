@@ -50,7 +50,7 @@ class Node:
         return set(self.told[-1][0])
 
 
-def test_members_come_from_log_and_file_addresses_take_priority() -> None:
+def test_members_come_from_the_log_but_addresses_in_the_configuration_file_take_priority() -> None:
     known = Configuration(("n1", "n2", "n4"), addresses=(("n2", "old:1"), ("n4", "four:1")))
     node = Node(known)
     assert node.told == [({"n2": "two:1", "n4": "four:1"}, frozenset())]
@@ -88,7 +88,7 @@ def test_peer_is_dialled_only_while_the_log_lists_it_as_a_member() -> None:
 
 
 @pytest.mark.scenario("S02")
-def test_removed_node_is_refused_after_commit_and_notification() -> None:
+def test_a_removed_node_is_refused_once_its_removal_is_committed_and_it_has_been_told() -> None:
     node = Node(Configuration(("n1", "n2", "n3")))
     node.departing = {"n3": 5}  # This node leads, and still has to tell n3 of its removal.
     node.append(Configuration(("n1", "n2"), retired=("n3",)), 5)

@@ -109,7 +109,7 @@ async def alone(tmp_path, monkeypatch):
             await it.node.close()
 
 
-async def test_a_changed_resource_drains_while_the_others_go_on(alone, monkeypatch):
+async def test_a_changed_resource_finishes_its_running_calls_while_other_resources_keep_working(alone, monkeypatch):
     monkeypatch.setattr(reload, "DRAIN_WAIT_S", 0)
     await alone.start(python("pay") + python("mail"))
     await alone.run("slow", "pay", b'"slow"', wait=Wait.COMMITTED)

@@ -15,7 +15,7 @@ __all__ = ["postgres", "postgres_server", "redis", "redis_server"]
 pytestmark = pytest.mark.servers
 
 
-async def test_a_node_with_a_sqlite_resource(tmp_path: Path) -> None:
+async def test_node_executes_commands_on_a_sqlite_resource(tmp_path: Path) -> None:
     resource = """[resources.ledger]
 kind = "sqlite"
 path = "ledger.db"
@@ -27,7 +27,7 @@ effects.credit.sql = "INSERT INTO entries VALUES (:cents)"
 
 
 @pytest.mark.parametrize("dedupe", ["table", "ordered-lane"])
-async def test_a_node_with_a_postgres_resource(
+async def test_node_executes_commands_on_a_postgres_resource(
     tmp_path: Path, postgres: PostgresServer, monkeypatch: pytest.MonkeyPatch, dedupe: str
 ) -> None:
     monkeypatch.setenv("LEDGER_URL", postgres.url)
@@ -48,7 +48,9 @@ effects.credit.sql = "INSERT INTO entries VALUES (:account, :cents)"
 
 
 @pytest.mark.parametrize(("sync", "guarantee"), [("always", "fenced"), ("everysec", "keyed")])
-async def test_a_node_with_a_redis_resource(tmp_path: Path, redis: RedisServer, sync: str, guarantee: str) -> None:
+async def test_node_executes_commands_on_a_redis_resource(
+    tmp_path: Path, redis: RedisServer, sync: str, guarantee: str
+) -> None:
     redis.call("CONFIG", "SET", "appendfsync", sync)
     try:
         status = await submit_all(

@@ -41,7 +41,7 @@ def test_the_certificate_must_list_the_host_that_clients_are_sent_to(node_file, 
     assert [each["event"] for each in logs] == ["certificate_lacks_host"] * len(expected)
 
 
-def test_a_node_with_only_wildcards_checks_the_hosts_that_its_peers_dial(node_file):
+def test_a_node_that_listens_on_wildcards_checks_its_certificate_for_the_hosts_that_peers_dial(node_file):
     assert client_hosts(load(node_file, overrides=WILDCARDS), ["two.test:7001"]) == {"two.test"}
 
 
@@ -58,7 +58,7 @@ def test_a_certificate_is_reused_for_a_new_node_only_if_it_fits(tmp_path):
             tls_like(example, "n4", ["four.test:7001"], tmp_path)
 
 
-def test_a_client_knows_that_its_certificate_expires(tmp_path):
+def test_a_client_warns_when_its_certificate_expires_soon(tmp_path):
     pki = Pki(tmp_path)
     assert pki.client(days=9).expiry_warnings() == ["its certificate expires in 9.0 days; fencepost cert renew shop"]
     assert pki.client().expiry_warnings() == Credentials(ca=pki.ca).expiry_warnings() == []

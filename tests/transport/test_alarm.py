@@ -38,7 +38,7 @@ class Timers:
         callback()
 
 
-def test_earliest_time_wins_with_one_timer(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_alarm_fires_at_the_earliest_time_set_and_uses_one_timer(monkeypatch: pytest.MonkeyPatch) -> None:
     timers = Timers(monkeypatch)
     calls: list[int] = []
     alarm = Alarm(lambda: timers.now_ns, lambda: calls.append(1))
@@ -52,7 +52,7 @@ def test_earliest_time_wins_with_one_timer(monkeypatch: pytest.MonkeyPatch) -> N
     assert alarm.at_ns == NEVER
 
 
-def test_set_from_callback_uses_one_timer(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_setting_the_alarm_from_its_own_callback_uses_one_timer(monkeypatch: pytest.MonkeyPatch) -> None:
     timers = Timers(monkeypatch)
 
     def again() -> None:

@@ -65,7 +65,7 @@ async def test_flood_of_garbage_logs_one_line() -> None:
 
 
 @pytest.mark.scenario("S37")
-async def test_idle_handshakes_are_evicted_for_clients() -> None:
+async def test_connections_idle_in_their_handshake_are_evicted_to_make_room_for_clients() -> None:
     async with LimitedNode(connections_max=8, sweep_s=60.0) as node:
         idle = [await RawClient.to(node.address) for _ in range(40)]
         async with Client([node.address]) as client:

@@ -76,7 +76,7 @@ async def test_key_exchange_accepts_elliptic_curves_but_not_finite_field_groups(
             assert result in await asyncio.to_thread(openssl, f"s_client -brief -connect {node.address} {options}")
 
 
-def test_an_incomplete_hello_gets_the_fallback_curve(tmp_path):
+def test_an_incomplete_tls_client_hello_gets_the_fallback_elliptic_curve(tmp_path):
     hello = client_hello(Pki(tmp_path).ca)
     assert [end for end in range(len(hello) + 1) if leads_to_a_curve(hello[:end])] == [len(hello)]
 

@@ -162,7 +162,7 @@ async def test_a_node_falls_back_to_plain_only_while_migrating_and_never_for_a_b
         await greet(untrusted, NodeCredentials(tls, "n1"), "n2")
 
 
-def test_a_node_does_not_start_with_unusable_files(pki, foreign):
+def test_a_node_does_not_start_with_unusable_certificate_files(pki, foreign):
     good = pki.issue("n1")
     unusable = {
         "cannot read the authority file": good._replace(ca=pki.folder / "missing"),
@@ -242,7 +242,7 @@ async def test_an_endless_handshake_is_cut_off(pki, stack):
             assert await asyncio.wait_for(reader.read(), DEADLINE_S) == b""
 
 
-async def test_silent_connections_are_evicted_before_older_handshake(pki, stack):
+async def test_silent_connections_are_evicted_before_an_older_one_whose_handshake_has_begun(pki, stack):
     async with TlsNode(pki.node()) as node:
         reader, writer = await connect(stack, node.address)
         writer.write(client_hello(pki.ca))

@@ -73,7 +73,7 @@ def runs(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Run]:
 
 @pytest.mark.scenario("S47")
 @pytest.mark.requirement(3, 78, 84, 131)
-def test_a_frozen_leaders_late_write_is_refused_and_proven(normal_run) -> None:
+def test_a_frozen_leaders_late_write_is_refused_and_the_demo_shows_the_evidence(normal_run) -> None:
     assert normal_run.code == 0, normal_run.text
     assert "verdict: a former leader's late write was refused" in normal_run.flat
     assert "the ledger refuses it: STALE_LEADER" in normal_run.flat
@@ -95,7 +95,7 @@ def test_a_frozen_leaders_late_write_is_refused_and_proven(normal_run) -> None:
         ("rolling", "graceful shutdowns, each with exit code 0"),
     ],
 )
-async def test_every_scenario_with_three_and_five_nodes(tmp_path: Path, scenario: str, shown: str) -> None:
+async def test_every_scenario_passes_with_three_and_with_five_nodes(tmp_path: Path, scenario: str, shown: str) -> None:
     plays = (run_command(tmp_path, "demo", "--plain", "--nodes", nodes, "--scenario", scenario) for nodes in "35")
     for played in await asyncio.gather(*plays):
         assert played.code == 0, played.text
@@ -160,27 +160,27 @@ def test_valid_evidence_passes_every_check(evidence: Evidence) -> None:
     assert not Finding("x", ["y"]).holds
 
 
-def test_a_payment_missing_from_the_ledger_is_found(evidence: Evidence) -> None:
+def test_the_demo_fails_if_a_payment_is_missing_from_the_ledger(evidence: Evidence) -> None:
     gone = evidence.entries[5].operation_id
     wrong = _wrong(replace(evidence, entries=[entry for entry in evidence.entries if entry.operation_id != gone]))
     assert f"{gone} took effect 0 times" in wrong
     assert "are in the ledger" in wrong
 
 
-def test_a_duplicate_payment_is_found(evidence: Evidence) -> None:
+def test_the_demo_fails_if_a_payment_was_applied_twice(evidence: Evidence) -> None:
     assert f"{evidence.entries[3].operation_id} took effect 2 times" in _wrong(
         replace(evidence, entries=[*evidence.entries, evidence.entries[3]])
     )
 
 
-def test_a_payment_that_was_never_submitted_is_found(evidence: Evidence) -> None:
+def test_the_demo_fails_if_the_ledger_has_a_payment_that_was_never_submitted(evidence: Evidence) -> None:
     foreign = evidence.entries[0]._replace(operation_id="pay-9999")
     assert "'pay-9999' is in the ledger but was never submitted" in _wrong(
         replace(evidence, entries=[*evidence.entries, foreign])
     )
 
 
-def test_a_changed_amount_is_found(evidence: Evidence) -> None:
+def test_the_demo_fails_if_the_amount_of_a_payment_changed(evidence: Evidence) -> None:
     changed = evidence.entries[0]._replace(cents=evidence.entries[0].cents + 1)
     assert f"{changed.operation_id} was submitted as" in _wrong(
         replace(evidence, entries=[changed, *evidence.entries[1:]])
@@ -188,7 +188,7 @@ def test_a_changed_amount_is_found(evidence: Evidence) -> None:
 
 
 @pytest.mark.requirement(125)
-def test_a_lower_token_after_a_higher_one_is_found(evidence: Evidence) -> None:
+def test_the_demo_fails_if_a_lower_token_was_accepted_after_a_higher_one(evidence: Evidence) -> None:
     last = evidence.ledger.operations[-1]
     ledger = evidence.ledger._replace(
         operations=[*evidence.ledger.operations[:-1], last._replace(token=FencingToken(1, last.token.term - 1))]
@@ -197,35 +197,35 @@ def test_a_lower_token_after_a_higher_one_is_found(evidence: Evidence) -> None:
 
 
 @pytest.mark.parametrize("change", [{"digest": b"other"}, {"log_index": 1}, {"result": b"other"}])
-def test_a_ledger_row_that_differs_from_the_log_is_found(evidence: Evidence, change: dict[str, Any]) -> None:
+def test_the_demo_fails_if_a_ledger_row_differs_from_the_raft_log(evidence: Evidence, change: dict[str, Any]) -> None:
     row = evidence.ledger.operations[10]
     operations = [*evidence.ledger.operations]
     operations[10] = row._replace(**change)
     assert row.operation_id in _wrong(replace(evidence, ledger=evidence.ledger._replace(operations=operations)))
 
 
-def test_an_accepted_row_that_was_never_committed_is_found(evidence: Evidence) -> None:
+def test_the_demo_fails_if_the_ledger_accepted_a_command_that_was_never_committed(evidence: Evidence) -> None:
     last = evidence.ledger.operations[-1]
     foreign = last._replace(accepted=last.accepted + 1, operation_id="foreign")
     ledger = evidence.ledger._replace(operations=[*evidence.ledger.operations, foreign])
     assert "the ledger accepted foreign" in _wrong(replace(evidence, ledger=ledger))
 
 
-def test_an_unrecorded_refusal_is_found(evidence: Evidence) -> None:
+def test_the_demo_fails_if_the_ledger_recorded_no_refused_write(evidence: Evidence) -> None:
     assert "not shown" in _wrong(replace(evidence, ledger=evidence.ledger._replace(refusals=[])))
 
 
-def test_a_refusal_that_the_node_did_not_report_is_found(evidence: Evidence) -> None:
+def test_the_demo_fails_if_no_node_logged_that_its_late_write_was_refused(evidence: Evidence) -> None:
     assert "never logged" in _wrong(replace(evidence, node_logs={node: [] for node in NODES}))
 
 
-def test_a_client_without_an_answer_is_found(evidence: Evidence) -> None:
+def test_the_demo_fails_if_a_submission_got_no_answer(evidence: Evidence) -> None:
     name = evidence.submitted[0].operation_id
     answers = {key: state for key, state in evidence.answers.items() if key != name}
     assert f"{name}: its client received no answer" in _wrong(replace(evidence, answers=answers))
 
 
-def test_logs_that_disagree_are_found(evidence: Evidence) -> None:
+def test_the_demo_fails_if_the_raft_logs_of_two_nodes_disagree(evidence: Evidence) -> None:
     log = evidence.logs["n2"]
     entries = [*log.entries]
     entries[7] = entries[7]._replace(data=b"other")
@@ -233,7 +233,7 @@ def test_logs_that_disagree_are_found(evidence: Evidence) -> None:
     assert "disagree about the committed entry 8" in wrong
 
 
-def test_a_node_that_did_not_stop_cleanly_is_found(evidence: Evidence) -> None:
+def test_the_demo_fails_if_a_node_did_not_stop_cleanly(evidence: Evidence) -> None:
     assert "n1 exited with -9" in _wrong(replace(evidence, exit_codes=[("n1", -9)]))
 
 
@@ -277,7 +277,7 @@ def test_a_conflicting_entry_is_harmless_only_if_it_can_never_be_committed(secon
     assert [problem.split()[2] for problem in problems] == disagreeing
 
 
-def test_logs_may_not_agree_again_after_a_conflict():
+def test_logs_that_agree_again_after_a_conflicting_entry_are_reported():
     whole = _log([1, 2, 2, 3], 4)
     (problem,) = committed_entries({"n1": whole, "n2": whole, "n3": _log([1, 1, 2], 1)})[1]
     assert problem.startswith("n1 and n3 disagree")
@@ -299,7 +299,10 @@ def _compacted(log: Recovered, previous_index: int) -> Recovered:
 
 
 def test_logs_may_start_after_a_snapshot() -> None:
-    """One node still has what another has compacted. Entries that all have compacted are reported as missing."""
+    """One node still has entries that another node has compacted.
+
+    Entries that every node has compacted are reported as missing.
+    """
     whole = _log([1, 1, 2, 2], 3)
     logs = {"n1": _compacted(whole, 3), "n2": _compacted(whole, 2), "n3": _log([1, 1, 2])}
     assert committed_index(logs) == 4

@@ -87,7 +87,9 @@ async def test_no_path_escapes_the_folder(folder: Path, run: Run, name: str) -> 
 
 @pytest.mark.parametrize("operation", ["write", "append"])
 @pytest.mark.parametrize("path", ["link/in", "link", "dangling", "to-folder/in"])
-async def test_no_link_is_followed(folder: Path, run: Run, operation: str, path: str) -> None:
+async def test_symbolic_links_inside_the_folder_are_not_followed(
+    folder: Path, run: Run, operation: str, path: str
+) -> None:
     outside = folder.parent / "outside"
     outside.mkdir()
     (outside / "kept").write_text("kept")
@@ -98,7 +100,7 @@ async def test_no_link_is_followed(folder: Path, run: Run, operation: str, path:
     assert [(each.name, each.read_text()) for each in outside.iterdir()] == [("kept", "kept")]
 
 
-async def test_a_link_that_appears_after_the_commit_is_not_followed_either(folder: Path, run: Run) -> None:
+async def test_a_symbolic_link_that_appears_after_the_commit_is_not_followed(folder: Path, run: Run) -> None:
     """Nothing is written through the symbolic link, and the resource is unavailable until the link is removed."""
     from fencepost.resources.file.calls import Calls
 
@@ -188,7 +190,7 @@ async def test_a_restored_folder_must_be_claimed_again(tmp_path: Path) -> None:
     await resource.close()
 
 
-async def test_a_damaged_state_is_refused_and_kept(tmp_path: Path) -> None:
+async def test_a_damaged_state_file_is_refused_and_left_unchanged(tmp_path: Path) -> None:
     subject = FileSubject(tmp_path)
     resource = subject.node()
     await resource.open()

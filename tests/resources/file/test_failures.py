@@ -79,7 +79,7 @@ def die(plain: Calls, name: str, arguments: tuple[Any, ...]) -> None:
 async def work(
     subject: FileSubject, term: int, batch: list[Attempt], calls: Calls | None = None
 ) -> list[AttemptOutcome]:
-    """Everything that one leader does, from open to close."""
+    """Open the resource, do one leader's work on it, close it, and return the outcomes."""
     resource = subject.node(effects=EFFECTS, calls=calls)
     await resource.open()
     try:
@@ -120,7 +120,7 @@ def look(subject: FileSubject, names: str) -> None:
     assert [list((base / folder).iterdir()) for folder in ("staged", "trash")] == [[], []]
 
 
-def test_leader_dies_before_each_call(tmp_path: Path) -> None:
+def test_a_batch_is_applied_once_whichever_system_call_the_leader_dies_at(tmp_path: Path) -> None:
     trace = calls_of(tmp_path / "measured")
     assert len(trace) > 30
     for at in range(1, len(trace) + 1):
@@ -136,7 +136,7 @@ def test_leader_dies_before_each_call(tmp_path: Path) -> None:
 
 
 @pytest.mark.scenario("S48")
-def test_leader_freezes_before_each_call_while_another_leads(tmp_path: Path) -> None:
+def test_a_successor_proceeds_whichever_system_call_the_old_leader_freezes_at(tmp_path: Path) -> None:
     """The successor never waits. The old leader either had finished or is refused when it wakes."""
     trace = calls_of(tmp_path / "measured")
     refused, done = 0, 0
@@ -169,7 +169,9 @@ def look_again(subject: FileSubject) -> None:
 
 @pytest.mark.endure
 @pytest.mark.parametrize("part", range(PARTS))
-def test_leader_and_successor_die_before_each_call(tmp_path: Path, part: int) -> None:
+def test_a_batch_is_applied_once_whichever_system_calls_two_successive_leaders_die_at(
+    tmp_path: Path, part: int
+) -> None:
     trace = calls_of(tmp_path / "measured")
     for at in range(1 + part, len(trace) + 1, PARTS):
         for then in range(1, 2 * len(trace)):
@@ -207,7 +209,7 @@ def test_nothing_is_put_in_place_before_it_is_committed_and_synced(tmp_path: Pat
     assert all("sync" in names[at + 1 : at + 2] for at in [*moved, *extended])
 
 
-async def test_two_leaders_claim_at_once(tmp_path: Path) -> None:
+async def test_the_higher_token_wins_when_two_leaders_claim_at_once(tmp_path: Path) -> None:
     """One leader pauses before each system call of its claim while the other claims. The higher token always wins."""
     for at in range(1, 20):
         folder = tmp_path / f"{at}"
@@ -292,7 +294,9 @@ async def test_a_full_disk_does_not_fail_a_command(tmp_path: Path) -> None:
 @pytest.mark.scenario("S48")
 @pytest.mark.endure
 @pytest.mark.parametrize("part", range(PARTS))
-def test_two_leaders_interleaved_at_every_pair_of_calls(tmp_path: Path, part: int) -> None:
+def test_operations_are_applied_once_however_the_system_calls_of_two_leaders_interleave(
+    tmp_path: Path, part: int
+) -> None:
     """Each leader pauses before one of its system calls, and then the old leader runs to completion."""
     trace = calls_of(tmp_path / "measured")
     for at in range(1 + part, len(trace) + 1, PARTS):
@@ -304,7 +308,10 @@ def test_two_leaders_interleaved_at_every_pair_of_calls(tmp_path: Path, part: in
 
 
 def interleave(subject: FileSubject, at: int, then: int) -> bool:
-    """Whether the new leader reached call number ``then``."""
+    """Pause the old leader at system call ``at`` and the new leader at ``then``.
+
+    Return whether the new leader got that far.
+    """
     old_stopped, new_stopped, old_ended = threading.Event(), threading.Event(), threading.Event()
     came = False
 

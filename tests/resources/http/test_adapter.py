@@ -95,7 +95,9 @@ async def test_values_are_escaped_in_a_path(http_api: HttpApi, open_http: Open) 
 
 
 @pytest.mark.parametrize("name", ["ü", "a\nb", " a", "x" * 256])
-async def test_an_id_that_is_invalid_in_a_header(http_api: HttpApi, open_http: Open, name: str) -> None:
+async def test_an_id_that_cannot_be_sent_in_a_header_fails_without_a_request(
+    http_api: HttpApi, open_http: Open, name: str
+) -> None:
     outcome = await run(await open_http(), name=name)
     assert outcome.status is FAILED
     assert "cannot be sent as a key" in outcome.error
@@ -140,7 +142,7 @@ async def test_the_authorization_is_never_shown(open_http: Open, http_api: HttpA
         (503, {"Retry-After": "5"}, UNKNOWN, 5),
     ],
 )
-async def test_the_status_decides_the_outcome(
+async def test_the_http_status_decides_the_outcome_of_the_attempt(
     http_api: HttpApi, open_http: Open, status: int, headers: dict[str, str], expected: AttemptStatus, pause_s: int
 ) -> None:
     outcome = await run(await open_http(), {"do": status, "headers": headers, "cents": 1})
@@ -163,7 +165,9 @@ async def test_an_oversized_answer_is_truncated_and_the_effect_succeeds(http_api
     assert http_api.rows("effects") == ["a"]
 
 
-async def test_a_request_in_progress_is_not_a_failure(http_api: HttpApi, open_http: Open) -> None:
+async def test_an_answer_that_the_request_is_still_in_progress_is_not_a_failure(
+    http_api: HttpApi, open_http: Open
+) -> None:
     first, second = await open_http(), await open_http()
     order = {"do": "hold", "cents": 1}
     under_way = asyncio.create_task(run(first, order))
@@ -186,7 +190,9 @@ async def test_a_request_in_progress_is_not_a_failure(http_api: HttpApi, open_ht
 
 
 @pytest.mark.parametrize("do", ["stored-500", "lost-500"])
-async def test_a_stored_error_ends_in_doubt(http_api: HttpApi, open_http: Open, do: str) -> None:
+async def test_an_error_that_the_api_replays_for_the_key_leaves_the_command_in_doubt(
+    http_api: HttpApi, open_http: Open, do: str
+) -> None:
     resource = await open_http()
     first = await run(resource, {"do": do, "cents": 1})
     again = await run(resource, {"do": do, "cents": 1}, age_ns=SECOND)
@@ -195,7 +201,7 @@ async def test_a_stored_error_ends_in_doubt(http_api: HttpApi, open_http: Open, 
 
 
 @pytest.mark.parametrize(("do", "expected"), [("stored-500", FAILED), ("lost-500", SUCCEEDED)])
-async def test_a_query_settles_a_stored_error(
+async def test_a_query_settles_a_command_whose_error_the_api_replays(
     http_api: HttpApi, open_http: Open, do: str, expected: AttemptStatus
 ) -> None:
     resource = await open_http(ASKING)
@@ -205,7 +211,7 @@ async def test_a_query_settles_a_stored_error(
     assert (again.status, again.replayed) == (expected, True)
 
 
-async def test_repeated_equal_errors_count_as_stored(open_http: Open) -> None:
+async def test_repeated_identical_errors_are_taken_as_replays_of_a_stored_response(open_http: Open) -> None:
     resource = await open_http(stored_errors=3)
     found = [(await run(resource, {"do": 500, "cents": 1})).status for _ in range(3)]
     assert found == [UNKNOWN, UNKNOWN, DOUBT]
@@ -225,7 +231,9 @@ async def test_an_unreachable_server_means_not_attempted(open_http: Open) -> Non
 
 
 @pytest.mark.parametrize("do", ["die-before", "die-after"])
-async def test_the_server_is_killed_during_a_request(http_api: HttpApi, open_http: Open, do: str) -> None:
+async def test_the_outcome_is_unknown_if_the_server_is_killed_during_a_request(
+    http_api: HttpApi, open_http: Open, do: str
+) -> None:
     resource = await open_http()
     lost = await run(resource, {"do": do, "cents": 1})
     assert lost.status is UNKNOWN
@@ -243,7 +251,9 @@ async def test_the_server_is_killed_during_a_request(http_api: HttpApi, open_htt
 
 
 @pytest.mark.parametrize("delivered", [True, False])
-async def test_the_connection_is_cut_during_a_request(http_api: HttpApi, open_http: Open, delivered: bool) -> None:
+async def test_a_request_on_a_cut_connection_is_unknown_and_its_retry_applies_it_once(
+    http_api: HttpApi, open_http: Open, delivered: bool
+) -> None:
     async with relay_to(http_api.port) as relay:
         resource = await open_http(url=f"http://127.0.0.1:{relay.port}")
         relay.cut_at(b"POST", delivered=delivered)
@@ -290,7 +300,9 @@ async def test_nothing_is_resent_once_the_idempotency_key_may_have_expired(http_
     assert http_api.rows("effects") == ["a", "a"], "inside the horizon it is the API that has to recognise it"
 
 
-async def test_past_the_horizon_the_query_is_used(http_api: HttpApi, open_http: Open) -> None:
+async def test_past_the_retry_horizon_the_api_is_queried_instead_of_called_again(
+    http_api: HttpApi, open_http: Open
+) -> None:
     resource = await open_http(ASKING)
     await run(resource)
     http_api.forget()

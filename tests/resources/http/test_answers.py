@@ -90,7 +90,7 @@ async def test_a_request_that_http_cannot_carry_fails(scripted):
     assert (too_long.status.name, bad_header.status.name, scripted.requests) == ("FAILED", "FAILED", [])
 
 
-async def test_a_stalled_tls_handshake_sent_nothing_and_hides_the_path():
+async def test_a_stalled_tls_handshake_counts_as_not_sent_and_its_error_omits_the_url_path():
     with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(ResourceUnavailable) as caught:
         await send(f"https://127.0.0.1:{silent.getsockname()[1]}/s3cret", connect_ns=50_000_000, answer_ns=1)
     assert caught.value.outcome is Outcome.RETRY

@@ -54,7 +54,7 @@ def test_host_and_target_are_encoded_as_httpx_did(origin, rest):
 
 
 @pytest.mark.parametrize(("path", "value"), [("/a\r\nB: 1", ""), ("/", "a\r\nB: 1"), ("/", "€"), ("/\ud800", "")])
-def test_nothing_can_be_injected(path, value):
+def test_request_parts_cannot_inject_headers_or_requests(path, value):
     with pytest.raises(InvalidRequest):
         build_request(server_of("http://a.test"), "GET", f"http://a.test{path}", {"A": value}, b"")
 
@@ -106,14 +106,14 @@ BROKEN = {
 
 
 @pytest.mark.parametrize("answer", BROKEN.values(), ids=BROKEN)
-async def test_a_broken_response_is_no_answer(answer):
+async def test_a_malformed_response_is_reported_as_no_answer(answer):
     async with raw_server(answer, close=True) as server, client_of(server.url) as send:
         with pytest.raises(NoAnswer):
             await send()
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "DELETE", "POST"])
-async def test_a_request_on_a_reused_connection_that_is_lost_is_not_repeated(method):
+async def test_a_request_is_not_resent_if_its_reused_connection_is_lost(method):
     async def answer():
         return None if len(server.requests) == 2 else OK + BODY
 

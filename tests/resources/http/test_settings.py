@@ -109,7 +109,7 @@ async def test_a_secret_given_instead_of_a_variable_name_is_not_shown(api, setti
     assert "hunter" not in str(caught.value.as_dict())
 
 
-async def test_the_trace_context_can_be_kept_from_the_api(api, scripted):
+async def test_sending_the_trace_context_to_the_api_can_be_turned_off(api, scripted):
     parent = f"00-{'1' * 32}-{'2' * 16}-01"
     for setting in ("", "send_trace = false"):
         async with api(f'url = "{scripted.url}"\n{setting}') as resource:

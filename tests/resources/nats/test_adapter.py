@@ -96,7 +96,7 @@ async def test_payloads_and_ids_arrive_exactly(nats, connect):
 
 
 @pytest.mark.parametrize("payload", [{}, {"cents": ""}, {"cents": None}, {"cents": "x" * 2048}])
-async def test_a_value_that_makes_no_subject_fails(nats, connect, payload):
+async def test_a_payload_value_that_is_invalid_in_a_subject_fails_the_command(nats, connect, payload):
     assert await status(connect(), attempt_of(payload)) is AttemptStatus.FAILED
     assert nats.ids() == []
 
@@ -147,7 +147,7 @@ async def test_a_command_waits_until_the_stream_can_take_it(nats, connect, confi
     [{"duplicate": True}, {"error": {"code": 409, "err_code": 10158, "description": "in process"}}],
     ids=["as 2.10.26 replies", "as 2.11.11 replies"],
 )
-async def test_an_id_that_a_replicated_stream_has_reserved_waits(nats, connect, reply):
+async def test_a_command_waits_while_a_replicated_stream_is_still_storing_its_id(nats, connect, reply):
     async def answer(message):
         await message.respond(json.dumps({"stream": "S", "seq": 0, **reply}).encode())
 
@@ -189,7 +189,7 @@ async def test_a_cut_connection_is_unknown_and_the_retry_stores_one_message(nats
 
 
 @pytest.mark.endure
-async def test_a_server_that_hangs_crashes_and_returns(nats, connect):
+async def test_the_resource_recovers_after_its_server_hangs_crashes_and_restarts(nats, connect):
     resource = connect(answer_timeout_ns=2 * SECOND)
     await status(resource, attempt("a"))
     nats.process.send_signal(signal.SIGSTOP)
@@ -206,14 +206,14 @@ async def test_a_server_that_hangs_crashes_and_returns(nats, connect):
 
 
 @pytest.mark.endure
-async def test_the_next_server_is_tried(nats, connect):
+async def test_the_next_server_is_tried_if_one_is_unreachable(nats, connect):
     async with relay_to(nats.port) as relay:
         relay.cut_at(b"CONNECT", delivered=False)
         assert await status(connect(f"nats://127.0.0.1:{relay.port},"), attempt("a")) is AttemptStatus.SUCCEEDED
         assert relay.cuts == 1
 
 
-async def test_credentials_and_permissions(connect):
+async def test_a_missing_permission_or_a_wrong_password_does_not_fail_the_command(connect):
     resource = connect("nats://app:hunter%2F2@")
     found = await asyncio.gather(status(resource, attempt("a", cents=7)), status(resource, attempt("b")))
     assert found == [AttemptStatus.NOT_ATTEMPTED, AttemptStatus.SUCCEEDED]

@@ -114,7 +114,7 @@ async def test_every_statement_can_use_the_operations_parameters(postgres: Postg
     assert json.loads(outcome.result) == {"id": "op", "lane": "k", "at": 7, "body": {"x": 1}}
 
 
-async def test_rows_are_counted_and_several_are_a_list(postgres: PostgresServer) -> None:
+async def test_the_result_is_a_row_count_or_the_returned_rows(postgres: PostgresServer) -> None:
     outcomes = await run(
         postgres,
         {
@@ -232,7 +232,7 @@ async def test_a_deferred_constraint_fails_the_one_attempt_that_broke_it(postgre
 # -- statements and tables --------------------------------------------------------------------------------
 
 
-async def test_an_effect_waits_for_its_table(postgres: PostgresServer) -> None:
+async def test_a_command_waits_until_the_table_of_its_effect_exists(postgres: PostgresServer) -> None:
     subject = PostgresSubject(postgres)
     resource = subject.node(effects={"later": "INSERT INTO later VALUES (:operation_id)", "credit": "SELECT 1 AS one"})
     with capture_logs() as logs:
@@ -268,7 +268,7 @@ async def test_invalid_sql_is_refused_at_open(postgres: PostgresServer, sql: str
         await run(postgres, {"bad": sql})
 
 
-async def test_a_failing_schema_is_named(postgres: PostgresServer) -> None:
+async def test_an_error_in_the_schema_setting_is_reported(postgres: PostgresServer) -> None:
     with pytest.raises(ConfigurationError, match="its schema fails"):
         await run(
             postgres, {"credit": "SELECT 1 AS one"}, schema="CREATE TABLE entries (x int); CREATE TABLE entries ()"
@@ -294,7 +294,7 @@ async def test_a_secret_is_in_no_error_and_no_log(postgres: PostgresServer, url:
 # -- ordered-lane -----------------------------------------------------------------------------------------
 
 
-async def test_a_lane_keeps_its_latest_results_and_no_more(postgres: PostgresServer) -> None:
+async def test_the_ledger_keeps_only_the_latest_results_of_each_lane(postgres: PostgresServer) -> None:
     subject = PostgresSubject(postgres, Dedupe.ORDERED_LANE)
     resource = subject.node(lane_results=3, batch_limit=3)
     await resource.open()

@@ -72,7 +72,7 @@ def test_a_table_that_an_earlier_version_misplaced_stays_in_use_and_is_reported(
 
 
 @endure
-def test_commands_wait_while_a_misplaced_table_hides_the_applications(pg, namesake):
+def test_commands_wait_while_a_misplaced_table_hides_the_applications_table(pg, namesake):
     pg.sql(f"{SCHEMA}; CREATE SCHEMA fencepost; CREATE TABLE fencepost.t AS SELECT 1 AS v")
     with pytest.raises(ConfigurationError, match=r"its rows are in fencepost\.t, .* could also mean public\.t"):
         pg.effect(PUT, url=namesake, schema=SCHEMA)
@@ -91,7 +91,7 @@ def test_an_application_table_with_a_ledger_tables_name_is_reported(pg):
 
 @endure
 @pytest.mark.parametrize("dedupe", Dedupe)
-def test_owning_the_schema_is_enough(pg, postgres, dedupe):
+def test_a_role_that_owns_the_ledgers_schema_needs_no_other_privilege(pg, postgres, dedupe):
     with login_role(postgres, "writer") as url:
         pg.sql(f"{SCHEMA}; GRANT INSERT ON t TO writer; CREATE SCHEMA fencepost AUTHORIZATION writer")
         pg.effect(PUT, url=url, schema="", dedupe=dedupe)
@@ -114,7 +114,7 @@ def as_of_version_0_2(pg):
 
 
 @pytest.mark.parametrize("upgraded", [False, pytest.param(True, marks=endure)])
-def test_every_table_of_the_ledger_can_be_published(pg, upgraded):
+def test_every_table_of_the_ledger_works_in_a_logical_replication_publication(pg, upgraded):
     resource = pg.effect(PUT, schema=SCHEMA)
     if upgraded:
         as_of_version_0_2(pg)
@@ -139,7 +139,7 @@ def test_an_open_transaction_does_not_keep_an_upgraded_node_from_working(pg, pos
 
 
 @endure
-def test_a_command_waits_for_its_tables_replica_identity(pg):
+def test_a_command_waits_while_its_table_lacks_a_replica_identity(pg):
     pg.effect("DELETE FROM t", schema=SCHEMA)
     with everything_published(pg):
         assert pg.states(1) == "not_attempted"

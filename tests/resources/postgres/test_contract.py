@@ -22,9 +22,11 @@ class TestTable(FencedContract):
         return PostgresSubject(postgres, Dedupe.TABLE)
 
     @pytest.mark.parametrize("seed", range(2))
-    async def test_random_leaders(self, subject: PostgresSubject, nodes: Nodes, seed: int) -> None:  # type: ignore[override]
+    async def test_random_attempts_by_random_leaders_never_change_a_successful_result(  # type: ignore[override]
+        self, subject: PostgresSubject, nodes: Nodes, seed: int
+    ) -> None:
         """Runs only two seeds, because the tests of the other ``dedupe`` setting already run all seeds."""
-        await super().test_random_leaders(subject, nodes, seed)
+        await super().test_random_attempts_by_random_leaders_never_change_a_successful_result(subject, nodes, seed)
 
 
 @pytest.mark.endure

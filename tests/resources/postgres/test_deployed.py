@@ -39,7 +39,7 @@ def test_a_deferred_trigger_affects_only_its_command(pg, action, state):
     assert pg.sql("SELECT v FROM t") == [(1,), (2,)]
 
 
-def test_a_policy_violation_fails_and_a_missing_grant_waits(pg, postgres):
+def test_a_row_security_violation_fails_the_command_and_a_missing_grant_makes_it_wait(pg, postgres):
     pg.sql("""CREATE ROLE tenant LOGIN; GRANT CREATE ON DATABASE postgres TO tenant;
         GRANT USAGE ON SCHEMA public TO tenant;
         CREATE TABLE t (v int); ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON t USING (v > 0)""")
@@ -67,7 +67,7 @@ def test_a_syntax_error_in_a_value_fails_its_command(pg, call, bad, good):
     assert pg.states(bad, good) == "failed succeeded"
 
 
-def test_a_direct_connection_keeps_plans_until_one_goes_missing(pg):
+def test_a_direct_connection_reuses_prepared_statements_until_one_goes_missing(pg):
     resource = pg.effect("SELECT count(*) > 0 AS named FROM pg_prepared_statements")
     assert pg.send(1)[0].result == b'{"named":true}'
     pg.run(resource._connection._session.execute("DEALLOCATE ALL"))
@@ -85,7 +85,7 @@ def test_a_direct_connection_keeps_plans_until_one_goes_missing(pg):
         ("numeric(9, 2)", "numeric(9, 3)", 1.005, '"1.005"'),
     ],
 )
-def test_statements_follow_a_migration(pg, before, after, value, returned):
+def test_effects_keep_working_after_a_schema_migration(pg, before, after, value, returned):
     table = '"Shop"."Größen"'
     pg.sql(f'DROP SCHEMA IF EXISTS "Shop" CASCADE; CREATE SCHEMA "Shop"; CREATE TABLE {table} (v {before})')
     pg.effect(f"INSERT INTO {table} VALUES (:v) RETURNING *")
@@ -97,7 +97,7 @@ def test_statements_follow_a_migration(pg, before, after, value, returned):
     assert pg.sql(f"SELECT v::text FROM {table} WHERE v > 0") == [(str(value),)] * 3
 
 
-def test_statements_follow_a_replaced_function(pg):
+def test_effects_keep_working_after_a_sql_function_is_replaced(pg):
     function = "DROP FUNCTION IF EXISTS f; CREATE FUNCTION f({}) RETURNS text LANGUAGE sql AS 'SELECT $1::text'"
     pg.effect("SELECT f(:v)", schema=function.format("int"))
     pg.sql(function.format("real"))
@@ -142,7 +142,7 @@ def test_no_session_state_is_needed_or_left_behind_a_pooler(pg, postgres, reset)
     assert pg.sql("SELECT bound FROM t") == [("2s",)] * 4
 
 
-async def test_a_batch_leaves_no_request_open(postgres):
+async def test_a_batch_never_leaves_the_server_waiting_in_the_middle_of_a_request(postgres):
     """No server timeout applies after a protocol Flush message. A leader frozen then would keep the fence locked."""
     async with relay_to(postgres.port) as relay:
         resource = PostgresSubject(postgres).node(url=postgres.url.replace(str(postgres.port), str(relay.port)))

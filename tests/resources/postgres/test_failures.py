@@ -325,7 +325,7 @@ async def test_commits_are_durable_despite_the_roles_settings(postgres: Postgres
     assert outcome.result == b'{"sync":"on","level":"read committed"}'
 
 
-async def test_a_cancelled_call_leaves_nothing_behind(postgres: PostgresServer) -> None:
+async def test_a_cancelled_call_leaves_no_open_transaction(postgres: PostgresServer) -> None:
     """A claim that took too long is cancelled: its transaction must end, and the next call must work."""
     subject = PostgresSubject(postgres)
     resource = subject.node()

@@ -110,7 +110,7 @@ both_designs = pytest.mark.parametrize(
 
 
 @endure
-async def test_mode_off_counts_nothing(ledger: Ledger) -> None:
+async def test_fence_mode_off_does_not_count_writes_without_a_token(ledger: Ledger) -> None:
     assert isinstance(ledger.resource, ModalResource)
     assert (await ledger.resource.mode()).mode is FenceMode.OFF
     ledger.as_other_program("INSERT INTO entries VALUES ('x', 1)")
@@ -121,7 +121,7 @@ async def test_mode_off_counts_nothing(ledger: Ledger) -> None:
 
 @pytest.mark.requirement(103)
 @both_designs
-async def test_observe_applies_and_counts_each_statement_without_a_token(ledger: Ledger) -> None:
+async def test_observe_mode_allows_and_counts_each_statement_without_a_token(ledger: Ledger) -> None:
     report = await ledger.to(FenceMode.OBSERVE)
     assert (report.mode, report.guarded, report.unguarded) == (FenceMode.OBSERVE, [ENTRIES], [])
     for _ in range(3):
@@ -164,7 +164,7 @@ async def test_a_rolled_back_write_is_not_counted_and_counting_blocks_no_writer(
 
 @pytest.mark.requirement(113)
 @both_designs
-async def test_enforce_refuses_only_writes_without_a_token(ledger: Ledger) -> None:
+async def test_enforce_mode_refuses_only_writes_without_a_token(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
     await ledger.credit()
     assert (await ledger.to(FenceMode.ENFORCE)).guarded == [TOTALS, ENTRIES]
@@ -246,7 +246,7 @@ async def test_another_program_may_present_a_token(ledger: Ledger) -> None:
 
 
 @endure
-async def test_a_low_token_presented_before_enforce_is_refused_after_it(ledger: Ledger) -> None:
+async def test_a_stale_token_presented_before_the_switch_to_enforce_mode_is_refused_after_it(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
     other = await ledger.program()
     await other.execute("BEGIN; SELECT fencepost.show_token('ledger', 'cluster', 1, 0)")
@@ -275,7 +275,7 @@ async def test_a_claim_waits_for_a_transaction_that_presented_a_token(ledger: Le
 
 
 @pytest.mark.requirement(110)
-async def test_the_mode_advances_one_step_at_a_time_and_never_back(ledger: Ledger) -> None:
+async def test_the_fence_mode_advances_one_step_at_a_time_and_never_back(ledger: Ledger) -> None:
     with pytest.raises(ModeRefused, match="not been observed yet"):
         await ledger.to(FenceMode.ENFORCE)
     assert ledger.as_other_program("SELECT tgname FROM pg_trigger WHERE tgname LIKE 'fencepost%'") == []
@@ -303,7 +303,7 @@ async def test_the_mode_advances_one_step_at_a_time_and_never_back(ledger: Ledge
 
 
 @endure
-async def test_only_the_fence_holder_changes_the_mode(ledger: Ledger) -> None:
+async def test_only_the_fence_holder_can_change_the_fence_mode(ledger: Ledger) -> None:
     await ledger.resource.claim(token(2), "n2")
     with pytest.raises(StaleLeader):
         await ledger.to(FenceMode.OBSERVE, term=1)
@@ -335,7 +335,7 @@ async def test_a_write_in_progress_during_the_mode_change_is_counted(ledger: Led
 
 
 @endure
-async def test_a_write_committed_while_the_mode_change_waits_prevents_it(ledger: Ledger) -> None:
+async def test_a_concurrent_write_without_a_token_prevents_a_change_of_fence_mode(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
     ledger.now_ns += 2 * DAY
     waiting = "SELECT 1 FROM pg_locks JOIN pg_class ON oid = relation WHERE NOT granted AND relname = 'entries'"
@@ -372,7 +372,7 @@ async def test_a_recreated_table_is_guarded_again_at_the_next_claim(ledger: Ledg
 
 
 @endure
-async def test_a_claim_does_not_wait_long_for_a_guard(ledger: Ledger) -> None:
+async def test_a_claim_does_not_wait_long_for_the_lock_needed_to_guard_a_table(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
     ledger.as_other_program("DROP TABLE entries; CREATE TABLE entries (account text, cents bigint);")
     other = await ledger.program()
@@ -461,7 +461,9 @@ async def test_a_resource_with_a_long_name_has_guards_of_its_own(ledger: Ledger)
 
 
 @endure
-async def test_counts_are_merged_without_loss(ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_counts_of_writes_without_a_token_are_merged_without_loss(
+    ledger: Ledger, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(postgres_guard, "FOLD_AT", 10)
     await ledger.to(FenceMode.OBSERVE)
     ledger.as_other_program(
@@ -485,7 +487,7 @@ async def test_counts_are_merged_without_loss(ledger: Ledger, monkeypatch: pytes
 # -- formats ---------------------------------------------------------------------------------------------
 
 
-async def test_an_older_ledger_is_upgraded_by_the_first_mode_change(postgres: PostgresServer) -> None:
+async def test_an_older_ledger_is_upgraded_by_the_first_change_of_fence_mode(postgres: PostgresServer) -> None:
     postgres.query(f"{FIRST_SCHEMA}; {WRITE_FORMAT};")
     ledger = Ledger(postgres, Dedupe.TABLE)
     await ledger.resource.open()
@@ -537,7 +539,7 @@ async def test_an_older_version_cannot_open_a_guarded_ledger(ledger: Ledger, mon
 
 
 @endure
-async def test_an_effect_that_cannot_be_planned_yet_is_guarded_once_it_ran(ledger: Ledger) -> None:
+async def test_the_table_of_an_effect_that_cannot_be_planned_yet_is_guarded_after_its_first_run(ledger: Ledger) -> None:
     effects = {"credit": "INSERT INTO later VALUES (:operation_id)"}
     waits = ledger.node(effects=effects)
     await waits.open()

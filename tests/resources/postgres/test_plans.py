@@ -74,7 +74,10 @@ async def rows_read(server: PostgresServer, dedupe: Dedupe, lanes: int, number: 
 
 
 BOUND = ROWS
-"""The rows that one full scan reads. The batches should read half as many with ordered lanes, else about 100."""
+"""The number of rows that one full scan of the ledger reads.
+
+The batches are expected to read half as many with ordered lanes, and about 100 rows otherwise.
+"""
 
 FREE, LANE_EACH, FEW_LANES = 0, BATCH, 4
 WAYS = [(dedupe, lanes) for dedupe in Dedupe for lanes in (FREE, LANE_EACH, FEW_LANES)]
@@ -85,7 +88,7 @@ async def test_a_batch_does_not_scan_an_unanalyzed_ledger(postgres: PostgresServ
     assert await rows_read(postgres, dedupe, lanes) < BOUND
 
 
-async def test_first_attempts_skip_the_lookup_and_scan_nothing_either(postgres: PostgresServer) -> None:
+async def test_first_attempts_skip_the_duplicate_lookup_and_do_not_scan_the_ledger(postgres: PostgresServer) -> None:
     assert await rows_read(postgres, Dedupe.TABLE, FREE, number=1) < BOUND
 
 
@@ -105,7 +108,7 @@ async def test_first_attempts_skip_the_lookup_and_scan_nothing_either(postgres: 
         ("FORGET_LANES", "cut AS MATERIALIZED", "cut AS", (Dedupe.ORDERED_LANE, FEW_LANES)),
     ],
 )
-async def test_the_row_count_detects_a_full_scan(
+async def test_the_count_of_rows_read_would_reveal_a_full_scan(
     postgres: PostgresServer,
     monkeypatch: pytest.MonkeyPatch,
     name: str,

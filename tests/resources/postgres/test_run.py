@@ -84,7 +84,9 @@ async def outcomes_of(
 
 
 @pytest.mark.servers
-async def test_every_kind_of_statement_has_the_same_result_in_a_run(postgres: PostgresServer) -> None:
+async def test_every_kind_of_statement_has_the_same_result_whether_attempts_are_sent_together_or_alone(
+    postgres: PostgresServer,
+) -> None:
     """An attempt may have no, one or several rows, which are returned or only counted."""
     attempts: list[Attempt] = []
     for effect in (*TOGETHER, *ALONE, *ALONE, *TOGETHER):
@@ -109,7 +111,7 @@ async def test_every_kind_of_statement_has_the_same_result_in_a_run(postgres: Po
 
 
 @pytest.mark.servers
-async def test_an_attempt_that_fails_in_a_run_fails_alone(postgres: PostgresServer) -> None:
+async def test_a_failing_attempt_does_not_fail_the_others_of_its_round_trip(postgres: PostgresServer) -> None:
     resource = PostgresSubject(postgres).node(effects=TOGETHER, schema=SCHEMA)
     await resource.open()
     attempts = [
@@ -210,7 +212,7 @@ class Prepared:
         return []
 
 
-async def test_the_length_of_a_run_adapts_to_its_speed() -> None:
+async def test_the_number_of_attempts_per_round_trip_adapts_to_their_speed() -> None:
     """Attempts that are sent together share one timeout, so fewer are sent together if they are slow."""
     server = Prepared()
     runs = Runs(number_parameters("DELETE FROM things WHERE account = :account"), lambda: server.now_s)
@@ -222,7 +224,7 @@ async def test_the_length_of_a_run_adapts_to_its_speed() -> None:
         return runs.length_max
 
     assert runs.length_max == RUN_LENGTH_FIRST
-    # A quick run of only 3 attempts does not raise the limit.
+    # A quick round trip with only 3 attempts does not raise the limit on attempts per round trip.
     assert await length_after(QUICK_S / 2, count=3) == RUN_LENGTH_FIRST
     assert await length_after(QUICK_S / 2) == 2 * RUN_LENGTH_FIRST
     assert await length_after(QUICK_S * 2) == RUN_LENGTH_FIRST
@@ -236,8 +238,10 @@ async def test_the_length_of_a_run_adapts_to_its_speed() -> None:
     assert await length_after(QUICK_S / 2) == 2
 
 
-async def test_a_run_fits_in_one_write() -> None:
-    """If a run took two socket writes, a leader frozen between them would keep the fence locked with no timeout."""
+async def test_the_attempts_of_one_round_trip_fit_in_one_socket_write() -> None:
+    """If a request took two socket writes, a leader frozen between the writes would keep the fence locked
+    with no timeout.
+    """
     server = Prepared()
     statement = Statement("ledger", "credit", "INSERT INTO things VALUES (:account)")
     await statement._prepare(server)

@@ -81,7 +81,7 @@ async def is_encrypted(server, query, ca_file=None, **files):
         ("user=certified&sslcert=certified.crt&sslkey=certified.key", True),
     ],
 )
-async def test_modes(server, query, encrypted):
+async def test_the_tls_parameters_of_the_url_decide_whether_the_connection_is_encrypted(server, query, encrypted):
     assert await is_encrypted(server, query) is encrypted
 
 
@@ -111,7 +111,7 @@ async def test_requiring_tls_of_a_server_without_it_fails(postgres):
         await is_encrypted(postgres, "sslmode=require")
 
 
-async def test_a_client_certificate_from_the_settings(server):
+async def test_a_client_certificate_from_the_settings_is_presented(server):
     assert await is_encrypted(server, "user=certified", cert_file="certified.crt", key_file="certified.key")
 
 
@@ -130,7 +130,7 @@ async def test_the_systems_certificate_authorities_can_be_trusted(server, monkey
     assert await is_encrypted(server, "sslrootcert=system")
 
 
-async def test_files_in_the_home_directory(server, tmp_path):
+async def test_certificates_and_passwords_are_read_from_libpqs_files_in_the_home_directory(server, tmp_path):
     (tmp_path / ".postgresql").mkdir()
     for name, default in (
         ("ca.crt", "root.crt"),
@@ -144,7 +144,7 @@ async def test_files_in_the_home_directory(server, tmp_path):
     assert await is_encrypted(server, "user=secret")
 
 
-async def test_ca_file_for_a_resource_and_a_source(server):
+async def test_ca_file_verifies_the_server_of_a_resource_and_of_a_source(server):
     assert await is_encrypted(server, "", server.data / "ca.crt")
     trusting, other = (
         PostgresSource(name="shop", url=server.url, ca_file=server.data / name).connector({})()

@@ -50,7 +50,7 @@ def test_no_parameter_of_libpq_is_taken_for_a_server_setting():
         ("postgresql://a:1/d?hostaddr=127.0.0.2", ["127.0.0.2:1"]),
     ],
 )
-def test_hosts(url, hosts):
+def test_the_hosts_of_a_url_are_parsed(url, hosts):
     assert list(map(str, hosts_of(parse(url)))) == hosts
 
 

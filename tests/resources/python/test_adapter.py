@@ -132,20 +132,22 @@ def _raising(error: BaseException, *, plain: bool) -> Any:
         (KeyError("account"), AttemptStatus.UNKNOWN, "KeyError: 'account'"),
     ],
 )
-async def test_exceptions(open_python: Open, plain: bool, error: Exception, status: AttemptStatus, text: str) -> None:
+async def test_each_exception_of_a_handler_maps_to_an_outcome(
+    open_python: Open, plain: bool, error: Exception, status: AttemptStatus, text: str
+) -> None:
     """An unexpected exception may come after the effect, so the outcome is unknown and never failed."""
     outcome = await run(await open_python(_raising(error, plain=plain)))
     assert (outcome.status, outcome.error, outcome.result) == (status, text, b"")
 
 
-async def test_stale_leader_passes_through(open_python: Open) -> None:
+async def test_a_handlers_stale_leader_error_is_raised_to_the_caller(open_python: Open) -> None:
     """A handler's ``StaleLeader`` is about the leader, so it is raised instead of becoming the command's outcome."""
     resource = await open_python(_raising(StaleLeader("412"), plain=True), guarantee=Guarantee.FENCED)
     with pytest.raises(StaleLeader):
         await run(resource)
 
 
-async def test_no_answer_in_time_is_unknown(open_python: Open) -> None:
+async def test_a_handler_that_times_out_has_an_unknown_outcome(open_python: Open) -> None:
     cancelled = asyncio.Event()
 
     async def hang(context: EffectContext, payload: Any) -> None:
@@ -214,7 +216,7 @@ async def test_a_synchronous_handler_does_not_block_other_handlers(open_python: 
     assert first.result != second.result
 
 
-async def test_an_unknown_effect_waits(open_python: Open) -> None:
+async def test_a_command_with_an_undefined_effect_waits(open_python: Open) -> None:
     resource = await open_python(_plain)
     (outcome,) = await resource.execute(token(1), "n1", [attempt_of({}, effect="unheard-of")])
     assert outcome.status is AttemptStatus.NOT_ATTEMPTED
@@ -267,7 +269,7 @@ async def test_unusable_handlers_are_refused(
     assert "'send'" in caught.value.message
 
 
-async def test_naked_needs_an_opt_in(open_python: Open) -> None:
+async def test_the_naked_guarantee_must_be_chosen_explicitly(open_python: Open) -> None:
     with pytest.raises(ConfigurationError, match="naked") as caught:
         await open_python(_plain, guarantee=Guarantee.NAKED)
     assert "allow_duplicates" in caught.value.next_step

@@ -47,7 +47,7 @@ def one_attempt() -> Any:
 
 
 @pytest.mark.parametrize("plain", [True, False])
-async def test_the_hook_receives_the_leaders_identity(make: Make, plain: bool) -> None:
+async def test_the_claim_hook_receives_the_leaders_identity(make: Make, plain: bool) -> None:
     contexts: list[ClaimContext] = []
 
     async def claim(context: ClaimContext) -> None:
@@ -100,7 +100,7 @@ async def test_a_refused_claim_is_not_remembered(make: Make) -> None:
     assert await resource.fence() == Fence(token(1), "n1")
 
 
-async def test_any_other_exception_makes_the_resource_unavailable(make: Make) -> None:
+async def test_an_unexpected_exception_in_the_claim_hook_makes_the_resource_unavailable(make: Make) -> None:
     def claim(context: ClaimContext) -> None:
         raise OSError("connection refused")
 
@@ -132,7 +132,7 @@ async def test_a_lower_token_of_this_process_does_not_reach_the_hook(make: Make)
 
 
 @pytest.mark.parametrize("hook", [True, False])
-async def test_a_querys_not_applied_is_final_only_with_a_claim_hook(make: Make, hook: bool) -> None:
+async def test_the_query_answer_not_applied_is_final_only_with_a_claim_hook(make: Make, hook: bool) -> None:
     resource = await make((lambda context: None) if hook else "", query=lambda context, payload: False)
     await resource.claim(token(1), "n1")
     assert resource.absence_is_final is hook
@@ -149,7 +149,7 @@ async def test_a_query_can_report_a_stale_leader(make: Make) -> None:
         await resource.query(one_attempt())
 
 
-def test_only_fenced_resources_may_have_a_hook() -> None:
+def test_only_fenced_resources_may_have_a_claim_hook() -> None:
     with pytest.raises(ConfigurationError, match="keyed"):
         PythonResource("mail", {}, guarantee=Guarantee.KEYED, claim=lambda context: None)
 

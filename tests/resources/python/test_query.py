@@ -88,7 +88,9 @@ async def test_past_the_horizon_a_keyed_operation_is_not_retried(
         (OSError("away"), DOUBT, None, 0),
     ],
 )
-async def test_past_the_horizon_the_query_is_used(says: Any, expected: AttemptStatus, result: Any, sent: int) -> None:
+async def test_past_the_retry_horizon_the_query_is_called_instead_of_the_handler(
+    says: Any, expected: AttemptStatus, result: Any, sent: int
+) -> None:
     mail = Mail(says=says)
     outcome = await run(mail, Guarantee.KEYED, age_ns=HORIZON_NS + 1)
     assert (outcome.status, mail.sent, mail.asked) == (expected, sent, ["a"])
@@ -99,7 +101,7 @@ async def test_past_the_horizon_the_query_is_used(says: Any, expected: AttemptSt
 @pytest.mark.parametrize(
     ("says", "expected"), [({"id": 7}, SUCCEEDED), (False, UNKNOWN), (None, UNKNOWN), (OSError("away"), UNKNOWN)]
 )
-async def test_an_unanswered_naked_attempt_is_queried_and_only_yes_is_believed(
+async def test_an_unanswered_naked_attempt_is_queried_and_only_the_answer_applied_is_trusted(
     says: Any, expected: AttemptStatus
 ) -> None:
     """The answer "not applied" is not final: the first request may still arrive, and a retry would then duplicate
@@ -148,7 +150,7 @@ async def test_a_missing_query_function_is_reported_at_open() -> None:
         (OSError("away"), Answered(Found.UNKNOWN)),
     ],
 )
-async def test_a_later_leader_may_query(says: Any, answer: Answered) -> None:
+async def test_a_later_leader_may_query_whether_an_operation_was_applied(says: Any, answer: Answered) -> None:
     mail = Mail(says=says)
     effect = PythonEffect(mail.send, query=mail.query)
     resource = PythonResource("mail", {"send": effect}, guarantee=Guarantee.NAKED, allow_duplicates=True)

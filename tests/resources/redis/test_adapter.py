@@ -77,7 +77,9 @@ async def test_the_guarantee_follows_the_servers_durability_at_every_claim(redis
 
 
 @pytest.mark.parametrize("assumed", [False, True])
-async def test_a_server_that_hides_its_configuration(redis: RedisServer, assumed: bool) -> None:
+async def test_assume_durable_decides_the_guarantee_if_the_server_hides_its_configuration(
+    redis: RedisServer, assumed: bool
+) -> None:
     redis.call("ACL", "SETUSER", "worker", "on", ">hunter2", "~*", "+@all", "-config")
     url = redis.url.replace("redis://", "redis://worker:hunter2@")
     try:
@@ -194,7 +196,7 @@ async def test_a_replica_that_joins_after_the_claim_lowers_the_guarantee(own_ser
     assert ["failover" in each["reason"] for each in logs] == ([] if assumed else [True, True])
 
 
-async def test_a_sentinel_is_named_as_such():
+async def test_connecting_to_a_redis_sentinel_gives_an_error_that_says_so():
     class Sentinel(RedisServer):
         def command(self):
             (self.folder / "sentinel.conf").write_text(f"bind 127.0.0.1\nport {self.port}\ndir {self.folder}\n")
@@ -235,7 +237,7 @@ async def test_a_secret_is_in_no_error_and_no_log(url: str, kind: type[Exception
     assert "hunter2" not in f"{caught.value} {logs}"
 
 
-async def test_a_wrong_password_is_left_to_the_operator(redis: RedisServer) -> None:
+async def test_a_wrong_password_is_reported_for_the_operator_to_fix(redis: RedisServer) -> None:
     resource = RedisSubject(redis).node(url=redis.url.replace("redis://", "redis://worker:hunter2@"))
     with pytest.raises(ConfigurationError, match="refuses the connection"):
         await resource.open()
@@ -304,7 +306,7 @@ async def test_an_effect_whose_last_command_fails_leaves_nothing(redis: RedisSer
     assert before != after or first[0] == "PERSIST"
 
 
-async def test_the_commands_replies_are_the_result(redis: RedisServer) -> None:
+async def test_the_result_of_an_effect_is_the_replies_of_its_redis_commands(redis: RedisServer) -> None:
     effects = {
         "many": [
             ["SET", "a", "{v}"],
@@ -350,7 +352,7 @@ async def test_no_payload_reaches_the_keys_of_the_fence(redis: RedisServer) -> N
     assert "one of fencepost's own" in outcome.error
 
 
-async def test_literal_braces_are_doubled(redis: RedisServer) -> None:
+async def test_doubled_braces_in_a_template_stand_for_literal_braces(redis: RedisServer) -> None:
     await run(redis, {"credit": [["SET", "{{tag}}:{operation_id}", "{log_index}"]]}, attempt("a", 7))
     assert redis.call("GET", "{tag}:a") == "7"
 
@@ -358,7 +360,7 @@ async def test_literal_braces_are_doubled(redis: RedisServer) -> None:
 # -- numbers, order, memory ---------------------------------------------------------------------------------
 
 
-async def test_tokens_and_indexes_above_float_precision(redis: RedisServer) -> None:
+async def test_tokens_and_indexes_above_float_precision_are_compared_exactly(redis: RedisServer) -> None:
     """Lua numbers are doubles, so 2^53 and 2^53 + 1 compare equal."""
     big = 2**53
     resource = RedisSubject(redis).node()
@@ -404,7 +406,7 @@ async def test_an_operation_whose_record_may_have_expired_is_not_repeated(redis:
     await resource.close()
 
 
-async def test_a_command_with_too_few_arguments_undoes_the_earlier_ones(redis: RedisServer) -> None:
+async def test_a_redis_command_with_too_few_arguments_undoes_the_earlier_ones_of_its_effect(redis: RedisServer) -> None:
     """The malformed Redis command must not abort the Lua script, which would leave the earlier commands applied."""
     redis.call("HSET", "hash", "f", "1")
     commands = [["INCR", "count"], ["HSET", "hash"], ["INCR", "other"]]

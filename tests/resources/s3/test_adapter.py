@@ -71,7 +71,7 @@ async def test_a_frozen_server_times_out(s3: S3Server) -> None:
     await patient.close()
 
 
-async def test_a_deleted_object_must_be_claimed_again(s3: S3Server) -> None:
+async def test_the_resource_must_be_claimed_again_after_its_object_was_deleted(s3: S3Server) -> None:
     subject = S3Subject(s3)
     resource = subject.node()
     await resource.open()
@@ -86,7 +86,7 @@ async def test_a_deleted_object_must_be_claimed_again(s3: S3Server) -> None:
 
 
 @pytest.mark.parametrize("body", [b"hello", b"{}", b'{"format":2,"revision":1,"writer":"","ledger":null,"values":{}}'])
-async def test_a_foreign_object_is_left_alone(s3: S3Server, body: bytes) -> None:
+async def test_an_object_that_fencepost_did_not_write_is_left_alone(s3: S3Server, body: bytes) -> None:
     subject = S3Subject(s3)
     s3.call("PUT", "/bucket/fencepost/ledger.json", body)
     resource = subject.node()
@@ -106,7 +106,7 @@ async def test_a_missing_bucket_is_reported(s3: S3Server) -> None:
     await resource.close()
 
 
-async def test_a_full_object_accepts_a_command_that_shrinks_it(s3: S3Server) -> None:
+async def test_an_object_at_its_size_limit_accepts_a_command_that_shrinks_it(s3: S3Server) -> None:
     effects = {"put": [["set", "{name}", "{text}"]], "drop": [["delete", "{name}"]]}
     resource = S3Subject(s3).node(effects=effects, object_bytes_max=20_000)
     await resource.open()
@@ -124,7 +124,7 @@ async def test_a_full_object_accepts_a_command_that_shrinks_it(s3: S3Server) -> 
     await resource.close()
 
 
-async def test_each_step_changes_the_document(s3: S3Server) -> None:
+async def test_each_type_of_effect_step_changes_the_json_document(s3: S3Server) -> None:
     subject = S3Subject(s3)
     effects = {
         "pay": [
@@ -197,7 +197,7 @@ async def test_a_store_without_a_working_form_of_if_match_is_refused(scripted, a
     ("key", "variable", "sent"),
     [("own", "", None), ("own", "AWS_SESSION_TOKEN", "session"), ("amazon", "", "session"), ("ASIA1", "", "session")],
 )
-async def test_a_session_token_goes_only_with_its_own_key(scripted, key, variable, sent):
+async def test_an_aws_session_token_is_sent_only_with_its_own_access_key(scripted, key, variable, sent):
     scripted.answer = empty_store
     names = {"access_key_env": "KEY", "secret_key_env": "KEY", "session_token_env": variable}
     settings = Settings(name="ledger", bucket="bucket", endpoint=scripted.url, **names)
@@ -221,7 +221,7 @@ async def test_lasting_throttling_after_a_lost_answer_leaves_the_outcome_unknown
     assert (caught.value.outcome, statuses) == (Outcome.UNKNOWN, [])
 
 
-async def test_a_denied_read_names_the_list_permission(scripted):
+async def test_a_denied_read_suggests_granting_the_permission_to_list_the_bucket(scripted):
     scripted.answer = lambda got: (403, {}, b"<Code>AccessDenied</Code>") if got.method == "GET" else empty_store(got)
     with pytest.raises(ResourceUnavailable, match="s3:ListBucket"):
         await claim_at(scripted)
@@ -234,7 +234,7 @@ async def test_a_store_that_ignores_if_match_on_a_missing_object_is_keyed(script
     assert [each.method for each in scripted.requests if ".probe-" in each.path] == ["PUT", "DELETE"]
 
 
-async def test_versioning_is_warned_of_once(s3):
+async def test_bucket_versioning_causes_one_warning(s3):
     s3.call("PUT", "/bucket?versioning", b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>")
     async with closing(S3Subject(s3).node()) as resource:
         await resource.open()
@@ -273,7 +273,7 @@ async def test_an_unreachable_server_is_not_a_lost_answer() -> None:
 @pytest.mark.parametrize("session", ["", "a session/token+"])
 @pytest.mark.parametrize("key", ["fencepost/ledger.json", "a b/ü~+.json"])
 @pytest.mark.parametrize(("method", "body"), [("GET", b""), ("PUT", b'{"a":1}')])
-def test_the_signature_matches_amazons(
+def test_the_request_signature_matches_amazons_example(
     monkeypatch: pytest.MonkeyPatch, method: str, body: bytes, key: str, session: str
 ) -> None:
     now = datetime(2026, 3, 4, 5, 6, 7, tzinfo=UTC)
@@ -309,7 +309,7 @@ def test_the_signature_matches_amazons(
         (S3Place("b", "k", "auto", "https://x.r2.example/"), "https://x.r2.example/b/k"),
     ],
 )
-def test_the_url_of_an_object(place: S3Place, url: str) -> None:
+def test_the_url_of_an_object_is_built_from_the_settings(place: S3Place, url: str) -> None:
     assert place.url == url
 
 
@@ -319,7 +319,7 @@ def test_invalid_steps_are_refused(steps: list[list[str]]) -> None:
         S3Resource("s", S3Place("b", "k", "r"), CREDENTIALS, {"put": S3Effect(steps)}, cluster_id="cluster")
 
 
-async def test_a_command_that_does_not_fit_leaves_room_for_the_next(s3):
+async def test_a_command_that_would_make_the_object_too_large_does_not_block_the_next(s3):
     resource = S3Subject(s3).node(effects={"credit": [["set", "a", "{text}"]]}, object_bytes_max=20_000)
     await resource.open()
     attempts = [attempt_of({"text": "x" * 30_000}, "a", 1), attempt_of({"text": "x"}, "b", 2)]

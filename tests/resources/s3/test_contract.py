@@ -26,6 +26,8 @@ class TestS3(FencedContract):
         return S3Subject(s3)
 
     @pytest.mark.parametrize("seed", SEEDS)
-    async def test_random_leaders(self, subject: Subject, nodes: Callable[..., Awaitable[Resource]], seed: int) -> None:
+    async def test_random_attempts_by_random_leaders_never_change_a_successful_result(
+        self, subject: Subject, nodes: Callable[..., Awaitable[Resource]], seed: int
+    ) -> None:
         """Most seeds run only in the long tests, because the server is slow and answers one request at a time."""
-        await super().test_random_leaders(subject, nodes, seed)
+        await super().test_random_attempts_by_random_leaders_never_change_a_successful_result(subject, nodes, seed)

@@ -185,7 +185,7 @@ async def test_a_payload_that_does_not_fit_fails_permanently_and_alone(
         ("WITH x AS (SELECT 1) DELETE FROM entries WHERE account = 'a'", {"rows": 1}),
     ],
 )
-async def test_results(open_ledger: Open, sql: str, result: Any) -> None:
+async def test_the_result_of_a_statement_is_returned_as_json(open_ledger: Open, sql: str, result: Any) -> None:
     resource = await open_ledger(sql, schema=f"{TABLE} INSERT OR IGNORE INTO entries (account) VALUES ('a'), ('b');")
     (outcome,) = await run(resource, {})
     assert json.loads(outcome.result) == result
@@ -228,7 +228,7 @@ async def test_a_comment_before_the_statement_is_fine(open_ledger: Open) -> None
     await open_ledger(f"-- adds\n  /* an entry */ {INSERT} -- done")
 
 
-async def test_missing_directory(open_ledger: Open, tmp_path: Path) -> None:
+async def test_a_missing_directory_is_a_configuration_error(open_ledger: Open, tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match=r"directory .*nowhere does not exist"):
         await open_ledger(path=tmp_path / "nowhere" / "ledger.db")
 
@@ -242,12 +242,12 @@ async def test_a_file_that_is_not_a_database_is_left_alone(open_ledger: Open, tm
     assert other.read_bytes() == before
 
 
-async def test_schema_that_fails(open_ledger: Open) -> None:
+async def test_invalid_schema_sql_is_a_configuration_error(open_ledger: Open) -> None:
     with pytest.raises(ConfigurationError, match=r"schema fails: .*syntax error"):
         await open_ledger(schema="CREATE TABEL entries (a)")
 
 
-async def test_schema_runs_at_every_open(open_ledger: Open, path: Path) -> None:
+async def test_the_schema_sql_is_executed_every_time_the_resource_opens(open_ledger: Open, path: Path) -> None:
     for _ in range(3):
         await (await open_ledger()).close()
     assert query(path, "SELECT count(*) FROM entries") == [(0,)]
@@ -327,7 +327,7 @@ async def test_each_attempt_fails_alone_whatever_it_does_to_the_transaction(
     assert await resource.fence() == Fence(token(1), "n1")
 
 
-async def test_a_trigger_that_rolls_back(open_ledger: Open, path: Path) -> None:
+async def test_a_trigger_that_rolls_back_fails_only_its_own_attempt(open_ledger: Open, path: Path) -> None:
     trigger = """CREATE TRIGGER IF NOT EXISTS no_debt BEFORE INSERT ON entries WHEN new.cents < 0
         BEGIN SELECT RAISE(ROLLBACK, 'no debts'); END;"""
     resource = await open_ledger(schema=TABLE + trigger)
@@ -336,7 +336,7 @@ async def test_a_trigger_that_rolls_back(open_ledger: Open, path: Path) -> None:
     assert query(path, "SELECT cents FROM entries") == [(1,), (2,)]
 
 
-async def test_a_constraint_that_fails_at_commit(open_ledger: Open, path: Path) -> None:
+async def test_a_deferred_constraint_fails_the_attempt_that_violated_it(open_ledger: Open, path: Path) -> None:
     schema = """PRAGMA foreign_keys = ON; CREATE TABLE IF NOT EXISTS accounts (name PRIMARY KEY);
         INSERT OR IGNORE INTO accounts VALUES ('a');
         CREATE TABLE IF NOT EXISTS postings (account REFERENCES accounts DEFERRABLE INITIALLY DEFERRED);"""
@@ -379,14 +379,14 @@ async def test_another_programs_lock_is_waited_for_and_then_reported(open_ledger
     assert outcome.status is SUCCEEDED
 
 
-async def test_a_lock_while_opening(open_ledger: Open, path: Path) -> None:
+async def test_opening_a_locked_database_reports_the_resource_as_unavailable(open_ledger: Open, path: Path) -> None:
     await (await open_ledger()).close()
     with locked(path), pytest.raises(ResourceUnavailable):
         await open_ledger()
 
 
 async def test_a_moved_file_is_not_recreated(open_ledger: Open, path: Path) -> None:
-    """A new, empty ledger would have no fence."""
+    """The resource must not create a new file in place of the moved one, because the new ledger would have no fence."""
     resource = await open_ledger()
     await resource.claim(token(5), "n1")
     away = path.with_name("away.db")
@@ -440,7 +440,9 @@ async def test_a_file_restored_in_place_must_be_claimed_first(open_ledger: Open,
     assert outcome.status is SUCCEEDED
 
 
-async def test_a_file_overwritten_with_garbage(open_ledger: Open, path: Path) -> None:
+async def test_reopening_a_file_overwritten_with_garbage_is_a_configuration_error(
+    open_ledger: Open, path: Path
+) -> None:
     resource = await open_ledger()
     await resource.close()
     path.write_bytes(b"garbage" * 1000)
@@ -449,7 +451,7 @@ async def test_a_file_overwritten_with_garbage(open_ledger: Open, path: Path) ->
     path.unlink()
 
 
-async def test_reopening_after_close_does_not_create(open_ledger: Open, path: Path) -> None:
+async def test_reopening_after_close_does_not_recreate_a_missing_file(open_ledger: Open, path: Path) -> None:
     resource = await open_ledger()
     await resource.close()
     for each in path.parent.iterdir():
@@ -499,7 +501,7 @@ async def test_a_leader_that_sleeps_in_its_effect_is_refused_when_it_wakes(open_
     assert (refusal.token, refusal.operations) == (token(1), ["a1"])
 
 
-async def test_a_batch_pauses_once_for_its_longest_pause(open_ledger: Open) -> None:
+async def test_a_batch_waits_only_for_the_longest_think_delay_of_its_effects(open_ledger: Open) -> None:
     pauses: list[float] = []
     effects = {
         "run": SqliteEffect(INSERT, 1_000_000_000),
@@ -537,7 +539,7 @@ async def test_each_resource_blocks_only_its_own_thread(open_ledger: Open, tmp_p
     assert names[0].startswith("resource-ledger")
 
 
-async def test_a_cancelled_wait_leaves_no_half_effect(open_ledger: Open, path: Path) -> None:
+async def test_cancelling_the_caller_leaves_no_half_applied_effect(open_ledger: Open, path: Path) -> None:
     """The caller is cancelled during an effect, as when leadership is lost. The effect completes and is recorded."""
     entered, go_on = threading.Event(), threading.Event()
 
@@ -557,7 +559,7 @@ async def test_a_cancelled_wait_leaves_no_half_effect(open_ledger: Open, path: P
     assert query(path, "SELECT account FROM entries") == [("a",)]
 
 
-async def test_a_refusal_stands_even_if_it_cannot_be_recorded(open_ledger: Open, path: Path) -> None:
+async def test_a_stale_token_is_refused_even_if_the_refusal_cannot_be_recorded(open_ledger: Open, path: Path) -> None:
     resource = await open_ledger()
     await resource.claim(token(5), "n1")
     write(path, "DROP TABLE fencepost_refusals; CREATE TABLE fencepost_refusals (other);")

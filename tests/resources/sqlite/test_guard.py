@@ -73,7 +73,7 @@ async def ledger(tmp_path: Path) -> AsyncIterator[Ledger]:
         await resource.close()
 
 
-async def test_mode_off_counts_nothing(ledger: Ledger) -> None:
+async def test_fence_mode_off_does_not_count_writes_without_a_token(ledger: Ledger) -> None:
     assert isinstance(ledger.resource, ModalResource)
     assert (await ledger.resource.mode()).mode is FenceMode.OFF
     ledger.as_other_program("INSERT INTO entries VALUES ('x', 1)")
@@ -83,7 +83,7 @@ async def test_mode_off_counts_nothing(ledger: Ledger) -> None:
 
 
 @pytest.mark.requirement(103)
-async def test_observe_applies_and_counts_each_row_without_a_token(ledger: Ledger) -> None:
+async def test_observe_mode_allows_and_counts_each_row_written_without_a_token(ledger: Ledger) -> None:
     report = await ledger.to(FenceMode.OBSERVE)
     assert (report.mode, report.guarded, report.unguarded) == (FenceMode.OBSERVE, ["entries", "totals"], [])
     for _ in range(3):
@@ -106,7 +106,7 @@ async def test_observe_applies_and_counts_each_row_without_a_token(ledger: Ledge
 
 
 @pytest.mark.requirement(113)
-async def test_enforce_refuses_only_writes_without_a_token(ledger: Ledger) -> None:
+async def test_enforce_mode_refuses_only_writes_without_a_token(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
     await ledger.to(FenceMode.ENFORCE)
     for sql in (
@@ -141,7 +141,7 @@ async def test_the_leaders_guard_exemption_is_invisible_to_others_and_never_comm
 
 
 @pytest.mark.requirement(110, 112)
-async def test_the_mode_advances_one_step_at_a_time_and_never_back(ledger: Ledger) -> None:
+async def test_the_fence_mode_advances_one_step_at_a_time_and_never_back(ledger: Ledger) -> None:
     with pytest.raises(ModeRefused, match="not been observed yet"):
         await ledger.to(FenceMode.ENFORCE)
     await ledger.to(FenceMode.OBSERVE)
@@ -163,7 +163,7 @@ async def test_the_mode_advances_one_step_at_a_time_and_never_back(ledger: Ledge
             ledger.as_other_program(sql)
 
 
-async def test_only_the_fence_holder_changes_the_mode(ledger: Ledger) -> None:
+async def test_only_the_fence_holder_can_change_the_fence_mode(ledger: Ledger) -> None:
     await ledger.resource.claim(token(2), "n2")
     with pytest.raises(StaleLeader):
         await ledger.to(FenceMode.OBSERVE, term=1)
@@ -203,7 +203,7 @@ async def test_an_older_version_cannot_open_a_guarded_ledger(ledger: Ledger, mon
         await older.open()
 
 
-async def test_a_restored_file_must_be_claimed_before_its_mode_changes(ledger: Ledger, tmp_path: Path) -> None:
+async def test_a_restored_file_must_be_claimed_before_its_fence_mode_changes(ledger: Ledger, tmp_path: Path) -> None:
     await ledger.credit()
     with closing(sqlite3.connect(ledger.path)) as old, closing(sqlite3.connect(tmp_path / "copy")) as new:
         old.backup(new)

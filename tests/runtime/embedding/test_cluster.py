@@ -32,11 +32,11 @@ async def isolate_the_leader() -> None:
         assert await cluster.nodes[new].read(lambda: cluster.machines[new].values) == {"a": 2}
 
 
-async def test_partition_and_restart_on_real_ports():
+async def test_the_test_cluster_can_partition_and_restart_nodes_on_real_ports():
     await isolate_the_leader()
 
 
-async def test_config_defines_resources():
+async def test_the_test_clusters_configuration_can_define_resources():
     config = '[resources.ledger]\nkind = "sqlite"\npath = "ledger.db"\nschema = "CREATE TABLE IF NOT EXISTS e(c)"\n'
     config += 'effects.credit.sql = "INSERT INTO e VALUES (:c)"\n'
     async with Cluster(1, config=config) as cluster, cluster.client() as client:
@@ -46,7 +46,7 @@ async def test_config_defines_resources():
             cluster.partition("n9")
 
 
-async def test_failure_of_a_node_is_raised_at_the_end():
+async def test_the_test_cluster_raises_a_nodes_failure_when_it_closes():
     async def run() -> None:
         async with Cluster(1, machine=Counters) as cluster:
             with pytest.raises(OutcomeUnknown):
@@ -56,7 +56,7 @@ async def test_failure_of_a_node_is_raised_at_the_end():
         await run()
 
 
-def test_partition_and_restart_on_the_simulator():
+def test_the_test_cluster_can_partition_and_restart_nodes_on_the_simulator():
     simulate(isolate_the_leader())
 
 
@@ -80,7 +80,7 @@ async def eventful_run() -> list[tuple[str, int, float]]:
     return seen
 
 
-def test_seed_decides_the_run():
+def test_the_same_seed_gives_the_same_simulated_run():
     first, again, other = (simulate(eventful_run(), seed=seed) for seed in (1, 1, 2))
     assert first == again != other
 

@@ -40,7 +40,7 @@ async def test_an_outbox_pauses_resumes_and_retries(tmp_path: Path) -> None:
         assert (await handle.result(), attempts) == (5, [1, 2])
 
 
-async def test_a_rate_holds_commands_back(tmp_path: Path) -> None:
+async def test_a_rate_limit_holds_commands_back(tmp_path: Path) -> None:
     outbox = Outbox()
     outbox.handlers("bank", guarantee="keyed", rate="1/h")
     pay = outbox.effect("pay", resource="bank", payload=int)(lambda context, cents: cents)

@@ -103,7 +103,7 @@ def seven(milliseconds: int) -> str:
     return str(uuid.UUID(int=milliseconds << 80 | 7 << 76 | 2 << 62 | 1))
 
 
-def test_expired_uuid7_is_refused() -> None:
+def test_a_uuid7_id_old_enough_to_have_expired_is_refused() -> None:
     counters = Counters()
     machine = embedded(counters)
     one = Retention(ids=1)
@@ -119,7 +119,7 @@ def test_expired_uuid7_is_refused() -> None:
     assert say(machine, 6, proposal("a", 1, fourth, one)).status == Status.APPLIED
 
 
-def test_expired_id_from_fast_clock_blocks_new_ids_only_briefly() -> None:
+def test_an_expired_uuid7_from_a_fast_clock_blocks_new_ids_only_briefly() -> None:
     counters = Counters()
     machine = embedded(counters)
     one = Retention(ids=1)
@@ -145,7 +145,7 @@ NO_ENVELOPES = [
 
 
 @pytest.mark.parametrize("junk", NO_ENVELOPES)
-def test_invalid_proposal_is_refused_and_ignored_if_logged(junk: bytes) -> None:
+def test_an_invalid_proposal_is_refused_and_is_skipped_if_already_in_the_log(junk: bytes) -> None:
     counters = Counters()
     machine = embedded(counters)
     with pytest.raises(CommandInvalid):
@@ -292,7 +292,7 @@ class Large(Counters):
 
 
 @pytest.mark.parametrize("kind", [Counters, Large])
-def test_snapshot_is_prepared_before_it_is_adopted(kind: type[Counters]) -> None:
+def test_a_snapshot_is_decoded_before_it_replaces_the_state(kind: type[Counters]) -> None:
     source = embedded()
     say(source, 1, proposal("a", 5, "x"))
     chunks = list(source.snapshot())

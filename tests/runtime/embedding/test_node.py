@@ -99,7 +99,7 @@ class Json:
         return json.loads(data)
 
 
-async def test_custom_codecs_and_lease_reads(tmp_path: Path) -> None:
+async def test_a_node_works_with_custom_codecs_and_lease_reads(tmp_path: Path) -> None:
     settings = counting(tmp_path).settings_of("n1")
     plain = Plain()
     async with Node(settings, plain, commands=Json(), results=Json(), lease_reads=True) as node:
@@ -181,7 +181,7 @@ async def test_linearizable_reads_need_a_quorum_and_stale_reads_do_not(tmp_path:
             await cluster.nodes[follower].propose(Add("a", 1), timeout=0.5)
 
 
-async def test_entries_yields_stored_and_new_entries(tmp_path: Path) -> None:
+async def test_the_entries_iterator_yields_stored_and_new_entries(tmp_path: Path) -> None:
     async with counting(tmp_path, 3) as cluster:
         leader, follower = await cluster.leader(), await cluster.follower()
         for number in range(3):
@@ -201,7 +201,7 @@ async def test_entries_yields_stored_and_new_entries(tmp_path: Path) -> None:
             assert (await anext(entries)).command == Add("b", 1)
 
 
-async def test_entries_raises_for_compacted_entries(tmp_path: Path) -> None:
+async def test_the_entries_iterator_raises_for_compacted_entries(tmp_path: Path) -> None:
     async with counting(tmp_path, snapshot_entries=10, retained_entries=0, segment_bytes=1 << 16) as cluster:
         node = cluster.nodes[await cluster.leader()]
         for _ in range(3):

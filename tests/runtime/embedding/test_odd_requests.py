@@ -70,7 +70,7 @@ async def prepare(client, method, name):
         *("lease.checkpoint", "scope.resign", "token.create", "cert.revoke", "member.add"),
     ],
 )
-def test_odd_values_are_refused_or_applied(method):
+def test_unusual_values_in_a_request_are_refused_or_applied_without_stopping_the_node(method):
     async def main():
         cluster = Cluster(1, machine=Counters, outbox=outbox, snapshot_entries=40)
         async with cluster, cluster.client(timeout_s=60) as client:

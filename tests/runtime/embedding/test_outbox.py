@@ -84,7 +84,7 @@ def everything(seen: list[Any]) -> tuple[Outbox, dict[str, Any]]:
     return outbox, {"row": row, "order": order, "nothing": nothing, "odd": odd, "once": once}
 
 
-async def test_types_make_the_round_trip(tmp_path: Path) -> None:
+async def test_typed_payloads_and_results_keep_their_types(tmp_path: Path) -> None:
     seen: list[Any] = []
     outbox, effects = everything(seen)
     async with counting(tmp_path, outbox=lambda: outbox) as cluster:
@@ -165,7 +165,7 @@ def test_payload_type_may_be_a_local_class() -> None:
             return Back(payload.name)
 
 
-def test_equal_payloads_are_equal_bytes() -> None:
+def test_equal_payloads_are_encoded_to_equal_bytes() -> None:
     _, effects = everything([])
     assert effects["row"].encode({"count": 1, "name": "a"}) == effects["row"].encode({"name": "a", "count": 1})
 

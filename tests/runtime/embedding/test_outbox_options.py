@@ -19,7 +19,7 @@ def one_node(outbox):
     return Cluster(1, outbox=lambda: outbox, heartbeat_s=1, election_timeout_s=timedelta(seconds=3))
 
 
-def test_not_before_and_deadline():
+def test_a_command_waits_for_not_before_and_expires_at_its_deadline():
     outbox, calls = Outbox(), []
     outbox.handlers("mail", guarantee="keyed")
 

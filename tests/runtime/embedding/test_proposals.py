@@ -54,7 +54,7 @@ async def test_node_starts_on_a_log_that_holds_bad_entries(tmp_path):
         assert await commands_until_end(node) == [Add("a", 1)]
 
 
-async def test_entries_leave_out_repeats_and_refusals_also_after_a_restart(tmp_path):
+async def test_the_entries_iterator_omits_repeated_and_refused_proposals_also_after_a_restart(tmp_path):
     async with counting(tmp_path, snapshot_entries=5) as cluster:
         node = cluster.nodes["n1"]
         for number in range(6):
@@ -70,7 +70,7 @@ async def test_entries_leave_out_repeats_and_refusals_also_after_a_restart(tmp_p
         assert len(cluster.machines["n1"].applied) < 7, "the rest came from a snapshot"
 
 
-async def test_entries_continue_from_a_state_and_its_index(tmp_path):
+async def test_the_entries_iterator_can_continue_from_the_index_of_a_state_that_was_read(tmp_path):
     async with counting(tmp_path) as cluster:
         node, machine = cluster.nodes["n1"], cluster.machines["n1"]
         await node.propose(Add("a", 1))

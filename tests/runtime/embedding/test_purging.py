@@ -20,7 +20,7 @@ def is_on_disk(folder: Path, text: bytes) -> bool:
 
 
 @pytest.mark.endure
-async def test_a_forgotten_command_leaves_the_files_of_an_idle_node(tmp_path: Path) -> None:
+async def test_a_forgotten_command_is_removed_from_the_files_of_an_idle_node(tmp_path: Path) -> None:
     outbox, send = mailing(Post())
     async with counting(tmp_path, outbox=lambda: outbox, retention_s=0.5) as cluster:
         folder = Path(cluster.settings_of(await cluster.leader()).data_dir)

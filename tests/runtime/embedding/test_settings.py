@@ -54,7 +54,7 @@ def test_unsupported_but_workable_settings_warn(change):
     assert [line["problem"].partition(":")[0] for line in logs] == list(change)
 
 
-def test_every_field_is_checked():
+def test_every_field_of_the_settings_is_validated():
     assert {field.name for field in dataclasses.fields(NodeSettings)} == {*_FILE_KEYS, "data_dir", "peers", "tls"}
 
 

@@ -68,7 +68,7 @@ async def proposed(second: FencepostError) -> object:
 
 @pytest.mark.scenario("S44")
 @pytest.mark.parametrize("refusal", [ClusterMismatch, PermissionDenied, CommandInvalid, OperationIdExpired])
-def test_refused_connection_leaves_earlier_try_unknown(refusal) -> None:
+def test_outcome_stays_unknown_if_the_retrys_connection_is_refused(refusal) -> None:
     with pytest.raises(OutcomeUnknown, match="op-1 may have been executed"):
         asyncio.run(proposed(refusal("no")))
 

@@ -99,7 +99,7 @@ def test_a_transaction_commits_only_with_a_current_token(driver, place, request)
 
 @endure
 @pytest.mark.parametrize("driver", [with_asyncpg, with_async_psycopg, with_async_sqlalchemy])
-async def test_asyncio_drivers(driver, url):
+async def test_guard_async_checks_tokens_with_each_asyncio_driver(driver, url):
     async with driver(url, autocommit=True) as connection:
         with pytest.raises(TypeError, match="guard_async"):
             guard(connection, token(50))
@@ -130,12 +130,12 @@ def test_sqlite_blocks_successor_until_commit_and_unlocks_on_refusal(file):
 
 @pytest.mark.requirement(36)
 @pytest.mark.parametrize("shown", [FencingToken(1, 2), "1.2", None, token(0), token(2**63), token("2"), token(1, "")])
-def test_only_a_valid_scope_token_is_taken(file, shown):
+def test_the_guard_accepts_only_a_valid_scope_token(file, shown):
     with with_sqlite3(file) as (connection, _), pytest.raises((TypeError, ValueError), match=r"(?i)token"):
         guard(connection, shown)
 
 
-def test_environment_token_is_missing_without_a_scope(monkeypatch):
+def test_the_environment_has_no_token_outside_a_scope(monkeypatch):
     monkeypatch.delenv("FENCEPOST_FENCING_TOKEN", raising=False)
     with pytest.raises(TokenMissing, match="FENCEPOST_FENCING_TOKEN"):
         environment_token()
@@ -188,7 +188,7 @@ def test_postgres_successor_waits_for_concurrent_holder_transactions(url, postgr
 
 
 @endure
-def test_postgres_installs_in_a_schema_that_an_administrator_made(url, postgres):
+def test_the_postgres_guard_installs_itself_in_a_schema_that_an_administrator_made(url, postgres):
     with login_role(postgres, "holder") as own:
         postgres.query("CREATE SCHEMA fencepost_scopes AUTHORIZATION holder; GRANT INSERT ON t TO holder")
         commit(own, token(2))
@@ -209,7 +209,7 @@ def test_postgres_guards_in_a_database_that_publishes_all_tables(url, postgres):
 
 @endure
 @pytest.mark.parametrize("prepared", ["SELECT 1", "CREATE SCHEMA fencepost_scopes"])
-def test_postgres_survives_a_race_to_install(url, postgres, prepared):
+def test_concurrent_installations_of_the_postgres_guard_do_not_fail(url, postgres, prepared):
     postgres.query(prepared)
     with ThreadPoolExecutor() as threads, psycopg.connect(url) as first:
         guard(first, token(2))
@@ -230,7 +230,7 @@ def test_postgres_refuses_a_stale_token_from_an_old_transaction_snapshot(url, le
 
 
 @endure
-def test_plain_sql_from_an_unprivileged_role_through_a_pooler(url, postgres):
+def test_the_guard_works_in_plain_sql_for_an_unprivileged_role_through_a_pooler(url, postgres):
     def psql(*commands):
         program = [require("psql", package="postgresql"), "-Xq", "-vVERBOSITY=sqlstate", pooled]
         return subprocess.run([*program, *(f"-c{each}" for each in commands)], capture_output=True, text=True).stderr
@@ -254,7 +254,7 @@ def test_plain_sql_from_an_unprivileged_role_through_a_pooler(url, postgres):
 
 
 @endure
-def test_redis_pipelines_and_scripts(redis):
+def test_the_guard_checks_tokens_in_redis_pipelines_and_scripts(redis):
     with Redis.from_url(redis.url) as client:
         for shown, error in STEPS:
             with expecting(error), client.pipeline() as pipeline:

@@ -38,7 +38,7 @@ async def reaches(http, key, state):
     await eventually_async(look, within_s=30, what=state)
 
 
-async def test_key_in_header_or_body_is_executed_once(http):
+async def test_a_command_is_executed_once_whether_its_id_is_in_a_header_or_the_body(http):
     first = await submit(http, '"a"', wait="done")
     assert (first.status_code, first.json()["state"], first.json()["replayed"]) == (200, "succeeded", False)
     for again in (await submit(http, "a"), await http.post("/v1/commands", json={**CREDIT, "id": "a"})):
@@ -107,7 +107,7 @@ async def test_a_failure_to_forward_leaves_an_earlier_attempt_unknown(http, monk
         (OperationIdReused, (422, "OPERATION_ID_REUSED")),
     ],
 )
-async def test_refusal_after_an_unknown_try_stays_unknown_unless_the_id_was_reused(
+async def test_outcome_stays_unknown_after_a_refused_retry_unless_the_id_was_reused(
     http, monkeypatch, refusal, expected
 ):
     def deposed(connection, requests):
@@ -251,7 +251,7 @@ async def test_commands_are_listed_by_time_and_error(http):
         assert (await http.get("v1/commands", params={"until": wrong})).status_code == 400
 
 
-async def test_events_resume_after_any_id(http):
+async def test_the_event_stream_resumes_after_any_event_id(http):
     def activated(event):
         return event["event"] == "activated"
 
@@ -314,7 +314,7 @@ async def test_revocation_ends_a_waiting_submission(http):
         assert "revoked" in waiting.result().text
 
 
-async def test_prepared_requests_get_the_same_responses(http):
+async def test_submissions_get_the_same_responses_whether_or_not_they_bypass_the_asgi_application(http):
     token = await http.cluster.token("shop", "submit:ledger")
     application, reached = http.node.http_port.app, []
     http.node.http_port.app = lambda *arguments: reached.append(1) or application(*arguments)

@@ -119,7 +119,7 @@ print(list_commands.sync(client=client, search="gener").commands[0].id)
 
 
 @pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
-async def test_curl_and_a_client_generated_from_a_valid_document(cluster):
+async def test_curl_and_a_client_generated_from_the_openapi_document_work(cluster):
     folder, url = cluster.folder, cluster.url((await cluster.roles())[1])
     curl = ("curl", "-sSf", "--cacert", "tls/ca.crt", "--cert", "tls/admin.crt", "--key", "tls/admin.key")
     headers = ("-HIdempotency-Key: curl", "-HContent-Type: application/json", "-HTransfer-Encoding: chunked")
@@ -144,7 +144,7 @@ parameters = { timeout = "50ms", generate_id = true }
 """
 
 
-async def test_schemathesis_finds_no_difference_from_the_document(cluster):
+async def test_schemathesis_finds_no_difference_from_the_openapi_document(cluster):
     (cluster.folder / "schemathesis.toml").write_text(SCHEMATHESIS)
     url = cluster.url((await cluster.roles())[1]) + "/openapi.json"
     headers = ("-H", f"Authorization: Bearer {cluster.admin_token}", "-H", "Accept: application/json")

@@ -39,7 +39,7 @@ async def test_a_credential_can_be_required_on_loopback(tmp_path):
 
 
 @pytest.mark.endure
-async def test_a_plain_node_beyond_loopback_warns_and_forwards_a_token(request, tmp_path):
+async def test_a_node_without_tls_beyond_loopback_warns_and_forwards_an_access_token(request, tmp_path):
     if not in_own_network(request):
         return
     async with HttpCluster(tmp_path, nodes=["n1", "n2"]) as cluster:

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from fencepost.runtime.http import pacing
 
 
-async def test_work_gets_no_more_than_its_share_of_the_time(monkeypatch):
+async def test_expensive_requests_get_no_more_than_their_share_of_the_time(monkeypatch):
     now = 0
 
     def work():

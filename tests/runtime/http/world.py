@@ -65,7 +65,10 @@ class HttpCluster(LocalCluster):
 
 @asynccontextmanager
 async def single_node(folder, **settings):
-    """An HTTP client of a node in this process, with the attributes ``node`` and ``cluster``."""
+    """Run a node in this process, and yield an HTTP client for it.
+
+    The client has the attributes ``node`` and ``cluster``.
+    """
     async with HttpCluster(folder, nodes=["n1"], definitions=CALM, **settings) as cluster, cluster.http("n1") as http:
         http.cluster, http.node = cluster, Server(load(folder / "n1.toml"))
         http.node.raft.election_deadline = 0

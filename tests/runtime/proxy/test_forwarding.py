@@ -76,8 +76,10 @@ async def between(tmp_path: Path, http_api: HttpApi) -> AsyncIterator[Between]:
     await made.close()
 
 
-async def test_headers_pass_byte_by_byte_in_both_directions(between: Between) -> None:
-    """Non-ASCII bytes in headers must not put an unsent request in doubt, or lose a response."""
+async def test_non_ascii_header_bytes_are_forwarded_unchanged_in_both_directions(between: Between) -> None:
+    """Failing on such bytes would leave a request in doubt although it was never sent, or would lose the
+    API's response.
+    """
     euro = "€".encode()
     answer = {"do": 400, "cents": 1, "headers": {"X-Name": euro.decode("latin-1"), "Content-Encoding": "gzip"}}
     given = {**SHOWN, "Idempotency-Key": "a"}
@@ -112,7 +114,7 @@ async def test_path_cannot_escape_upstream_prefix(between: Between, path: str) -
     assert between.api.rows("requests") == []
 
 
-async def test_head_response_has_no_invented_length(between: Between) -> None:
+async def test_the_proxy_adds_no_content_length_to_a_head_response(between: Between) -> None:
     response = await between.client.head(f"http://{between.server.address}/operations/a")
     assert "content-length" not in response.headers
 
@@ -124,7 +126,7 @@ async def test_fence_file_failure_is_reported_and_nothing_is_sent(between: Betwe
     assert between.api.rows("requests") == []
 
 
-async def test_stale_leader_is_refused_even_if_counting_fails(between: Between) -> None:
+async def test_a_stale_leader_is_refused_even_if_the_refusal_cannot_be_counted(between: Between) -> None:
     claim = {**SHOWN, "X-Fencepost-Token": "1.2"}
     address = f"http://{between.server.address}/.fencepost/claim"
     assert (await between.client.post(address, headers=claim)).status_code == 200
@@ -141,7 +143,7 @@ def test_unopenable_fence_file_gives_clear_error(tmp_path: Path, place: str) -> 
 
 
 def test_status_does_not_scan_stored_responses(tmp_path: Path) -> None:
-    """Anyone may request the status, and computing it blocks the thread that all requests need."""
+    """Computing the status must be cheap: anyone may request it, and it blocks the thread that all requests need."""
     steps: list[int] = []
 
     def told(store: ProxyStore) -> Any:
@@ -193,12 +195,13 @@ async def dots(between: Between) -> None:
 @pytest.mark.parametrize(
     ("function", "line", "fault", "test"),
     [
-        (Request.encoded, '.encode("latin-1")', ".encode()", test_headers_pass_byte_by_byte_in_both_directions),
+        (Request.encoded, '.encode("latin-1")', ".encode()",
+         test_non_ascii_header_bytes_are_forwarded_unchanged_in_both_directions),
         (_Response.on_header, '.strip().decode("latin-1")', ".strip().decode()",
-         test_headers_pass_byte_by_byte_in_both_directions),
+         test_non_ascii_header_bytes_are_forwarded_unchanged_in_both_directions),
         (FencedProxy._stored, "dropped = _DROPPED_FROM_ANSWERS | named",
          "dropped = _DROPPED_FROM_ANSWERS | named | {'content-encoding'}",
-         test_headers_pass_byte_by_byte_in_both_directions),
+         test_non_ascii_header_bytes_are_forwarded_unchanged_in_both_directions),
         (FencedProxy._send, '",".join(lines)', "lines[0]",
          test_connection_header_cannot_remove_the_token_or_idempotency_key),
         (FencedProxy._send, " - _KEPT", "",
@@ -209,9 +212,9 @@ async def dots(between: Between) -> None:
         (FencedProxy.__call__, "except sqlite3.Error as error:", "except ZeroDivisionError as error:",
          test_fence_file_failure_is_reported_and_nothing_is_sent),
         (FencedProxy.__call__, "contextlib.suppress(sqlite3.Error)", "contextlib.suppress(ZeroDivisionError)",
-         test_stale_leader_is_refused_even_if_counting_fails),
+         test_a_stale_leader_is_refused_even_if_the_refusal_cannot_be_counted),
         (HttpAnswer.raw_headers, 'method != "HEAD"', "True",
-         test_head_response_has_no_invented_length),
+         test_the_proxy_adds_no_content_length_to_a_head_response),
     ],
 )  # fmt: skip
 async def test_forwarding_tests_detect_a_planted_fault(

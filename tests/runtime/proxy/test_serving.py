@@ -235,7 +235,7 @@ async def test_each_scope_has_its_own_fence_even_in_a_file_of_an_older_version(p
 # -- repeats ------------------------------------------------------------------------------------------
 
 
-async def test_repeat_replays_response_without_calling_api(proxy: Proxy) -> None:
+async def test_a_repeated_request_gets_the_stored_response_without_reaching_the_api(proxy: Proxy) -> None:
     proxy.start()
     first, again = await proxy.post("a"), await proxy.post("a", term=2)
     assert (again.status_code, again.content) == (first.status_code, first.content)

@@ -65,7 +65,7 @@ async def test_a_command_commits_with_its_transaction(shop, driver):
 
 @only_postgres
 @pytest.mark.parametrize("driver", [drivers.with_asyncpg, drivers.with_async_psycopg, drivers.with_async_sqlalchemy])
-async def test_enqueue_async(shop, driver):
+async def test_enqueue_async_writes_a_row_and_refuses_an_autocommit_connection(shop, driver):
     with pytest.raises(ConfigurationError, match="autocommit"):
         async with driver(shop.url, autocommit=True) as connection:
             await enqueue_async(connection, "cards", "charge")
@@ -98,7 +98,7 @@ def test_an_invalid_command_is_refused_before_the_connection_is_used(arguments, 
     "text",
     ["2031-01-31 12:00:00.25", "2031-01-31t12:00:00.250z", " 2031-01-31T13:00:00.25+01:00 ", "1927627200.250000"],
 )
-def test_time_column_formats(text):
+def test_each_supported_format_of_a_time_column_is_parsed(text):
     assert command_of(Row(1, 1, "a", "r", "e", "", "{}", text)).not_before_ns == DUE_NS
 
 

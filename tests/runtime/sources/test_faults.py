@@ -198,7 +198,7 @@ async def test_lane_check_detects_a_planted_fault(shop, fault, lane):
 
 
 @only_sqlite
-async def test_metrics_and_a_clean_stop(shop):
+async def test_a_source_exports_metrics_and_its_node_stops_cleanly(shop):
     shop.fill(3, resource="undefined")
     shop.execute("UPDATE fencepost_outbox SET created_at = datetime('now', '-1 day') WHERE id = 2")
     http = f"127.0.0.1:{free_port()}"

@@ -103,7 +103,7 @@ async def test_row_level_security_stops_the_source_until_its_role_is_exempt(shop
         await shop.status(state="active", relayed=1, backlog=0)
 
 
-async def test_a_trigger_that_keeps_rows_is_reported(shop):
+async def test_a_trigger_that_prevents_deleting_relayed_rows_is_reported(shop):
     shop.execute("""CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
         CREATE TRIGGER keep BEFORE DELETE ON fencepost_outbox FOR EACH ROW EXECUTE FUNCTION keep()""")
     shop.insert(1)
@@ -141,7 +141,7 @@ async def test_a_row_that_cannot_be_converted_holds_up_only_its_lane(postgres, s
         assert "cannot be converted to UTF-8" in legacy.execute("SELECT max(error) FROM fencepost_outbox").fetchone()[0]
 
 
-async def test_init_names_an_outbox_of_a_later_schema_and_can_create_a_separate_one(shop):
+async def test_init_reports_an_outbox_table_later_in_the_search_path_and_can_create_a_separate_one(shop):
     shop.execute('CREATE SCHEMA "North"')
     shop.stack.callback(shop.execute, 'DROP SCHEMA "North" CASCADE')
     async with shop.node(keys=shop.keys.replace(shop.url, f"{shop.url}?search_path=%22North%22,public")):

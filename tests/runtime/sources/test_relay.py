@@ -163,7 +163,7 @@ async def test_refused_rows_are_retried_once_their_effect_is_defined(shop):
 
 @pytest.mark.endure
 @pytest.mark.parametrize(("lane", "limit"), [("a", "LANE_COMMANDS_MAX"), ("", "RESOURCE_COMMANDS_MAX")])
-async def test_the_backlog_of_a_stalled_resource_stays_in_the_table(shop, monkeypatch, lane, limit):
+async def test_the_backlog_of_a_stalled_resource_stays_in_the_source_table(shop, monkeypatch, lane, limit):
     monkeypatch.setattr(window, limit, 50)
     shop.fill(90, lane=lane, resource="books")
     shop.execute("UPDATE fencepost_outbox SET payload = '{}'")
@@ -176,7 +176,7 @@ async def test_the_backlog_of_a_stalled_resource_stays_in_the_table(shop, monkey
 
 
 @only_sqlite
-async def test_the_rows_of_a_full_resource_wait_and_hold_up_no_others(shop):
+async def test_rows_for_a_resource_at_its_limit_of_unfinished_commands_wait_and_block_no_others(shop):
     shop.fill(30, lane="a", resource="books")
     shop.execute("UPDATE fencepost_outbox SET payload = '{}', operation_id = id")
     shop.insert(1)
@@ -234,7 +234,7 @@ async def test_an_open_write_transaction_does_not_hold_up_committed_rows(shop, m
 
 @pytest.mark.endure
 @pytest.mark.parametrize(("encoding", "expected"), [("SQL_ASCII", ["é"]), ("LATIN1", ["é", "Ã©"])])
-async def test_database_encodings(postgres, tmp_path, encoding, expected):
+async def test_rows_are_relayed_from_databases_that_are_not_in_utf8(postgres, tmp_path, encoding, expected):
     postgres.query(f"CREATE DATABASE source_{encoding} ENCODING {encoding} LOCALE 'C' TEMPLATE template0")
     shop = Shop(tmp_path, f"{postgres.url.rpartition('/')[0]}/source_{encoding.lower()}")
     with shop.stack:
@@ -295,7 +295,7 @@ async def test_locked_rows_cause_no_delay_and_keep_lane_order(shop):
 
 
 @only_postgres
-async def test_outage_keeps_leadership_and_hides_password(postgres, shop, monkeypatch, caplog):
+async def test_a_database_outage_does_not_depose_the_leader_or_reveal_the_password(postgres, shop, monkeypatch, caplog):
     monkeypatch.setenv("SHOP_URL", shop.url.replace("owner@", "owner:hunter2@"))
     async with shop.node(keys='kind = "postgres"\nurl_env = "SHOP_URL"\n'):
         await shop.status(state="active")
@@ -356,7 +356,7 @@ async def test_a_wrong_url_parameter_is_not_blamed_on_the_network(shop, query, a
         ('kind = "postgres"\nurl_env = "UNSET_URL"', "source 'shop': the environment variable UNSET_URL is not set"),
     ],
 )
-def test_check_config(tmp_path, keys, message):
+def test_check_config_reports_mistakes_in_a_source_without_showing_its_password(tmp_path, keys, message):
     run("cluster", "init", "--nodes", "n1=127.0.0.1:7001", "--out", str(tmp_path))
     with (tmp_path / "n1.toml").open("a") as file:
         file.write(f"[sources.shop]\n{keys}")
@@ -387,7 +387,7 @@ with_django.place_order(Order(pk=3))
 
 
 @only_postgres
-async def test_the_examples_of_the_manual(shop):
+async def test_the_manuals_examples_of_enqueuing_produce_commands_that_are_executed(shop):
     for block in blocks(ROOT / "docs" / "sources.md", ROOT):
         if block.file:
             (shop.folder / block.file).write_text(block.text)

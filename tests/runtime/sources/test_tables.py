@@ -57,7 +57,7 @@ async def test_new_row_does_not_overtake_the_rows_of_a_repaired_lane(shop, table
     assert await payloads(table) == expected
 
 
-async def test_paused_lanes_and_resources_are_skipped_until_a_rewind(shop, table):
+async def test_rows_of_paused_lanes_and_resources_are_skipped_until_reading_restarts_from_the_beginning(shop, table):
     shop.insert(1)
     shop.insert(2, resource="mail")
     shop.insert(3, lane="b")
@@ -95,7 +95,7 @@ async def test_deposed_leaders_and_other_clusters_are_fenced(shop, table):
 
 
 @only_sqlite
-async def test_rows_are_found_after_a_restore_into_the_open_file(shop, table):
+async def test_rows_are_found_after_a_backup_is_restored_into_the_open_sqlite_file(shop, table):
     with closing(sqlite3.connect(":memory:")) as backup:
         shop.connection.backup(backup)
         shop.insert(1)
@@ -111,7 +111,7 @@ async def test_rows_are_found_after_a_restore_into_the_open_file(shop, table):
     ("version", "warnings"),
     [((3, 44, 5), 1), ((3, 44, 6), 0), ((3, 45, 1), 1), ((3, 50, 7), 0), ((3, 51, 2), 1), ((3, 51, 3), 0)],
 )
-async def test_a_version_with_the_wal_reset_bug_is_reported_once(shop, monkeypatch, version, warnings):
+async def test_a_sqlite_version_with_the_wal_reset_bug_is_reported_once(shop, monkeypatch, version, warnings):
     monkeypatch.setattr(sqlite3, "sqlite_version_info", version)
     with capture_logs() as logs:
         async with shop.table() as table:

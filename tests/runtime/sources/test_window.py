@@ -37,7 +37,7 @@ def backlog(monkeypatch):
 
 
 @pytest.mark.parametrize("order", [list, sorted], ids=["interleaved", "one after another"])
-async def test_a_working_lane_reaches_its_full_limit_beside_stuck_ones(backlog, order):
+async def test_a_working_lane_may_use_its_whole_limit_of_unfinished_commands_although_others_are_stuck(backlog, order):
     await backlog.relay(order(f"stuck {number % 15}" for number in range(22_000)))
     assert not await backlog.window.resume()
     for expected in (8, 128, 2000, 2000):

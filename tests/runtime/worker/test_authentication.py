@@ -42,7 +42,7 @@ def post(body: bytes, *, signed: bytes | None = None, secret: str | None = SECRE
     return statuses[0][:3], outcome
 
 
-def test_only_signed_recent_calls_run() -> None:
+def test_a_worker_runs_only_calls_that_are_signed_and_recent() -> None:
     call, refused = documented_call(), ("401", "not_attempted")
     assert post(call) == ("200", "done")
     assert post(call.replace(b"500", b"900"), signed=call) == refused
@@ -69,7 +69,9 @@ def test_app_needs_a_usable_secret(secret: str) -> None:
         Worker(outbox_of(lambda *_: None), secret=secret)
 
 
-async def test_rotation_without_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_workers_secret_can_be_rotated_without_a_restart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(secrets, "REREAD_S", 0)
     file = tmp_path / "secret"
     file.write_text(f"{SECRET}\r\n", encoding="utf-8-sig")

@@ -122,7 +122,7 @@ def test_django_reconnects_in_a_node(project: Path, postgres: PostgresServer, mo
     assert done.stdout.split() == ["1"] * 4, done.stderr
 
 
-async def test_mounted_beside_flask(tmp_path: Path) -> None:
+async def test_a_worker_can_be_mounted_beside_a_flask_application(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(FLASK)
     async with WorkerProcess(tmp_path, gunicorn("shop:app")) as worker, leader(f"{worker.url}/fencepost") as resource:
         assert json.loads((await execute(resource, "x" * 500_000)).result) == ["shop", 500_000]

@@ -61,7 +61,7 @@ effects.refund = {{}}
 """
 
 
-async def test_deploy_and_crash_of_a_worker(tmp_path: Path) -> None:
+async def test_commands_survive_the_redeployment_and_the_crash_of_a_worker(tmp_path: Path) -> None:
     (tmp_path / "effects.py").write_text(RELEASE_1)
     worker = WorkerProcess(tmp_path)
     (tmp_path / "node-secret").write_text(SECRET)
@@ -120,7 +120,7 @@ async def test_deploy_and_crash_of_a_worker(tmp_path: Path) -> None:
     ],
     ids=["exposed", "address", "import", "type", "port taken"],
 )
-def test_worker_refuses_to_start(tmp_path: Path, source: str, listen: str, message: str) -> None:
+def test_a_misconfigured_worker_refuses_to_start(tmp_path: Path, source: str, listen: str, message: str) -> None:
     (tmp_path / "effects.py").write_text(source)
     environment = {name: value for name, value in os.environ.items() if not name.startswith("FENCEPOST_")}
     with socket.create_server(("127.0.0.1", 0)) as taken:  # The port is taken, so even a faulty worker cannot listen.
@@ -130,7 +130,7 @@ def test_worker_refuses_to_start(tmp_path: Path, source: str, listen: str, messa
 
 
 @pytest.mark.servers
-async def test_worker_in_node_js(tmp_path: Path) -> None:
+async def test_a_worker_written_in_node_js_executes_commands(tmp_path: Path) -> None:
     command = [find_program("node", "nodejs", package="nodejs"), str(ROOT / "examples/node-worker/worker.mjs")]
     worker = WorkerProcess(tmp_path, lambda port: [*command, str(port)])
     effects = {"charge": ServiceEffect(), "refund": ServiceEffect()}

@@ -125,7 +125,7 @@ async def test_leader_waits_for_the_handlers_own_timeout() -> None:
         assert json.loads((await execute(resource)).result) > asyncio.get_running_loop().time() + 100
 
 
-async def test_late_result_goes_to_the_next_attempt() -> None:
+async def test_the_result_of_a_call_that_timed_out_is_returned_to_the_next_attempt() -> None:
     calls, entered, go = [], threading.Event(), threading.Event()
 
     def slow(context: Any, _: Any) -> int:
@@ -156,14 +156,16 @@ async def test_query_resolves_a_crashed_naked_effect_and_an_attempt_past_the_hor
         assert outcome.status is AttemptStatus.DOUBT
 
 
-async def test_stronger_guarantee_than_the_handlers_is_refused() -> None:
+async def test_a_resource_that_promises_a_stronger_guarantee_than_its_worker_is_refused() -> None:
     async with service(outbox_of(echo, "naked"), "keyed") as resource:
         with pytest.raises(ResourceUnavailable, match="takes the resource for keyed, but its handlers are naked"):
             await resource.claim(token(1), "n1")
         assert (await execute(resource)).status is AttemptStatus.NOT_ATTEMPTED
 
 
-async def test_missing_effect_waits_and_is_named_until_deployed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_effect_that_the_worker_lacks_is_reported_and_its_commands_wait_until_it_is_deployed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(adapter, "DESCRIBE_INTERVAL_S", 0.01)
     new = outbox_of(echo)
     new.effect("refund", resource="shop", payload=Any)(echo)
@@ -222,7 +224,7 @@ async def test_refused_connection_is_not_an_attempt() -> None:
     assert raised.value.outcome is Outcome.RETRY
 
 
-async def test_mounted_in_starlette() -> None:
+async def test_a_worker_can_be_mounted_in_a_starlette_application() -> None:
     with closing(Worker(outbox_of(echo), secret=SECRET)) as worker:
         app = Starlette(routes=[Mount("/fencepost", worker.asgi())])
         async with served(app) as url, leader(f"{url}/fencepost") as resource:

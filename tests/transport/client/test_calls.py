@@ -157,7 +157,7 @@ async def test_call_without_leader_raises_no_leader() -> None:
             await client.call("m", {}, leader=True)
 
 
-async def test_call_waits_for_new_leader_while_dead_one_is_named() -> None:
+async def test_call_waits_for_a_new_leader_while_followers_still_name_the_dead_one() -> None:
     """Followers name the dead leader until they time out. They are reachable, so NO_ENDPOINT would be wrong."""
     dead = await unused_address()
     async with FakeNode("n1") as one, FakeNode("n2") as two:
@@ -208,7 +208,7 @@ async def test_submit_many_limits_the_commands_in_flight() -> None:
         assert 1 < most <= 32
 
 
-async def test_an_async_source_is_read_while_answers_come() -> None:
+async def test_submit_many_yields_answers_while_it_still_reads_an_async_iterable() -> None:
     async with FakeNode() as node, client_of(node.address) as client:
         answered = Changes()
         taken: list[str] = []
@@ -236,7 +236,7 @@ async def test_a_bad_command_among_many_is_yielded_with_its_error() -> None:
         assert [type(results[name]).__name__ for name in "abc"] == ["Answer", "OperationIdReused", "Answer"]
 
 
-async def test_source_error_is_raised_after_earlier_results() -> None:
+async def test_an_error_in_the_iterable_of_commands_is_raised_after_earlier_results() -> None:
     async with FakeNode() as node, client_of(node.address) as client:
 
         def source() -> Iterator[Command]:
@@ -274,6 +274,6 @@ async def test_leaving_early_cancels_pending_commands() -> None:
         assert not [request for request in client._engines.current()._table.values() if not request.future.done()]
 
 
-async def test_empty_source_yields_nothing() -> None:
+async def test_submit_many_yields_nothing_for_an_empty_iterable() -> None:
     async with client_of(await unused_address()) as client:
         assert [x async for x in client.submit_many([])] == []

@@ -32,7 +32,7 @@ def client_of(*addresses):
     return Client(addresses, timeout_s=DEADLINE_S, sweep_s=0.03)
 
 
-async def test_a_client_outlives_the_only_node_it_was_given():
+async def test_a_client_keeps_working_after_the_only_node_it_was_given_has_gone():
     async with Member("n2") as two, Member("n1", peers={"n2": two.address}) as one, client_of(one.address) as client:
         await client.submit(command("a"))
         await client.submit(command("b"))
@@ -109,7 +109,7 @@ async def test_uuid_id_and_dict_payload_are_accepted():
                 await client.submit(Command(operation_id, "r", "e", "", payload))
 
 
-async def test_the_reason_of_a_full_node_reaches_the_caller():
+async def test_a_nodes_reason_for_being_full_reaches_the_caller():
     class Full(asyncio.Protocol):
         def connection_made(self, transport):
             self.transport = transport

@@ -34,7 +34,7 @@ async def test_an_unanswered_cancel_has_an_unknown_outcome():
 
 
 @pytest.mark.parametrize("denial", [PermissionDenied, Unauthenticated, CommandInvalid, OperationIdExpired])
-async def test_a_denied_retry_leaves_the_first_attempt_unknown(denial):
+async def test_the_outcome_stays_unknown_if_the_retry_is_denied_access(denial):
     async with FakeNode() as node, Client([node.address]) as client:
         node.role = "leader"
         node.once.append(answering(AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN"))
@@ -67,7 +67,7 @@ async def test_a_call_skips_a_member_that_was_forgotten_meanwhile():
         assert endpoints.rotation() == list(endpoints)
 
 
-async def test_a_proposal_is_measured_in_bytes():
+async def test_the_size_of_a_proposal_is_measured_in_bytes():
     async with FakeNode() as node, Client([node.address]) as client:
         with pytest.raises(CommandInvalid, match="2097152 bytes"):
             await client.propose(memoryview(bytes(2 << 20)).cast("Q"))

@@ -207,7 +207,7 @@ async def test_unreachable_cluster_raises_no_endpoint() -> None:
         assert caught.value.exit_code == 3
 
 
-async def test_unreachable_after_fails_before_timeout() -> None:
+async def test_unreachable_after_setting_makes_a_submission_fail_before_its_timeout() -> None:
     async with Client([await unused_address()], sweep_s=0.02, unreachable_after_s=0.1) as client:
         # The client's default timeout is 30 s, longer than this test waits.
         async with asyncio.timeout(DEADLINE_S):
@@ -261,7 +261,7 @@ async def test_timeout_error_reports_known_outcome(script: object, error: type[E
         assert caught.value.tried  # type: ignore[attr-defined]
 
 
-async def test_unknown_outcome_survives_later_refusal() -> None:
+async def test_the_outcome_stays_unknown_if_a_later_try_is_refused() -> None:
     async with FakeNode(script=follow) as node, client_of(node.address, timeout_s=0.6) as client:
         node.once = [UNKNOWN]
         with pytest.raises(OutcomeUnknown) as caught:
@@ -272,7 +272,7 @@ async def test_unknown_outcome_survives_later_refusal() -> None:
 
 
 async def test_command_in_doubt_fails_at_once() -> None:
-    """The whole cluster does not know the outcome, so the client neither retries nor waits for its own timeout."""
+    """No node knows the outcome of a command in doubt, so the client neither retries nor waits for its own timeout."""
 
     def in_doubt(node: FakeNode, connection: Connection, request: SubmitRequest) -> Answer:
         state = CommandState.IN_DOUBT.value
@@ -286,7 +286,7 @@ async def test_command_in_doubt_fails_at_once() -> None:
         assert len(node.submissions) == 1
 
 
-async def test_client_leaves_node_that_answers_unknown() -> None:
+async def test_the_client_switches_nodes_if_one_answers_that_the_outcome_is_unknown() -> None:
     """A partitioned node still has the running command but never learns its outcome.
 
     The client must move on to the new leader, which knows the outcome.
@@ -426,7 +426,7 @@ async def test_silent_endpoint_does_not_delay_others() -> None:
 # -- cancellation and closing ---------------------------------------------------------------------
 
 
-async def test_cancelling_one_submitter_leaves_the_others() -> None:
+async def test_cancelling_one_submission_does_not_affect_the_others() -> None:
     async with FakeNode(script=silent) as node, client_of(node.address) as client:
         first = asyncio.ensure_future(client.submit(command("a")))
         await node.changes.until(lambda: node.frames)

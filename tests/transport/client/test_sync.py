@@ -49,7 +49,7 @@ async def test_closing_wakes_blocked_callers():
             client.submit(command())
 
 
-async def test_submit_many_reads_its_source_on_the_calling_thread_within_the_window():
+async def test_submit_many_reads_its_commands_on_the_calling_thread_and_limits_those_in_flight():
     results = {}
 
     def source(caller):

@@ -155,7 +155,7 @@ async def test_oversized_request_gets_error_while_still_sending(monkeypatch: pyt
         await eventually_async(partial(over, server), within_s=5, what="the connection is over")
 
 
-async def test_endless_sender_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_client_that_never_stops_sending_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_connection, "LINGER_S", 0.05)
     async with serving(body_bytes_max=100) as server, connected(server) as (reader, writer):
         writer.write(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 101\r\n\r\n")
@@ -202,7 +202,7 @@ async def test_incomplete_requests_and_idle_connections_time_out(monkeypatch: py
         await gone(writer)
 
 
-async def test_idle_connections_cannot_keep_a_probe_out() -> None:
+async def test_idle_connections_cannot_block_a_health_probe() -> None:
     async with serving(connections_max=3) as server:
         idle = [await asyncio.open_connection(*parse_address(server.address)) for _ in range(3)]
 
@@ -220,7 +220,7 @@ async def test_idle_connections_cannot_keep_a_probe_out() -> None:
     ("host", "exposed"),
     [("127.0.0.1", False), pytest.param("0.0.0.0", True, marks=pytest.mark.endure), ("127.0.0.9", False)],
 )
-async def test_port_knows_whether_it_is_exposed(request, host: str, exposed: bool) -> None:
+async def test_the_port_knows_whether_it_listens_beyond_loopback(request, host: str, exposed: bool) -> None:
     if exposed and not in_own_network(request):
         return
     server = HttpPort(f"{host}:0", buffered(echo))

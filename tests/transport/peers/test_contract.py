@@ -33,7 +33,7 @@ async def test_every_message_arrives_as_it_was_sent(cluster: Cluster) -> None:
         assert [type(message) for message in arrived] == [type(message) for message in sent]
 
 
-async def test_one_message_object_for_several_peers(cluster: Cluster) -> None:
+async def test_one_message_object_can_be_sent_to_several_peers(cluster: Cluster) -> None:
     message = AppendEntries(3, 6, 2, 5, 1, ENTRIES)
     for peer in ("n2", "n3"):
         cluster.transport("n1").send(peer, message)
@@ -52,7 +52,7 @@ async def test_order_is_kept_between_two_nodes(cluster: Cluster) -> None:
     assert cluster.handlers["n2"].of("n1") == messages
 
 
-async def test_both_directions_and_all_pairs(cluster: Cluster) -> None:
+async def test_messages_flow_in_both_directions_between_all_pairs_of_nodes(cluster: Cluster) -> None:
     names = list(cluster.handlers)
     for source in names:
         for to in names:

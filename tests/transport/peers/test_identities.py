@@ -52,7 +52,7 @@ def test_second_process_on_copied_directory_is_refused(first_dialled: bool, seco
     meet(known, n2(6, "aaaa"), dialled=second_dialled)
 
 
-def test_restart_is_not_taken_for_copy() -> None:
+def test_a_restarted_peer_is_not_mistaken_for_a_copy_of_its_directory() -> None:
     known = identities()
     for boot, process in ((1, "aaaa"), (2, "bbbb"), (7, "cccc"), (7, "cccc")):
         meet(known, n2(boot, process))
@@ -75,7 +75,7 @@ def test_lower_boot_number_is_refused_after_a_higher_one() -> None:
         meet(known, n2(6, "aaaa"))
 
 
-def test_peer_without_process_id_skips_copy_check() -> None:
+def test_a_peer_that_sends_no_process_id_is_not_checked_for_being_a_copy() -> None:
     known = identities()
     meet(known, n2(6, "aaaa"))
     meet(known, n2(0, ""))

@@ -219,7 +219,7 @@ async def test_foreign_node_is_refused_with_reason(changes: dict[str, Any], says
 
 
 @pytest.mark.scenario("S21")
-async def test_peer_that_lost_acknowledged_entries_is_refused_once_and_fails() -> None:
+async def test_a_peer_that_lost_acknowledged_entries_is_refused_once_and_stops_with_an_error() -> None:
     lost = AcknowledgedLost("entries up to 50 are gone", next_step="replace it")
     failures: list[BaseException] = []
     one, two = await unused_address(), await unused_address()
@@ -247,7 +247,7 @@ async def test_peer_that_lost_acknowledged_entries_is_refused_once_and_fails() -
         await follower.close()
 
 
-async def test_other_refusals_do_not_stop_node() -> None:
+async def test_ordinary_handshake_refusals_do_not_stop_the_refused_node() -> None:
     failures: list[BaseException] = []
     one, two = await unused_address(), await unused_address()
     first = transport_of(local_node("n1"), one, {})
@@ -317,7 +317,7 @@ async def test_idle_connections_are_closed_and_clients_redirected() -> None:
         await transport.close()
 
 
-async def test_only_messages_pass_after_the_handshake() -> None:
+async def test_only_peer_message_frames_are_accepted_after_the_handshake() -> None:
     handler = Recorder()
     transport = transport_of(local_node("n1"), "127.0.0.1:0", {"n2": await unused_address()}, handler)
     await transport.start()
@@ -407,7 +407,7 @@ async def test_peer_that_starts_late_is_connected() -> None:
         await two.close()
 
 
-async def test_incoming_connection_skips_backoff() -> None:
+async def test_an_incoming_connection_triggers_a_redial_without_waiting_for_the_backoff() -> None:
     # The backoff lasts hours, so only the peer's own connection can trigger a redial during the test.
     hours = LIMITS._replace(backoff_first_s=7200.0, backoff_most_s=7200.0)
     one_address, two_address = await unused_address(), await unused_address()
@@ -547,7 +547,7 @@ async def test_connection_accepted_after_close_is_closed() -> None:
     assert transport._port.connections == set()
 
 
-async def test_closing_in_the_middle_of_a_dial() -> None:
+async def test_closing_does_not_wait_for_a_dial_in_progress() -> None:
     async with Proxy("127.0.0.1:1") as proxy:
         proxy.frozen = True
         transport = transport_of(local_node("n1"), "127.0.0.1:0", {"n2": proxy.address})

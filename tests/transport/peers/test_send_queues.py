@@ -11,7 +11,7 @@ def queue() -> FrameQueue:
     return FrameQueue(bytes_max=100, count_max=4)
 
 
-def test_order_is_kept() -> None:
+def test_queued_frames_keep_their_order() -> None:
     q = queue()
     for frame in (b"a", b"b", b"c"):
         assert q.add(frame, heartbeat=False) == 0
@@ -52,13 +52,13 @@ def test_exceeding_the_frame_limit_drops_the_whole_queue() -> None:
     assert q.add(b"x", heartbeat=False) == 5
 
 
-def test_one_frame_larger_than_the_queue_fits_alone() -> None:
+def test_a_frame_larger_than_the_byte_limit_is_accepted_by_an_empty_queue() -> None:
     q = queue()
     assert q.add(b"x" * 1000, heartbeat=False) == 0
     assert q.take() == [b"x" * 1000]
 
 
-def test_heartbeat_after_overflow_is_not_coalesced() -> None:
+def test_a_heartbeat_after_an_overflow_is_not_merged_with_a_dropped_one() -> None:
     q = queue()
     q.add(b"beat1", heartbeat=True)
     q.clear()

@@ -111,7 +111,7 @@ async def test_a_new_peer_is_dialled_and_the_others_are_left_alone(nodes: Nodes)
     assert nodes.handlers["n1"].unreachable_peers == []
 
 
-async def test_unchanged_list_including_this_node_has_no_effect(nodes: Nodes) -> None:
+async def test_setting_the_same_peers_again_has_no_effect_even_if_this_node_is_listed(nodes: Nodes) -> None:
     one, _ = await nodes.pair()
     links = dict(one._links)
     for _ in range(3):

@@ -39,7 +39,9 @@ def test_every_frame_type_has_a_sample() -> None:
 
 
 @pytest.mark.parametrize(("frame_type", "value", "frame"), BODIES)
-def test_round_trip(frame_type: FrameType, value: Any, frame: bytes) -> None:
+def test_every_frame_body_is_unchanged_by_encoding_and_decoding(
+    frame_type: FrameType, value: Any, frame: bytes
+) -> None:
     found_type, body = body_of(frame)
     assert found_type == frame_type
     decoded = decode_body(found_type, body)
@@ -174,7 +176,7 @@ def test_handshake_may_have_unknown_fields() -> None:
 
 
 @pytest.mark.parametrize("kind", [kind for kind in all_errors().values() if kind.__module__.endswith("core.errors")])
-def test_errors_keep_their_class(kind: type[FencepostError]) -> None:
+def test_errors_keep_their_class_through_encoding_and_decoding(kind: type[FencepostError]) -> None:
     sent = kind("why", tried=["a  refused"], next_step="do this")
     _, body = body_of(encode_reply_error(4, sent))
     reply = decode_body(FrameType.REPLY_ERROR, body)
@@ -190,7 +192,7 @@ def test_an_error_of_a_newer_node_keeps_its_outcome() -> None:
     assert "BRAND_NEW" in error.message
 
 
-def test_overridden_outcome_survives_round_trip() -> None:
+def test_an_errors_overridden_outcome_survives_encoding_and_decoding() -> None:
     error = NoLeader("x", outcome=Outcome.UNKNOWN)
     _, body = body_of(encode_reply_error(1, error))
     assert error_of(decode_body(FrameType.REPLY_ERROR, body).error).outcome is Outcome.UNKNOWN

@@ -104,7 +104,7 @@ def test_huge_declared_length_is_refused_before_the_body_arrives() -> None:
     assert decoder.held_bytes == 0
 
 
-def test_the_limit_is_exact_and_can_be_raised() -> None:
+def test_the_frame_size_limit_is_exact_and_can_be_raised() -> None:
     body = b"b" * HANDSHAKE_BODY_BYTES_MAX
     assert decode([encode_frame(1, body)]) == ([Frame(1, body)], None)
     larger = encode_frame(1, body + b"b")
@@ -112,7 +112,7 @@ def test_the_limit_is_exact_and_can_be_raised() -> None:
     assert decode([larger], limit=len(body) + 1) == ([Frame(1, body + b"b")], None)
 
 
-def test_buffer_is_bounded_by_limit() -> None:
+def test_the_decoders_buffer_is_bounded_by_the_frame_size_limit() -> None:
     decoder = FrameDecoder(limit=1000)
     decoder.feed(encode_frame(1, b"x" * 1000)[:-1])
     assert decoder.held_bytes == HEADER_BYTES + 999
@@ -140,7 +140,7 @@ def test_foreign_protocol_is_refused_and_named(stranger: bytes, says: str) -> No
 
 
 @pytest.mark.requirement(107)
-def test_another_version_is_named() -> None:
+def test_a_frame_of_another_protocol_version_is_refused_with_that_version_named() -> None:
     frame = bytearray(encode_frame(1, b""))
     frame[2] = 9
     _, failure = decode([bytes(frame)])
@@ -149,13 +149,13 @@ def test_another_version_is_named() -> None:
     assert failure.next_step
 
 
-def test_another_group_is_refused() -> None:
+def test_a_frame_for_another_raft_group_is_refused() -> None:
     _, failure = decode([b"FP\x01\x01" + pack(">III", 1, 0, 0)])
     assert failure is not None
     assert "group 1" in failure.message
 
 
-def test_frames_before_invalid_one_are_returned_and_failure_persists() -> None:
+def test_frames_before_an_invalid_one_are_returned_and_the_decoder_then_stays_failed() -> None:
     decoder = FrameDecoder()
     assert decoder.feed(STREAM + b"GET /") == FRAMES
     assert decoder.failure is not None

@@ -71,7 +71,7 @@ def test_new_peer_is_admitted() -> None:
         ({"node_id": "ä" * (NODE_ID_BYTES_MAX // 2 + 1)}, "not a node id"),
     ],
 )
-def test_refusals_of_a_peer_that_dials(changes: dict[str, Any], says: str) -> None:
+def test_each_mismatch_in_the_hello_of_a_dialling_peer_is_refused(changes: dict[str, Any], says: str) -> None:
     hello = msgspec.structs.replace(hello_to_peer(N2, "n1"), **changes)
     with pytest.raises(HandshakeRefused, match=says) as caught:
         check_hello(hello)
@@ -80,7 +80,7 @@ def test_refusals_of_a_peer_that_dials(changes: dict[str, Any], says: str) -> No
 
 @pytest.mark.scenario("S38")
 @pytest.mark.parametrize(("changes", "says"), [*REFUSALS, ({"node_id": "n9"}, "expected n2, but n9 answers")])
-def test_refusals_of_a_peer_that_answers(changes: dict[str, Any], says: str) -> None:
+def test_each_mismatch_in_the_answer_of_a_dialled_peer_is_refused(changes: dict[str, Any], says: str) -> None:
     welcome = msgspec.structs.replace(welcome_to_peer(N2), **changes)
     with pytest.raises(HandshakeRefused, match=says):
         check_welcome(N1, "n2", welcome, known_instances=KNOWN)
@@ -143,13 +143,15 @@ def test_different_initial_voters_are_refused(voters: tuple[str, ...]) -> None:
         ((), ()),
     ],
 )
-def test_same_voters_and_joined_nodes_are_admitted(one: tuple[str, ...], other: tuple[str, ...]) -> None:
+def test_nodes_with_the_same_initial_voters_and_nodes_that_joined_later_are_admitted(
+    one: tuple[str, ...], other: tuple[str, ...]
+) -> None:
     here, there = N1._replace(bootstrap_voters=one), N2._replace(bootstrap_voters=other)
     check_peer_hello(here, hello_to_peer(there, "n1"), peers=(), known_instances={})
     check_welcome(here, "n2", welcome_to_peer(there), known_instances={})
 
 
-def test_missing_bootstrap_digest_means_joined_node() -> None:
+def test_a_peer_without_a_digest_of_initial_voters_is_treated_as_having_joined_later() -> None:
     """Older versions omit the digest of the initial voters, and must be able to read a handshake that has it."""
     for sent in (hello_to_peer(FIRST, "n2"), welcome_to_peer(FIRST)):
         fields = msgspec.msgpack.decode(msgspec.msgpack.encode(sent))
@@ -163,7 +165,7 @@ def test_bootstrap_digest_is_stable() -> None:
     assert FIRST.bootstrap_digest == "81d73b4220601f6ecc00c89a1c5d15a1"
 
 
-def test_changed_disk_is_reported_before_other_voters() -> None:
+def test_a_changed_disk_is_reported_in_preference_to_different_initial_voters() -> None:
     """If a directory was wiped and recreated with other voters, the lost data is the more important error."""
     other = N2._replace(instance_id="other", bootstrap_voters=("n2", "n4"))
     with pytest.raises(HandshakeRefused, match="disk was wiped or replaced"):
@@ -199,7 +201,7 @@ def test_client_is_admitted_with_or_without_cluster_id() -> None:
         ({"to_node_id": "n2"}, "asks for node n2"),
     ],
 )
-def test_refusals_of_a_client(changes: dict[str, Any], says: str) -> None:
+def test_each_mismatch_in_the_hello_of_a_client_is_refused(changes: dict[str, Any], says: str) -> None:
     hello = msgspec.structs.replace(hello_of_client(), **changes)
     with pytest.raises(HandshakeRefused, match=says):
         check_client_hello(N1, hello)

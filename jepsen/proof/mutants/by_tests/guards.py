@@ -18,21 +18,21 @@ MUTANTS = (
         postgres_guard._trigger,
         "INSERT OR UPDATE OR DELETE OR TRUNCATE",
         "INSERT OR UPDATE OR DELETE",
-        "test_guard.py::test_observe_applies_and_counts_each_statement_without_a_token",
+        "test_guard.py::test_observe_mode_allows_and_counts_each_statement_without_a_token",
     ),
     _mutant(
         "any pass is good",
         postgres_guard._trigger,
         "IS DISTINCT FROM pg_catalog.txid_current()::text",
         "IS NULL",
-        "test_guard.py::test_enforce_refuses_only_writes_without_a_token",
+        "test_guard.py::test_enforce_mode_refuses_only_writes_without_a_token",
     ),
     _mutant(
         "our own writes show nothing",
         Constant(tables, "LOCK_FENCE"),
         ", set_config('fencepost.pass', txid_current()::text, true)",
         "",
-        "test_guard.py::test_enforce_refuses_only_writes_without_a_token",
+        "test_guard.py::test_enforce_mode_refuses_only_writes_without_a_token",
         copy=Constant(tables, "LOCK_FENCE_WITHOUT_LOOKUP"),
     ),
     _mutant(
@@ -63,7 +63,7 @@ MUTANTS = (
         Guard.step,
         "await self._count(connection)",
         "pass",
-        "test_guard.py::test_a_write_committed_while_the_mode_change_waits_prevents_it",
+        "test_guard.py::test_a_concurrent_write_without_a_token_prevents_a_change_of_fence_mode",
     ),
     _mutant(
         "a token is compared without a lock",
@@ -102,7 +102,7 @@ MUTANTS = (
         Constant(postgres_guard, "SCHEMA"),
         "IF TG_OP = 'UPDATE' THEN",
         "IF TG_OP = 'UPDATE' THEN RETURN NEW;",
-        "test_guard.py::test_the_mode_advances_one_step_at_a_time_and_never_back",
+        "test_guard.py::test_the_fence_mode_advances_one_step_at_a_time_and_never_back",
         copy=Constant(postgres_connection, "GUARD_SCHEMA"),
     ),
     _mutant(
@@ -110,7 +110,7 @@ MUTANTS = (
         Constant(postgres_guard, "SCHEMA"),
         "CREATE TRIGGER latch_all BEFORE TRUNCATE ON fencepost.modes",
         "-- ",
-        "test_guard.py::test_the_mode_advances_one_step_at_a_time_and_never_back",
+        "test_guard.py::test_the_fence_mode_advances_one_step_at_a_time_and_never_back",
         copy=Constant(postgres_connection, "GUARD_SCHEMA"),
     ),
     _mutant(
@@ -118,7 +118,7 @@ MUTANTS = (
         Guard.batch_done,
         "if not written <= self._tables:",
         "if False:",
-        "test_guard.py::test_observe_applies_and_counts_each_statement_without_a_token",
+        "test_guard.py::test_observe_mode_allows_and_counts_each_statement_without_a_token",
     ),
     _mutant(
         "guards that were undone are thought to stand",
@@ -139,7 +139,7 @@ MUTANTS = (
         Guard.claimed,
         "{PATIENCE_MS}",
         "30000",
-        "test_guard.py::test_a_claim_does_not_wait_long_for_a_guard",
+        "test_guard.py::test_a_claim_does_not_wait_long_for_the_lock_needed_to_guard_a_table",
     ),
     _mutant(
         "parts of a table are not guarded",
@@ -160,14 +160,14 @@ MUTANTS = (
         Constant(postgres_guard, "FOLD"),
         "DELETE FROM fencepost.unfenced WHERE ctid",
         "UPDATE fencepost.unfenced SET low = low WHERE ctid",
-        "test_guard.py::test_counts_are_merged_without_loss",
+        "test_guard.py::test_counts_of_writes_without_a_token_are_merged_without_loss",
     ),
     _mutant(
         "applications are told apart without end",
         Constant(postgres_guard, "FOLD"),
         "WHEN known.writers <",
         "WHEN 0 <",
-        "test_guard.py::test_counts_are_merged_without_loss",
+        "test_guard.py::test_counts_of_writes_without_a_token_are_merged_without_loss",
     ),
     _mutant(
         "the format stays that of a version that would be refused",
@@ -181,7 +181,7 @@ MUTANTS = (
         PostgresResource._pass_fence,
         "rises = check_fence(",
         "rises = 0 and check_fence(",
-        "test_guard.py::test_only_the_fence_holder_changes_the_mode",
+        "test_guard.py::test_only_the_fence_holder_can_change_the_fence_mode",
     ),
     _mutant(
         "a clock that is ahead makes a step impossible",

@@ -69,7 +69,7 @@ async def test_pausing_warns_about_deadlines_and_the_page_stops_showing_healthy(
     await shows(page, "Healthy", "h1")
 
 
-async def test_a_reader_has_no_controls(page, site):
+async def test_a_read_only_user_sees_no_controls(page, site):
     await site.charge("seen")
     await page.goto(site.urls["n1"])
     await sign_in(page, await site.token("viewer", "read"))
@@ -132,7 +132,7 @@ async def test_a_bulk_action_covers_all_pages_and_reports_refusals(page, site):
     await site.reaches("letter-2", "failed")
 
 
-async def test_a_failed_command_is_sent_again(page, site):
+async def test_a_failed_command_can_be_sent_again_from_the_page(page, site):
     site.provider.statuses["lost-route"] = 404
     await site.charge("lost-route")
     await site.reaches("lost-route", "failed")

@@ -81,7 +81,7 @@ async def test_commands_are_searched_paged_and_filtered_and_refreshes_keep_the_f
     await expect(ids).to_have_text(["always-dead"])
 
 
-async def test_repeated_attempts_are_folded(page, site):
+async def test_repeated_attempts_are_collapsed_in_a_commands_history(page, site):
     async def retried():
         return site.provider.calls.count("unlucky") >= 3
 
@@ -184,7 +184,7 @@ async def test_the_page_follows_a_transfer_a_lost_quorum_and_a_lost_connection(p
     await shows(page, "always-dead")
 
 
-async def test_the_demo_stays_on_the_page_while_the_node_that_served_it_is_frozen(page, tmp_path):
+async def test_the_page_keeps_showing_the_demo_while_the_node_that_served_it_is_frozen(page, tmp_path):
     # The first leader serves the page. The demo waits at each step until this test sends it a line.
     prelude = """
 import asyncio
