@@ -34,8 +34,10 @@ _OTHER_FORMATS = {
 
 
 class _PolledInput(io.FileIO):
-    """A file that polls before it reads, since a signal that arrives just before a blocking read would not interrupt
-    it."""
+    """A file that polls for input before each read.
+
+    A blocking read would miss a signal that arrives just before the read starts.
+    """
 
     def readinto(self, buffer: Any) -> int:
         while not select.select([self], [], [], 0.1)[0]:
@@ -84,7 +86,7 @@ def as_text(stream: Any, *, errors: str = "strict") -> Iterator[IO[str]]:
 
 
 def read_payload(source: str) -> str:
-    """``-`` is stdin, ``@FILE`` a file, anything else the text itself."""
+    """Read the payload argument: ``-`` means stdin, ``@FILE`` means a file, and anything else is the payload itself."""
     if source != "-" and not source.startswith("@"):
         return source.removeprefix("\ufeff")
     with ExitStack() as stack, as_text(open_source(source, stack)) as file:
@@ -95,7 +97,7 @@ def read_payload(source: str) -> str:
 
 
 def stdin_has_input() -> bool:
-    """Whether stdin is redirected and has data, or is a pipe that may still get some. Reads nothing."""
+    """Whether stdin is redirected and has data, or is a pipe that may still receive data. Nothing is read."""
     try:
         descriptor = sys.stdin.fileno()
         if os.isatty(descriptor):
@@ -103,5 +105,5 @@ def stdin_has_input() -> bool:
         if stat.S_ISFIFO(os.fstat(descriptor).st_mode) and not select.select([descriptor], [], [], 0)[0]:
             return True
         return any(fcntl.ioctl(descriptor, termios.FIONREAD, bytes(4)))
-    except (OSError, ValueError, AttributeError):  # /dev/null, or closed
+    except (OSError, ValueError, AttributeError):  # stdin is /dev/null, or is closed.
         return False

@@ -40,16 +40,17 @@ class SavedState(NamedTuple):
 
 
 class ApplicationState:
-    """Takes the place of the state machine for proposals, which is a plain log or an application's own.
+    """A stand-in for the state machine that applies proposals, used when a node's data is read offline.
 
-    The application's code is not available here, so its state is carried unchanged and cannot be advanced.
+    An embedding application's code is not available here. So its stored state is kept as it is, and later entries
+    cannot be applied to it.
     """
 
     def __init__(self) -> None:
         self._plain = PlainLog()
         self._chunks: list[bytes] = []
         self.summary: dict[str, int] | None = None
-        """A summary of the application's stored state, or None if the node uses the default plain log."""
+        """A summary of the embedding application's stored state, or None if the node embeds no application."""
 
     def apply(self, entry: Entry) -> bytes:
         if decode_envelope(entry.data) is not None:
@@ -131,7 +132,8 @@ def surviving_outbox(path: Path, last_index: int) -> OutboxMachine:
 
 def _read_directory(disk: RealDisk, root: Path) -> tuple[Identity, Recovered, SnapshotFile | None]:
     identity = read_identity(disk, root)
-    # Read the log before the snapshot. Then there is no gap, even if a running node takes a snapshot in between.
+    # Read the log before the snapshot. If a running node compacts its log between the two reads, the newer snapshot
+    # still overlaps the entries that were read.
     log = read_log(root, disk)
     owner = Owner(bytes.fromhex(identity.instance_id), identity.incarnation)
     file = find_newest(disk, root / SNAPSHOTS, owner) if is_directory(disk, root / SNAPSHOTS) else None

@@ -1,4 +1,4 @@
-"""Everything the command prints goes through one renderer.
+"""Everything that the ``fencepost`` program prints goes through one renderer.
 
 Results go to stdout in one of four formats; JSON is the stable contract (``apiVersion``), the table
 is for people and may change. Notices, progress and errors go to stderr, as JSON lines when the
@@ -206,7 +206,7 @@ class Renderer:
             self._err(f"  {_COMMITTED[committed(error)]}")
         if explain not in error.next_step:
             self._err(f"  see: {explain}")
-        if error.next_step:  # Last, so that a suggested command is easy to copy.
+        if error.next_step:  # Print the next step last, so that a suggested shell command is easy to copy.
             self._err(f"  {error.next_step}")
 
     # -- streams ------------------------------------------------------------------------------------
@@ -251,7 +251,7 @@ _COMMITTED = {
 
 
 def committed(error: FencepostError) -> str:
-    """``yes``, ``no`` or ``unknown``: whether the request is in the log."""
+    """Whether the failed request was committed to the log: ``yes``, ``no`` or ``unknown``."""
     if isinstance(error, (CommandFailed, NotPromoted, Unfinished)):
         return "yes"
     if error.outcome is Outcome.UNKNOWN:

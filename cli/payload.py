@@ -38,10 +38,10 @@ def _format_hint(text: str) -> str:
 
 
 class ReplayingRounded:
-    """A submitter that recognises replays of commands whose long decimals an earlier version rounded when storing.
+    """Submits commands, and retries with rounded numbers if the cluster says that the id has another payload.
 
-    The log does not say whether a stored number was rounded or was submitted that way, so the user is told of each such
-    replay.
+    Earlier versions rounded long decimals before storing a payload, so an exact resubmission looks like a different
+    command. The log does not show whether a stored number was really rounded, so each such match prints a warning.
     """
 
     def __init__(self, client: Client, warn: Callable[[str], None]) -> None:

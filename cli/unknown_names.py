@@ -22,7 +22,10 @@ from .app import Session, UsageProblem, in_background
 _LOOKUP_S = 2.0
 """The longest time for which looking up the names may delay a submission or the program's exit."""
 _PATIENCE_S = 0.1
-"""The lookup starts only after this delay. A command that has been executed by then must have valid names."""
+"""How long to wait before asking the leader whether it knows the resource and effect.
+
+If the submitted command is executed within this time, its names are valid and the question is skipped.
+"""
 
 
 def confirm_at_terminal(session: Session, resource: str, effect: str) -> None:
@@ -86,5 +89,5 @@ def _interactive() -> bool:
     try:
         return sys.stderr.isatty() and os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
     except (OSError, ValueError, AttributeError):
-        # stdin is not the controlling terminal, so reading it cannot stop this job.
+        # stdin is not the controlling terminal. Job control therefore cannot suspend this process for reading from it.
         return sys.stdin is not None and sys.stdin.isatty()

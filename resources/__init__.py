@@ -1,1 +1,1 @@
-"""One folder per kind of resource. The class ``Settings`` in its ``settings.py`` registers it."""
+"""Holds one folder per kind of resource. The class ``Settings`` in a folder's ``settings.py`` registers that kind."""

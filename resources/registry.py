@@ -23,7 +23,7 @@ def built_in_kinds() -> list[str]:
 
 
 def find_kind(kind: object) -> type[ResourceSettings]:
-    """The registration for a value of ``kind``. A plugin cannot replace a built-in kind. Raises ValueError."""
+    """The settings class of the kind named ``kind``. A plugin cannot replace a built-in kind. Raises ValueError."""
     if kind in built_in_kinds():
         return _verified(import_module(f".{kind}.settings", __package__).Settings, kind)
     plugins = metadata.entry_points(group=ENTRY_POINT)
@@ -59,7 +59,7 @@ def _verified(found: object, kind: object) -> type[ResourceSettings]:
 
 @contextmanager
 def calling(kind: str, name: str) -> Iterator[None]:
-    """Report an unexpected exception from a registration with the resource and kind that caused it."""
+    """Wrap a call into a kind's settings class, so that an unexpected exception names the resource and the kind."""
     try:
         yield
     except ConfigurationError:

@@ -103,10 +103,11 @@ class PeerAddresses(LoopObserver):
 
 
 class AddressRecorder(LoopObserver):
-    """On the leader, writes the address of a member that has moved to the log, from which all nodes learn it.
+    """Runs on the leader, and proposes a membership change when a member's address has changed.
 
-    A member has moved if it is connected at the address that it advertises, and that is not the recorded address. This
-    object is also the ``ChangeSink`` of the membership change. After a failure, the next check tries again.
+    A member's address has changed if the member is connected at the address that it advertises, but the membership has
+    another. All nodes learn the new address from the log. This object also receives the result of the change, as its
+    ``ChangeSink``. A failed change is proposed again at the next check.
     """
 
     def __init__(self, loop: RaftLoop, sightings: Callable[[], Mapping[str, Sighting]]) -> None:

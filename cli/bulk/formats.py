@@ -112,7 +112,7 @@ def _elements(buffer: str, text: IO[str]) -> Iterator[str]:
 
 
 def _csv_rows(head: list[str], lines: Iterable[str], names: list[str], delimiter: str) -> Iterator[CsvRow]:
-    """Each row as an object of strings: guessing types would turn the postcode 01234 into a number."""
+    """Convert each CSV row to an object of strings. Guessing types would turn the postcode 01234 into a number."""
     if twice := next((name for name in names if name and names.count(name) > 1), ""):
         raise CommandInvalid(f"the CSV header has the column {shown(twice)} twice")
     for number, line in enumerate(head[:-1], 1):

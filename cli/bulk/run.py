@@ -30,19 +30,19 @@ _REFUSALS = (*_CONFLICTS, errors.CommandInvalid, errors.TooLarge)
 
 
 class Fate(StrEnum):
-    """The result of one line. Every line read gets exactly one."""
+    """What happened to one input line. Every line that is read gets exactly one of these values."""
 
     DONE = "done"
     REPLAYED = "replayed"
     """The cluster already had this command."""
     FAILED = "failed"
-    """Committed, and ended in a definite failure."""
+    """The command was committed, and its execution is known to have failed."""
     REFUSED = "refused"
     """Not executed, and resubmitting it unchanged will not help."""
     NOT_SUBMITTED = "not_submitted"
     """Not executed; it can be resubmitted."""
     UNKNOWN = "unknown"
-    """No definite answer. Submitting the same line again is safe."""
+    """It is not known whether the command was committed or executed. Submitting the same line again is safe."""
 
 
 @dataclass(slots=True)
@@ -169,8 +169,8 @@ class BulkRun:
 
     async def _submit(self, row: Row, settled: asyncio.Future[bool]) -> None:
         command = row.command
-        # In a lane, wait for the commit first, so that the next row can be sent. Without a lane, a single request can
-        # wait for the final answer.
+        # For a command with a lane, first wait only for the commit, after which the lane's next row can be sent. For a
+        # command without a lane, one request waits for the final answer.
         first_wait = Wait.COMMITTED if command.lane else self._wait
         try:
             answer = await self._client.submit(command, wait=first_wait)

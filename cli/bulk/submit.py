@@ -1,4 +1,4 @@
-"""``fencepost submit --bulk``: reads the input, runs it, and reports."""
+"""``fencepost submit --bulk``: reads the input, submits its commands, and reports the results."""
 
 from __future__ import annotations
 

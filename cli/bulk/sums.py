@@ -1,4 +1,4 @@
-"""Recognises the sum rows of a spreadsheet export, which would otherwise run as commands."""
+"""Recognises the rows of totals in a spreadsheet's CSV export, which would otherwise be submitted as commands."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ Cells = dict[str, str]
 CsvRow = tuple[int, Cells | CommandInvalid]
 
 HELD_MAX = 100
-"""The most rows whose submission is delayed because they may be totals at the end of the file."""
+"""The most CSV rows that are held back at one time because they look like a spreadsheet's totals.
+
+Such rows are submitted if an ordinary row follows, and refused if the file ends first.
+"""
 
 _WORDS = """
 total totals subtotal subtotals sum sums grandtotal totale totali totaux totales totais totaal subtotaal eindtotaal
@@ -85,7 +88,7 @@ def _amount(cell: str, point: str) -> float:
 
 
 class _RowsAbove:
-    """What the ordinary rows so far have in common, and their sums."""
+    """Statistics of the CSV rows read so far, such as column sums, used to tell whether the next row is a total."""
 
     def __init__(self, id_field: str) -> None:
         self._id_field = id_field

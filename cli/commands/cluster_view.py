@@ -1,4 +1,4 @@
-"""What the nodes' statuses say together: who leads, whether that is confirmed, and who is a member."""
+"""Combines the statuses of all nodes, to tell who leads, whether a majority agrees, and who is a member."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ...raft.core.errors import Busy, FencepostError, NoEndpoint, NoLeader, TlsF
 from ...transport.client.api import Client
 
 STATUS_TIMEOUT_S = 2.0
-"""The limit for one round of queries, so that a frozen node does not use up the whole timeout."""
+"""The time limit for asking all nodes for their status, so that a frozen node does not use up ``--timeout``."""
 
 Answers = Mapping[str, Status | FencepostError]
 
@@ -36,7 +36,10 @@ class LeaderView(Struct):
         return f"{self.node} in term {self.term}, {'confirmed' if self.confirmed else 'unconfirmed'}"
 
     def readiness(self, answers: Answers) -> dict[str, Check]:
-        """The leader's own readiness checks, with the check ``leader`` replaced by what all nodes report."""
+        """The readiness checks that the leader reports.
+
+        The check named ``leader`` is replaced: it passes only if the nodes' statuses confirm this leader.
+        """
         own = next((each for each in reached(answers) if each.node_id == self.node), None)
         checks = {} if own is None else own.readiness or _checks_of_old_node(own)
         return {**checks, "leader": Check(self.confirmed, str(self))}
@@ -71,7 +74,7 @@ def members_in(status: Status) -> list[str]:
 
 
 def part_of(status: Status, newest: Status) -> str:
-    """For a node that is not a voter, the word to show in place of its Raft role. Empty for a voter."""
+    """The word to show instead of the Raft role for a non-voter, such as "learner". Empty for a voter."""
     if not members_in(status):
         return "waiting"
     if not members_in(newest) or status.role == "leader":
@@ -106,7 +109,7 @@ def failure_text(endpoint: str, error: FencepostError) -> str:
 
 
 def _refusal(answer: object) -> FencepostError | None:
-    """The error, if it shows that the node is running but is at its connection limit or rejects the credentials."""
+    """Return ``answer`` if it is an error from a running node: too many connections, or rejected credentials."""
     if isinstance(answer, Busy) or (isinstance(answer, FencepostError) and answer.exit_code == TlsFailed.exit_code):
         return answer
     return None

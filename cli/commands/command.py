@@ -68,7 +68,10 @@ def _past_time(ctx: click.Context, param: click.Parameter, text: str | None) -> 
 
 
 def filter_options(states: Collection[str], *, limit: int | None = None) -> Callable[[Any], Any]:
-    """Add the options that select commands. They arrive as ``state`` and as arguments for :func:`find_commands`."""
+    """Add the options that filter commands.
+
+    The decorated function receives ``state``, and the other options as arguments for :func:`find_commands`.
+    """
     options = (
         click.option("--state", type=click.Choice([str(state) for state in states]), help="Only this state."),
         click.option("--resource", help="Only this resource.", shell_complete=resource_names),
@@ -144,7 +147,10 @@ def show(session: Session, operation_id: str, history: bool) -> None:
 
 
 async def _get(client: Client, operation_id: str) -> CommandDetail:
-    """Get a command. If it is not in the log, search the sources' tables, so that the error can say where it waits."""
+    """Fetch a command from the cluster.
+
+    If the cluster does not have it, search the outbox tables of the sources, so that the error can say where it waits.
+    """
     try:
         return await client.ask(GetCommand(operation_id))
     except NotFound as missing:

@@ -87,9 +87,9 @@ def _write_node_file(folder: Path, address: str, definitions: Path) -> Path:
             raise ValueError("this node has no authentication, so it listens only on loopback")
     except ValueError as error:
         raise UsageProblem(f"--address: {error}") from error
-    # The user's databases outlive this node, and remember its cluster id and token. So every run acts as a later
-    # incarnation of the same cluster. A run can then take over a database from earlier runs, but is refused by a
-    # database that belongs to a real cluster.
+    # The user's databases outlive this node, and remember its cluster id and fencing token. So every run of `fencepost
+    # dev` uses the same cluster id with a higher incarnation. It can then take over a database from earlier runs, but a
+    # database that belongs to a real cluster refuses it.
     tables = node_tables(
         CLUSTER_ID,
         "n1",

@@ -143,7 +143,8 @@ class _Campaign:
 
         def received(number: int) -> None:
             process = self._child.process if self._child else None
-            # A waiting `lead` survives SIGHUP, which usually means "reload", unless its terminal has really gone away.
+            # `fencepost lead` ignores SIGHUP while it waits for the lease, since that signal usually means "reload". It
+            # exits only if its terminal has really gone away.
             hung_up = number == signal.SIGHUP and (not self._repeat or (had_terminal and not has_terminal()))
             if number in _ENDING or (hung_up and not process):
                 self._ended_by = number

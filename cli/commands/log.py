@@ -132,7 +132,7 @@ def _rows(entries: Sequence[Entry]) -> list[dict[str, Any]]:
 
 
 async def _tail_directory(path: Path, number: int) -> Batches:
-    # Take the stamp before reading the log, so that a write during the read is noticed at the next poll.
+    # Note the state of the log's files before reading them, so that the next poll notices a write during the read.
     stamp, log = _stamp(path), read_log(path)
     after = max(log.last_index - number, 0)
     uncommitted: set[tuple[int, int]] = set()

@@ -31,7 +31,7 @@ from .completers import learner_names, member_names
 CHANGE_TIMEOUT_S = 60.0
 """The default --timeout of a change, long enough for a new node to catch up."""
 SILENT_S = 5.0
-"""A member that has not answered the leader for longer counts as down."""
+"""A member that has not answered the leader for more than this many seconds counts as down."""
 
 _CHANGE_COLUMNS = (
     "node",
@@ -77,7 +77,7 @@ def list_members(session: Session, stale: bool) -> None:
 
 
 async def members_of(client: Client) -> MemberList:
-    """The members as the leader has them, confirmed by a quorum."""
+    """Ask the leader for the list of members, with a linearizable read."""
     try:
         return await client.ask(ListMembers())
     except FencepostError as error:
@@ -161,7 +161,7 @@ def add(session: Session, node: str, address: str, learner: bool, dry_run: bool)
 
 
 def check_new_node(node: str, address: str) -> None:
-    """Raises UsageProblem for an invalid id or address."""
+    """Check the id and address of a node that is to be added. Raises UsageProblem if either is invalid."""
     try:
         parse_name(node)
         parse_address(address)
@@ -249,7 +249,7 @@ def is_responsive(row: Member, within_s: float = SILENT_S) -> bool:
 
 
 def change(session: Session, request: Request[R], deadline: float) -> R:
-    """Ask the leader for a change. Raises its error, NoLeader, NoEndpoint or OutcomeUnknown."""
+    """Ask the leader for a membership change. Raises the leader's error, NoLeader, NoEndpoint or OutcomeUnknown."""
     left_s = max(deadline - time.monotonic(), 0.1)
     try:
         return session.run(lambda client: client.ask(request, timeout_s=left_s))

@@ -38,7 +38,10 @@ def mode(session: Session, name: str, wanted: str | None, after: int) -> None:
 
 
 def _summary(row: ResourceMode) -> str:
-    """A summary of writes without a token, from which an operator can tell whether it is safe to advance the mode."""
+    """Say how long the resource has gone without a write that lacks a fencing token.
+
+    An operator uses this to decide whether it is safe to start refusing such writes.
+    """
     if row.mode == "off":
         return "writes without a token are not monitored"
     quiet_ns = row.now_ns - (row.last_unfenced_ns or row.observed_ns or row.now_ns)

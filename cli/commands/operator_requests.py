@@ -213,7 +213,7 @@ def _send_one(session: Session, request: MakeRequest, operation_id: str) -> None
 def _send_many(session: Session, verb: str, batch: RequestBatch) -> None:
     try:
         session.run(batch.run)
-    finally:  # An interrupted run also reports what it did.
+    finally:  # Report the requests that were completed, even after an interrupt.
         items = list(batch.answers.values())
         counts = Counter(item["did"] for item in items)
         summary = f"{len(items):,} matched: {_tally(counts)}" if items else "no command matches"

@@ -1,4 +1,4 @@
-"""Options and option types that several commands share."""
+"""Options and option types that several subcommands share."""
 
 from __future__ import annotations
 

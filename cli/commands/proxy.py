@@ -1,4 +1,4 @@
-"""``fencepost proxy``: a fence in front of an API that has none."""
+"""``fencepost proxy``: an HTTP proxy that checks fencing tokens for an API that cannot check them itself."""
 
 from __future__ import annotations
 

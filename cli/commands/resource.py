@@ -14,7 +14,7 @@ from .completers import resource_names
 from .status_notes import guarantee_warnings
 
 RELEASE_TIMEOUT_S = 300.0
-"""A release deletes the previous cluster's command records from the resource, which is slow if there are many."""
+"""The timeout of ``resource release``, which deletes another cluster's records from the ledger and can be slow."""
 
 _COLUMNS = ("resource=name", "kind", "guarantee", "token", "holder", "activation", "error")
 

@@ -1,4 +1,4 @@
-"""``fencepost scope``: who leads what."""
+"""``fencepost scope``: shows which process holds each scope, and can make a holder resign."""
 
 from __future__ import annotations
 

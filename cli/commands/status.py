@@ -1,4 +1,4 @@
-"""``fencepost status``: the state of every node, and whether the leader is confirmed."""
+"""``fencepost status``: the state of every node, and whether a majority confirms the leader."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ from ..unknown_names import confirm_at_terminal, warning_if_unknown
 from .completers import effect_names, resource_names
 
 LOOKUP_TIMEOUT_S = 1.0
-"""Extra time after --timeout to look up the state of an unanswered command."""
+"""How long to spend, after --timeout has expired, on looking up the state of a command that got no answer."""
 
 _BULK_ONLY = (
     "id_field",

@@ -62,7 +62,8 @@ async def wait(session: Session, condition: str) -> None:
                 except NotFound as missing:
                     found, error = missing.message, None
                 except FencepostError as failed:
-                    if failed.exit_code == TlsFailed.exit_code:  # Waiting does not fix credentials.
+                    # Give up at once on a TLS or credentials error, because waiting does not fix it.
+                    if failed.exit_code == TlsFailed.exit_code:
                         raise
                     error = failed
                 await asyncio.sleep(POLL_S)

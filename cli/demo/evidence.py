@@ -28,7 +28,7 @@ class Evidence:
     """The state that the client was told for each payment, by operation id."""
     errors: dict[str, str]
     expectations: list[dict[str, Any]]
-    """The checks that this scenario asks for."""
+    """The checks that the scenario has asked to be made on the files after the run."""
     exit_codes: list[tuple[str, int]]
     """The exit code of each node that got SIGTERM."""
     ledger: Ledger
@@ -75,7 +75,7 @@ def _read_entries(path: Path) -> list[Payment]:
 
 
 def replay(entries: list[Entry]) -> OutboxMachine:
-    """Rebuild the outbox. Raises CheckFailed if an entry is missing."""
+    """Rebuild the outbox by applying the log entries. Raises CheckFailed if an entry is missing."""
     machine = OutboxMachine()
     for index, entry in enumerate(entries, 1):
         if entry.index != index:

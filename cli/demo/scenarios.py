@@ -183,7 +183,7 @@ class Scenario(NamedTuple):
     prove: Callable[[Stage], list[Finding]] = _prove_payments
     query: tuple[str, str] = (f"{LEDGER_FILE} 'SELECT * FROM fencepost_refusals'", "what the ledger refused")
     view: str = ""
-    """The URL fragment that ``--open`` shows."""
+    """The part of the status page that ``--open`` shows for this scenario, as a URL fragment."""
 
 
 SCENARIOS = {
@@ -227,7 +227,7 @@ async def _opening(stage: Stage) -> Status:
     await until(started, within_s=30, what="an answer from every node")
     status = await stage.elected(first_effect=False)
     if gone := [node for node in stage.cluster.nodes if node not in stage.cluster.running()]:
-        # The scenario may need every node.
+        # Fail if any node is missing, because the scenario may need all of them.
         raise CheckFailed(
             f"{', '.join(gone)} exited unexpectedly: {stage.cluster.last_line(gone[0])}", next_step="run it again"
         )
@@ -244,7 +244,10 @@ async def _opening(stage: Stage) -> Status:
 
 
 async def _freeze_in_payment(stage: Stage, leader: Status) -> Payment:
-    """Freeze the leader while it executes a payment. On a busy machine the moment can be missed."""
+    """Freeze the leader after it has dispatched a payment, but before the payment reaches the database.
+
+    On a busy machine the payment may finish first. The leader is then resumed, and another payment is tried.
+    """
     node = leader.node_id
     for _ in range(CATCH_TRIES):
         payment = stage.payments.pay("pay_slowly")

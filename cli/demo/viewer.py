@@ -14,7 +14,7 @@ from ...jepsen.cluster.local import LocalCluster, free_peer_addresses
 from .narrator import Narrator
 
 PAUSE_S = 4.0
-"""How long each state stays on the page."""
+"""How long the demo pauses at each step, so that a viewer of the status page can see the cluster's state."""
 VISIT_TIMEOUT_S = 15.0
 
 

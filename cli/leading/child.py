@@ -1,8 +1,8 @@
-"""Runs a command in its own process group for as long as a lease is held.
+"""Runs a child program in its own process group for as long as a lease is held.
 
-The command must be dead before the lease can pass to another holder, even if this process is killed or frozen. So a
-separate watchdog process (watchdog.py) ends the group. This process tells it over a pipe which groups to watch, and
-sends a new deadline after each renewal of the lease.
+The child must be dead before the lease can pass to another holder, even if this process is killed or frozen. So a
+separate watchdog process (watchdog.py) ends the group. This process tells the watchdog over a pipe which groups to
+watch, and sends a new deadline after each renewal of the lease.
 """
 
 from __future__ import annotations
@@ -116,7 +116,8 @@ class Child:
                 self._orders.write(line)
 
     def _extend(self) -> None:
-        # Read the clock before the remaining time. A pause between the two reads then only makes the deadline earlier.
+        # Read the clock before the lease's remaining time. If this process is paused between the two reads, the
+        # computed deadline is then too early, which is safe, and never too late.
         now, remaining = now_s(), self._leader.remaining_s
         if remaining > 0 and now + remaining > self._deadline + 0.01:
             self._deadline = now + remaining

@@ -17,7 +17,7 @@ import time
 from collections.abc import Iterator
 
 POLL_S = 0.05
-"""Timeouts do not advance while the machine is suspended, so the clock is read this often."""
+"""The longest wait between two readings of the clock. A timeout does not advance while the machine is suspended."""
 EXIT_POLL_S = 0.01
 """The interval for polling whether a process group has ended, since no system call can wait for that."""
 EXPIRED = 3
@@ -37,7 +37,10 @@ def signal_group(group: int, number: int) -> bool:
 
 
 def descendant_groups(groups: set[int]) -> set[int]:
-    """``groups``, plus the process groups that their descendants have started, as timeout(1) does. Needs /proc."""
+    """Return ``groups`` and all process groups that their descendants have started. This needs /proc.
+
+    For example, timeout(1) starts a process group of its own.
+    """
     children: dict[int, list[tuple[int, int]]] = {}
     found: list[tuple[int, int]] = []
     for pid, _, parent, group in _processes() if groups and _has_own_proc() else ():
@@ -97,7 +100,8 @@ def main(grace_s: float) -> int:
     ended = now_s()
     groups = _signal_all(descendant_groups(_signal_all(groups, 0)), signal.SIGTERM)
     _signal_all(groups, signal.SIGCONT)
-    # End the grace period early by the time that the scan of /proc took, because another scan precedes SIGKILL.
+    # /proc is scanned once more before SIGKILL is sent. Shorten the grace period by the duration of the last scan, so
+    # that SIGKILL is still on time.
     limit = min(ended, deadline) + grace_s - (now_s() - ended)
     while (groups := _signal_all(groups, 0)) and now_s() < limit:
         time.sleep(EXIT_POLL_S)

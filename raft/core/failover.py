@@ -1,8 +1,10 @@
-"""An early election after the leader's process has died, without waiting for the election timeout.
+"""Starts an election early if the leader's process has died, without waiting for the election timeout.
 
-A follower whose connections with the leader are closed, and whose redial is refused, stops withholding its vote and
-asks for pre-votes. It wins only if a majority has seen the same. A dead proxy in front of a live leader looks alike,
-so a leader does not count a follower for its lease once their link has broken (``RaftState.lease_contact``).
+A follower assumes that the leader is dead if their connections close and reconnecting is refused. The follower then
+grants votes to others and asks for pre-votes itself. An election succeeds only if a majority assumes the same.
+
+The assumption can be wrong, for example if only a proxy in front of the leader has died. So once its link to a follower
+breaks, a leader stops counting that follower towards its lease (``RaftState.lease_contact``).
 """
 
 from __future__ import annotations

@@ -82,10 +82,10 @@ class ClientService(LoopObserver):
         self.router = CallRouter(self.reads, handlers, WorkQueue(loop))
         self.admission = Admission(machine, limits)
         self._frames = WorkQueue(loop)
-        """The queue of incoming frames.
+        """The queue of incoming frames, each of which holds a batch of a client's submissions.
 
-        A frame is handled as a whole, so that the log can only lose commands from the frame's end. A gap in the middle
-        would break the order of a lane.
+        A frame's commands are proposed together and in order. If a change of leader truncates the log, it can then drop
+        only the frame's last commands. Losing a command from the middle would break the order of its lane.
         """
         self._repeats = WorkQueue(loop)
         """The queue of submissions whose id is in the archive.

@@ -100,7 +100,10 @@ def _is_due(state: OutboxState, time_ns: int) -> bool:
 
 
 def _last_forgotten_index(state: OutboxState) -> int:
-    """An index at or before which every forgotten command finished. Commands are forgotten in finishing order."""
+    """An upper bound on the log index at which any forgotten command finished.
+
+    Commands are forgotten in the order in which they finished, so the bound lies just before the oldest remembered one.
+    """
     archive, ended = state.archive, state.ended
     if archive.count:
         return archive.record(archive.first, archive.skipped).rows[-1].index - 1

@@ -33,9 +33,9 @@ class ActivationCommand:
         return shutil.which(self.folder / program if "/" in program else program) is not None
 
     async def __call__(self, variables: Mapping[str, str], leading: Callable[[], bool]) -> None:
-        """Raises :class:`ResourceUnavailable` unless the program exits with 0.
+        """Run the program, and raise :class:`ResourceUnavailable` unless it exits with 0.
 
-        It runs only while ``leading()``, because a deposed leader could isolate its own successor.
+        The program runs only while ``leading()`` is true, because a deposed leader could isolate its own successor.
         """
         if not leading():
             raise _failure("was not started: this node has no contact with a majority")

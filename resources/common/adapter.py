@@ -34,7 +34,7 @@ class Adapter(ABC):
 
     @property
     def dedupes_by_place(self) -> bool:
-        """The older name of ``dedupes_by_position``. ``isinstance`` against the protocols looks for it."""
+        """The older name of ``dedupes_by_position``, kept because ``isinstance`` checks against protocols need it."""
         return self.dedupes_by_position
 
     @property
@@ -53,12 +53,13 @@ class Adapter(ABC):
 
 
 class LocalFenceAdapter(Adapter):
-    """For a target that stores no fence: tokens are compared in this process only.
+    """The base class for a target that stores no fence. Tokens are compared in this process only.
 
     Each call carries one attempt, so a slow attempt delays only its lane.
     """
 
-    refusal_is_definite = False  # the target may refuse an attempt without looking for earlier ones
+    # A refusal does not prove that the command was never applied: the target may not look for earlier attempts.
+    refusal_is_definite = False
 
     def __init__(self, name: str, effects: Iterable[str], cluster_id: str, concurrency: int) -> None:
         super().__init__(name, effects, cluster_id)
@@ -87,10 +88,10 @@ class LocalFenceAdapter(Adapter):
 
 
 class LedgerAdapter(Adapter):
-    """For a target that checks the fence, deduplicates and applies a batch in one atomic step.
+    """The base class for a target that checks the fence, deduplicates and applies a batch in one atomic step.
 
-    Batches run one at a time, since they would only queue at the fence. After :class:`ResourceUnavailable` the same
-    attempts may be sent again. ``time_ns`` is the wall clock for timestamps.
+    Batches run one at a time, since concurrent batches would only wait for the lock on the fence. After
+    :class:`ResourceUnavailable` the same attempts may be sent again. ``time_ns`` is the wall clock for timestamps.
     """
 
     refusal_is_definite = True
@@ -130,7 +131,10 @@ class LedgerAdapter(Adapter):
 
 
 class ResourceThread:
-    """Runs a resource's blocking calls in order, so that a hung disk blocks neither a loop nor the default pool."""
+    """Runs a resource's blocking calls in order on a dedicated thread.
+
+    A hung disk then blocks neither an event loop nor asyncio's default thread pool.
+    """
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -140,13 +144,13 @@ class ResourceThread:
         self._executor = self._executor or ThreadPoolExecutor(1, thread_name_prefix=f"resource-{self._name}")
 
     async def call(self, work: Callable[..., T], *arguments: Any) -> T:
-        """Cancelling this does not stop the work; the next call queues behind it."""
+        """Run ``work`` on the thread. If the caller is cancelled, ``work`` goes on and the next call waits for it."""
         if self._executor is None:
             raise unavailable(self._name, "it is not open")
         return await asyncio.get_running_loop().run_in_executor(self._executor, work, *arguments)
 
     async def stop(self, last: Callable[[], None] = lambda: None) -> None:
-        """Finish the queued calls and then ``last``. Safe to call twice."""
+        """Finish the queued calls, run ``last``, and stop the thread. Safe to call twice."""
         executor, self._executor = self._executor, None
         if executor is not None:
             await asyncio.get_running_loop().run_in_executor(executor, last)

@@ -98,7 +98,7 @@ def _rising_claims(ledger: Ledger) -> Iterator[str]:
 
 
 def _rising_tokens(ledger: Ledger) -> Iterator[str]:
-    """Check each write against the latest claim. A claim bars lower tokens even before its own first write."""
+    """Check that no write has a lower token than the latest claim, even if that claim has no writes yet."""
     claims = sorted(ledger.claims, key=lambda claim: (claim.accepted_before, claim.sequence))
     position = 0
     highest: dict[str, FencingToken] = {}

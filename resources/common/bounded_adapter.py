@@ -23,7 +23,7 @@ class BoundedAdapter(LedgerAdapter):
 
     @abstractmethod
     async def _change(self, token: FencingToken, holder: str, change: Change[T]) -> T:
-        """Call ``change``, perhaps repeatedly, and commit the ledger with the effects if it has ``changed``."""
+        """Call ``change``, perhaps repeatedly. If it changed the ledger, commit the ledger and the effects together."""
 
     @abstractmethod
     async def _record_refusal(self, token: FencingToken, holder: str, operations: list[str], code: str) -> None: ...

@@ -78,10 +78,10 @@ class _Stored(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class BoundedLedger:
-    """Holds the latest ``kept`` commands. ``kept`` must be at least the size of a batch."""
+    """A ledger that remembers only the latest ``kept`` commands. ``kept`` must be at least the size of a batch."""
 
     def __init__(self, resource: str, kept: int, stored: Any = None) -> None:
-        """``stored`` comes from :meth:`to_builtins`. Raises :class:`msgspec.ValidationError`."""
+        """Load the ledger from ``stored``, a result of :meth:`to_builtins`. Raises :class:`msgspec.ValidationError`."""
         self._resource = resource
         self._kept = kept
         self.changed = False
@@ -109,7 +109,10 @@ class BoundedLedger:
         return StoredFence(self._resource, stored.cluster, token, stored.holder)
 
     def pass_fence(self, cluster: str, token: FencingToken, holder: str, now_ns: int) -> StoredFence | None:
-        """Check and raise the fence, and return it as it was. Raises :class:`FenceError`."""
+        """Check ``token`` against the fence and raise the fence to it.
+
+        Returns the previous fence. Raises :class:`FenceError` if the token is refused.
+        """
         before = self.fence
         if not check_fence(self._resource, before, cluster, token, holder):
             return before
@@ -132,7 +135,7 @@ class BoundedLedger:
         return True
 
     def refuse(self, token: FencingToken, holder: str, operations: list[str], code: str, now_ns: int) -> list[Any]:
-        """Record a refusal and return its row, which is empty if there is no fence."""
+        """Record that the fence refused ``token``, and return the recorded row. Without a fence, return no row."""
         if self.fence is None:
             return []
         stored = self._stored
@@ -162,7 +165,7 @@ class BoundedLedger:
         return {each.operation_id: Known(each.digest, each.result) for each in records if each}
 
     def find(self, attempt: Attempt, claimed: FencingToken) -> Answered:
-        """Whether the command was applied. The fence must still be at ``claimed``."""
+        """Answer whether the command was applied. The caller must have checked that the fence is still ``claimed``."""
         return answer(attempt, self._known_of([attempt]).get(attempt.operation_id), claimed, self._floor)
 
     def _record(self, token: FencingToken, holder: str, attempt: Attempt, result: bytes, now_ns: int) -> None:
@@ -230,7 +233,7 @@ class BoundedLedger:
 
 
 def read_refusals(resource: str, rows: Sequence[Sequence[Any]]) -> list[Refusal]:
-    """The refusals in rows that :meth:`BoundedLedger.refuse` made."""
+    """Convert rows that :meth:`BoundedLedger.refuse` returned to :class:`Refusal` objects."""
     return [
         Refusal(
             sequence,

@@ -1,4 +1,4 @@
-"""What this process has claimed at a ledger."""
+"""Remembers what this process has written to a ledger, in order to notice a restore from an older copy."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ _log = get_logger(__name__)
 
 
 class Claim:
-    """What this process has committed to a ledger. A ledger that holds less was restored from an older copy.
+    """The token and the newest sequence number that this process has committed to a ledger.
 
-    A lower token reveals a copy from an earlier term. A copy from the same term is revealed by a lower sequence number
-    of the newest record, which is never pruned.
+    If the ledger later shows a lower token, it was restored from a copy made in an earlier term. If its newest record
+    has a lower sequence number, the copy is from the same term. Pruning never deletes the newest record.
     """
 
     def __init__(self, resource: str, cluster: str) -> None:
@@ -56,5 +56,5 @@ class Claim:
             )
 
     def held(self, stored: StoredFence | None) -> FencingToken | None:
-        """The claimed token, if any. Raises if the fence has moved or the ledger was restored."""
+        """The token that this process has claimed, if any. Raises if the ledger's fence is no longer that token."""
         return self.token if still_holds(self._resource, stored, self._cluster, self.token, self._holder) else None

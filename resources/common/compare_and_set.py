@@ -33,7 +33,10 @@ class AnswerLost(Exception):
 
 
 class Document(Protocol):
-    """Store failures raise :class:`ResourceUnavailable` or :class:`ConfigurationError`."""
+    """One versioned document in a store.
+
+    If the store fails, the methods raise :class:`ResourceUnavailable` or :class:`ConfigurationError`.
+    """
 
     async def read(self) -> Versioned: ...
 
@@ -43,7 +46,7 @@ class Document(Protocol):
 
 
 class CompareAndSet:
-    """``pause(n)`` waits after try n, to let a competing writer finish."""
+    """Changes a document, and retries on conflicts. ``pause(n)`` waits after try n, to let another writer finish."""
 
     def __init__(self, document: Document, pause: Callable[[int], Awaitable[None]] | None = None) -> None:
         self._document = document
@@ -59,7 +62,8 @@ class CompareAndSet:
 
         Raises what ``decide`` raises for the current document, or :class:`ResourceUnavailable`.
         """
-        # Try the cached version first. Only a conditional write can confirm it; any other outcome needs a read.
+        # Start from the cached copy of the document, which may be stale. A successful conditional write proves that the
+        # copy was current. In every other case the document is read again.
         found, fresh = self._last, False
         self._last = None
         lost = ""
@@ -111,5 +115,5 @@ async def _after(lost: str, request: Awaitable[T]) -> T:
 
 
 async def _pause(number: int) -> None:
-    """Capped exponential backoff."""
+    """Sleep before the next try. The delay grows exponentially with ``number``, up to a limit."""
     await asyncio.sleep(min(0.01 * 2**number, 0.5))

@@ -15,7 +15,11 @@ Position = tuple[int, int]
 
 
 class Decisions:
-    """Fill ``known`` and ``reached`` from the ledger, then execute each attempt that :meth:`is_due`, in order."""
+    """Decides which attempts of a batch are executed, and collects their outcomes.
+
+    The caller fills ``known`` and ``reached`` from the ledger. It then executes, in order, each attempt for which
+    :meth:`is_due` returns True.
+    """
 
     def __init__(self, attempts: Sequence[Attempt], incarnation: int) -> None:
         self.attempts = attempts
@@ -38,7 +42,7 @@ class Decisions:
         return len(self.applied) == len(self.attempts)
 
     def are_all_due(self) -> bool:
-        """Whether no attempt is a repeat or out of order, which is the common case. Call it before deciding any."""
+        """Whether every attempt is new and in lane order, as is usual. Call this before any outcome is set."""
         if self.known or any(self.floor) or len({each.operation_id for each in self.attempts}) < len(self.attempts):
             return False
         reached = dict(self.reached)
@@ -50,14 +54,17 @@ class Decisions:
         return True
 
     def runs(self) -> Iterator[tuple[int, list[Attempt]]]:
-        """Consecutive attempts of one effect, with the position of the first."""
+        """Yield each group of consecutive attempts that have the same effect, with its start position in the batch."""
         start = 0
         for _, group in groupby(self.attempts, attrgetter("effect")):
             yield start, (run := list(group))
             start += len(run)
 
     def succeed(self, start: int, results: list[bytes]) -> None:
-        """Decide consecutive attempts at once. Requires :meth:`are_all_due`, and that no lane is blocked."""
+        """Mark the attempts from position ``start`` on as succeeded, one for each result.
+
+        :meth:`are_all_due` must have returned True, and no lane may be blocked.
+        """
         part = slice(start, start + len(results))
         attempts, outcomes = self.attempts[part], {result: succeeded(result) for result in set(results)}
         self.outcomes[part] = [outcomes[result] for result in results]

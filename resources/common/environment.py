@@ -20,8 +20,8 @@ def inherited_environment() -> dict[str, str]:
         with open("/proc/self/environ", "rb") as file:
             given = [os.fsdecode(each[9:]) for each in file.read().split(b"\0") if each.startswith(b"LC_CTYPE=")]
     except OSError:
-        # The original environment cannot be read. Python turns on UTF-8 mode whenever it sets LC_CTYPE itself, so that
-        # mode tells us who set the variable.
+        # The original environment cannot be read, so infer who set LC_CTYPE. Whenever Python sets the variable itself,
+        # it also turns on its UTF-8 mode.
         given = [] if sys.flags.utf8_mode else [environment["LC_CTYPE"]]
     del environment["LC_CTYPE"]
     return environment | ({"LC_CTYPE": given[0]} if given else {})

@@ -9,7 +9,7 @@ from ...raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable
 
 
 def unavailable(resource: str, why: str, next_step: str = "", outcome: Outcome = Outcome.RETRY) -> ResourceUnavailable:
-    """An outage. The default outcome promises that nothing was applied."""
+    """Build the error for a resource outage. The default ``outcome`` promises that nothing was applied."""
     return ResourceUnavailable(f"resource {resource!r}: {why}", next_step=next_step, outcome=outcome)
 
 

@@ -21,10 +21,10 @@ from .registration import ResourceSettings
 TIMEOUT_NS = 30 * SECOND
 
 CLAIM_TIMEOUT_S = 8.0
-"""Shorter than the leader's own claim timeout, so that the error names the hook."""
+"""The timeout of the user's claim hook. It expires before the leader's claim timeout, so the error names the hook."""
 
 HORIZON_NS = 23 * 3600 * SECOND
-"""Many APIs forget a key after a day."""
+"""The default time for which a command may be retried. Many APIs forget an idempotency key after a day."""
 
 
 class HandlerAdapter(LocalFenceAdapter):
@@ -39,7 +39,7 @@ class HandlerAdapter(LocalFenceAdapter):
         "pass the token and operation id to a system that checks them",
     )
     absence_is_final = False
-    """Without a claim hook, an older attempt may still arrive at the target."""
+    """A query's "not applied" is not final: without a claim hook, an older attempt may still reach the target."""
 
     def __init__(
         self,
@@ -70,7 +70,7 @@ class HandlerAdapter(LocalFenceAdapter):
     async def _call_query(self, token: FencingToken, holder: str, attempt: Attempt) -> Lookup: ...
 
     async def revoke(self, token: FencingToken) -> None:
-        """The leader of ``token`` was deposed, so no further handler is called for it."""
+        """Call no more handlers under ``token``, because its leader was deposed."""
         self._revoked = max(token, self._revoked or token)
 
     async def query(self, attempt: Attempt) -> Answered:
@@ -89,8 +89,9 @@ class HandlerAdapter(LocalFenceAdapter):
             return waits("")
         outcome = await self._call_handler(token, holder, attempt)
         if outcome.status is AttemptStatus.UNKNOWN and self.guarantee is Guarantee.NAKED:
-            # Only APPLIED is conclusive: the request may still be in flight. A FenceError must not escape, because it
-            # would record the attempt as not applied, and the next leader would repeat it.
+            # Ask the effect's query, but trust only the answer APPLIED, since the handler's request may still be in
+            # flight. Suppress a FenceError from the query. Otherwise the attempt would be recorded as not applied, and
+            # the next leader would repeat it.
             with suppress(FenceError):
                 lookup = await self._call_query(token, holder, attempt)
                 if lookup.found is Found.APPLIED:

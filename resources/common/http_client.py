@@ -23,7 +23,10 @@ def charset_of(content_type: str) -> str:
 
 
 def retry_after_ns(headers: Mapping[str, str], now_ns: int) -> int:
-    """Seconds or a date (RFC 9110, section 10.2.3), in nanoseconds from now; 0 for neither."""
+    """The delay that the Retry-After header asks for, in nanoseconds, or 0 if the header is missing or invalid.
+
+    The header holds either a number of seconds or a date (RFC 9110, section 10.2.3).
+    """
     value = headers.get("Retry-After", "").strip()
     if value.isascii() and value.isdigit():
         return min(int(value[:10]) * 1_000_000_000, PAUSE_NS_MAX)
@@ -78,7 +81,7 @@ class HttpClient:
         self._pool: Pool | None = None
 
     async def open(self) -> None:
-        """Connections are made on demand.
+        """Prepare the client without connecting. Connections are made on demand.
 
         Raises :class:`ConfigurationError` if the kind's extra is not installed or a certificate file is unusable.
         """
@@ -101,7 +104,9 @@ class HttpClient:
         whole: bool = True,
         answer_s: float = 0,
     ) -> Reply:
-        """Send one request to the server. A body over the limit is an error with ``whole``, and is truncated without.
+        """Send one request to the server.
+
+        A response body over the size limit is an error if ``whole`` is set, and is truncated otherwise.
 
         ``answer_s`` replaces the client's time limit for the answer. Raises :class:`NotSent` or :class:`NoAnswer`.
         """

@@ -36,7 +36,7 @@ class Connection(asyncio.Protocol):
         self._response: _Response | None = None
 
     async def exchange(self, method: str, data: bytes, timeout_s: float, body_bytes_max: int) -> Reply:
-        """Write a request and read its response, or as much of it as first exceeds ``body_bytes_max``.
+        """Send a request and read its response. Reading stops early once the body exceeds ``body_bytes_max``.
 
         Raises :class:`NoAnswer`, or :class:`NotSent` if the server certainly has not read the request.
         """
@@ -57,7 +57,10 @@ class Connection(asyncio.Protocol):
                 self.abort()
 
     def is_usable(self) -> bool:
-        """Whether it can carry a request. Polls the socket, since a busy loop may not have noticed a close yet."""
+        """Whether the connection can carry another request.
+
+        This polls the socket, because a busy event loop may not have noticed yet that the server has closed it.
+        """
         if not self.reusable or self.transport.is_closing():
             return False
         socket = self.transport.get_extra_info("socket")
@@ -79,7 +82,8 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if self._response is None:
-            self.abort()  # unexpected data would be taken for the next response
+            # No request is waiting, and these bytes would be mistaken for the response to the next request.
+            self.abort()
         else:
             self._response.feed(data)
 
@@ -113,7 +117,7 @@ class _Response:
         )
 
     def close(self) -> None:
-        """Breaks the reference cycle, which would keep every response until the next garbage collection."""
+        """Break the reference cycle with the parser, so that the response is freed without garbage collection."""
         del self._parser
 
     def feed(self, data: bytes) -> None:
@@ -121,7 +125,8 @@ class _Response:
         try:
             self._parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
-            # A complete response still counts. Some servers send a body with 204, or more than they announce.
+            # Extra bytes after a complete response do not invalidate it, but the connection cannot be reused. Some
+            # servers send a body with status 204, or more bytes than they announce.
             self.reusable = False
             self.fail(f"the answer is not valid HTTP: {error}")
         if self._unparsed_bytes > HEAD_BYTES_MAX:
@@ -132,8 +137,8 @@ class _Response:
             return
         headers = ReplyHeaders(self._lines)
         if isinstance(error, ssl.SSLError) and not self._status and _CERTIFICATE_ALERT.search(str(error)):
-            # In TLS 1.3 this alert arrives after the request was written. But the server has failed the handshake,
-            # and so has not read the request (RFC 8446, section 4.4.2.4).
+            # In TLS 1.3, the rejection of a client certificate arrives after the request was written. But the handshake
+            # has failed, so the server has not read the request (RFC 8446, section 4.4.2.4).
             self.reply.set_exception(NotSent(f"the server rejects the client certificate: {error}"))
         elif self._status and error is None and "content-length" not in headers and "transfer-encoding" not in headers:
             self._finish()  # without a declared length, the body ends with the connection

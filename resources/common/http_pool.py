@@ -1,4 +1,4 @@
-"""The connections to one HTTP server. Taking or returning one costs the same however many there are."""
+"""A pool of connections to one HTTP server. Taking or returning a connection takes constant time."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ the server closes has an unknown outcome.
 OPENING_MAX = 32
 """The most connections that are opened at once. Hundreds of parallel TLS handshakes would all time out."""
 LOOKUP_KEPT_S = 1.0
-"""Connections that are opened together share one DNS lookup and one reading of the certificate files."""
+"""How long a DNS result and the loaded certificates are reused for further connections."""
 NEXT_ADDRESS_S = 0.25
-"""How long one address may be silent before the next is tried as well (RFC 8305)."""
+"""How long to wait for one of the server's IP addresses before also trying the next (RFC 8305)."""
 
 
 class Pool:
@@ -48,13 +48,13 @@ class Pool:
         self._context: ssl.SSLContext | None = None
 
     async def load_tls(self) -> None:
-        """Raises :class:`ConfigurationError` if a certificate file is unusable."""
+        """Load the TLS certificates. Raises :class:`ConfigurationError` if a certificate file is unusable."""
         if self._server.tls or (self._proxy is not None and self._proxy.tls):
             self._context = await self._tls.context()
             self._context.set_alpn_protocols(["http/1.1"])
 
     async def close(self) -> None:
-        """Requests in flight end with :class:`NoAnswer`."""
+        """Close all connections. Requests in flight end with :class:`NoAnswer`."""
         self._closed = True
         for connection in (*self._idle, *self._busy):
             connection.abort()
@@ -62,7 +62,7 @@ class Pool:
         await asyncio.sleep(0)  # The transports close their sockets in the next turn of the loop.
 
     async def send(self, request: Request, body_bytes_max: int, answer_s: float = 0) -> Reply:
-        """Raises :class:`NotSent` or :class:`NoAnswer`."""
+        """Send a request on a pooled connection. Raises :class:`NotSent` or :class:`NoAnswer`."""
         if self._proxy is not None and not self._server.tls:
             # Without a tunnel, the proxy reads the request and needs the whole URL (RFC 9112, section 3.2.2).
             target = f"http://{self._server.authority}{request.target}"
@@ -81,7 +81,10 @@ class Pool:
             self._slots.release()
 
     async def _acquire(self) -> Connection:
-        """Takes a slot and a connection. No part of the request is written here, so every failure is NotSent."""
+        """Wait until the connection limit allows another request, and return a connection for it.
+
+        No part of the request is written here, so every failure is :class:`NotSent`.
+        """
         if not self._slots.locked() and (connection := self._take_idle()):
             await self._slots.acquire()  # a slot is free, so this returns at once
             return connection

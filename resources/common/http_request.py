@@ -48,7 +48,7 @@ class Server(NamedTuple):
 
 
 class Request(NamedTuple):
-    """In header values, here and in :class:`Reply`, each character stands for one byte (Latin-1)."""
+    """An HTTP request. In its header values, as in those of :class:`Reply`, a character is one byte (Latin-1)."""
 
     method: str
     target: str
@@ -82,7 +82,7 @@ class ReplyHeaders(Mapping[str, str]):
         return len(self._values)
 
     def get(self, name: str, default: Any = None) -> Any:
-        """Most lookups miss, and the inherited method would raise and catch an exception for each."""
+        """Look up a header. This avoids ``Mapping.get``, which raises and catches an exception for every miss."""
         return self._values.get(name.lower(), default)
 
 
@@ -95,7 +95,10 @@ class Reply(NamedTuple):
 
 
 def build_request(server: Server, method: str, url: str, headers: Mapping[str, str], body: bytes) -> Request:
-    """``url`` is on ``server``. Raises :class:`InvalidRequest`, which quotes neither the URL nor a header's value."""
+    """Build a request for ``url``, which must point to ``server``.
+
+    Raises :class:`InvalidRequest`, whose message quotes neither the URL nor a header's value.
+    """
     try:
         parts = _URL.fullmatch(url)
         if parts is None or len(url) > URL_CHARACTERS_MAX or _CONTROL.search(url):
@@ -120,7 +123,7 @@ def build_request(server: Server, method: str, url: str, headers: Mapping[str, s
 
 
 def server_of(url: str) -> Server:
-    """Raises ValueError."""
+    """Parse the server's address and credentials from ``url``. Raises ValueError."""
     parts = urlsplit(url)
     host, tls = parts.hostname, parts.scheme == "https"
     if not host or " " in host:

@@ -25,7 +25,7 @@ class Secrets:
     def __init__(self, url: str, credentials: Iterable[str], paths: Iterable[str]) -> None:
         parts = urlsplit(url)
         base = parts.path.rstrip("/")
-        # A user without a password is an API key.
+        # If the URL has a user name but no password, the user name is an API key and must be hidden.
         values = [parts.password or parts.username or "", *re.findall(r"[^&=]{8,}(?=&|$)", parts.query)]
         tokens = [word for word in re.findall(r"[\w-]{16,}", " ".join(paths)) if re.search("[0-9A-Z]", word)]
         words = {base, *re.findall(r"[\w-]{8,}", base), parts.query, *values, *map(unquote, values), *tokens}

@@ -58,7 +58,7 @@ class Refusal(NamedTuple):
     operations: list[str]
     """Operation ids of the batch; empty when a claim was refused."""
     reason: str
-    """The error's code: STALE_LEADER, DUPLICATE_GENERATION."""
+    """The code of the error, such as STALE_LEADER or DUPLICATE_GENERATION."""
 
 
 class Ledger(NamedTuple):
@@ -115,10 +115,10 @@ def check_kept(resource: str, stored: StoredFence | None, claimed: FencingToken 
 
 
 def check_release(resource: str, stored: StoredFence | None, cluster: str, owner: str) -> bool:
-    """Whether there is a ledger to take from ``owner``. Call it inside the atomic step.
+    """Whether the ledger belongs to the cluster ``owner``, so that this cluster may take it over.
 
-    False for this cluster's own ledger, so a repeated request deletes nothing. Raises :class:`WrongCluster` if a third
-    cluster owns it.
+    Call this inside the transaction that replaces the ledger. It returns False if this cluster already owns the ledger,
+    so a repeated request deletes nothing. Raises :class:`WrongCluster` if a third cluster owns the ledger.
     """
     if stored is None or stored.cluster == cluster:
         return False

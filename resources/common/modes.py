@@ -1,11 +1,18 @@
-"""A fence mode moves from off to observe to enforce, one step at a time and never back."""
+"""The rules for changing a fence mode, which says how a resource treats writes that carry no fencing token.
+
+Such writes are ignored (off), counted (observe) or refused (enforce). The mode moves in that order, one step at a time
+and never back.
+"""
 
 from ...raft.core.errors import ModeRefused
 from ...raft.ports import FenceMode, ModeReport
 
 
 def check_step(name: str, found: ModeReport, wanted: FenceMode, quiet_ns: int, now_ns: int) -> bool:
-    """Whether the mode must change. Call it inside the atomic step. Raises :class:`ModeRefused`."""
+    """Check a change of the fence mode to ``wanted``. Returns False if the resource is already in that mode.
+
+    Call this inside the transaction that changes the mode. Raises :class:`ModeRefused` if the change is not allowed.
+    """
     if wanted is found.mode:
         return False
     if wanted.rank < found.mode.rank:
@@ -18,7 +25,7 @@ def check_step(name: str, found: ModeReport, wanted: FenceMode, quiet_ns: int, n
             f"resource {name!r} is in mode {found.mode}: writes without a token have not been observed yet",
             next_step=f"fencepost resource mode {name} observe",
         )
-    # Clamped at 0, because the write may have been stamped by a server whose clock is ahead of this one.
+    # Clamp at 0, because the time of the last unfenced write may come from a server whose clock is ahead of ours.
     quiet_for_ns = max(now_ns - max(found.observed_ns, found.last_unfenced_ns), 0)
     if wanted is FenceMode.ENFORCE and quiet_for_ns < quiet_ns:
         what = "the last write without a token was" if found.last_unfenced_ns else "observed for only"

@@ -29,11 +29,11 @@ class Numbered(NamedTuple):
 
     sql: str
     names: tuple[str, ...]
-    """The name of ``$1``, ``$2`` and so on. A name that is used twice has one number."""
+    """The parameter names that ``$1``, ``$2`` and so on stand for. A name that is used twice has one number."""
     words: tuple[str, ...]
     """Every word and quoted identifier outside strings and comments, in lower case, in order."""
     identifiers: frozenset[str]
-    """The same words and identifiers, in the letter case that the catalog uses."""
+    """The entries of ``words``, in the letter case that PostgreSQL's catalog uses."""
 
 
 def number_parameters(sql: str) -> Numbered:

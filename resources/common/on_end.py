@@ -1,4 +1,4 @@
-"""The ``on_end`` setting of an effect, and the check of a whole set of them."""
+"""Parses and checks the ``on_end`` setting, which names the follow-up command of an effect."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ...raft.settings import TEXT, Kind, did_you_mean, setting, show
 
 
 def parse_states(value: Any, _folder: Path = Path()) -> tuple[str, ...]:
-    """The listed final states, in a fixed order. Raises ValueError."""
+    """Parse the list of final states that trigger a follow-up, and return it in a fixed order. Raises ValueError."""
     if not isinstance(value, list | tuple | set | frozenset) or not value:
         raise ValueError(f'{show(value)} is not a list of states such as ["succeeded", "failed"]')
     for state in value:
@@ -34,7 +34,10 @@ class OnEndSettings:
 
 
 def on_end_problems(on_end: OnEndByEffect, effects: Mapping[str, Collection[str]]) -> Iterator[str]:
-    """Unknown targets and cycles, one line each. ``effects`` has the effects of every resource."""
+    """Report each follow-up that names an unknown resource or effect, and each cycle of follow-ups.
+
+    ``effects`` has the effect names of every resource.
+    """
     for start, (resource, effect, _) in on_end.items():
         key = "resources.{}.effects.{}.on_end".format(*start)
         if resource not in effects:

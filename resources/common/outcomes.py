@@ -1,4 +1,4 @@
-"""The outcomes of an attempt, worded alike for every kind."""
+"""Builds the outcomes of attempts, so that all kinds of resource use the same messages."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from ...raft.core.entry import new_tuple
 from ...raft.ports import Attempt, AttemptOutcome, AttemptStatus
 
 RESULT_BYTES_MAX = 64 * 1024
-"""A result is replicated and kept in every node's log and memory."""
+"""The size limit of a command's result. Results are replicated, and kept in every node's log and memory."""
 
 BEHIND = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)
 """The outcome of an attempt that was skipped because an earlier one in its lane did not succeed.
@@ -30,7 +30,10 @@ def succeeded(result: bytes) -> AttemptOutcome:
 
 
 def failed(error: Exception | str, *, replayed: bool = False) -> AttemptOutcome:
-    """Permanently refused, and not applied. ``replayed``: this is the stored outcome of the first attempt."""
+    """The command was refused permanently, and was not applied.
+
+    ``replayed`` means that the target repeated the stored outcome of an earlier attempt.
+    """
     return AttemptOutcome(AttemptStatus.FAILED, b"", str(error), replayed)
 
 

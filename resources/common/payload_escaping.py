@@ -32,9 +32,10 @@ def document(kind: str = "") -> Syntax:
 
 
 def _unless_enveloped(syntax: Syntax, slot: Slot) -> Escape | None:
-    """Choose the escaping for a slot, but leave ``{payload}`` unescaped if the template is only an envelope for it.
+    """Choose the escaping for a template field, but do not escape a ``{payload}`` that the template only wraps.
 
-    That is the case if the payload is already XML, CSV or form data, and stands where elements, rows or fields go.
+    The template only wraps a payload that is already XML, CSV or form data, and is placed where elements, rows or form
+    fields belong.
     """
     escape = syntax(slot)
     if escape is None or slot.name != "payload" or syntax not in _ENVELOPES:
@@ -60,7 +61,7 @@ def url(slot: Slot) -> Escape:
 
 
 def file_name(slot: Slot) -> Escape:
-    """File names have no escaping; ``checked_path`` keeps the result inside the directory."""
+    """Choose how a value goes into a file name. Nothing is escaped; ``checked_path`` keeps the path in its folder."""
     named = _name(slot)
     warn = _warning("a slash in a value creates a subdirectory", f"write {{{slot.name}:raw}} if that is intended")
 
@@ -99,7 +100,8 @@ def _untyped(slot: Slot) -> Escape | None:
 
 
 def _json(slot: Slot) -> Escape | None:
-    # application/json is the default content type, so plain text is sent under it too.
+    # Do not escape a template that does not look like JSON. It may be plain text that is sent with the default content
+    # type, application/json.
     if not (_JSON_START.match(slot.before) or _is_json(f"{slot.before}1{slot.after}")):
         return None
     if '"' in _JSON_STRING.sub("", slot.before):
@@ -118,7 +120,8 @@ def _json(slot: Slot) -> Escape | None:
                 warn_of_list()
             return encode(text).decode()
         if isinstance(value, str):
-            warn()  # Templates rely on this to send the string "12.50" as a number.
+            # Warn but do not add quotes, because existing templates rely on sending the string "12.50" as a number.
+            warn()
         return text
 
     return escape
@@ -140,7 +143,8 @@ def _is_json(text: str) -> bool:
 
 def _xml(slot: Slot) -> Escape:
     in_cdata = slot.before.rfind("<![CDATA[") > slot.before.rfind("]]>")
-    # Parsers normalise these unless they are character references (XML 1.0, sections 2.11 and 3.3.3).
+    # XML parsers normalise these white-space characters unless they are written as character references (XML 1.0,
+    # sections 2.11 and 3.3.3).
     spaces = "\r\n\t" if slot.before.rfind("<") > slot.before.rfind(">") else "\r"
     references = {ord(each): f"&#{ord(each)};" for each in spaces}
 
@@ -190,4 +194,7 @@ _ENVELOPES: dict[Syntax, tuple[str, str]] = {
     _csv: (r"(\A|\n)\Z", ""),
     _form: (r"(\A|&)\Z", ""),
 }
-"""For each format: a pattern for the template text before an enveloped payload, and one for the payload's start."""
+"""Two patterns for each format, which together recognise a template that only wraps a payload of that format.
+
+The first pattern matches the template's text before the payload, and the second matches the start of the payload.
+"""

@@ -15,11 +15,11 @@ _NAME = re.compile(r"[\w@$][\w@$.-]*")
 
 
 class NotBindable(Exception):
-    """This payload does not fit this effect, and never will."""
+    """The command's payload cannot be used with its effect, for example because a field is missing. No retry helps."""
 
 
 class Values:
-    """The fields of one attempt.
+    """The values that one attempt provides for the fields of a template.
 
     The built-in fields ``operation_id``, ``lane``, ``log_index`` and ``payload`` take precedence over payload keys of
     the same name.
@@ -48,7 +48,7 @@ class Values:
 
 
 def _field(source: Any, path: str, name: str) -> Any:
-    """A key that contains dots wins over a path through nested objects."""
+    """Look up a dotted name. A key that itself contains the dots wins over a path through nested objects."""
     if not isinstance(source, dict):
         raise NotBindable(f"the payload is JSON but not an object: {type(source).__name__}")
     if path in source:
@@ -62,7 +62,10 @@ def _field(source: Any, path: str, name: str) -> Any:
 
 
 class Slot(NamedTuple):
-    """A field in a template, with the text ``before`` and ``after`` it. Other fields appear there as the digit 1."""
+    """One field of a template, with the template's text ``before`` and ``after`` it.
+
+    In that text, every other field is replaced with the digit 1.
+    """
 
     name: str
     before: str
@@ -77,7 +80,7 @@ value, or bytes if that was already encoded.
 """
 
 Syntax = Callable[[Slot], Escape | None]
-"""Chooses the escaping for a slot; None inserts the value unchanged."""
+"""Chooses the escaping for one field of a template. None means that the value is inserted unchanged."""
 
 
 class Template:
@@ -106,7 +109,7 @@ class Template:
             offset += 1
 
     def bytes(self, values: Values) -> bytes:
-        """Raises :class:`NotBindable`, as the other methods do."""
+        """Fill in the template and return bytes. Raises :class:`NotBindable` if the payload does not fit."""
         return b"".join(part.render(values) if isinstance(part, _Field) else part for part in self._parts)
 
     def fill(self, values: Values) -> str:
@@ -114,7 +117,7 @@ class Template:
         return _decode(self.bytes(values))
 
     def value(self, values: Values) -> Any:
-        """The value with its type if the template is a single field, otherwise a string."""
+        """Fill in the template. The result is a string, unless the template is just one field, which keeps its type."""
         match self._parts:
             case [_Field(name, False)]:
                 return values.value(name)

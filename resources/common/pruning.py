@@ -24,13 +24,14 @@ class PruneResult(NamedTuple):
     begin: int
     """The next pass starts after this sequence number."""
     more: bool
-    """Whether another pass may find more."""
+    """Whether another pass may find more rows to delete."""
 
 
 def choose_pruned(rows: Sequence[Row], *, below: int, newest: int, begin: int, limit: int) -> PruneResult:
-    """Choose among ``rows``, the first ``limit`` rows after ``begin``.
+    """Choose which of ``rows`` to delete. They are the first ``limit`` rows after the sequence number ``begin``.
 
-    The cluster has forgotten indexes under ``below``. Row ``newest`` stays, because numbering continues from it.
+    The cluster has forgotten the commands whose log index is less than ``below``. The row with the sequence number
+    ``newest`` is never deleted, because numbering continues from it.
     """
     expired = [row.accepted for row in rows if row.ours and row.index < below and row.accepted < newest]
     going = set(expired)

@@ -51,7 +51,7 @@ def answer(
 
 
 class Lookup(NamedTuple):
-    """The answer of an effect's own query, at a target without a ledger."""
+    """The answer of the query that a user has defined for an effect, for a target that has no ledger."""
 
     found: Found = Found.UNKNOWN
     result: bytes = b""

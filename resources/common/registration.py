@@ -44,11 +44,11 @@ class Finding(NamedTuple):
     warning: bool = False
     """True if the problem may not exist where the node runs, for example a missing environment variable."""
     unusable: bool = False
-    """For a warning: the resource cannot work in the process that made the check."""
+    """True if, although this is only a warning, the resource cannot work in the process that made the check."""
 
 
 def parse_rate(value: Any) -> int:
-    """The time between two attempts, in nanoseconds."""
+    """Parse a rate limit, and return the time between two attempts in nanoseconds."""
     found = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?)\s*/\s*([0-9.]*)\s*([a-z]+)", str(value).strip().lower())
     if found and float(found[1]):
         with suppress(ValueError):
@@ -80,7 +80,7 @@ class ResourceSettings(ABC):
     """Fields that change what a command means, and so must be equal on all nodes."""
     effect_not_compared: ClassVar[tuple[str, ...]] = ()
     library: ClassVar[str] = ""
-    """For a built-in kind: the module that the extra of the same name installs."""
+    """The Python module that a built-in kind needs. The pip extra that is named after the kind installs it."""
 
     name: str
     effects: Mapping[str, Any] = field(default_factory=dict)
@@ -152,7 +152,7 @@ class ResourceSettings(ABC):
     @property
     @abstractmethod
     def guarantee(self) -> Guarantee:
-        """The guarantee that is certain without connecting. A subclass may define it as a class attribute."""
+        """The guarantee that is known without connecting to the target. A subclass may use a class attribute."""
 
     @abstractmethod
     def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
@@ -186,9 +186,9 @@ class ResourceSettings(ABC):
                 yield Finding("", error.message, warning=True, unusable=True)
 
     def definition(self) -> dict[str, Any]:
-        """What nodes compare, as JSON values. Addresses, paths and tuning may differ between machines.
+        """The settings that must be equal on all nodes, as JSON values. Addresses, paths and tuning are left out.
 
-        It must not change between versions, or nodes would disagree during a rolling upgrade.
+        The result must not change between versions, or nodes would disagree during a rolling upgrade.
         """
         skipped = self.effect_not_compared
         effects = {

@@ -1,4 +1,4 @@
-"""Checks a database URL before a driver takes part of its password for a host or port and prints it."""
+"""Rejects malformed database URLs. A driver could mistake part of the password for a host or port, and print it."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def is_malformed(url: str) -> bool:
 
 
 def malformed(resource: str, where: str = "its url") -> ConfigurationError:
-    """The error for a malformed URL. It quotes no part of it."""
+    """The error for a malformed URL. Its message quotes no part of the URL, which may hold a password."""
     return misconfigured(resource, f"{where} {MALFORMED}", "write it as scheme://user:password@host:port/database")
 
 

@@ -33,12 +33,12 @@ VARIABLE = Kind("environment variable", _parse_variable, from_file=SECRET_FILE)
 
 
 def secret_key(table: Mapping[str, Any], name: str) -> str:
-    """The key that gives the secret ``name`` in this table; empty if there is none."""
+    """Which of the keys ``NAME_env`` and ``NAME_file`` the table uses for the secret ``name``; empty if neither."""
     return next((key for key in (f"{name}_env", f"{name}_file") if key in table), "")
 
 
 def word_lists(noun: str, example: str) -> Kind:
-    """A list of lists of strings, such as Redis commands."""
+    """The type of a setting whose value is a list of lists of strings, such as Redis commands."""
 
     def parse(value: Any, _folder: Path) -> tuple[tuple[str, ...], ...]:
         if not isinstance(value, list) or not value or not all(isinstance(words, list) and words for words in value):
@@ -55,7 +55,7 @@ STEPS = word_lists("step", '[["append", "{account}", "{payload}"]]')
 
 
 def http_url(*, with_path: bool) -> Kind:
-    """An HTTP URL without credentials."""
+    """The type of a setting whose value is an HTTP URL without credentials."""
 
     def parse(value: Any, folder: Path) -> str:
         url = parse_http_url(TEXT.parse(value, folder), with_path=with_path)
@@ -67,11 +67,11 @@ def http_url(*, with_path: bool) -> Kind:
 
 
 def parse_http_url(url: str, *, with_path: bool) -> str:
-    """``with_path`` allows a path and a query. Raises ValueError, which does not quote the URL."""
+    """Check an HTTP URL. ``with_path`` allows a path and a query. Raises ValueError, which does not quote the URL."""
     url = url.strip()
     try:
         parts = urlsplit(url)
-        _ = parts.port  # An invalid port raises.
+        _ = parts.port  # Reading the port raises ValueError if the port is invalid.
     except ValueError:
         raise ValueError("not an address") from None
     if parts.scheme not in ("https", "http") or not parts.hostname:
@@ -83,10 +83,10 @@ def parse_http_url(url: str, *, with_path: bool) -> str:
 
 @dataclass(frozen=True, kw_only=True)
 class ServerSettings(ResourceSettings):
-    """A server whose URL is in the file, or in the environment if it has a password."""
+    """The settings of a resource on a server. A URL with a password comes from the environment, not the file."""
 
     schemes: ClassVar[tuple[str, ...]] = ()
-    """The URL schemes that are accepted. If there are none, any is."""
+    """The URL schemes that are accepted. If this is empty, every scheme is accepted."""
     example_url: ClassVar[str] = "scheme://host:port"
     """Shown to a user who has not set an address."""
 
@@ -127,7 +127,7 @@ class ServerSettings(ResourceSettings):
 
 @dataclass(frozen=True, kw_only=True)
 class BoundedLedgerSettings(ResourceSettings):
-    """A resource that remembers only its latest commands."""
+    """The settings of a resource whose ledger remembers only the latest commands."""
 
     compared = ("kept",)
 

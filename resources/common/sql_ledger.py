@@ -46,9 +46,10 @@ class Lookups:
         self._all_new_under: FencingToken | None = None
 
     def needed(self, token: FencingToken, attempts: Sequence[Attempt]) -> bool:
-        """Whether to look the batch up first.
+        """Whether the batch's operation ids must be looked up in the ledger before the batch is executed.
 
-        If not, the caller must raise :class:`RetryWithSavepoints` unless every attempt is applied and recorded.
+        After False, the caller assumes that all attempts are new. If any attempt is then not applied and recorded, the
+        caller must raise :class:`RetryWithSavepoints`, and the repeated transaction does the lookup.
         """
         previous, self._all_new_under = self._all_new_under, None
         return previous != token or {attempt.number for attempt in attempts} != {1}
@@ -63,7 +64,7 @@ class BatchRefused(Exception):
     def __init__(self, outcome: AttemptOutcome) -> None:
         super().__init__(outcome.error)
         self.outcome = outcome
-        """The outcome of an attempt that causes this error on its own."""
+        """The outcome to give an attempt if a batch with only that attempt raises this error."""
 
 
 class OneByOne:
@@ -96,7 +97,8 @@ class OneByOne:
         except (FenceError, ResourceUnavailable) as error:
             if not self.outcomes:
                 raise
-            # Earlier attempts are committed and must be reported. The next batch gets the error.
+            # Do not raise, because earlier attempts are committed and their outcomes must be reported. If the problem
+            # persists, the next batch raises the error.
             if error.outcome is Outcome.UNKNOWN:
                 self.outcomes.append(unknown(error.message))
             self.outcomes += [waits(error.message)] * (len(self._attempts) - len(self.outcomes))
@@ -122,12 +124,12 @@ def refusable(resource: str, token: FencingToken, operations: int) -> Iterator[l
 
 
 def fence_in(resource: str, row: Any) -> tuple[StoredFence | None, int]:
-    """The fence and the newest record's sequence number, from a row that starts with them."""
+    """Extract the fence, and the sequence number of the ledger's newest record, from the first columns of ``row``."""
     return (None, 0) if row is None else (StoredFence(resource, row[0], FencingToken(row[1], row[2]), row[3]), row[4])
 
 
 def operation_rows(batch: Decisions) -> list[tuple[Any, ...]]:
-    """For each applied command of a batch, the columns that differ from row to row."""
+    """One partial ledger row for each applied command. Columns that are equal for the whole batch are left out."""
     return [
         (each.operation_id, each.digest, each.effect, each.lane, each.index, each.number, result)
         for each, result in batch.applied
@@ -137,7 +139,7 @@ def operation_rows(batch: Decisions) -> list[tuple[Any, ...]]:
 def refusal_row(
     stored: StoredFence | None, token: FencingToken, holder: str, attempts: Sequence[Attempt], error: FenceError
 ) -> tuple[Any, ...]:
-    """The columns of a refusal after its resource and time. Empty if the ledger belongs to another cluster."""
+    """The values to insert for a refusal, except the resource and time. Empty if another cluster owns the ledger."""
     if stored is None or isinstance(error, WrongCluster):
         return ()
     operations = json.dumps([attempt.operation_id for attempt in attempts])

@@ -18,7 +18,10 @@ from .outcomes import RESULT_BYTES_MAX
 from .payload_template import NotBindable
 
 _BUILT_IN = {"operation_id": "operation_id", "lane": "lane", "log_index": "index", "payload": "payload"}
-"""Parameters of every statement, and the attempt's field for each. They take precedence over keys of the payload."""
+"""The parameters that every statement can use, each with the field of the attempt that supplies its value.
+
+These parameters take precedence over payload keys of the same name.
+"""
 
 
 def misfit(name: str, value: Any, why: str) -> NotBindable:
@@ -26,7 +29,10 @@ def misfit(name: str, value: Any, why: str) -> NotBindable:
 
 
 def parameters_of(names: Sequence[str], attempt: Attempt, fit: Callable[[str, Any], Any]) -> dict[str, Any]:
-    """Each parameter as ``fit`` converts it; ``:payload`` is bytes. Raises :class:`NotBindable`."""
+    """The attempt's value for each named parameter, converted by ``fit``.
+
+    ``:payload`` is the whole payload as bytes. Raises :class:`NotBindable`.
+    """
     fields = None
     found = {}
     for name in names:
@@ -84,14 +90,18 @@ def _fields(payload: bytes) -> dict[str, Any]:
 
 
 def keeps_digits(stored: float, number: float | Decimal) -> bool:
-    """Whether a float, printed with as many significant digits as ``number`` has, is that number."""
+    """Whether ``stored`` equals ``number`` when it is printed with as many significant digits as ``number`` has."""
     exact = as_decimal(number)
     digits = len(bytes(exact.as_tuple().digits).rstrip(b"\0")) or 1
     return exact in (as_decimal(stored), Decimal(f"{stored:.{digits - 1}e}"))
 
 
 def result_keys(columns: list[str]) -> list[str]:
-    """A distinct key for each column. The last one named ``a`` keeps that key; earlier ones get ``a_1``, ``a_2`` …"""
+    """Give each result column a distinct key.
+
+    If several columns are named ``a``, the last keeps that name, and the earlier ones become ``a_1``, ``a_2`` and so
+    on.
+    """
     if len(set(columns)) == len(columns):
         return columns
     keys = list(columns)
@@ -115,7 +125,7 @@ def result_of(rows: list[dict[str, Any]]) -> bytes:
 
 
 def _spell_non_finite(value: Any) -> Any:
-    """NaN and the infinities as strings. The encoder would write null."""
+    """Replace NaN and the infinities with strings, because the JSON encoder would write them as null."""
     if isinstance(value, dict):
         return {key: _spell_non_finite(each) for key, each in value.items()}
     if isinstance(value, list | tuple):
@@ -124,7 +134,10 @@ def _spell_non_finite(value: Any) -> Any:
 
 
 def _other(value: Any) -> Any:
-    """Driver types: a composite becomes an object, a path or polygon a list, and anything else a string."""
+    """Convert a database driver's own type for JSON.
+
+    A composite becomes an object, a path or polygon becomes a list, and anything else becomes a string.
+    """
     if hasattr(value, "keys"):
         return _spell_non_finite(dict(value))
     return value.points if hasattr(value, "points") else str(value)

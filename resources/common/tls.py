@@ -1,4 +1,4 @@
-"""The TLS settings that the kinds of resource share: a private authority and a client certificate."""
+"""The TLS settings that the kinds of resource share: a private certificate authority and a client certificate."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from .registration import Finding, ResourceSettings
 
 
 class ClientTls:
-    """The SSL context for one resource's connections. Without ``ca``, it trusts the system's authorities."""
+    """The SSL context for one resource's connections. Without ``ca``, it trusts the system's CA certificates."""
 
     def __init__(self, name: str, ca: Path | None = None, cert: Path | None = None, key: Path | None = None) -> None:
         self._name = name
@@ -26,13 +26,13 @@ class ClientTls:
         self.configured = bool(ca or cert)
 
     async def context(self) -> ssl.SSLContext:
-        """Like :meth:`load`, but on a thread, since loading the system's authorities takes longer than a heartbeat."""
+        """Run :meth:`load` on a thread, since loading the system's CA certificates can outlast a heartbeat interval."""
         if self._loaded is not None and not self.configured:
             return self._loaded[1]
         return await asyncio.to_thread(self.load)
 
     def load(self) -> ssl.SSLContext:
-        """Returns the same context until one of the files changes. Raises :class:`ConfigurationError`."""
+        """Return the SSL context, cached until a certificate file changes. Raises :class:`ConfigurationError`."""
         contents = []
         for key, path in (("ca_file", self._ca), ("cert_file", self._cert), ("key_file", self._key)):
             with self._reading(f"{key} {path}"):
@@ -76,7 +76,10 @@ class TlsFiles:
     key_file: Path | None = setting("key_file", PATH, "its private key, unless that is in cert_file", default=None)
 
     def client_tls(self, name: str, *, encrypted: bool) -> ClientTls:
-        """``encrypted`` says whether the resource's address uses TLS. Raises :class:`ConfigurationError`."""
+        """Build the resource's TLS configuration. Raises :class:`ConfigurationError`.
+
+        ``encrypted`` says whether the resource's address uses TLS.
+        """
         if self.key_file and not self.cert_file:
             raise misconfigured(name, "key_file is set without cert_file")
         if (self.ca_file or self.cert_file) and not encrypted:

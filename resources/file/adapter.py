@@ -78,7 +78,8 @@ class FileResource(BoundedAdapter):
     async def query(self, attempt: Attempt) -> Answered:
         state = await self._call(self._store.load)
         claimed = self._claimed.held(state.ledger.fence)
-        # A power loss can still undo a commit whose files are not in place and synced.
+        # Answer "unknown" until the last commit's files are in place and synced, because until then a power loss can
+        # undo that commit.
         return state.ledger.find(attempt, claimed) if claimed and self._store.is_completed(state) else UNKNOWN
 
     async def release(self, token: FencingToken, holder: str, owner: str) -> bool:
@@ -88,7 +89,8 @@ class FileResource(BoundedAdapter):
                 self._store.forget_refusals()
             return released
 
-        # Check before the commit too, so that a refused release does not remove the current leader's staging folder.
+        # Check the ledger's owner before calling the store. The store first removes other leaders' staging folders,
+        # which must not happen if the release is going to be refused.
         wanted = check_release(self.name, await self._read_fence(), self._cluster_id, owner)
         return wanted and await self._call(self._store.change, token, holder, decide, owner)
 

@@ -11,7 +11,7 @@ DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
 class Calls:
-    """All raise OSError. ``at`` is a folder's descriptor that a path is relative to."""
+    """The file system operations. All raise OSError. ``at`` is the descriptor of the folder that a path starts from."""
 
     def mkdir(self, path: str, at: int | None = None) -> None:
         os.mkdir(path, 0o777, dir_fd=at)
@@ -23,7 +23,7 @@ class Calls:
         os.unlink(path)
 
     def rename(self, old: str, new: str, at: int | None = None) -> None:
-        """Only ``new`` is relative to ``at``."""
+        """Rename ``old`` to ``new``. Only ``new`` is relative to the folder ``at``."""
         os.rename(old, new, dst_dir_fd=at)
 
     def list(self, path: str) -> list[str]:
@@ -47,7 +47,10 @@ class Calls:
             os.close(descriptor)
 
     def write_at(self, name: str, offset: int, data: bytes, at: int) -> None:
-        """Write and sync, creating the file if necessary. Raises OSError if it is shorter than ``offset``."""
+        """Write ``data`` at ``offset`` and sync, creating the file if necessary.
+
+        Raises OSError if the file is shorter than ``offset``.
+        """
         flags = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
         descriptor = os.open(name, flags, 0o666, dir_fd=at)
         try:
@@ -67,14 +70,17 @@ class Calls:
             os.close(descriptor)
 
     def open_folder(self, path: str, at: int | None = None) -> int:
-        """Does not follow a symbolic link."""
+        """Open a folder without following a symbolic link, and return its descriptor."""
         return os.open(path, DIRECTORY, dir_fd=at)
 
     def sync(self, descriptor: int) -> None:
         fsync(descriptor)
 
     def lock(self, path: str) -> int:
-        """Take an advisory lock, without waiting, until the descriptor is closed. Raises BlockingIOError."""
+        """Take an advisory lock, which lasts until the returned descriptor is closed.
+
+        Raises BlockingIOError instead of waiting if the lock is taken.
+        """
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -39,7 +39,7 @@ class FileEffect:
 
 
 class Step:
-    """One step. Raises :class:`ConfigurationError` if it can never work."""
+    """One write or append of a file effect. Raises :class:`ConfigurationError` if its definition can never work."""
 
     def __init__(self, resource: str, effect: str, words: Sequence[str]) -> None:
         shown = " ".join(words)
@@ -57,7 +57,7 @@ class Step:
             raise unusable(resource, effect, "steps are", error) from error
 
     def bind(self, values: Values) -> tuple[str, bytes]:
-        """Path and content. Raises :class:`NotBindable`."""
+        """Fill in the step's path and content from the payload. Raises :class:`NotBindable`."""
         path = checked_path(self._path.fill(values))
         content = self._content.bytes(values)
         if self.appends:
@@ -95,7 +95,8 @@ def open_parent(calls: Calls, root: str, path: str, *, create: bool) -> tuple[in
                     return None
                 with contextlib.suppress(FileExistsError):
                     calls.mkdir(folder, descriptor)
-                calls.sync(descriptor)  # sync even if another process created it
+                # Sync even if another process created the subfolder, since that process may not have synced.
+                calls.sync(descriptor)
                 below = calls.open_folder(folder, descriptor)
             os.close(descriptor)
             descriptor = below
@@ -106,7 +107,7 @@ def open_parent(calls: Calls, root: str, path: str, *, create: bool) -> tuple[in
 
 
 def _check_writable(name: str, at: int) -> None:
-    """Checked before the commit: afterwards, a file that cannot be written holds up the whole resource."""
+    """Check that a file is writable. After the commit, an unwritable file would block the whole resource."""
     if not os.access(name, os.W_OK, dir_fd=at, effective_ids=True):
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
 
@@ -130,7 +131,10 @@ class Plan:
     folders: set[str] = field(default_factory=set)
 
     def add(self, steps: Sequence[Step], attempt: Attempt) -> list[dict[str, Any]]:
-        """Plan all steps or none, and return their results. Raises :class:`NotBindable` or :class:`Deferred`."""
+        """Plan all steps of one attempt, and return their results.
+
+        Raises :class:`NotBindable` or :class:`Deferred`, in which case none of the steps is planned.
+        """
         values = Values(attempt)
         ahead = Plan(self.calls, self.root, self.device, dict(self.lines), dict(self.writes), dict(self.appends))
         ahead.folders = set(self.folders)

@@ -30,7 +30,7 @@ class Extension(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class _Stored(msgspec.Struct, forbid_unknown_fields=True):
     format: int
     revision: str
-    """Unique for each commit."""
+    """An identifier that is different for each commit."""
     ledger: Any
     lines: dict[str, int]
     moves: list[Move] = []
@@ -39,7 +39,10 @@ class _Stored(msgspec.Struct, forbid_unknown_fields=True):
 
 class State:
     def __init__(self, resource: str, kept: int, data: bytes | None) -> None:
-        """``data`` comes from :meth:`encode`, or is None for a new resource. Raises :class:`ConfigurationError`."""
+        """Load the state from ``data``, which :meth:`encode` made. Raises :class:`ConfigurationError`.
+
+        ``data`` is None for a new resource.
+        """
         try:
             stored = _Stored(FORMAT, "", None, {}) if data is None else msgspec.json.decode(data, type=_Stored)
             if stored.format != FORMAT:

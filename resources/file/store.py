@@ -31,7 +31,7 @@ TRIES_MAX = 8
 
 
 class Epoch(NamedTuple):
-    """The parsed name of a leader's folder."""
+    """The parsed name of an epoch: the staging folder, named after a token, from which one leader commits."""
 
     token: FencingToken
     cluster: str
@@ -39,7 +39,7 @@ class Epoch(NamedTuple):
 
     @property
     def rank(self) -> str:
-        """Sorts as the tokens do."""
+        """A string by which staging folders sort in the order of their fencing tokens."""
         return f"{self.token.incarnation:020d}-{self.token.term:020d}"
 
     @property
@@ -49,7 +49,7 @@ class Epoch(NamedTuple):
 
     @staticmethod
     def of(name: str) -> Epoch | None:
-        """None if the name is not that of an epoch."""
+        """Parse the name of a leader's staging folder. Returns None for any other name."""
         words = [unquote(word) for word in name.split("~")]
         if len(words) != 4 or not (words[0].isdecimal() and words[1].isdecimal()):
             return None
@@ -61,7 +61,7 @@ class Revoked(Exception):
 
 
 class FileStore:
-    """Blocking and not thread-safe. The ledger holds ``kept`` operations."""
+    """Reads and changes the resource's folder. It blocks and is not thread-safe. The ledger holds ``kept`` commands."""
 
     def __init__(self, resource: str, root: str, cluster: str, kept: int, calls: Calls) -> None:
         self._resource = resource
@@ -72,7 +72,7 @@ class FileStore:
         self._base = os.path.join(root, STATE_FOLDER, quote(resource, safe=""))
         self._entered: Epoch | None = None
         self._completed = ""
-        """The last revision whose files are known to be in place and synced."""
+        """The id of the latest commit whose files are known to be in place and synced."""
 
     def _at(self, *parts: str) -> str:
         return os.path.join(self._base, *parts)
@@ -106,8 +106,9 @@ class FileStore:
     def change(self, token: FencingToken, holder: str, decide: Callable[[State, Plan], T], owner: str = "") -> T:
         """Let ``decide`` change the state and plan effects, and commit both if the ledger has changed.
 
-        ``owner`` is another cluster whose ledger is being released: its epochs are revoked whatever their tokens.
-        Raises what ``decide`` raises, :class:`FenceError`, :class:`ResourceUnavailable` and OSError.
+        ``owner`` names another cluster whose ledger is being taken over. That cluster's staging folders are removed,
+        whatever their tokens. Raises what ``decide`` raises, :class:`FenceError`, :class:`ResourceUnavailable` and
+        OSError.
         """
         epoch = Epoch(token, self._cluster, holder)
         for _ in range(TRIES_MAX):
@@ -170,11 +171,12 @@ class FileStore:
         """Put committed files in place. Safe to repeat, even for a deposed leader: a staged file moves only once,
         and every writer puts the same bytes at an offset."""
         try:
-            # Sync the commit first: its writer may have crashed before doing so.
+            # First make the rename of the state file durable. The leader that renamed it may have crashed before
+            # syncing.
             self._calls.sync_folder(self._base)
             for move in state.moves:
                 with self._parent(move.path) as (folder, name):
-                    # A missing file was already moved, but its folder may not have been synced.
+                    # If the staged file is missing, it was already moved. Its destination folder may still need a sync.
                     with contextlib.suppress(FileNotFoundError):
                         self._calls.rename(self._at("staged", move.staged), name, folder)
                     self._calls.sync(folder)
@@ -203,10 +205,10 @@ class FileStore:
     # -- epochs --------------------------------------------------------------------------------------
 
     def _enter(self, mine: Epoch, owner: str) -> bool:
-        """Create this leader's epoch and remove lower ones. Returns False if that was already done.
+        """Create this leader's staging folder and remove those of lower tokens. Returns False if already done.
 
-        The epoch is created before the others are listed. So if two leaders race, at least one sees the other, and the
-        one with the lower token gives up.
+        The folder is created before the other folders are listed. So if two leaders race, at least one sees the other,
+        and the leader with the lower token gives up.
         """
         if self._entered == mine:
             return False
@@ -241,7 +243,7 @@ class FileStore:
         return check_fence(self._resource, stored, self._cluster, mine.token, mine.holder)
 
     def _remove(self, name: str) -> None:
-        """Remove an epoch. Afterwards nothing can be created in it or renamed out of it."""
+        """Remove a leader's staging folder. Afterwards that leader can neither stage files nor commit."""
         trashed = self._at("trash", secrets.token_hex(8))
         with contextlib.suppress(FileNotFoundError):
             self._calls.rename(self._at("epochs", name), trashed)
@@ -265,7 +267,7 @@ class FileStore:
 
     @contextlib.contextmanager
     def _locked(self, epoch: Epoch) -> Iterator[None]:
-        """Excludes a second process with the same token. Other leaders never wait for this lock."""
+        """Lock the staging folder against a second process with the same token. Other leaders never take this lock."""
         try:
             descriptor = self._calls.lock(self._at("epochs", epoch.name, "lock"))
         except FileNotFoundError as error:
@@ -284,7 +286,8 @@ class FileStore:
     def _clean_up(self, epoch: Epoch, state: State) -> None:
         """Delete files that deposed leaders staged and never committed.
 
-        Only files of lower epochs are deleted, because this leader may have been frozen while a newer one staged files.
+        Only files staged under lower tokens are deleted, because this leader may have been frozen while a newer leader
+        staged files.
         """
         wanted = {move.staged for move in state.moves}
         for name in self._calls.list(self._at("staged")):

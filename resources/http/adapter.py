@@ -53,11 +53,13 @@ _SPARE_CONNECTIONS = 4
 class HttpResource(LocalFenceAdapter):
     """A resource of kind ``http``. :class:`.settings.Settings` describes the arguments.
 
-    Claims are kept in this process, or with ``proxied`` durably at the proxy, which then determines the guarantee.
+    Normally the claimed token is kept only in this process. With ``proxied``, a fencepost proxy stores it durably, and
+    the guarantee depends on that proxy's configuration.
     """
 
     kind = "http"
-    absence_is_final = False  # Not even a proxy can stop a request that it has already forwarded.
+    # A query's "not applied" is never final, because a request may still be on its way, even through a proxy.
+    absence_is_final = False
     no_modes = (
         "only the API sees other programs' requests",
         "put `fencepost proxy` in front of it and set proxied = true",
@@ -139,11 +141,11 @@ class HttpResource(LocalFenceAdapter):
     # -- the port ------------------------------------------------------------------------------------
 
     async def open(self) -> None:
-        """Connections are made on demand. Raises :class:`ConfigurationError` for a missing library or file."""
+        """Prepare the client without connecting. Raises :class:`ConfigurationError` for a missing library or file."""
         await self._client.open()
 
     async def close(self) -> None:
-        """Requests in flight are cut off and may have been applied. Safe to call twice."""
+        """Close the connections. Requests in flight are cut off and may have been applied. Safe to call twice."""
         await self._client.close()
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
@@ -157,14 +159,14 @@ class HttpResource(LocalFenceAdapter):
 
     @property
     def mode_seen(self) -> ModeReport | None:
-        """The proxy's mode, or None without a proxy."""
+        """The proxy's last report on how it treats requests without a token, or None if there is no proxy."""
         return None if self._proxy is None else self._proxy.seen
 
     async def mode(self) -> ModeReport:
         return OFF if self._proxy is None else await self._proxy.mode(self._headers)
 
     async def set_mode(self, token: FencingToken, holder: str, mode: FenceMode, quiet_ns: int) -> ModeReport:
-        """Raises :class:`ModeRefused` for any change: a proxy takes its mode from its own file."""
+        """Refuse any change of the fence mode with :class:`ModeRefused`. A proxy's mode is set in the proxy's file."""
         self._pass_fence(token, holder)
         report = await self.mode()
         if check_step(self.name, report, mode, quiet_ns, self._time_ns()):
@@ -202,7 +204,7 @@ class HttpResource(LocalFenceAdapter):
         except InvalidRequest as error:
             return failed(error)
         except NotSent as error:
-            # An outage affects all commands, so it must not cost each of them an attempt.
+            # Raise instead of returning an outcome. An outage affects all commands, and must not use up their attempts.
             why = f"{origin(self._url)} cannot be reached: {error}"
             raise unavailable(self.name, why, self.remedy(why)) from error
         except NoAnswer as error:
@@ -226,7 +228,7 @@ class HttpResource(LocalFenceAdapter):
 
     async def _outcome_of(self, attempt: Attempt, reply: Reply) -> AttemptOutcome:
         if self._proxy is not None and (outcome := self._proxy.outcome(reply)):
-            # The proxy never resends a request that is in doubt, so only the API can decide it.
+            # If the proxy reports the request as in doubt, it will never resend it. Ask the API whether it was applied.
             lookup = await self._ask(attempt) if outcome.status is AttemptStatus.DOUBT else Lookup()
             return replayed(lookup.result) if lookup.found is Found.APPLIED else outcome
         outcome = outcome_of(reply, self._answer_bytes_max, self._time_ns(), self._secrets, self._conflict)
@@ -250,7 +252,8 @@ class HttpResource(LocalFenceAdapter):
             return Lookup()
         try:
             values = Values(attempt)
-            # A header may select an account, and the wrong account's 404 would mean "not applied".
+            # Send the effect's headers with the query too. A header may select an account, and a 404 from the wrong
+            # account would be read as "not applied".
             headers = {**self._headers, **template.headers(values)}
             reply = await self._send("GET", joined(self._url, template.query.fill(values)), headers)
         except (NotBindable, InvalidRequest) as error:

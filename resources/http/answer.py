@@ -20,10 +20,14 @@ from ..common.outcomes import RESULT_BYTES_MAX, failed, waits
 
 REMEMBERED = 10_000
 GATEWAY_ERRORS = frozenset({502, 503, 504})
-"""Gateway errors, which say nothing about the response stored under a key."""
+"""Statuses that come from a gateway. They do not show what response the API has stored for an idempotency key."""
 REPLAYED_HEADERS = ("Idempotent-Replayed", "Idempotency-Replayed")
 CONFLICTS = ("in-progress", "retry", "failed", "succeeded")
-"""What 409 can mean: the same key is being processed, not applied this time, refused for good, or applied earlier."""
+"""The meanings that a user can configure for status 409.
+
+In order: a request with the same key is still being processed; the request was not applied and may be retried; it was
+refused permanently; it was applied earlier.
+"""
 
 
 def outcome_of(
@@ -94,7 +98,7 @@ def _inflated(reply: Reply, bytes_max: int) -> bytes:
 
 
 def _text(reply: Reply, body: bytes) -> str | None:
-    """The body in its declared character set, UTF-8 by default; None if it is not valid in that."""
+    """Decode the body in its declared character set, or as UTF-8 if none is declared. Returns None if that fails."""
     content_type = reply.headers.get("Content-Type", "")
     marked = "utf-16" if body.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8"
     is_json = "json" in content_type.lower()
@@ -111,14 +115,18 @@ def _text(reply: Reply, body: bytes) -> str | None:
 
 
 class StoredErrors:
-    """Recognises an error that the API has stored under a key and would return for every retry."""
+    """Recognises an error that the API has stored under an idempotency key and would return for every retry."""
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
         self._last: OrderedDict[str, tuple[bytes, int]] = OrderedDict()
 
     def is_stored(self, operation_id: str, reply: Reply) -> bool:
-        """Whether the API marks the error as a replay, or has returned it ``limit`` times in a row (0: no limit)."""
+        """Whether every retry would get this same error.
+
+        That is assumed if the API marks the response as a replay, or has returned it ``limit`` times in a row. A
+        ``limit`` of 0 turns the counting off.
+        """
         # A 303 points at the result of a request that was processed, so a retry would get the same response.
         if reply.status == 303 or (is_replay(reply.headers) and reply.status >= 300):
             return True

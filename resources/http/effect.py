@@ -39,18 +39,18 @@ class HttpEffect:
 
 class Request(NamedTuple):
     path: str
-    """Encoded, with the query string if there is one."""
+    """The percent-encoded path, with the query string if there is one."""
     headers: dict[str, str]
     body: bytes
 
 
 class RequestTemplate:
-    """Raises :class:`ConfigurationError` for an effect that can never work."""
+    """Builds the requests of one effect. Raises :class:`ConfigurationError` for an effect that can never work."""
 
     def __init__(self, resource: str, effect: str, definition: HttpEffect) -> None:
         self.method = definition.method
         self.content_type = definition.content_type
-        # The payload by itself is sent byte for byte.
+        # If the body is just the payload, it is sent byte for byte and not converted to another character set.
         self._charset = "" if definition.body in ("", "{payload}") else charset_of(self.content_type)
         try:
             if self.method not in METHODS:
@@ -63,7 +63,7 @@ class RequestTemplate:
             raise unusable(resource, effect, "request is", error) from error
 
     def bind(self, attempt: Attempt) -> Request:
-        """Raises :class:`NotBindable`."""
+        """Build the request for an attempt. Raises :class:`NotBindable` if the payload does not fit."""
         values = Values(attempt)
         body = self._body.bytes(values)
         if self._charset:
@@ -72,11 +72,13 @@ class RequestTemplate:
             except UnicodeEncodeError as error:
                 raise NotBindable(f"{error.object[error.start]!r} cannot be written in {self._charset}") from None
             except (LookupError, UnicodeDecodeError):
-                pass  # An unknown character set, or a payload that its submitter has encoded already.
+                # Send the body unchanged: the character set is unknown, or the submitter has already encoded the
+                # payload.
+                pass
         return Request(self._path.fill(values), self.headers(values), body)
 
     def headers(self, values: Values) -> dict[str, str]:
-        """Raises :class:`NotBindable`."""
+        """Fill in the effect's header templates. Raises :class:`NotBindable`."""
         return {name: as_sent(value.fill(values)) for name, value in self._headers}
 
 
@@ -89,7 +91,7 @@ def joined(url: str, path: str) -> str:
 
 
 class _PathTemplate(Template):
-    """Its errors never quote the path, which may be a secret."""
+    """The template of a URL path. Its errors never quote the path, which may be a secret."""
 
     def __init__(self, path: str) -> None:
         if path[:1] not in ("", "/", "?") or re.search(r"[\s#\\]", path):

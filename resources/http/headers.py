@@ -16,12 +16,12 @@ _OF_THE_CONNECTION = ("connection", "content-length", "expect", "keep-alive", "t
 
 
 def as_sent(text: str) -> str:
-    """A header value for :class:`.http_request.Request`, which sends it as UTF-8."""
+    """Convert a header value so that it is sent as UTF-8: each byte becomes one Latin-1 character."""
     return text.encode(errors="surrogateescape").decode("latin-1")
 
 
 def _parse(table: Any, secret: Collection[str] = ()) -> Headers:
-    """Errors do not quote values, which may be secrets."""
+    """Parse a table of headers. Errors do not quote the values, which may be secrets."""
     if not isinstance(table, dict):
         what = "a string" if isinstance(table, str) else show(table) if isinstance(table, int | float) else "this"
         raise ValueError(f'{what} is not a table such as {{ Api-Version = "2" }}')

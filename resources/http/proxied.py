@@ -53,7 +53,8 @@ class ProxyLink:
         Raises :class:`FenceError` or :class:`ResourceUnavailable`.
         """
         fields = await self._request("POST", "claim", headers, expected="upstream_keyed")
-        # A proxy that only observes lets a stale leader pass.
+        # The resource is fenced only if the API deduplicates and the proxy is in mode "enforce". In mode "observe", the
+        # proxy forwards a stale leader's requests.
         fenced = fields["upstream_keyed"] is True and fields.get("mode") == "enforce"
         self.guarantee = Guarantee.FENCED if fenced else Guarantee.KEYED
         self.guarantee_reason = _FENCED_REASON if fenced else _KEYED_REASON
@@ -66,7 +67,10 @@ class ProxyLink:
         return Fence(FencingToken(int(incarnation), int(term)), str(fields.get("previous_holder", "")))
 
     async def mode(self, headers: Mapping[str, str]) -> ModeReport:
-        """The proxy's mode and counters. Raises :class:`ResourceUnavailable`."""
+        """Ask the proxy how it treats requests without a token, and how many it has seen.
+
+        Raises :class:`ResourceUnavailable`.
+        """
         await self._request("GET", "status", headers, expected="would_reject")
         return self.seen
 
@@ -86,7 +90,7 @@ class ProxyLink:
         return fields
 
     def raise_for(self, reply: Reply) -> None:
-        """Raises the :class:`FenceError` that the proxy has answered with."""
+        """If the response is the proxy's refusal of our token, raise the matching :class:`FenceError`."""
         kind = _FENCE_ERRORS.get(reply.headers.get(PROXY_HEADER, ""))
         if kind is not None:
             fix = "if that cluster is deleted, restart the proxy with this cluster's id and a new fence file"
@@ -96,7 +100,7 @@ class ProxyLink:
             )
 
     def outcome(self, reply: Reply) -> AttemptOutcome | None:
-        """The outcome for one of the proxy's own responses; None for the API's.
+        """The attempt's outcome if the proxy itself made the response, or None if the response came from the API.
 
         Raises :class:`FenceError`, or :class:`ResourceUnavailable` if the proxy cannot reach the API.
         """
@@ -107,7 +111,8 @@ class ProxyLink:
         why = f"{code}: {_json(reply).get('detail', '')}"
         if code == "OUTCOME_UNKNOWN":
             if self.guarantee is Guarantee.FENCED:
-                return unknown(why)  # the API deduplicates, so it is sent again within its horizon
+                # The API deduplicates, so the command may be retried for as long as the API remembers its key.
+                return unknown(why)
             return doubt(why)
         if code == "BUSY":
             return AttemptOutcome(AttemptStatus.UNKNOWN, b"", why, False, 1_000_000_000)
@@ -117,7 +122,7 @@ class ProxyLink:
 
 
 def _report(fields: Mapping[str, Any]) -> ModeReport:
-    """``guarded`` stays empty, because the proxy checks every request."""
+    """Convert the proxy's report. Its list of guarded tables stays empty, because a proxy checks every request."""
     names = ("observed_ns", "unfenced", "would_reject", "last_unfenced_ns")
     counts = {name: fields[name] for name in names if isinstance(fields.get(name), int)}
     return OFF._replace(mode=FenceMode(fields.get("mode", FenceMode.OFF)), **counts)

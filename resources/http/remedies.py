@@ -1,4 +1,4 @@
-"""What an operator can do about the errors of an HTTP resource. It is shown with the resource's health."""
+"""Advice for operators on the errors of an HTTP resource. The advice is shown with the resource's health."""
 
 from __future__ import annotations
 
@@ -23,6 +23,6 @@ _REMEDIES = {
 
 def remedy_for(error: str) -> str:
     """The first remedy whose pattern matches the error; empty if there is none."""
-    # What follows a status is the API's own text, which must not choose the remedy.
+    # Cut the message after the HTTP status. The rest is the API's own text, which might match a pattern by chance.
     ours = re.sub(r"(HTTP \d+).*", r"\1", error, flags=re.DOTALL)
     return next((remedy for pattern, remedy in _REMEDIES.items() if re.search(pattern, ours)), "")

@@ -146,5 +146,7 @@ class Settings(TlsSettings):
         definition = super().definition()
         for effect in definition["effects"].values():
             if not effect["headers"]:
-                del effect["headers"]  # Nodes of 0.2.0 have no such field, and must get the same digest.
+                # Version 0.2.0 has no "headers" field, and its nodes must compute the same digest of the definition as
+                # ours.
+                del effect["headers"]
         return {**definition, "key": [self.key_header, self.key_quotes], **proxied}

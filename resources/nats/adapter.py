@@ -24,11 +24,17 @@ from .message import MessageTemplate, message_id, overlaps
 _TOO_LARGE = (10054, 10097)
 """JetStream's error codes for a message or header over the stream's limit."""
 _NOT_STORED = (10002, 10023, 10060, 10109)
-"""The account or server is full, another stream has the subject, or the stream is sealed."""
+"""JetStream's error codes for a message that was certainly not stored.
+
+The account or server is full, another stream has the subject, or the stream has been made read-only ("sealed").
+"""
 _ID_RESERVED = 10158
-"""The stream has reserved the id but stored no message. Before 2.11 it reports a duplicate with sequence 0 instead."""
+"""JetStream's error code for a message id that is reserved, although no message with that id is stored.
+
+Servers before 2.11 report this case as a duplicate with sequence number 0.
+"""
 _STORE_FAILED = 10077
-"""A full stream, or an I/O error after which the message may exist."""
+"""JetStream's error code for a full stream, and for an I/O error after which the message may have been stored."""
 
 
 class NatsResource(LocalFenceAdapter):
@@ -36,7 +42,10 @@ class NatsResource(LocalFenceAdapter):
     guarantee = Guarantee.KEYED
     no_modes = ("a stream does not check tokens", "allow only fencepost's user to publish to the stream's subjects")
     retry_horizon_ns = 86_400 * SECOND
-    """An upper bound. Retries normally end at half the duplicate window, which only the server knows."""
+    """An upper bound on how long a command is retried.
+
+    Retries normally end earlier, at half of the stream's duplicate window, which has to be read from the server.
+    """
 
     def __init__(
         self,
@@ -56,13 +65,13 @@ class NatsResource(LocalFenceAdapter):
         self._window_ns = 0
 
     async def open(self) -> None:
-        """Connections are made on demand."""
+        """Does nothing, because connections are made on demand."""
 
     async def close(self) -> None:
         await self._pool.close()
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
-        """Check that the stream is usable. It stores no token, so the claim is remembered only here."""
+        """Check that the stream is usable. A stream cannot store a token, so only this process remembers the claim."""
         async with self._connection() as connection:
             await self._read_stream(connection)
         return await super().claim(token, holder)
@@ -123,7 +132,8 @@ class NatsResource(LocalFenceAdapter):
         async with self._connection() as connection:
             if attempt.age_ns or not self._covers(subject):
                 await self._read_stream(connection)  # the stream's configuration can change at any time
-            # The other half of the window is the margin for delivery and for clock error.
+            # Retry only during the first half of the stream's duplicate window. The second half is a margin for
+            # delivery time and clock error.
             if attempt.age_ns and attempt.age_ns + time.monotonic_ns() - started_ns > self._window_ns // 2:
                 window = format_duration(self._window_ns)
                 why = f"it may have been published, and over half of the stream's {window} duplicate window has passed"
@@ -162,9 +172,9 @@ def _rejection(ack: Mapping[str, Any]) -> AttemptOutcome:
     error = ack.get("error", {})
     code, text = error.get("err_code"), error.get("description", "the message is not stored yet")
     if code == _ID_RESERVED or (ack.get("duplicate") and not error):
-        # A replicated stream reserves an id before it stores the message, and some releases keep the reservation if
-        # they then refuse the message. Either way this attempt stored nothing. If an earlier attempt may have, the
-        # outbox has recorded that already.
+        # A replicated stream reserves an id before it stores the message. So an earlier message with this id is still
+        # being stored, or was refused by a NATS release that keeps the reservation. In both cases this attempt stored
+        # nothing. If an earlier attempt had an unknown outcome, the outbox already knows that.
         return waits(
             "the stream has reserved this id, for a message that it is still storing or that it has refused; "
             "the reservation ends with the duplicate window"

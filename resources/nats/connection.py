@@ -48,7 +48,7 @@ class Pool:
         self._idle: list[Connection] = []
 
     async def acquire(self) -> Connection:
-        """A connection for the caller alone, until :meth:`release`. Raises :class:`NotDelivered`."""
+        """Take a connection for exclusive use until :meth:`release`. Raises :class:`NotDelivered`."""
         while self._idle:
             connection = self._idle.pop()
             if not connection.client.is_closed:
@@ -105,7 +105,8 @@ class Connection:
                     name="fencepost",
                     connect_timeout=timeout_s,
                     allow_reconnect=False,
-                    # The reconnect options also apply to the first connection, and 0 means no limit.
+                    # The library also applies its reconnect limit to the first connection. Use 1, because 0 means no
+                    # limit.
                     max_reconnect_attempts=1,
                     reconnect_time_wait=0,
                     error_cb=self._events.put,
@@ -113,7 +114,9 @@ class Connection:
                     **options,
                 )
                 await self.client.subscribe(f"{self._inbox}.*", cb=self._events.put)
-                await self.client.flush(timeout_s)  # connect() also succeeds if the server hangs up in the handshake.
+                # Confirm the connection with a round trip: connect() succeeds even if the server hangs up in the
+                # handshake.
+                await self.client.flush(timeout_s)
         except BaseException as error:  # Cancellation, too, must close the socket.
             cause = error if self._events.empty() else self._events.get_nowait()
             await self.close()
@@ -125,8 +128,12 @@ class Connection:
         self._events.put_nowait(self.client.last_error or ConnectionError("the connection was closed"))
 
     async def request(self, subject: str, body: bytes = b"", headers: dict[str, str] | None = None) -> dict[str, Any]:
-        """JetStream's reply. Raises :class:`NotDelivered`, :class:`NoAnswer`, or :class:`NotBindable` if too large."""
-        # The server counts the headers and disconnects; the library checks only the body.
+        """Send a request and return JetStream's reply.
+
+        Raises :class:`NotDelivered` or :class:`NoAnswer`, and :class:`NotBindable` if the message is too large.
+        """
+        # Check the size including the headers. The library checks only the body, but the server counts both and
+        # disconnects a client that exceeds the limit.
         size = len(body) + len("NATS/1.0\r\n\r\n") + sum(len(f"{k}: {v}\r\n") for k, v in (headers or {}).items())
         if size > self.client.max_payload:
             raise NotBindable(f"the message has {size} bytes; the server's max_payload is {self.client.max_payload}")
@@ -140,7 +147,8 @@ class Connection:
                 return await self._reply(inbox)
         except NotDelivered:
             raise
-        except BaseException as error:  # Also on cancellation: a late error would be taken for the next request's.
+        # Close the connection even on cancellation, or a late error would be blamed on the next request.
+        except BaseException as error:
             await self.close()
             if not isinstance(error, Exception):
                 raise
@@ -155,7 +163,8 @@ class Connection:
                 continue
             if (event.headers or {}).get("Status") == "503":
                 raise NotDelivered("JetStream is not responding")
-            with suppress(ValueError):  # An ordinary subscriber may reply too, with anything.
+            # Ignore a reply that is not JSON. An ordinary subscriber to the subject may have sent it.
+            with suppress(ValueError):
                 reply = json.loads(event.data)
                 if isinstance(reply, dict) and ("stream" in reply or "io.nats.jetstream" in str(reply.get("type"))):
                     return reply
@@ -164,7 +173,7 @@ class Connection:
         # The library's close flushes first, which never ends if the server has stopped reading.
         with suppress(AttributeError):
             self.client._transport._io_writer.transport.abort()
-        with suppress(Exception):  # It raises if it never connected.
+        with suppress(Exception):  # The library raises if the client never connected.
             await self.client.close()
 
 

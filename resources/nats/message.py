@@ -14,13 +14,13 @@ from ..common.payload_escaping import document
 from ..common.payload_template import NotBindable, Template, Values
 
 SUBJECT_BYTES_MAX = 2048
-"""By default, a server disconnects a client whose protocol line exceeds 4 KiB."""
+"""The longest subject allowed. By default, a server disconnects a client whose protocol line exceeds 4 KiB."""
 
 _RESERVED = r".*>\s\x00-\x1f\x7f"
 
 
 class MessageTemplate:
-    """One effect. Raises :class:`ConfigurationError` if it can never work."""
+    """Builds the messages of one effect. Raises :class:`ConfigurationError` if the effect can never work."""
 
     def __init__(self, resource: str, effect: str, subject: str, body: str, content_type: str) -> None:
         try:
@@ -31,7 +31,7 @@ class MessageTemplate:
             raise ConfigurationError(f"resource {resource!r}, effect {effect!r}: {error}") from None
 
     def bind(self, attempt: Attempt) -> tuple[str, bytes]:
-        """The subject and body. Raises :class:`NotBindable`."""
+        """Fill in the subject and body for an attempt. Raises :class:`NotBindable`."""
         values = Values(attempt)
         subject = self._subject.fill(values)
         if len(subject.encode()) > SUBJECT_BYTES_MAX:
@@ -42,7 +42,10 @@ class MessageTemplate:
 
 
 def _pattern(subject: str) -> str:
-    """The subject with ``*`` for each token that contains a field. Raises ValueError."""
+    """Turn a subject template into a pattern, with ``*`` for each dot-separated part that has a field.
+
+    Raises ValueError.
+    """
     parts = list(string.Formatter().parse(subject))
     tokens = "".join(literal + "{}" * (name is not None) for literal, name, _, _ in parts).split(".")
     if any(form == "raw" for _, _, form, _ in parts):
@@ -61,7 +64,7 @@ def _escape(text: str, value: Any) -> str:
 
 
 def overlaps(subject: str, stream_subject: str) -> bool:
-    """Whether a stream's subject covers ``subject``, or some value of its ``*`` tokens."""
+    """Whether at least one concrete subject matches both patterns, ``subject`` and ``stream_subject``."""
     for ours, theirs in zip_longest(subject.split("."), stream_subject.split(".")):
         if ours and theirs == ">":
             return True

@@ -40,7 +40,8 @@ class Settings(ServerSettings, TlsSettings):
     answer_timeout_ns: int = setting("answer_timeout", DURATION, "how long one answer may take", default=5 * SECOND)
 
     def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
-        tls = self.client_tls(self.name, encrypted=True)  # NATS negotiates TLS under either scheme.
+        # NATS may negotiate TLS whether the URL starts with nats:// or tls://.
+        tls = self.client_tls(self.name, encrypted=True)
         pool = Pool(self.name, self.address(environment), self.connect_timeout_ns, self.answer_timeout_ns, tls)
         templates = {name: self.compile(name, effect) for name, effect in self.effects.items()}
         return NatsResource(self.name, self.stream, templates, pool, cluster_id, self.concurrency)

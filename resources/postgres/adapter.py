@@ -111,7 +111,10 @@ class PostgresResource(LedgerAdapter):
             await self._describe(strictly=True)
 
     async def _describe(self, *, strictly: bool = False) -> None:
-        """Describe the statements after a reconnect or a migration, without holding the fence."""
+        """Ask the server for the statements' parameter types again, after a reconnect or a migration.
+
+        The fence row is not locked meanwhile.
+        """
         if await self._connection.open() is not self._catalog.described_on:
             async with self._connection.transaction() as connection:
                 await self._catalog.describe(connection, strictly=strictly)
@@ -144,7 +147,11 @@ class PostgresResource(LedgerAdapter):
         return answer(attempt, known, claimed, (row["forgotten_incarnation"], row["forgotten_index"]))
 
     async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
-        """Prune old records. Ordered lanes are left to :meth:`_forget`, which notes what each lane has dropped."""
+        """Delete the ledger's records of commands that the cluster has forgotten.
+
+        With ``ordered-lane`` deduplication, :meth:`_forget` prunes the records of lanes, because it also notes how far
+        each lane was pruned.
+        """
         async with self._lock, self._fenced(token, holder) as (connection, _, newest):
             begin, in_lanes = self._claimed.pruned, self.dedupe is Dedupe.TABLE
             found = await connection.fetch(tables.READ_OLDEST, self.name, token.incarnation, begin, limit, in_lanes)
@@ -212,7 +219,10 @@ class PostgresResource(LedgerAdapter):
     async def _transact(
         self, token: FencingToken, holder: str, attempts: Sequence[Attempt], careful: bool = False, alone: bool = False
     ) -> list[AttemptOutcome]:
-        """One transaction over the batch. Raises :class:`RetryWithSavepoints` or :class:`Migrated` to repeat it."""
+        """Execute the batch in one transaction.
+
+        Raises :class:`RetryWithSavepoints` or :class:`Migrated` if the caller must repeat the transaction.
+        """
         batch = Decisions(attempts, token.incarnation)
         # Commands with a lane need a round trip to read the lane's position, so looking up their ids costs nothing
         # extra.
@@ -252,7 +262,10 @@ class PostgresResource(LedgerAdapter):
         claiming: bool = False,
         lock: str = tables.LOCK_FENCE,
     ) -> AsyncIterator[tuple[Session, StoredFence | None, int]]:
-        """Begin a transaction and pass the fence. Yields it with the stored fence and the newest sequence number."""
+        """Begin a transaction, and check the token against the fence.
+
+        Yields the session, the stored fence, and the sequence number of the ledger's newest record.
+        """
         await self._describe()
         with refusable(self.name, token, len(attempts)) as refusal:
             async with self._connection.transaction(of_batch=bool(attempts)) as connection:
@@ -303,7 +316,10 @@ class PostgresResource(LedgerAdapter):
                 batch.known[row["operation_id"]] = Known(row["digest"], row["result"])
 
     async def _record(self, connection: Session, token: FencingToken, holder: str, batch: Decisions) -> int:
-        """Verify the catalog and record the applied commands. Returns the sequence number of the last, or 0."""
+        """Record the applied commands in the ledger, and check that no table definition has changed.
+
+        Returns the sequence number of the last new record, or 0 if there is none.
+        """
         if not batch.applied:
             return await self._catalog.verify(connection)
         row = (self.name, *token, holder, self._time_ns(), *zip(*operation_rows(batch), strict=True))
@@ -316,7 +332,10 @@ class PostgresResource(LedgerAdapter):
         return newest
 
     async def _forget(self, connection: Session, batch: Decisions) -> None:
-        """Prune a lane's results once they exceed the limit by half. Pruning in every batch would double the cost."""
+        """Delete a lane's oldest results once it has one and a half times as many as it should keep.
+
+        Pruning in every batch would double the cost of a batch.
+        """
         grown = self._grown
         grown.update(attempt.lane for attempt, _ in batch.applied if attempt.lane)
         due = [lane for lane in batch.moved if grown[lane] * 2 >= self._lane_results]

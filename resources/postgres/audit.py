@@ -13,8 +13,8 @@ from .url import UnusableUrl
 async def read_ledger(url: str, tls: TlsFiles | None = None) -> Ledger:
     """Everything that the database's ``fencepost`` schema holds, read in one snapshot; nothing is written.
 
-    Of an ``ordered-lane`` resource that is what each lane has kept. Raises :class:`CheckFailed` if there is no
-    ledger to read.
+    For an ``ordered-lane`` resource, only the latest commands of each lane are still there. Raises :class:`CheckFailed`
+    if there is no ledger to read.
     """
     import asyncpg
 

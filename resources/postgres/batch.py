@@ -1,4 +1,4 @@
-"""One batch of attempts inside one PostgreSQL transaction that has already passed the fence."""
+"""Executes one batch of attempts, inside a PostgreSQL transaction whose token has already been checked."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from .errors import Cause, cause_of, outcome_of
 from .run import RUN_BYTES_MAX, size_of
 
 FAILURES_SHARE = 16
-"""If more than one attempt in this many fails, bisecting costs more than it saves."""
+"""If more than one attempt in this many fails, attempts are sent singly instead of bisecting to find failures."""
 
 
 class Batch:
@@ -40,10 +40,13 @@ class Batch:
         self._run: _Run | None = None
         self._failures = 0
         self._plain = False
-        """True on the fast path, where either every attempt is executed and succeeds, or the whole batch raises."""
+        """True if all attempts are new and no savepoints are used. Any failure then raises for the whole batch."""
 
     async def run(self, statements: Mapping[str, Statement]) -> None:
-        """Raises :class:`RetryWithSavepoints`, or an error that is about the server and not about an attempt."""
+        """Execute the attempts and set their outcomes.
+
+        Raises :class:`RetryWithSavepoints`, or the driver's error if the server rather than an attempt is at fault.
+        """
         decisions = self._decisions
         self._plain = plain = (
             not self._careful
@@ -63,7 +66,7 @@ class Batch:
         await self._send()
 
     async def _queue(self, statement: Statement, position: int, attempt: Attempt) -> AttemptOutcome | None:
-        """Add the attempt to the next run, or return why it cannot be sent."""
+        """Queue the attempt for the next round trip. If it cannot be sent, return its outcome instead."""
         if not statement.is_prepared and (outcome := await self._prepare(statement)):
             return outcome
         try:
@@ -80,7 +83,7 @@ class Batch:
         return None
 
     async def _prepare(self, statement: Statement) -> AttemptOutcome | None:
-        """None if the server accepts the statement, otherwise the outcome of the attempt that needs it."""
+        """Prepare the statement. Returns None on success, and otherwise the outcome for the attempt that needs it."""
         if not self._careful:
             raise RetryWithSavepoints
         await self._send()
@@ -88,7 +91,7 @@ class Batch:
         if error is None:
             return None
         message = statement.explain(error)
-        # No value was sent, so this is not the command's fault.
+        # Preparing sends none of the command's values, so the command is not at fault and must not fail.
         return waits(message) if cause_of(error) is Cause.ATTEMPT else outcome_of(error, message)
 
     async def _send(self) -> None:
@@ -111,7 +114,7 @@ class Batch:
             self._decisions.decide(position, succeeded(result))
 
     async def _settle(self, run: _Run, positions: list[int]) -> None:
-        """Execute in one exchange, or in parts until each failing attempt is alone."""
+        """Execute the attempts in one round trip. If that fails, split them until each failing attempt is isolated."""
         attempts = self._decisions.attempts
         positions = [position for position in positions if attempts[position].lane not in self._decisions.blocked]
         if not positions or (error := await self._session.in_savepoint(self._exchange, run, positions)) is None:
@@ -153,7 +156,7 @@ class _Run:
         self._bytes += size
 
     def must_precede(self, attempt: Attempt, decisions: Decisions) -> bool:
-        """Whether this run must be sent before ``attempt`` can be decided, because they share an id or a lane."""
+        """Whether the queued attempts must be sent first, because one shares its id or its lane with ``attempt``."""
         index = self._lanes.get(attempt.lane)
         if index is not None and (attempt.index <= index or attempt.operation_id in decisions.known):
             return True

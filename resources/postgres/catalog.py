@@ -28,7 +28,10 @@ _READ_DEFINITIONS = f"""ARRAY(
     UNION ALL SELECT (proname, proargtypes, proallargtypes, prorettype)::text FROM pg_proc
         WHERE proname = ANY($1::name[]) AND oid >= {FIRST_USER_OID}
 )"""
-"""``$1`` is replaced with a literal: the server would plan a parameter again at every execution."""
+"""Reads the definitions of the tables and functions that are named in ``$1``.
+
+``$1`` is replaced with a literal, because with a real parameter the server would plan the query at every execution.
+"""
 
 _READ_UNLOGGED = """WITH RECURSIVE written AS (
         SELECT relation AS oid FROM pg_locks WHERE pid = pg_backend_pid() AND mode = 'RowExclusiveLock'
@@ -38,7 +41,8 @@ _READ_UNLOGGED = """WITH RECURSIVE written AS (
         AND (oid IN (SELECT oid FROM written) OR relnamespace = 'fencepost'::regnamespace)"""
 """Finds the UNLOGGED tables that this transaction writes to, by the locks that it holds.
 
-Parsing a statement locks its target. Tables that triggers and functions write are locked only once it has executed.
+Parsing a statement locks its target table. Tables that triggers and functions write to are locked only when the
+statement executes.
 """
 
 
@@ -47,7 +51,7 @@ class Migrated(Exception):
 
 
 class Catalog:
-    """All methods are called inside a transaction."""
+    """Tracks the definitions of the tables that the effects use. Call its methods inside a transaction."""
 
     def __init__(self, resource: str, statements: Iterable[Statement]) -> None:
         self._resource = resource
@@ -59,11 +63,14 @@ class Catalog:
         self._executed: set[str] = set()
         self.described_on: Session | None = None
         self.shortfall = ""
-        """Why a crash may lose committed effects; empty if it does not."""
+        """Why a server crash may lose committed effects; empty if there is no such risk."""
         self._unlogged: set[str] = set()
 
     async def describe(self, session: Session, *, strictly: bool) -> None:
-        """Describe every statement. ``strictly`` raises :class:`ConfigurationError` for SQL that can never work."""
+        """Ask the server for the parameter types of every statement.
+
+        With ``strictly``, SQL that can never work raises :class:`ConfigurationError`.
+        """
         await install_codecs(session.driver)
         self._definitions = sorted(await session.fetchval(f"SELECT {self._read_definitions}"))
         for statement in self._statements:
@@ -81,9 +88,10 @@ class Catalog:
         self.described_on = session
 
     async def verify(self, session: Session, select: str = "SELECT 0", *parameters: Any) -> int:
-        """Raise :class:`Migrated` if a definition has changed.
+        """Raise :class:`Migrated` if the definition of a table or function has changed.
 
-        To save a round trip, it also executes ``select``, which must yield one integer, and returns that.
+        To save a round trip, the same request also executes the query ``select``. That query must yield one integer,
+        which is returned.
         """
         value, definitions = await session.fetchrow(f"{select}, {self._read_definitions}", *parameters)
         if sorted(definitions) != self._definitions:

@@ -41,7 +41,7 @@ from .url import UnusableUrl
 _log = get_logger(__name__)
 
 ANSWER_MARGIN_S = 2.0
-"""Added to the server's timeout. A server that has not responded by then is down or frozen."""
+"""How much longer than the server's own timeout the client waits. A server that is still silent is down or frozen."""
 
 _TRY_SETTING = "SELECT set_config($1, $2, true) <> '0' WHERE current_setting($1, true) IS NOT NULL"
 
@@ -51,7 +51,7 @@ _END_STALLED = """SELECT pg_terminate_backend(pid) FROM pg_stat_activity
         AND state_change < clock_timestamp() - interval '{idle_ms} ms'"""
 
 COMMIT = "SET CONSTRAINTS ALL IMMEDIATE; COMMIT"
-"""Deferred triggers execute first, because ``statement_timeout`` does not cover COMMIT."""
+"""Runs deferred triggers and then commits. Inside COMMIT, ``statement_timeout`` would not limit the triggers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,17 +60,21 @@ class PostgresBounds:
 
     connect_ns: int = 3_000_000_000
     statement_ns: int = 10_000_000_000
-    """One statement, its waits for locks included: ``statement_timeout``."""
+    """The limit for one statement, including its waits for locks (``statement_timeout``)."""
     lock_ns: int = 4_000_000_000
-    """One wait for a lock: ``lock_timeout``. It exceeds ``idle_ns``, so that a claim outwaits a frozen leader."""
+    """The limit for one wait for a lock (``lock_timeout``).
+
+    It exceeds ``idle_ns``, so that the server ends a frozen leader's transaction before the successor's claim gives up.
+    """
     idle_ns: int = 2_000_000_000
-    """Between two statements of a transaction: ``idle_in_transaction_session_timeout``."""
+    """The limit for a pause between two statements of a transaction (``idle_in_transaction_session_timeout``)."""
 
 
 class Session:
     """An asyncpg connection that executes each ledger statement in one round trip.
 
-    With ``direct`` the server also keeps their plans. The effects' statements are always parsed again.
+    ``direct`` means that there is no connection pooler, so the server can keep the ledger's statements prepared. The
+    effects' statements are always parsed again.
     """
 
     def __init__(self, driver: Any, *, direct: bool) -> None:
@@ -83,7 +87,8 @@ class Session:
 
     async def fetch(self, sql: str, *parameters: Any) -> Any:
         if sql not in self._described:
-            # Random, so that a name cannot mean another client's statement behind an undetected pooler.
+            # Use a random name. Behind an undetected connection pooler, a fixed name could refer to another client's
+            # statement.
             name = f"fencepost_{secrets.token_hex(8)}" if self.direct else ""
             self._described[sql] = await self.driver.prepare(sql, name=name)
         return await self._described[sql].fetch(*parameters)
@@ -98,7 +103,7 @@ class Session:
         await (self.fetch(sql, *parameters) if parameters else self.driver.execute(sql))
 
     async def in_savepoint(self, work: Callable[..., Awaitable[object]], *arguments: Any) -> Exception | None:
-        """Call ``work`` in a savepoint and return its error, if any. An error about the server is raised."""
+        """Call ``work`` in a savepoint and return its error, if any. A server or connection failure is raised."""
         await self.execute("SAVEPOINT apart")
         try:
             await work(*arguments)
@@ -112,7 +117,10 @@ class Session:
 
 
 class PostgresConnection:
-    """Use it through ``transaction``, from one task at a time. Resources and sources each have a subclass."""
+    """A connection to PostgreSQL, with one subclass for resources and one for sources.
+
+    Use it through ``transaction``, from one task at a time.
+    """
 
     def __init__(self, name: str, url: str, *, bounds: PostgresBounds, tls: TlsFiles) -> None:
         self._name = name
@@ -121,16 +129,16 @@ class PostgresConnection:
         self._session: Session | None = None
         self._begin = BEGIN
         self._direct = True
-        """False once there was any sign of a pooler."""
+        """False once there has been any sign of a connection pooler, such as PgBouncer."""
         self._read_only_role = False
-        """The role is read-only by default, and each transaction overrides that."""
+        """True if the database role is read-only by default, in which case each transaction overrides that default."""
         self._supported: dict[str, int] = {}
-        """Those of :meth:`_optional_settings` that the server has."""
+        """The settings from :meth:`_optional_settings` that this server supports."""
         self._lock_timed_out = False
         self.place = place_of(url)
         """Where the database is, without the password."""
         self.shortfall = ""
-        """Why an acknowledged commit may be lost by this server; empty if it is not."""
+        """Why this server may lose an acknowledged commit; empty if there is no such risk."""
         self.seqscan = "on"
         """The session's own value of ``enable_seqscan``."""
 
@@ -191,11 +199,11 @@ class PostgresConnection:
         return f"{BEGIN}{' READ WRITE' if self._read_only_role else ''};{self._local_settings(**overrides)}"
 
     def _optional_settings(self) -> dict[str, int]:
-        """Settings that depend on the server's operating system. Windows, for one, refuses the first with an error."""
+        """Settings that only some server operating systems support. For example, Windows rejects the first setting."""
         return {
             # Ends a running statement soon after a disconnect.
             "client_connection_check_interval": 1000,
-            # Releases the fence if this process stops reading a large result.
+            # Makes the server drop the session, and so unlock the fence row, if we stop reading a large result.
             "tcp_user_timeout": (self._bounds.statement_ns + self._bounds.idle_ns) // 1_000_000,
             "tcp_keepalives_count": 3,
         }
@@ -207,7 +215,7 @@ class PostgresConnection:
             "statement_timeout": bounds.statement_ns // 1_000_000,
             "lock_timeout": bounds.lock_ns // 1_000_000,
             "idle_in_transaction_session_timeout": bounds.idle_ns // 1_000_000,
-            # Releases the fence if this machine freezes in the middle of a request.
+            # Makes the server drop the session, and so unlock the fence row, if this machine freezes mid-request.
             "tcp_keepalives_idle": max(1, bounds.idle_ns // 1_000_000_000),
             "tcp_keepalives_interval": 1,
             **self._supported,
@@ -299,8 +307,8 @@ class PostgresConnection:
         try:
             await connection.execute(self._begin)
             if self._read_only_role:
-                # READ WRITE also overrides a server that was made read-only after we connected, so check for that
-                # again.
+                # READ WRITE is meant to override only the role's default. It would also override an operator who has
+                # made the server read-only since we connected, so check for that again.
                 await check_writable(connection.driver, may_override=True)
             yield connection
             committing = True
@@ -335,7 +343,7 @@ class PostgresConnection:
             self.drop()
 
     def unavailable(self, error: BaseException, what: str, *, outcome: Outcome = Outcome.RETRY) -> ResourceUnavailable:
-        """An error that is not an attempt's fault. The message never contains the password."""
+        """Build the error for a failure that is not an attempt's fault. The message never contains the password."""
         code = sqlstate(error)
         self._lock_timed_out |= code == "55P03"
         why = f": {str(error) or type(error).__name__}"

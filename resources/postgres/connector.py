@@ -38,7 +38,7 @@ class NoHost(Exception):
 
 
 class Connector:
-    """Parameters and certificates are read again for each connection, so that renewed ones take effect."""
+    """Opens connections. It rereads parameters and certificates each time, so that renewed credentials take effect."""
 
     def __init__(self, url: str, *, tls: TlsFiles, timeout_s: float) -> None:
         self._url = url
@@ -51,10 +51,10 @@ class Connector:
     async def connect(
         self, check: Callable[[Any, Mapping[str, str]], Awaitable[None]] | None, application: str, timeout_s: float
     ) -> Any:
-        """An asyncpg connection on which a statement may take ``timeout_s``.
+        """Open an asyncpg connection on which a statement may take ``timeout_s``.
 
-        ``check`` gets the connection and the URL's parameters, and takes the place of ``target_session_attrs``. Raises
-        :class:`~.url.UnusableUrl` or :class:`NoHost`.
+        ``check`` decides whether a host is suitable, as ``target_session_attrs`` does in libpq. It is called with the
+        connection and the URL's parameters. Raises :class:`~.url.UnusableUrl` or :class:`NoHost`.
         """
         import asyncpg
 
@@ -109,12 +109,16 @@ class Connector:
                 errors.append(error)
                 if not isinstance(error, OSError) and sqlstate(error)[:2] not in ("08", "28"):
                     break  # switching TLS on or off helps only with handshake and pg_hba.conf errors
-        # If both transports fail, a wrong password says more than pg_hba.conf refusing the other transport.
+        # If connecting fails both with and without TLS, report the most informative error. A wrong password says more
+        # than a pg_hba.conf rule that refuses one of the two ways.
         raise max(errors, key=lambda e: (isinstance(e, asyncpg.InvalidPasswordError), not isinstance(e, OSError)))
 
 
 def _set_keepalives(connection: Any, parameters: Mapping[str, str]) -> None:
-    """Like libpq, skip what the system or a Unix socket does not have. asyncpg has no public way to its socket."""
+    """Apply the URL's TCP keepalive parameters. Like libpq, skip options that the socket does not support.
+
+    This uses asyncpg's private attributes, because asyncpg has no public access to its socket.
+    """
     tcp = connection._transport.get_extra_info("socket")
     with contextlib.suppress(OSError):
         tcp.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, int(int(parameters.get("keepalives", 1)) != 0))

@@ -1,4 +1,4 @@
-"""The statements of a PostgreSQL resource: described by the server, bound to payloads by name."""
+"""The SQL statements of a PostgreSQL resource. Their parameters are filled from payload fields of the same name."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class Statement:
         self._types: list[Type] = []
         self._keys: list[str] = []
         self.runs = Runs(numbered)
-        """The same statement for many attempts at once."""
+        """The form of this statement that executes many attempts in one round trip."""
         if not numbered.words or numbered.words[0].upper() not in _STATEMENTS:
             # Any other statement could end the transaction that the effect shares with the fence check.
             raise self.error(f"it must be one statement that starts with {', '.join(_STATEMENTS)}")
@@ -58,7 +58,7 @@ class Statement:
         return unusable(self.resource, self.effect, "SQL is", why, self.sql.strip())
 
     def explain(self, error: Exception) -> str:
-        """The error's message, with the name of the parameter that it is about."""
+        """The error's message, with the name of the parameter that caused the error."""
         if type(error).__name__ == "UnsupportedClientFeatureError":
             return f"{error.args[0]}; pass it as a string (:name::text::type), or return it with to_jsonb()"
         found = _PARAMETER.search(getattr(error, "context", None) or str(error))
@@ -98,7 +98,7 @@ class Statement:
             self._types[index] = wanted.throughout(scale=scale)
 
     async def targets(self, connection: Any) -> set[tuple[str, str]]:
-        """The tables that it modifies directly, not through triggers or functions. Raises the server's errors."""
+        """The tables that the statement modifies directly, not through triggers or functions. Raises server errors."""
         return targets_of(await plan_of(connection, self.sql, [None] * len(self._names)))
 
     def bind(self, attempt: Attempt) -> list[Any]:
@@ -107,7 +107,10 @@ class Statement:
         return list(parameters_of(self._names, attempt, lambda name, value: fit(name, value, next(types))).values())
 
     async def run(self, connection: Session, values: Sequence[list[Any]]) -> list[bytes]:
-        """Execute once per set of values, in one exchange. A result is the returned rows, or ``{"rows": count}``."""
+        """Execute the statement once per set of values, in one round trip.
+
+        Each result is the returned rows as JSON, or ``{"rows": count}``.
+        """
         if len(values) > 1:
             await self.runs.prepare(connection)
             found = await self.runs.send(values)

@@ -11,7 +11,7 @@ from ..common.outcomes import again, failed, waits
 
 class Cause(Enum):
     ATTEMPT = auto()
-    """The attempt itself: a constraint, a value that does not fit, an exception of a trigger."""
+    """The attempt is at fault: it violates a constraint, has a value that does not fit, or makes a trigger raise."""
     CONTENTION = auto()
     """A lock conflict, timeout or exceeded limit: not applied, and retryable."""
     MISSING = auto()
@@ -59,7 +59,7 @@ _SERVER = frozenset(
         "58030",  # io_error
     }
 )
-"""These errors affect every command. Other errors of the classes above may be caused by one command."""
+"""The SQLSTATEs that affect every command. Other codes in the same SQLSTATE classes may be caused by one command."""
 _VALUE_REFUSED = frozenset(
     {"ExecWithCheckOptions", "exec_stmt_raise", "get_ts_config_oid", "regconfigin", "getJsonPathVariable"}
 )
@@ -68,13 +68,16 @@ _VALUE_REFUSED = frozenset(
 They cover row-level security, RAISE, and names inside values.
 """
 _BAD_INPUT = frozenset({"42601", "42602", "42622", "0A000"})
-"""Syntax errors that a value can cause too, for example in ``to_tsquery``. They then have no position in the SQL."""
+"""Syntax errors that a value can cause too, for example in ``to_tsquery``.
+
+If a value is the cause, the error has no position in the SQL.
+"""
 _STATEMENT_CLASSES = frozenset({"42", "0A"})
 _DRIVER_STATE = frozenset({"InterfaceError", "InternalClientError", "OutdatedSchemaCacheError"})
 STATEMENT_GONE = "26000"
-"""A named statement does not exist, which is a sign of a pooler."""
+"""The SQLSTATE for a prepared statement that does not exist, which is a sign of a connection pooler."""
 CONNECT_REFUSED = frozenset({"28000", "28P01", "3D000", "42501"})
-"""Wrong user, password or database."""
+"""The SQLSTATEs for a wrong user, password or database."""
 
 _LOCKED = "see who holds the lock (pg_stat_activity, pg_locks); a frozen holder is ended by the server"
 _ALTERED = "compare the table with the one that fencepost creates: it was altered, or another one has its name"
@@ -125,10 +128,11 @@ def next_step_for(error: BaseException) -> str:
 
 
 def cause_of(error: BaseException) -> Cause:
-    """What an error inside an attempt's statement is about."""
+    """Classify an error that occurred while an attempt's statement was executed."""
     code = sqlstate(error)
     if not code:
-        # Anything but a lost connection is the driver failing to encode a parameter or decode a row.
+        # The error comes from the driver. Either the connection was lost, or the driver could not encode a parameter or
+        # decode a row.
         lost = isinstance(error, OSError) or type(error).__name__ in _DRIVER_STATE
         return Cause.SERVER if lost else Cause.ATTEMPT
     if code in _CONTENTION:
@@ -148,7 +152,7 @@ def cause_of(error: BaseException) -> Cause:
 
 
 def outcome_of(error: Exception, message: str) -> AttemptOutcome:
-    """The outcome of the attempt that caused an error. Raises the error again if it is about the server."""
+    """The outcome of the attempt that caused ``error``. A server or connection failure is raised again instead."""
     cause = cause_of(error)
     if cause is Cause.SERVER:
         raise error

@@ -39,14 +39,20 @@ from .guard_tables import (
 from .tables import SCHEMA_LOCK
 
 FOLD_AT = 1_000
-"""A batch folds the rows that record unfenced writes into totals once there are this many. A claim always does."""
+"""Each write without a token adds a row. Once there are this many rows, the next batch sums them into totals.
+
+A claim sums them however few there are.
+"""
 _NAME_BYTES_MAX = 63
 
 _log = get_logger(__name__)
 
 
 class Guard:
-    """The guards of one resource. Its methods are called one at a time, on the resource's connection."""
+    """Manages one resource's guards: the triggers that count or refuse writes without a token.
+
+    Its methods are called one at a time, on the resource's connection.
+    """
 
     def __init__(self, resource: str) -> None:
         self._resource = resource
@@ -56,11 +62,11 @@ class Guard:
         self.seen = OFF
 
     def forget(self) -> None:
-        """A transaction may have rolled back: read the guards again."""
+        """Drop what is cached about the guard triggers, because the transaction that made them may have rolled back."""
         self._stale = True
 
     async def read(self, connection: Any) -> ModeReport:
-        """The mode, its counts, and what is guarded."""
+        """Read the fence mode, the counts of writes without a token, and which tables have guard triggers."""
         row = await connection.fetchrow(READ_MODE, self._resource) if await connection.fetchval(HAS_GUARDS) else None
         self._stale = False
         if row is None:
@@ -73,8 +79,10 @@ class Guard:
         return self.seen
 
     async def claimed(self, connection: Any, statements: Iterable[Statement]) -> None:
-        """In a claim's transaction: restore guards lost with recreated tables. A table that cannot be locked now is
-        reported as unguarded and does not delay the claim."""
+        """Recreate missing guard triggers, inside a claim's transaction. A table loses them when it is recreated.
+
+        A table that cannot be locked now is reported as unguarded, and does not delay the claim.
+        """
         report = await self.read(connection)
         if report.mode is FenceMode.OFF:
             return
@@ -90,12 +98,14 @@ class Guard:
         quiet_ns: int,
         time_ns: Callable[[], int],
     ) -> None:
-        """Change the mode, under the fence. Raises :class:`ModeRefused`, or :class:`ConfigurationError` for a missing
-        privilege."""
+        """Change the fence mode. The caller's transaction must have locked the fence.
+
+        Raises :class:`ModeRefused`, or :class:`ConfigurationError` for a missing privilege.
+        """
         try:
             await self._upgrade(connection)
             found = (await self.read(connection)).mode
-            # Checked before blocking other writers, and again once they have committed.
+            # Check the mode change now, before other writers are blocked. It is checked again once they have committed.
             check_step(self._resource, self.seen, wanted, quiet_ns, time_ns())
             tables = self._tables | await _planned(connection, statements)
             await self._install_triggers(connection, wanted, tables, strictly=True)
@@ -115,7 +125,10 @@ class Guard:
             ) from error
 
     async def batch_done(self, connection: Any) -> None:
-        """After a batch's effects, in its transaction: guard the tables that they wrote, and refresh the counts."""
+        """Add guard triggers to the tables that a batch has written, and refresh the counts of unfenced writes.
+
+        Call this after the batch's effects, in the same transaction.
+        """
         if self._stale:
             await self.read(connection)
         if self.seen.mode is FenceMode.OFF:
@@ -137,7 +150,7 @@ class Guard:
             await connection.execute(SCHEMA)
 
     async def _count(self, connection: Any) -> int:
-        """Refresh the counts, and return how many statements are not yet aggregated."""
+        """Refresh the counts of writes without a token. Returns how many such writes are not yet summed into totals."""
         row = await connection.fetchrow(READ_COUNTS, self._resource)
         self.seen = self.seen._replace(
             unfenced=row["unfenced"], would_reject=row["would_reject"], last_unfenced_ns=row["last_ns"]
@@ -177,7 +190,10 @@ class Guard:
 
 
 async def _planned(connection: Any, statements: Iterable[Statement]) -> frozenset[str]:
-    """The statements' direct targets. Those that cannot be planned yet are found when they execute."""
+    """The tables that the statements modify directly, according to EXPLAIN.
+
+    A statement that cannot be planned yet is skipped. Its tables are found when it executes.
+    """
     found: set[tuple[str, str]] = set()
     for statement in statements:
         await connection.execute("SAVEPOINT plan")

@@ -7,20 +7,32 @@ Writing SECURITY DEFINER Functions Safely).
 from __future__ import annotations
 
 FORMAT = 2
-"""The format once a mode is set. Older versions then refuse to start instead of failing at each write."""
+"""The ledger's format version once a fence mode has been set.
+
+Older releases refuse to open this format. Otherwise the guard triggers would reject each of their writes.
+"""
 
 PASS = "set_config('fencepost.pass', txid_current()::text, true)"
-"""Marks a transaction that holds a fence lock. Transaction ids are unique, so a leftover value grants nothing."""
+"""SQL that marks the current transaction as fenced, so that the guard triggers let its writes through.
+
+The mark is the transaction's unique id, so a value left over from an earlier transaction grants nothing.
+"""
 
 TOKEN_MISSING = "FP001"
 STALE = "FP002"
-"""SQLSTATEs of refusals, in an unassigned class."""
+"""The SQLSTATEs with which guards refuse a write. PostgreSQL itself does not use the class FP."""
 
 PATIENCE_MS = 500
-"""The lock timeout for repairs that can wait. It is below ``deadlock_timeout``, so no other transaction is aborted."""
+"""The lock timeout for optional repairs, such as recreating a trigger.
+
+It is below ``deadlock_timeout``, so that a repair gives up before the server would abort another transaction.
+"""
 
 WRITERS_MAX = 1_000
-"""The most distinct writers listed per resource. Further ones are counted without their application name."""
+"""The most distinct writers without a token that are listed per resource.
+
+Further writers are counted without their application name.
+"""
 FOLDED_AT_ONCE = 10_000
 
 HAS_GUARDS = "SELECT to_regclass('fencepost.modes') IS NOT NULL"
@@ -159,7 +171,7 @@ READ_TABLES = f"""WITH RECURSIVE whole AS (
     FROM whole JOIN pg_class ON pg_class.oid = whole.oid JOIN pg_namespace ON pg_namespace.oid = pg_class.relnamespace
         LEFT JOIN pg_trigger ON pg_trigger.tgrelid = whole.oid AND pg_trigger.tgname = $2
     WHERE pg_class.relkind IN ('r', 'p', 'f') ORDER BY name"""
-"""Whether these tables and their partitions are guarded."""
+"""Reads whether each given table, and each of its partitions, has its guard trigger."""
 
 READ_WRITTEN = f"""SELECT DISTINCT {_NAME} AS name
     FROM pg_locks JOIN pg_class ON pg_class.oid = pg_locks.relation

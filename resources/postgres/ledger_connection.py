@@ -65,7 +65,10 @@ class LedgerConnection(PostgresConnection):
         await connection.execute("COMMIT")
 
     async def _add_replica_identities(self, session: Session) -> None:
-        """Add missing replica identities. Only publications need them, so a busy or foreign table is skipped."""
+        """Give ledger tables a replica identity if they lack one.
+
+        Only logical replication needs it, so a table that cannot be altered now is skipped with a warning.
+        """
         for (table,) in await session.fetch(tables.READ_WITHOUT_IDENTITY):
             alter = f"ALTER TABLE fencepost.{table} REPLICA IDENTITY FULL"
             restore = f"SET LOCAL lock_timeout = {self._bounds.lock_ns // 1_000_000}"

@@ -72,7 +72,8 @@ class ScaleProbe(NamedTuple):
             elif not shown or (not computed and _ASSIGNMENT.search(before)):
                 return None  # At this place in the statement, the value may be stored without rounding.
         if '"Operation": "Merge"' in plan and "matched" not in pieces[0].lower():
-            # A value in the source can reach several columns, and the error describes only one.
+            # A value in the USING clause of a MERGE can reach several columns, but the overflow error describes only
+            # one. So also include the largest scale of any numeric column in the target tables.
             scales += [await self.session.fetchval(_READ_WIDEST, *table) or 0 for table in targets_of(plan)]
         return max(scales)
 
@@ -81,7 +82,8 @@ class ScaleProbe(NamedTuple):
         if found is None:
             return None
         precision, scale = map(int, found.groups())
-        # The value is assigned unchanged only if it starts to overflow exactly where the column does.
+        # Trust the column's scale only if the parameter reaches the column unchanged. To check that, try the values
+        # just below and just at the column's overflow limit.
         fits, overflows = (f"{'9' * precision}.{fraction}e{-scale}" for fraction in ("4" + "9" * 100, "5"))
         return scale if not await self._overflow(sql, fits) and await self._overflow(sql, overflows) else None
 

@@ -13,7 +13,8 @@ from .connector import Unsuitable
 _SETTING = "default_transaction_read_only"
 _TRUE = "(on|t|y|1)"
 
-# The role's default hides the database's and the server's, so those are looked up where they are stored.
+# A read-only default that is set on the role hides the defaults of the database and the server. So this query reads
+# those two defaults from where they are stored.
 _READ_ORIGIN = f"""SELECT CASE WHEN pg_is_in_recovery() THEN 'standby'
         WHEN current_setting('{_SETTING}') = 'off' THEN ''
         WHEN EXISTS (

@@ -1,4 +1,4 @@
-"""Executes a run of attempts of one effect in one round trip.
+"""Executes a run, which is a group of consecutive attempts of one effect, in one round trip.
 
 The driver returns the rows of all executions in one list, so each row also carries the number of its attempt.
 """
@@ -15,12 +15,18 @@ from ..common.sql_values import result_keys
 from .errors import Cause, cause_of
 
 RUN_BYTES_MAX = 16 * 1024
-"""Small enough for one socket write. No server timeout applies in the middle of an exchange, so a leader that froze
-between two writes would hold the fence indefinitely."""
+"""The most bytes that are sent in one round trip, chosen to fit into a single socket write.
+
+No server timeout applies while a request is half sent. A leader that froze between two writes would therefore keep the
+fence row locked indefinitely.
+"""
 RUN_LENGTH_FIRST = 16
 RUN_LENGTH_MAX = 256
 QUICK_S = 0.25
-"""A run faster than this doubles the run length and a slower one halves it, since one timeout covers a whole run."""
+"""If a round trip is faster than this, the next may carry twice as many attempts, and otherwise half as many.
+
+Round trips must stay short, because all their attempts share one timeout.
+"""
 
 _NUMBER = "fencepost_attempt"
 _CAN_RETURN = frozenset({"insert", "update", "delete"})
@@ -32,7 +38,7 @@ class Runs:
 
     def __init__(self, numbered: Numbered, clock_s: Callable[[], float] = time.monotonic) -> None:
         self._sql = _numbering(numbered)
-        """Empty if the statement cannot be batched."""
+        """The SQL of the batched statement; empty if the statement cannot be batched."""
         self._prepared: Any = None
         self._names: list[str] = []
         self._length = RUN_LENGTH_FIRST
@@ -40,7 +46,7 @@ class Runs:
 
     @property
     def length_max(self) -> int:
-        """Maximum attempts per run."""
+        """The most attempts that may be sent in one round trip."""
         return self._length if self._sql else 1
 
     def forget(self) -> None:
@@ -54,7 +60,9 @@ class Runs:
             prepared = await connection.prepare(self._sql)
         except Exception as error:
             if cause_of(error) not in (Cause.SERVER, Cause.CONTENTION):
-                self._sql = ""  # For example, a rule on the table prevents RETURNING.
+                # The server rejects the batched SQL, so stop batching. For example, a rewrite rule (CREATE RULE) on the
+                # table can forbid the added RETURNING clause.
+                self._sql = ""
             raise
         self._names = result_keys([each.name for each in prepared.get_attributes()[:-1]])
         self._prepared = prepared
@@ -80,15 +88,16 @@ class Runs:
 
 
 def _numbering(numbered: Numbered) -> str:
-    """The statement with its attempt's number as the last returned column; empty if that is impossible.
+    """Extend the statement to return its attempt's number as the last column. Empty if that is impossible.
 
-    RETURNING is always the last clause. If the word was something else, the server rejects the result.
+    If the SQL contains the word RETURNING, that is assumed to start its last clause. If the assumption is wrong, the
+    server rejects the extended statement.
     """
     words = numbered.words
     if not words or words[0] not in _CAN_RETURN:
         return ""
     column = f"${len(numbered.names) + 1}::bigint AS {_NUMBER}"
-    # On a line of its own: there may be a comment before it.
+    # Append on a new line, because the user's SQL may end with a -- comment.
     return f"{_END.sub('', numbered.sql)}\n{', ' if 'returning' in words else 'RETURNING '}{column}"
 
 

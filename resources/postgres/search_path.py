@@ -22,7 +22,10 @@ HIDE_LEDGER = f"""SELECT set_config('search_path', array_to_string(ARRAY(
         SELECT entry FROM unnest(string_to_array(current_setting('search_path'), ',')) AS entry
         WHERE replace(lower(btrim(entry, ' "')), '$user', current_user) <> 'fencepost'
     ), ','), true) WHERE {_ON_PATH}"""
-"""Lasts until the transaction ends. It edits the setting, because ``current_schemas`` omits schemas not yet created."""
+"""SQL that removes the ledger's schema from ``search_path`` until the transaction ends.
+
+It edits the setting's text, because ``current_schemas`` would omit schemas that do not exist yet.
+"""
 
 _READ_MISPLACED = f"""SELECT relname AS name, format('fencepost.%I', relname) AS place,
         {_ON_PATH} AS on_path, (
@@ -34,15 +37,15 @@ _READ_MISPLACED = f"""SELECT relname AS name, format('fencepost.%I', relname) AS
 
 
 async def hide_ledger(connection: Any) -> bool:
-    """Execute :data:`HIDE_LEDGER`, and return whether it was needed."""
+    """Remove the ledger's schema from ``search_path`` for this transaction. Returns whether it was on the path."""
     return bool(await connection.fetch(HIDE_LEDGER))
 
 
 async def uses_misplaced_tables(connection: Any, resource: str, sql: str, *, warn: bool) -> bool:
     """Whether ``sql`` uses application tables that versions up to 0.2 created in the ledger's schema by mistake.
 
-    Hiding the schema would then split their rows between two tables, so it has to stay on the path. If that leaves a
-    name ambiguous, only the user can tell which table is meant, and this raises :class:`ConfigurationError`.
+    If so, that schema must stay on ``search_path``, or new rows would go into a second table of the same name. Raises
+    :class:`ConfigurationError` if a table name is then ambiguous, since only the user knows which is meant.
     """
 
     def mentioned(name: str) -> bool:

@@ -86,7 +86,8 @@ class Settings(TlsSettings, ServerSettings):
     def _unusable(self, url: str) -> str:
         try:
             parameters = parse(url)
-            if "sslmode" in parameters:  # Otherwise it may come from the environment where the node runs.
+            # Check sslmode only if the URL gives it. Otherwise it may come from the environment where the node runs.
+            if "sslmode" in parameters:
                 ssl_mode(parameters, self)
         except UnusableUrl as error:
             return str(error)

@@ -19,7 +19,7 @@ class Dedupe(StrEnum):
 SCHEMA_NAME = "fencepost"
 SCHEMA_VERSION = 1
 SCHEMA_LOCK = 0x66656E6365
-"""Serialises table creation: nodes start together, and IF NOT EXISTS is not safe against races."""
+"""The advisory lock for creating tables. Nodes start together, and IF NOT EXISTS is not safe against races."""
 
 HAS_TABLES = "SELECT to_regclass('fencepost.format') IS NOT NULL"
 TABLES = ("fence", "claims", "operations", "lanes", "refusals", "format", "modes", "unfenced", "writers")
@@ -93,7 +93,10 @@ ALTER TABLE fencepost.format REPLICA IDENTITY FULL;
 LANE_INDEX = """DO $$ BEGIN IF to_regclass('fencepost.operations_by_lane') IS NULL THEN
     CREATE INDEX operations_by_lane ON fencepost.operations (resource, lane, accepted) WHERE lane <> '';
 END IF; END $$"""
-"""Created only when an ``ordered-lane`` resource needs it. IF NOT EXISTS would need to own and lock the table."""
+"""Creates an index that only ``ordered-lane`` resources need.
+
+It tests for the index itself, because CREATE INDEX IF NOT EXISTS would always need to own and lock the table.
+"""
 
 READ_WITHOUT_IDENTITY = """SELECT relname FROM pg_class
     WHERE relnamespace = 'fencepost'::regnamespace AND relname IN ('format', 'unfenced') AND relreplident = 'd'"""
@@ -108,8 +111,9 @@ REFUSALS_KEPT = 10_000
 # lock's last holder committed. A snapshot taken before the wait would not show its dedupe rows.
 BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED"
 
-# The ledger grows faster than its statistics are updated, so the planner would scan it in every batch until the next
-# ANALYZE. Locking the fence therefore disables sequential scans, and the lookup restores the setting for the effects.
+# The ledger grows faster than its statistics are updated, so the planner would scan the whole table in every batch
+# until the next ANALYZE. The statement that locks the fence therefore disables sequential scans. The statement that
+# looks up operation ids enables them again before the effects execute.
 ONLY_BY_INDEX = "set_config('enable_seqscan', 'off', true)"
 
 READ_NEWEST = "SELECT accepted FROM fencepost.operations WHERE resource = $1 ORDER BY accepted DESC LIMIT 1"
@@ -117,7 +121,10 @@ _NEWEST = f"coalesce(({READ_NEWEST}), 0) AS newest"
 READ_FENCE = "SELECT cluster, incarnation, term, holder, 0 FROM fencepost.fence WHERE resource = $1"
 LOCK_FENCE = f"""SELECT cluster, incarnation, term, holder, {_NEWEST}, {PASS}, {ONLY_BY_INDEX}
     FROM fencepost.fence WHERE resource = $1 FOR UPDATE"""
-"""Locks the fence. It sets ``PASS`` even in mode off, because another resource may guard the same tables."""
+"""Locks the fence row, and marks the transaction as fenced so that guard triggers let its writes through.
+
+The mark is set even if this resource has no guards, because another resource may guard the same tables.
+"""
 LOCK_FENCE_WITHOUT_LOOKUP = LOCK_FENCE.replace(f", {ONLY_BY_INDEX}", "")
 LOCK_FIRST_FENCE = "SELECT pg_advisory_xact_lock(hashtextextended('fencepost ' || $1::text, 0))"
 FIRST_FENCE = f"""INSERT INTO fencepost.fence (resource, cluster, incarnation, term, holder)
@@ -143,7 +150,7 @@ QUERY = f"""SELECT fence.cluster, fence.incarnation, fence.term, fence.holder, {
         LEFT JOIN fencepost.operations ON operations.resource = fence.resource AND operations.operation_id = $2
         LEFT JOIN fencepost.lanes ON lanes.resource = fence.resource AND lanes.lane = $3
     WHERE fence.resource = $1"""
-"""The fence and one command's record, from one snapshot."""
+"""Reads the fence and one command's record from the same snapshot."""
 _WRITTEN = """written AS (INSERT INTO fencepost.operations
         (resource, operation_id, digest, effect, lane, log_index, incarnation, term, holder, attempt, result,
         applied_ns)
@@ -167,7 +174,7 @@ READ_KNOWN = f"""SELECT operation_id, digest, result, NULL AS lane, 0, 0, 0, 0 F
         ) AS mark
     UNION ALL
     SELECT NULL, NULL, NULL, NULL, 0, 0, 0, 0 WHERE set_config('enable_seqscan', $3, true) IS NULL"""
-"""Command records and lane positions in one round trip. Each row holds one or the other."""
+"""Reads command records and lane positions in one round trip. Each row is either a record or a lane position."""
 WRITE_OPERATIONS_AND_LANES = f"""WITH moved AS (
         INSERT INTO fencepost.lanes (resource, lane, incarnation, log_index)
         SELECT $1, moved.lane, $2, moved.log_index FROM unnest($13::text[], $14::bigint[]) AS moved (lane, log_index)
@@ -191,7 +198,10 @@ FORGET_LANES = """WITH cut AS MATERIALIZED (
     )
     UPDATE fencepost.lanes SET forgotten_incarnation = newest.incarnation, forgotten_index = newest.log_index
     FROM newest WHERE lanes.resource = $1 AND lanes.lane = ANY($2::text[]) AND lanes.lane = newest.lane"""
-"""MATERIALIZED avoids computing the cut per row, and the repeated lane filter avoids scanning all lanes."""
+"""Deletes all but the latest ``$3`` records of each given lane, and notes how far each lane was pruned.
+
+MATERIALIZED computes each lane's cut-off only once. Repeating the lane filter in the UPDATE avoids a scan of all lanes.
+"""
 
 WRITE_REFUSAL = """INSERT INTO fencepost.refusals (
         resource, refused_ns, incarnation, term, holder, stored_incarnation, stored_term, stored_holder, operations,

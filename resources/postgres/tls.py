@@ -20,7 +20,8 @@ _OPTIONAL = ("disable", "allow", "prefer")
 
 class _Context(ssl.SSLContext):
     host = ""
-    """The name that the certificate must have. With ``hostaddr``, the driver knows only the address."""
+    """The host name that the server's certificate must have. With ``hostaddr``, the driver knows only the IP address.
+    """
 
     def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
         if self.host:
@@ -34,7 +35,8 @@ def ssl_mode(parameters: Mapping[str, str], tls: TlsFiles) -> str:
     default = "verify-full" if system or tls.ca_file else "require" if tls.cert_file else "prefer"
     mode = parameters.get("sslmode", default)
     if system and mode != "verify-full":
-        # Anyone can get a certificate from a public authority, so only the name in it proves something.
+        # Anyone can get a certificate from a public CA, so trusting the system's CAs is safe only if the host name is
+        # verified too.
         raise UnusableUrl(f"has sslrootcert=system, which needs sslmode=verify-full instead of {mode}")
     direct = parameters.get("sslnegotiation") == "direct"
     needs = "ca_file" if tls.ca_file else "cert_file" if tls.cert_file else "sslnegotiation=direct" if direct else ""

@@ -42,7 +42,7 @@ _SUPPORTED = {
     **dict.fromkeys(("max_protocol_version", "sslcompression", "sslkeylogfile", "client_encoding"), _ANY),
     **dict.fromkeys(("application_name", "fallback_application_name", "prepared_statement_cache_size"), _ANY),
 }
-"""The client's parameters, each with a pattern for the values that can be honoured."""
+"""The libpq parameters that this module knows, each with a pattern for the values that it supports."""
 _UNSUPPORTED = re.compile(r"require_auth|requirepeer|scram_\w+_key|oauth_\w+")
 _AUTHENTICATE_THE_SERVER = ("channel_binding", "gssencmode", "require_auth")
 _SSL_SWITCH = {"true": "require", "1": "require", "false": "disable", "0": "prefer"}
@@ -53,12 +53,15 @@ _VARIABLES = {
         *("sslkey", "ssl_min_protocol_version", "ssl_max_protocol_version"),
     )
 }
-"""Defaults in the environment. asyncpg reads those for the user, password and database itself."""
+"""The environment variables that supply defaults. asyncpg itself reads those for user, password and database."""
 _HOST_AND_PORT = re.compile(r"(?:\[([^\]]*)\]|([^:/]*))(?::([0-9]*))?")
 
 
 class UnusableUrl(Exception):
-    """The message is worded to follow "the url". It quotes no value, since any part may be a misplaced password."""
+    """The URL cannot be used. The message is worded to follow "the url".
+
+    It quotes no value, since any part of the URL may be a misplaced password.
+    """
 
 
 class Host(NamedTuple):
@@ -87,7 +90,7 @@ def parse(url: str) -> dict[str, str]:
         name, separator, value = pair.partition("=")
         if not separator:
             raise UnusableUrl("has a parameter without a value; write & in a value as %26")
-        # libpq keeps a plus sign, whereas libraries that build URLs write it for a space.
+        # A plus sign is ambiguous: libpq reads it literally, but libraries that build URLs write it for a space.
         value = unquote(value) if name in _SUPPORTED and not by_sqlalchemy else unquote_plus(value)
         name = "dbname" if name == "database" else unquote(name)
         if name in ("ssl", "requiressl"):
@@ -97,7 +100,7 @@ def parse(url: str) -> dict[str, str]:
 
 
 def with_defaults(given: Mapping[str, str]) -> dict[str, str]:
-    """Add what the service file and the environment say. Raises :class:`UnusableUrl`."""
+    """Fill in missing parameters from libpq's service file and environment variables. Raises :class:`UnusableUrl`."""
     defaults = {name: os.environ[variable] for name, variable in _VARIABLES.items() if os.environ.get(variable)}
     return _checked({**defaults, **(_service(given["service"]) if "service" in given else {}), **given})
 
@@ -108,7 +111,7 @@ def server_settings(parameters: Mapping[str, str]) -> dict[str, str]:
 
 
 def hosts_of(parameters: Mapping[str, str]) -> list[Host]:
-    """Raises :class:`UnusableUrl`."""
+    """The hosts to try, each with its address and port. Raises :class:`UnusableUrl`."""
     lists = [parameters.get(name, "").split(",") for name in ("host", "hostaddr", "port")]
     count = max(map(len, lists))
     if any(len(each) not in (1, count) for each in lists):
@@ -124,7 +127,7 @@ def hosts_of(parameters: Mapping[str, str]) -> list[Host]:
 
 
 def _split_host(entry: str) -> tuple[str, str]:
-    """A socket's directory and an IPv6 address without brackets have no port."""
+    """Split an entry into host and port. A socket directory, or an IPv6 address without brackets, has no port."""
     found = _HOST_AND_PORT.fullmatch(entry)
     return (found[1] or found[2] or "", found[3] or "") if found else (entry, "")
 

@@ -44,7 +44,7 @@ _READ_TYPE = """SELECT typname, typtype::text, typcategory = 'A', typtypmod, CAS
     ARRAY(SELECT (attname, atttypid) FROM pg_attribute
         WHERE attrelid = typrelid AND attnum > 0 AND NOT attisdropped ORDER BY attnum)
     FROM pg_type WHERE oid = $1::oid"""
-"""``to_jsonb``, because the column ``rngmultitypid`` does not exist before PostgreSQL 14."""
+"""Describes a type. It reads ``rngmultitypid`` through ``to_jsonb``, as that column is new in PostgreSQL 14."""
 
 
 class Type(NamedTuple):
@@ -96,7 +96,7 @@ def _encode_range(size: int, literal: str) -> bytes:
 
 
 def _decode_range(size: int, data: bytes) -> str:
-    """The server normalises integer ranges to include the lower bound and exclude the upper."""
+    """Decode a binary integer range to a literal. The server always sends the form ``[lower,upper)``."""
     lower = "(" if data[0] & _NO_LOWER else f"[{int.from_bytes(data[5 : 5 + size], signed=True)}"
     upper = "" if data[0] & _NO_UPPER else int.from_bytes(data[-size:], signed=True)
     return "empty" if data[0] & _EMPTY else f"{lower},{upper})"
@@ -117,8 +117,8 @@ def _nearest(number: float | Decimal, kind: str) -> float:
 
 
 async def type_of(connection: Any, oid: int, name: str = "") -> Type:
-    """Describe a type, from the catalog unless ``name`` is that of a common scalar."""
-    # The driver gives a domain the name of its base type.
+    """Describe the type ``oid``. The catalog is queried unless ``name`` is a common built-in scalar type."""
+    # Check the oid too, because the driver reports a user's domain under the name of its base type.
     if oid < FIRST_USER_OID and name in (*_INTEGERS, *_STRINGS, *_SENT_AS_TEXT):
         return Type(name)
     name, code, is_array, modifier, inner, fields = await connection.fetchrow(_READ_TYPE, oid)
@@ -138,7 +138,7 @@ async def type_of(connection: Any, oid: int, name: str = "") -> Type:
 
 
 def fit(name: str, value: Any, wanted: Type) -> Any:
-    """The value as the driver takes it for this type. Raises :class:`NotBindable`, naming the value."""
+    """Convert a JSON value to what the driver expects for the type ``wanted``. Raises :class:`NotBindable`."""
     kind = wanted.name
     if value is None or (type(value) is str and kind in _STRINGS and "\0" not in value):
         return value
@@ -210,7 +210,7 @@ def _float(name: str, value: Any, kind: str, cast: bool) -> float:
 
 
 def _check_scale(name: str, value: Any, scale: int) -> None:
-    with contextlib.suppress(ArithmeticError):  # Not a number: the server reports it.
+    with contextlib.suppress(ArithmeticError):  # If the value is not a number, pass it on and let the server reject it.
         _, digits, exponent = Decimal(str(value)).as_tuple()
         if isinstance(exponent, int) and exponent + scale < 0 and any(digits[exponent + scale :]):
             raise misfit(
@@ -219,7 +219,7 @@ def _check_scale(name: str, value: Any, scale: int) -> None:
 
 
 def _check_time(name: str, value: str, kind: str) -> None:
-    """PostgreSQL ignores the parts of a literal that its type does not store (manual, Date/Time Input)."""
+    """Refuse a date or time with parts that the PostgreSQL type would silently drop (manual, Date/Time Input)."""
     found = _CLOCK.search(value)
     if found is None:
         return
@@ -234,7 +234,7 @@ def _check_time(name: str, value: str, kind: str) -> None:
 
 @functools.cache
 def _warn_of_nanoseconds(name: str) -> None:
-    """Not an error: many clocks print nanoseconds, and no PostgreSQL time type could store them."""
+    """Warn that nanoseconds are lost. That is no error: many clocks print them, and PostgreSQL cannot store them."""
     _log.warning("time_rounded_to_microseconds", parameter=name)
 
 
@@ -242,7 +242,8 @@ def _array(name: str, value: Any, wanted: Type, dimension: int = 1) -> list[Any]
     if not isinstance(value, list) or dimension > _DIMENSIONS_MAX:
         raise _wrong_type(name, value, wanted.name)
     (element,) = wanted.parts
-    if element.name in _JSON:  # Programs pass documents that they have already encoded.
+    # An element of a JSON array parameter may be a string that the submitter has already encoded as JSON.
+    if element.name in _JSON:
         value = [each.encode() if _is_document(each) else each for each in value]
     nests = element.name not in _JSON and not element.parts
     return [
@@ -267,7 +268,7 @@ def _composite(name: str, value: Any, wanted: Type) -> tuple[Any, ...]:
 
 
 def _range(name: str, value: Any, wanted: Type) -> str:
-    """A literal such as ``"[1,5)"``, or a list of the bounds, both inclusive."""
+    """Convert a range parameter, given as a literal such as ``"[1,5)"`` or as a list of two inclusive bounds."""
     (element,) = wanted.parts
     if isinstance(value, str):
         if element.name in _TIMES:

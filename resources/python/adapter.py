@@ -64,11 +64,14 @@ class PythonResource(HandlerAdapter):
         self._runner.take_over(previous._runner)
 
     async def close(self) -> None:
-        """Does not wait for running plain handlers, since a thread cannot be stopped. Safe to call twice."""
+        """Stop without waiting for handlers that run on threads, which cannot be interrupted. Safe to call twice."""
         self._runner.stop()
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
-        """The hook's exceptions, other than :class:`FenceError`, become :class:`ResourceUnavailable`."""
+        """Claim the resource, and call the user's claim hook if there is one.
+
+        The hook's exceptions, other than :class:`FenceError`, become :class:`ResourceUnavailable`.
+        """
         check_fence(self.name, self._fence, self._cluster_id, token, holder)
         if self._runner.has_claim_hook:
             await self._runner.claim(Leader(self._cluster_id, token, holder), CLAIM_TIMEOUT_S)

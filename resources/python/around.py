@@ -18,7 +18,7 @@ _SUPPRESSED = "an around hook suppressed an exception, so the outcome is unknown
 
 
 def call_within(hooks: Sequence[AroundHook], function: Callable[..., Any], context: Any, *arguments: Any) -> Any:
-    """Call a plain function on the current thread."""
+    """Call a synchronous function on the current thread, inside the hooks."""
     _renew_django_connections()
     try:
         with ExitStack() as stack:
@@ -30,7 +30,7 @@ def call_within(hooks: Sequence[AroundHook], function: Callable[..., Any], conte
 
 
 async def await_within(hooks: Sequence[AroundHook], context: Any, work: Awaitable[Any]) -> Any:
-    """Await an async function's result."""
+    """Await ``work`` inside the hooks, and return its result."""
     try:
         with ExitStack() as stack:
             _enter(stack, hooks, context)
@@ -61,12 +61,16 @@ def _uses_django() -> bool:
 def _renew_django_connections() -> None:
     """Close this thread's broken or expired connections, as Django does before and after each request."""
     if _uses_django():
-        with suppress(Exception):  # A failure to close says nothing about the effect.
+        # Ignore a failure to close a connection, because it must not change the attempt's outcome.
+        with suppress(Exception):
             sys.modules["django.db"].close_old_connections()
 
 
 async def _with_django_thread(work: Awaitable[Any]) -> Any:
-    """Give the call its own thread for the ORM, and close that thread's connections, as Django does under ASGI."""
+    """Await ``work`` with its own thread for Django's ORM, as Django does for an ASGI request.
+
+    That thread's database connections are closed afterwards.
+    """
     from asgiref.sync import SyncToAsync, ThreadSensitiveContext, sync_to_async
     from django.db import connections
 

@@ -1,4 +1,4 @@
-"""One call of a user's function. Whatever it raises arrives as an ordinary, printable exception."""
+"""Makes one call of a user's function, and converts whatever it raises to an ordinary, printable exception."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from .around import AroundHook, await_within, call_within
 
 
 class HandlerCrashed(Exception):
-    """The function raised something that says nothing about the effect. That exception is the cause."""
+    """The user's function raised an unexpected exception, so the effect may or may not have been applied.
+
+    The original exception is in ``__cause__``.
+    """
 
 
 class Interrupted(Exception):
@@ -22,7 +25,7 @@ class Interrupted(Exception):
 
 
 class HandlerCall:
-    """An async function runs on the current loop, a plain one on a thread. Its first argument is its context."""
+    """One call of a user's function. An async function runs on the current loop, and any other on a thread."""
 
     def __init__(self, function: Callable[..., Any], *arguments: Any, around: Sequence[AroundHook] = ()) -> None:
         self._around = around
@@ -31,13 +34,18 @@ class HandlerCall:
         self._timeout: asyncio.Timeout | None = None
         self._revoked = False
         self.thread: Future[Any] | None = None
-        """A plain function's execution, which may outlive :meth:`run`. Cancelled if it never started."""
+        """The future of a function that runs on a thread. The function may still be running after :meth:`run` ends.
+
+        The future is cancelled if the function never started.
+        """
 
     async def run(
         self, threads: ThreadPoolExecutor, timeout_s: float, track: Callable[[Future[Any]], None] | None = None
     ) -> Any:
-        """Raises :class:`Interrupted`, :class:`HandlerCrashed`, or the function's own Retryable, Permanent or
-        FenceError. ``track`` is given :attr:`thread` as soon as there is one."""
+        """Call the function and return its result. ``track`` is called with :attr:`thread` as soon as that is set.
+
+        Raises :class:`Interrupted`, :class:`HandlerCrashed`, or the function's own Retryable, Permanent or FenceError.
+        """
         try:
             async with asyncio.timeout(timeout_s) as self._timeout:
                 if inspect.iscoroutinefunction(self._function):

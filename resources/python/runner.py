@@ -1,4 +1,4 @@
-"""Runs one resource's functions and turns what they do into outcomes, in a node or in a worker."""
+"""Calls the user's functions for one resource, in a node or a worker, and turns the results into attempt outcomes."""
 
 from __future__ import annotations
 
@@ -37,7 +37,10 @@ ClaimHook = Callable[[ClaimContext], Any]
 ``DuplicateGeneration`` or ``WrongCluster``. Its result is ignored."""
 
 OVERRUN_POLL_S = 0.02
-"""How often a running handler is polled. A callback would leak for each retry if its thread hangs forever."""
+"""How often a retry checks whether the handler of an earlier attempt has returned.
+
+Polling is used because each retry would leak a callback if the handler's thread hangs forever.
+"""
 
 OVERRUNS_KEPT = 1024
 
@@ -62,7 +65,10 @@ class Leader(NamedTuple):
 
 
 class HandlerRunner:
-    """Async functions run on the caller's loop, and plain ones on ``concurrency`` threads. It keeps no fence."""
+    """Calls one resource's handlers, without checking tokens.
+
+    Async functions run on the caller's event loop, and synchronous functions on ``concurrency`` threads.
+    """
 
     def __init__(
         self,
@@ -87,11 +93,11 @@ class HandlerRunner:
         self._threads: ThreadPoolExecutor | None = None
         self._calls: dict[HandlerCall, FencingToken] = {}
         self._on_threads: dict[str, Future[Any]] = {}
-        """Plain handlers that have not returned, by operation id. They may outlive their attempt."""
+        """The synchronous handlers that are still running, by operation id. They may outlive their attempt."""
         self._overruns: dict[tuple[str, str, int], Future[Any]] = {}
-        """Plain handlers that outlived their attempt, by cluster, operation id and log index.
+        """The synchronous handlers that were still running when their attempt ended.
 
-        The next attempt takes their result.
+        The key is the cluster, operation id and log index. The command's next attempt uses the handler's result.
         """
 
     def load(self) -> None:
@@ -105,12 +111,12 @@ class HandlerRunner:
         self._around = [self._function(": around hook", each) for each in self._named_around]
 
     def start(self) -> ThreadPoolExecutor:
-        """Safe to call twice. Threads are created on demand."""
+        """Create the thread pool, whose threads start on demand. Safe to call twice."""
         self._threads = self._threads or ThreadPoolExecutor(self._concurrency, f"resource-{self.name}")
         return self._threads
 
     def stop(self) -> None:
-        """Does not wait for running plain handlers, since a thread cannot be stopped. Safe to call twice."""
+        """Shut the thread pool down without waiting for running handlers. Safe to call twice."""
         threads, self._threads = self._threads, None
         if threads is not None:
             threads.shutdown(wait=False, cancel_futures=True)
@@ -120,7 +126,7 @@ class HandlerRunner:
         self._on_threads, self._overruns = previous._on_threads, previous._overruns
 
     def open_threads(self) -> ThreadPoolExecutor:
-        """Raises :class:`ResourceUnavailable` unless the runner has been started."""
+        """Return the thread pool. Raises :class:`ResourceUnavailable` unless the runner has been started."""
         if self._threads is None:
             raise unavailable(self.name, "it is not open")
         return self._threads
@@ -149,10 +155,10 @@ class HandlerRunner:
             ) from error
 
     async def earlier_outcome(self, leader: Leader, attempt: Attempt, timeout_s: float) -> AttemptOutcome | None:
-        """The outcome if an earlier call decides this attempt; None if the handler is to be called.
+        """The outcome that an earlier call of the handler gives this attempt, or None if the handler must be called.
 
-        A thread cannot be stopped. If the handler of an earlier attempt is still running, this one waits for it, so
-        that the two never run at the same time.
+        A thread cannot be stopped. If the handler of an earlier attempt is still running, this attempt waits for it, so
+        that two calls for one command never overlap.
         """
         deadline = time.monotonic() + timeout_s
         while attempt.operation_id in self._on_threads:
@@ -165,7 +171,7 @@ class HandlerRunner:
         return None
 
     async def execute(self, leader: Leader, attempt: Attempt, timeout_s: float) -> AttemptOutcome:
-        """Call the handler. Raises its :class:`FenceError`."""
+        """Call the handler and return the attempt's outcome. A :class:`FenceError` from the handler is passed on."""
         threads = self.open_threads()
         try:
             payload = _decode(attempt.payload)
@@ -183,7 +189,8 @@ class HandlerRunner:
         except (Interrupted, HandlerCrashed) as error:
             if call.thread is not None and call.thread.cancelled():
                 return waits(f"all {self._concurrency} threads of the resource are busy")
-            # The effect may have been applied. The dispatcher decides what follows, based on the guarantee.
+            # The effect may have been applied. Depending on the resource's guarantee, the dispatcher retries the
+            # command or puts it in doubt.
             if isinstance(error, HandlerCrashed):
                 context.log.warning("handler raised", exc_info=error.__cause__)
             elif call.thread is not None:
@@ -196,7 +203,7 @@ class HandlerRunner:
         return succeeded(self._encode(context, result))
 
     async def query(self, leader: Leader, attempt: Attempt, timeout_s: float) -> Lookup:
-        """Call the effect's query, if it has one. Raises its :class:`FenceError`."""
+        """Call the effect's query, if it has one. A :class:`FenceError` from the query is passed on."""
         query = self._queries.get(attempt.effect)
         if query is None or self._threads is None:
             return Lookup()

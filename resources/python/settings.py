@@ -35,8 +35,9 @@ class Settings(HandlerSettings):
     around: str = setting("around", TEXT, "module:function of a context manager to enter for each call", default="")
 
     def __post_init__(self) -> None:
-        """Effects inherit the resource's handler and timeout. If no effect is defined, one is named after the
-        handler.
+        """Give each effect the resource's handler and timeout, unless the effect sets its own.
+
+        If no effect is defined, create a single effect with the name of the handler.
         """
         implied = {self.handler.rpartition(":")[2]: EffectSettings()} if self.handler else {}
         effects = {

@@ -43,8 +43,9 @@ _log = get_logger(__name__)
 class RedisResource(LedgerAdapter):
     """A resource of kind ``redis``. :class:`.settings.Settings` describes the arguments.
 
-    A possibly applied operation is not retried after three quarters of ``forget_after_ns``. The guarantee follows the
-    server's settings, which are read at every connection and claim, and its replicas, which every batch reports.
+    A command that may have been applied is not retried after three quarters of ``forget_after_ns``. The guarantee
+    depends on the server's settings, which are read at every connection and claim. It also depends on whether the
+    server has replicas, which is checked with every batch.
     """
 
     kind = "redis"
@@ -146,7 +147,9 @@ class RedisResource(LedgerAdapter):
 
     async def _read_fence(self) -> StoredFence | None:
         async with self._lock:
-            await self._connection.open(examine=True)  # An idle resource has no other occasion to notice a change.
+            # Read the server's settings again. While no commands arrive, nothing else would notice that they have
+            # changed.
+            await self._connection.open(examine=True)
             self._warn()
             return self._stored(*await self._connection.act("HMGET", self._keys[0], "cluster", "token", "holder"))
 
@@ -180,7 +183,8 @@ class RedisResource(LedgerAdapter):
             except NotBindable as reason:
                 status, error = script.FAILED, str(reason)
         if self._forget_after_ns and attempt.age_ns > self._forget_after_ns * 3 // 4:
-            # The margin allows for clock error: records expire by the leaders' clocks, not cluster time.
+            # Retries stop well before the ledger's record expires. The margin allows for clock error, because records
+            # expire by the leaders' wall clocks and not by cluster time.
             status, error = script.DOUBTFUL, "an earlier attempt may have been applied, and be forgotten (forget_after)"
         head = [attempt.operation_id, attempt.digest, attempt.effect, attempt.lane, script.number(attempt.index)]
         return [*head, attempt.number, commands, status, error]
@@ -204,7 +208,8 @@ class RedisResource(LedgerAdapter):
         stored = self._stored(*fence)
         if code != script.PASSED:
             log_refusal(self.name, code.decode(), token, len(attempts or ()))
-            # Repeat the script's check to raise the standard error.
+            # The script returns only a status code. Repeat its fence check here, to raise the same errors as other
+            # kinds do.
             if code == script.FORGOTTEN:
                 check_kept(self.name, stored, self._claimed.token)
             check_fence(self.name, stored, self._cluster_id, token, holder)

@@ -1,4 +1,4 @@
-"""One connection to a Redis or Valkey server, and the server's durability."""
+"""One connection to a Redis or Valkey server. It also checks whether the server stores writes durably."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from ..common.tls import ClientTls
 
 
 class RedisConnection:
-    """One request at a time. Only :meth:`open` reconnects, since a different server may answer and must be examined."""
+    """A connection that carries one request at a time.
+
+    Only :meth:`open` reconnects, because a different server may answer and its settings must be checked first.
+    """
 
     def __init__(
         self,
@@ -42,7 +45,7 @@ class RedisConnection:
         self.shortfall = "the server has not been asked yet"
         """Why this server may lose an acknowledged write or apply half an effect; empty if it cannot."""
         self.replicated = False
-        """The server has replicas, or has had one lately."""
+        """True if the server has replicas, or has recently had a replica."""
 
     async def open(self, *, examine: bool = False) -> None:
         """Connect if necessary. The server's settings are read on a new connection, or if ``examine`` is set."""
@@ -71,17 +74,17 @@ class RedisConnection:
                 socket_timeout=None,
                 decode_responses=False,
             )
-            # The pool only parses the URL. Using it would reconnect silently.
+            # Use the pool only to parse the URL. Connections that the pool manages would reconnect silently.
             return pool.make_connection()
         except ValueError:
-            # The driver's message may quote the password.
+            # Leave out the driver's message, which may quote the password.
             raise ConfigurationError(
                 f"resource {self._name!r}: its url is not a Redis URL",
                 next_step=f"redis://user:password@host:6379/0, in url_env of [resources.{self._name}]",
             ) from None
 
     async def examine(self) -> None:
-        """Check the server's role and durability, and set ``shortfall``."""
+        """Check the server's role and durability. Any reason why it may lose writes is stored in ``shortfall``."""
         info = _fields(await self.call("INFO"))
         if "sentinel" in (info.get("redis_mode"), info.get("server_mode")):
             raise ConfigurationError(
@@ -101,7 +104,7 @@ class RedisConnection:
         self.shortfall = await self._shortfall(info) or await self._cannot_undo()
 
     def note_replication(self, info: bytes) -> None:
-        """Takes the reply to ``INFO replication``, which is empty if the server denied it."""
+        """Note whether the server has replicas. ``info`` is the reply to ``INFO replication``, or empty if denied."""
         if info:
             self.replicated = _is_replicated(_fields(info))
 
@@ -130,7 +133,8 @@ class RedisConnection:
         except Exception as error:
             if not _is_answer(error):
                 raise
-            # assume_durable covers only what the server does not report.
+            # The user's assume_durable setting applies only to facts that the server does not reveal. A risk that the
+            # server does report still lowers the guarantee.
             if info.get("maxmemory") != "0" and info.get("maxmemory_policy", "").startswith("allkeys"):
                 return f"INFO shows maxmemory_policy {info['maxmemory_policy']}: the server may evict the fence"
             if info.get("aof_enabled") == "0":
@@ -219,7 +223,7 @@ async def pool_of(url: str, tls: ClientTls | None, **options: Any) -> Any:
         context = await tls.context()
 
         class OwnContext(SSLConnection):
-            """The driver's options could only add an authority to the system's, not replace them."""
+            """A connection with our SSL context. The driver's options can add a CA, but not replace the system's."""
 
             def _connection_arguments(self) -> Any:
                 return {"host": self.host, "port": self.port, "ssl": context}
@@ -234,7 +238,7 @@ def _fields(info: bytes) -> dict[str, str]:
 
 
 def _is_replicated(info: dict[str, str]) -> bool:
-    """Whether the server has replicas, or a backlog for a disconnected one, which a failover may well promote."""
+    """Whether the server has replicas, or keeps a backlog for a disconnected replica that a failover may promote."""
     return info.get("connected_slaves", "0") != "0" or info.get("repl_backlog_active") == "1"
 
 

@@ -1,4 +1,4 @@
-"""The commands of a Redis resource: templates checked once, filled from payloads by name."""
+"""The Redis commands that an effect sends. Their templates are checked once, and filled from each payload."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ COMMANDS = frozenset(
         *READS,
     }
 )
-"""Only commands whose single key is their first argument, so that the script knows what to undo."""
+"""The Redis commands that an effect may use. Each has one key, its first argument, so the script can undo it."""
 
 _ONE_KEY_ONLY = frozenset({"DEL", "UNLINK", "EXISTS"})
 
 
 @dataclass(frozen=True, slots=True)
 class RedisEffect:
-    """Commands whose words are templates: ``[("HINCRBY", "account:{account}", "cents", "{cents}")]``."""
+    """An effect's Redis commands, as templates: ``[("HINCRBY", "account:{account}", "cents", "{cents}")]``."""
 
     commands: Sequence[Sequence[str]] = setting(
         "commands",
@@ -48,7 +48,7 @@ class RedisEffect:
 
 
 class Template:
-    """An effect's commands. Raises :class:`ConfigurationError` for those that can never work."""
+    """Builds the Redis commands of one effect. Raises :class:`ConfigurationError` if they can never work."""
 
     def __init__(self, resource: str, effect: str, commands: Sequence[Sequence[str]]) -> None:
         self._error = partial(unusable, resource, effect, "commands are")
@@ -56,7 +56,7 @@ class Template:
             raise self._error("there is no command")
         self._commands = [self._parse(words) for words in commands]
         self.undo_commands = {needed for words in commands[:-1] for needed in undo_commands(words[0].upper())}
-        """What the server must allow so that a failed effect can be rolled back."""
+        """The Redis commands that the server must allow, so that a failed effect can be rolled back."""
 
     def _parse(self, words: Sequence[str]) -> list[payload_template.Template]:
         shown = " ".join(words)
@@ -71,7 +71,7 @@ class Template:
             raise self._error(f"{shown!r}: {error}") from error
 
     def bind(self, attempt: Attempt) -> list[list[bytes]]:
-        """The commands, filled. Raises :class:`NotBindable`, naming what is missing."""
+        """Fill in the Redis commands from the payload. Raises :class:`NotBindable`, naming what is missing."""
         values = Values(attempt)
         filled = [[word.bytes(values) for word in command] for command in self._commands]
         for command in filled:
@@ -81,7 +81,7 @@ class Template:
 
 
 def _argument(slot: Slot) -> Escape | None:
-    """Keys and values are binary-safe, so only one that is written as JSON needs escaping."""
+    """Choose the escaping for a field in a Redis argument. Only an argument that is written as JSON needs any."""
     return document()(slot) or (None if slot.name == "payload" else _not_null)
 
 

@@ -1,4 +1,4 @@
-"""The Lua script that is a Redis resource's atomic step, and its argument and reply formats.
+"""The Lua script that checks the fence and applies a batch atomically, and its argument and reply formats.
 
 Tokens and indexes are compared as fixed-width decimal strings, because Lua numbers are exact only up to 2^53.
 """
@@ -13,10 +13,13 @@ from ...raft.core.token import FencingToken
 
 REFUSALS_KEPT = 10_000
 NUMBER_WIDTH = 20
-"""Digits of a 64-bit number."""
+"""The most decimal digits that a 64-bit number can have."""
 
 KEYS = ("fence", "operations", "lanes", "claims", "refusals", "accepted", "applied")
-"""The ledger's keys. ``operations`` is a hash by id; with ``forget_after``, ``applied`` indexes it by time."""
+"""The ledger's Redis keys. ``operations`` is a hash of records by operation id.
+
+With ``forget_after``, ``applied`` orders those ids by time, so that old records can be deleted.
+"""
 
 
 KEY_PREFIX = b"fencepost:"
@@ -24,7 +27,7 @@ KEY_PREFIX = b"fencepost:"
 
 
 def key_prefix(name: str) -> str:
-    """All keys of one resource are in one hash slot, by the tag in braces."""
+    """The prefix of a resource's ledger keys. Its hash tag, in braces, puts all of them into one hash slot."""
     return f"fencepost:{{{name}}}:"
 
 
@@ -41,7 +44,7 @@ def token_of(text: bytes) -> FencingToken:
 
 
 def pack(value: Any) -> bytes:
-    """``cmsgpack`` does not distinguish strings from bytes."""
+    """Encode a value for the script as MessagePack. Lua's ``cmsgpack`` does not distinguish strings from bytes."""
     return bytes(msgpack.packb(value, use_bin_type=False))
 
 
@@ -51,7 +54,7 @@ def unpack(data: bytes) -> Any:
 
 APPLIED, REPLAYED, REUSED, SUPERSEDED, FAILED, WAITS, BEHIND = (b"A", b"R", b"U", b"S", b"F", b"W", b"B")
 DOUBTFUL = b"D"
-"""The status of an attempt."""
+"""The status codes that the script uses for each attempt."""
 
 PASSED, STALE, DUPLICATE, FOREIGN, FORGOTTEN = (b"PASSED", b"STALE", b"DUPLICATE", b"FOREIGN", b"FORGOTTEN")
 """The status of a batch. Nothing was applied unless it is PASSED."""
@@ -64,7 +67,10 @@ _HASH_WRITES = ("HSET", "HSETNX", "HINCRBY", "HINCRBYFLOAT")
 
 
 def undo_commands(command: str) -> tuple[str, ...]:
-    """The commands that the script needs to undo ``command``, with arguments that are harmless on a missing key."""
+    """The Redis commands that the script needs in order to undo ``command``.
+
+    Each comes with sample arguments that are harmless on a missing key.
+    """
     if command in READS:
         return ()
     if command in _HASH_WRITES:

@@ -44,10 +44,10 @@ class _Stored(msgspec.Struct, forbid_unknown_fields=True):
     format: int
     revision: int
     writer: str
-    """With ``revision`` it makes every body unique, so no ETag repeats."""
+    """Together with ``revision``, this field makes the content of every write unique, so that no ETag repeats."""
     ledger: Any
     values: dict[str, msgspec.Raw]
-    """Kept as raw JSON, so that a command neither alters nor fails on a value that it does not use."""
+    """The user's values. They stay raw JSON, so that a command cannot alter or fail on a value that it does not use."""
 
 
 class S3Resource(BoundedAdapter):
@@ -91,7 +91,7 @@ class S3Resource(BoundedAdapter):
         return self._object.shortfall
 
     async def open(self) -> None:
-        """Raises :class:`ConfigurationError` if the store ignores conditional writes."""
+        """Connect and test the store. Raises :class:`ConfigurationError` if it ignores the conditions of writes."""
         async with self._lock:
             await self._object.client.open()
             await self._object.test()
@@ -138,7 +138,7 @@ class S3Resource(BoundedAdapter):
 
 
 class _Batch:
-    """The values while one batch is applied to them."""
+    """The user's values in the S3 object, while one batch of commands is applied to them."""
 
     def __init__(self, stored: _Stored, steps: Mapping[str, Sequence[Step]], room: int) -> None:
         self._stored = stored
@@ -150,7 +150,7 @@ class _Batch:
         if steps is None:
             return unknown_effect(attempt)
         growing = sum(step.grows for step in steps)
-        # An estimate: a step may use only part of the payload.
+        # Estimate how much the command enlarges the object. A step may store only part of the payload.
         needed = growing and len(attempt.payload) * growing + RECORD_BYTES
         if growing and needed > self._room:
             return waits("the object is full (object_max): let other commands delete values, or raise the limit")
@@ -163,7 +163,10 @@ class _Batch:
 
 
 def read_object(name: str, kept: int, data: bytes | None) -> tuple[_Stored, BoundedLedger]:
-    """Raises :class:`ConfigurationError` for a foreign object or an unknown format."""
+    """Decode the S3 object.
+
+    Raises :class:`ConfigurationError` if fencepost did not write the object, or its format is unknown.
+    """
     try:
         stored = _Stored(FORMAT, 0, "", None, {}) if data is None else msgspec.json.decode(data, type=_Stored)
         if stored.format != FORMAT:

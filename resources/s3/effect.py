@@ -21,8 +21,11 @@ from ..common.shared_settings import STEPS
 
 @dataclass(frozen=True, slots=True)
 class S3Effect:
-    """Steps that are applied atomically. ``at-least`` fails the command if the stored integer is smaller. A value that
-    is a single field keeps its JSON type."""
+    """An effect on an S3 resource: a list of steps that are applied atomically.
+
+    An ``at-least`` step fails the command if the stored integer is below the step's value. A value whose template is
+    just one field keeps that field's JSON type.
+    """
 
     steps: Sequence[Sequence[str]] = setting(
         "steps",
@@ -33,7 +36,7 @@ class S3Effect:
 
 
 class Step:
-    """One step. Raises :class:`ConfigurationError` if it can never work."""
+    """One step of an S3 effect. Raises :class:`ConfigurationError` if its definition can never work."""
 
     def __init__(self, resource: str, effect: str, words: Sequence[str]) -> None:
         try:

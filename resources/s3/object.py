@@ -32,7 +32,7 @@ _log = get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class S3Place:
-    """Where an object is. ``endpoint`` is ``https://host:port``; empty for Amazon's in ``region``."""
+    """The location of an S3 object. ``endpoint`` is ``https://host:port``, or empty for Amazon S3 in ``region``."""
 
     bucket: str
     key: str
@@ -46,12 +46,13 @@ class S3Place:
         if self.endpoint:
             return f"{self.endpoint.rstrip('/')}/{quote(self.bucket, safe='')}/{key}"
         host = f"s3.{self.region}.amazonaws.com"
-        # A dot in the bucket's name would not fit the certificate.
+        # Put a bucket name that has a dot into the path. As a subdomain, it would not match Amazon's wildcard
+        # certificate.
         return f"https://{host}/{self.bucket}/{key}" if "." in self.bucket else f"https://{self.bucket}.{host}/{key}"
 
 
 class S3Object:
-    """A :class:`.compare_and_set.Document`. Its version is the ETag."""
+    """An S3 object as a :class:`.compare_and_set.Document`. The object's ETag serves as the version."""
 
     def __init__(
         self,
@@ -105,7 +106,7 @@ class S3Object:
         self.tested = True
 
     async def _needs_bare_etags(self) -> bool:
-        """Checks that a correct If-Match is accepted. Some releases of Ceph accept an ETag only without its quotes."""
+        """Whether If-Match works only if the ETag is sent without its quotes, as in some releases of Ceph."""
         for _ in range(PROBE_TRIES):  # Another node may rewrite the probe object meanwhile.
             etag = (await self.read(".probe")).version
             for bare in (False, True) if etag else ():
@@ -182,7 +183,7 @@ class S3Object:
                     next_step="expire noncurrent versions with a lifecycle rule",
                 )
             return reply.headers["ETag"]
-        # 409: a concurrent write. 404: the object was deleted.
+        # Besides 412, two statuses mean a conflict: 409 for a concurrent write, and 404 if the object was deleted.
         if reply.status in (409, 412) or (reply.status == 404 and _code(reply) == "NoSuchKey"):
             raise Conflict
         if reply.status == 200 or reply.status >= 500:

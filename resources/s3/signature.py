@@ -1,4 +1,4 @@
-"""AWS Signature Version 4, for requests without a query: "Authenticating Requests (AWS Signature Version 4)"."""
+"""Signs S3 requests with AWS Signature Version 4. Requests with a query string are not supported."""
 
 from __future__ import annotations
 

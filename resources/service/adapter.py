@@ -32,7 +32,7 @@ from . import protocol
 from .protocol import Action, Command, Reply, Token, WorkerCall
 
 DESCRIBE_INTERVAL_S = 5.0
-"""How often a leader asks which effects the service has, so that its status follows a deploy."""
+"""How often a leader asks which effects the service has, so that the resource's status reflects new deployments."""
 GRACE_S = 1.5
 """Added to a call's timeout, so that the worker's own report of the timeout arrives first."""
 
@@ -75,7 +75,7 @@ class ServiceResource(HandlerAdapter):
         tls: ClientTls | None = None,
     ) -> None:
         super().__init__(name, effects, cluster_id, concurrency, guarantee, allow_duplicates, horizon_ns)
-        # Frameworks redirect a mount point that lacks its slash.
+        # End the path with a slash, because web frameworks would otherwise answer with a redirect.
         path, mark, query = url.partition("?")
         self._url = f"{path.rstrip('/')}/{mark}{query}"
         self._secrets = secrets
@@ -95,22 +95,25 @@ class ServiceResource(HandlerAdapter):
         """False after a call that no worker answered, until a worker answers again."""
         self._watcher: asyncio.Task[None] | None = None
         self.missing_effects: frozenset[str] = frozenset()
-        """The effects that the last worker to be asked did not have. Readable from any thread."""
+        """The configured effects that the most recently asked worker did not have. Readable from any thread."""
 
     def remedy(self, error: str) -> str:
         return _CHECK_SERVICE if error.startswith(("no answer from a worker", "the worker refuses")) else ""
 
     async def open(self) -> None:
-        """Connections are made on demand. Raises :class:`ConfigurationError` for a missing library or file."""
+        """Prepare the client without connecting. Raises :class:`ConfigurationError` for a missing library or file."""
         await self._client.open()
 
     async def close(self) -> None:
-        """Calls in flight are cut off and may have been applied. Safe to call twice."""
+        """Close the connections. Calls in flight are cut off and may have been applied. Safe to call twice."""
         await self._stop_watching()
         await self._client.close()
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
-        """Succeeds only if a worker answers, and for a fenced resource only after its claim hook, if it has one."""
+        """Claim the resource, which requires that a worker answers.
+
+        If the resource is fenced and has a claim hook, that hook must succeed too.
+        """
         check_fence(self.name, self._fence, self._cluster_id, token, holder)
         await self._describe(token, holder)
         if self.guarantee is Guarantee.FENCED:
@@ -122,7 +125,7 @@ class ServiceResource(HandlerAdapter):
         return before
 
     async def revoke(self, token: FencingToken) -> None:
-        """Calls in flight go on, because closing their connections would not stop the handlers."""
+        """Make no new calls under ``token``. Calls in flight go on, since disconnecting would not stop them."""
         await super().revoke(token)
         if self._fence is None or self._fence.token <= token:
             self.missing_effects = frozenset()
@@ -138,7 +141,7 @@ class ServiceResource(HandlerAdapter):
     async def _watch(self, token: FencingToken, holder: str) -> None:
         while True:
             await asyncio.sleep(DESCRIBE_INTERVAL_S)
-            with suppress(ResourceUnavailable):  # The next attempt reports an outage.
+            with suppress(ResourceUnavailable):  # Ignore an outage here, because the next attempt reports it.
                 await self._describe(token, holder)
 
     async def _stop_watching(self) -> None:
@@ -215,7 +218,10 @@ class ServiceResource(HandlerAdapter):
         return unavailable(self.name, f"no worker answers at {origin(self._url)}: {error}", _CHECK_SERVICE)
 
     async def _send(self, action: Action, token: FencingToken, holder: str, attempt: Attempt | None = None) -> Reply:
-        """Raises :class:`NotSent`, :class:`NoAnswer`, :class:`InvalidValue`, or the target's :class:`FenceError`."""
+        """Send one call to a worker and return its reply.
+
+        Raises :class:`NotSent`, :class:`NoAnswer`, :class:`InvalidValue`, or the target's :class:`FenceError`.
+        """
         timeout_s = CLAIM_TIMEOUT_S if attempt is None else self._timeout_s(attempt.effect)
         call = WorkerCall(
             action=action,

@@ -20,7 +20,7 @@ CALL_HEADER = "Fencepost-Call"
 SIGNATURE_HEADER = "Fencepost-Signature"
 
 CLOCK_SKEW_MAX_S = 300
-"""A worker refuses a call whose time differs more from its own clock, so that a recorded call cannot be reused."""
+"""The most that a call's timestamp may differ from the worker's clock. This limits the reuse of a captured call."""
 CALL_BYTES_MAX = 16 << 20
 REPLY_BYTES_MAX = 1 << 20
 SECRET_CHARACTERS_MIN = 16
@@ -61,11 +61,11 @@ class Command(Struct, kw_only=True, omit_defaults=True):
     metadata: dict[str, str]
     payload: Raw = Raw()
     payload_base64: str | None = None
-    """Replaces ``payload`` if that is not JSON."""
+    """The payload in base64, which is sent instead of ``payload`` if the payload is not JSON."""
 
     @classmethod
     def of(cls, attempt: Attempt) -> Command:
-        """Raises :class:`InvalidValue` for JSON that no handler could be given."""
+        """Build the message for an attempt. Raises :class:`InvalidValue` if a handler could not decode its payload."""
         command = cls(
             operation_id=attempt.operation_id,
             effect=attempt.effect,
@@ -83,7 +83,7 @@ class Command(Struct, kw_only=True, omit_defaults=True):
         return command
 
     def as_attempt(self) -> Attempt:
-        """Raises ValueError. The digest is left empty, since handlers do not see it."""
+        """Convert the message to an attempt, without a digest, which handlers do not see. Raises ValueError."""
         payload = bytes(self.payload) if self.payload_base64 is None else base64.b64decode(self.payload_base64)
         fields = (self.operation_id, self.index, self.entry_term, self.effect, self.lane, payload, b"", self.attempt, 0)
         return AttemptWithMetadata.of(fields, self.metadata)
@@ -108,7 +108,7 @@ class EffectDescription(Struct, omit_defaults=True):
 
 class Reply(Struct, kw_only=True, omit_defaults=True):
     call: str = ""
-    """The value of :data:`CALL_HEADER`. Only a reply that repeats it is taken for the worker's."""
+    """The call's id, copied from :data:`CALL_HEADER`. A response without that id did not come from a worker."""
     outcome: str
     result: Raw = Raw()
     error: str = ""

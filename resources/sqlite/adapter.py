@@ -201,7 +201,7 @@ class SqliteResource(LedgerAdapter):
 
     def _claim(self, token: FencingToken, holder: str) -> Fence | None:
         with self._fenced(token, holder, claiming=True) as (connection, stored, newest):
-            # A table that was recreated has lost its guards.
+            # Check the guard triggers again, because a table that was dropped and recreated has lost them.
             self._guard.forget()
             if self._guard.enter(connection, self._tables()):
                 self._guard.leave(connection)
@@ -228,8 +228,9 @@ class SqliteResource(LedgerAdapter):
             self._pause(pause_ns / 1e9)
 
     def _settle(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
-        """Repeat the transaction until it commits. The loop ends, because each abort with savepoints fails an
-        attempt.
+        """Execute the batch, and repeat the transaction until it commits.
+
+        The loop ends: once savepoints are in use, each further rollback fails one attempt, which is then left out.
         """
         batch = Batch(attempts, self._statements, self._statement_ns)
         while True:
@@ -272,7 +273,10 @@ class SqliteResource(LedgerAdapter):
     def _fenced(
         self, token: FencingToken, holder: str, attempts: Sequence[Attempt] = (), *, claiming: bool = False
     ) -> Iterator[tuple[sqlite3.Connection, StoredFence | None, int]]:
-        """Begin a transaction and pass the fence. Yields it with the stored fence and the newest sequence number."""
+        """Begin a transaction, and check the token against the fence.
+
+        Yields the connection, the stored fence, and the sequence number of the ledger's newest record.
+        """
         with refusable(self.name, token, len(attempts)) as refusal, self._connection.transaction() as connection:
             if not claiming:
                 self._check_claimed()
@@ -289,7 +293,7 @@ class SqliteResource(LedgerAdapter):
                 yield connection, stored, newest
 
     def _check_claimed(self) -> None:
-        """A file that replaced the one in use must be claimed first."""
+        """Raise if the database file was replaced, and the new file has not been claimed yet."""
         if self._connection.generation > max(self._claimed_generation, 1):
             raise ResourceUnavailable(
                 f"resource {self.name!r}: its file was replaced, and has not been claimed since",

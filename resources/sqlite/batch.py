@@ -1,4 +1,4 @@
-"""One batch of attempts inside one transaction that has already passed the fence."""
+"""Executes one batch of attempts, inside a SQLite transaction whose token has already been checked."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ from .connection import primary_code
 from .effect import Statement, TableMissing
 
 STEPS_PER_CHECK = 100_000
-"""Virtual machine instructions between checks of the time limit: a few milliseconds."""
+"""How many SQLite bytecode instructions run between checks of the time limit. They take a few milliseconds."""
 
 _DEFINITE = (
-    sqlite3.IntegrityError,  # A constraint.
+    sqlite3.IntegrityError,  # A constraint was violated.
     sqlite3.DataError,
     sqlite3.ProgrammingError,
     sqlite3.InterfaceError,
@@ -54,10 +54,13 @@ class Batch:
         self._statement_ns = statement_ns
         self._deadline_ns = 0
         self._decided: dict[int, AttemptOutcome] = {}
-        """Attempts that aborted the whole transaction, by position."""
+        """The outcomes of attempts that rolled back the whole transaction, by position in the batch."""
 
     def run(self, connection: sqlite3.Connection, decisions: Decisions) -> None:
-        """Raises :class:`RetryWithSavepoints`, or an ``OperationalError`` that is about the file, not an attempt."""
+        """Execute the attempts and set their outcomes.
+
+        Raises :class:`RetryWithSavepoints`, or ``OperationalError`` if the file rather than an attempt is at fault.
+        """
         connection.set_progress_handler(self._is_overdue, STEPS_PER_CHECK)
         try:
             merging = not self.careful and decisions.are_all_due()
@@ -74,7 +77,10 @@ class Batch:
             connection.set_progress_handler(None, 0)
 
     def _is_overdue(self) -> bool:
-        """Whether the statement has timed out. Timing starts at the first check, so quick ones never read the clock."""
+        """Whether the statement has timed out.
+
+        Timing starts at the first call of this method, so a quick statement never reads the clock.
+        """
         now_ns = time.monotonic_ns()
         self._deadline_ns = self._deadline_ns or now_ns + self._statement_ns
         return now_ns > self._deadline_ns
@@ -103,7 +109,7 @@ class Batch:
         return outcome
 
     def _insert_all(self, connection: sqlite3.Connection, run: list[Attempt]) -> bool:
-        """Insert all rows with merged statements. Returns False, with nothing done, if they cannot be merged."""
+        """Insert the attempts' rows with multi-row INSERTs. Returns False, with nothing done, if that is impossible."""
         statement = self._statements.get(run[0].effect)
         if statement is None or not statement.checked or statement.multi is None:
             return False
@@ -115,7 +121,8 @@ class Batch:
         except (sqlite3.OperationalError, *_DEFINITE) as error:
             raise RetryWithSavepoints from error
         if inserted != len(run):
-            statement.multi = None  # A view, trigger or conflict clause skips rows.
+            # A view, trigger or conflict clause has skipped rows, so stop merging this statement's inserts.
+            statement.multi = None
             raise RetryWithSavepoints
         return True
 

@@ -32,7 +32,7 @@ _UNENFORCED_KEYS = """SELECT DISTINCT name FROM sqlite_master, pragma_foreign_ke
 
 
 class SqliteConnection:
-    """Use it through ``transaction``, which also checks that the file has not been replaced."""
+    """A connection to the database file. Use it through ``transaction``, which detects a replaced file."""
 
     def __init__(self, name: str, path: Path, *, schema: str, busy_timeout_ms: int, foreign_keys: bool = False) -> None:
         self._name = name
@@ -44,9 +44,12 @@ class SqliteConnection:
         """Device and inode of the file that was opened; kept after the connection is dropped."""
         self._foreign_keys = foreign_keys
         self.shortfall = ""
-        """Why the file may lose a commit or let two writers in; empty if it does not."""
+        """Why the file may lose a commit or admit two writers at once; empty if there is no such risk."""
         self.generation = 0
-        """Counts the files this resource has been opened on. A new one must be claimed before use."""
+        """Rises whenever the path leads to a different database file than before, for example after a restore.
+
+        The leader must claim the new file before it executes commands there.
+        """
 
     # -- opening -----------------------------------------------------------------------------------
 
@@ -105,9 +108,9 @@ class SqliteConnection:
         connection.execute("COMMIT")
 
     def _check_settings(self, connection: sqlite3.Connection) -> None:
-        """Check what is in force: SQLite may decline WAL without an error, and the schema may set pragmas."""
+        """Check the pragmas that are in force. SQLite may silently decline WAL, and the schema may set pragmas."""
         (mode,) = connection.execute("PRAGMA journal_mode").fetchone()
-        # A commit must survive a power cut. With a rollback journal that takes a directory sync as well.
+        # A commit must survive a power cut. Without WAL that needs EXTRA, which also syncs the directory.
         connection.execute(f"PRAGMA synchronous={'FULL' if mode == 'wal' else 'EXTRA'}")
         system = _file_system(self._path)
         if _NETWORK.fullmatch(system):
@@ -138,7 +141,8 @@ class SqliteConnection:
                     connection.execute("PRAGMA journal_mode=WAL")
                 return
             except sqlite3.OperationalError as error:
-                # Changing the mode does not wait for locks by itself, and all nodes start at once.
+                # Retry while the file is locked. SQLite's busy timeout does not cover a change of journal mode, and all
+                # nodes may start at once.
                 if primary_code(error) != sqlite3.SQLITE_BUSY or time.monotonic_ns() > deadline_ns:
                     raise
                 time.sleep(0.02)
@@ -171,7 +175,8 @@ class SqliteConnection:
         try:
             connection.execute("BEGIN IMMEDIATE" if write else "BEGIN")
             what = "fails"
-            self._check_file()  # Under the lock, so that no effect goes into a replaced file.
+            # Check while holding the write lock, so that no effect is written to a file that was replaced.
+            self._check_file()
             yield connection
             what, committing = "failed to commit", write
             connection.execute("COMMIT")
@@ -235,7 +240,7 @@ def _file_system(path: Path) -> str:
 
 
 def has_wal_reset_bug(version: tuple[int, ...]) -> bool:
-    """Whether a commit that races with another connection's checkpoint can corrupt the file (sqlite.org/wal.html)."""
+    """Whether this SQLite version can corrupt the file if a commit races with a checkpoint (sqlite.org/wal.html)."""
     backported = (3, 44, 6) <= version < (3, 45) or (3, 50, 7) <= version < (3, 51)
     return version < (3, 51, 3) and not backported
 

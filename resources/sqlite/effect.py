@@ -1,4 +1,4 @@
-"""The statements of a SQLite resource: checked once, bound to payloads by name."""
+"""The SQL statements of a SQLite resource. Their parameters are filled from payload fields of the same name."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _END = re.compile(r";(?:\s|;|--[^\n'\"]*+)*\Z")
 _PARAMETERS = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|--[^\n]*|/\*.*?\*/|(:\w+(?:\.\w+)+)""", re.DOTALL)
 """Group 1 matches a dotted parameter. The other alternatives skip strings, quoted names and comments."""
 _DOT = "\N{MODIFIER LETTER GLOTTAL STOP}"
-"""Stands for the dots in a parameter's name, where SQLite accepts only letters."""
+"""A letter that replaces each dot in a parameter's name, because SQLite does not accept dots there."""
 _ROWS = [b'{"rows":%d}' % count for count in range(16)]
 
 
@@ -60,12 +60,12 @@ class Statement:
         """The names of the parameters as the user wrote them."""
         self._names: list[str] | None = None
         self._showing_rows = ""
-        """The statement extended to return the rows that it writes, if it can be."""
+        """The statement with a RETURNING clause that shows the written rows; empty if no such clause can be added."""
         self._text = TextInNumbers(resource, effect, set() if warned is None else warned)
         self.multi: MultiInsert | None = None
-        """The statement for many attempts at once, if that has the same result."""
+        """The multi-row form of this INSERT, or None if that form could give a different result."""
         self.tables: frozenset[str] = frozenset()
-        """The tables that it writes to, including through triggers. Set by :meth:`check`."""
+        """The tables that the statement writes to, including through triggers. Set by :meth:`check`."""
 
     @property
     def checked(self) -> bool:
@@ -155,7 +155,7 @@ class Statement:
 
 
 def _fetch_leniently(connection: sqlite3.Connection, cursor: sqlite3.Cursor) -> list[Any]:
-    """Another program's invalid UTF-8 must not fail a command only because its row is read back."""
+    """Fetch rows, tolerating invalid UTF-8. Text that another program stored must not make a command fail."""
     strict, connection.text_factory = connection.text_factory, lambda data: data.decode("utf-8", "surrogateescape")
     try:
         return cursor.fetchall()
@@ -183,7 +183,7 @@ class _Authorizer:
     def __init__(self) -> None:
         self.written: set[str] = set()
         self.target = ""
-        """The table that the statement itself names, which SQLite asks about first."""
+        """The table that the statement writes to directly. SQLite reports it before tables that triggers write to."""
 
     def __call__(
         self, action: int, table: str | None, _column: str | None, database: str | None, trigger: str | None

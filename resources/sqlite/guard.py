@@ -15,7 +15,10 @@ from ...raft.ports import OFF, FenceMode, ModeReport
 from .tables import TABLE_PREFIX
 
 FORMAT = 2
-"""The format once a mode is set. Older versions then refuse to start instead of failing at each write."""
+"""The ledger's format version once a fence mode has been set.
+
+Older releases refuse to open this format. Otherwise the guard triggers would reject each of their writes.
+"""
 
 GUARD_PREFIX = f"{TABLE_PREFIX}guard_"
 
@@ -29,7 +32,7 @@ SCHEMA = (
         last_unfenced_ns INTEGER NOT NULL DEFAULT 0
     ) WITHOUT ROWID""",
     "CREATE TABLE IF NOT EXISTS fencepost_pass (resource TEXT NOT NULL)",
-    # These triggers keep other programs from lowering the mode by mistake.
+    # These triggers keep other programs from lowering the fence mode by mistake, such as from enforce to observe.
     """CREATE TRIGGER IF NOT EXISTS fencepost_mode_latch BEFORE UPDATE OF mode ON fencepost_modes
         WHEN OLD.mode = 'enforce' AND NEW.mode <> 'enforce'
         BEGIN SELECT RAISE(ABORT, 'fencepost: a mode never goes back'); END""",
@@ -54,29 +57,30 @@ MESSAGE = "fencepost: a write without a token"
 
 
 class Guard:
-    """The guard triggers of one resource. Used only on the resource's thread."""
+    """Manages one resource's triggers that count or refuse writes without a token. Used only on its thread."""
 
     def __init__(self, resource: str) -> None:
         self._resource = resource
         self._installed_for: frozenset[str] | None = None
-        """Tables whose guards were checked since the last claim."""
+        """The tables whose guard triggers have been checked since the last claim."""
         self.seen = OFF
 
     def read(self, connection: sqlite3.Connection) -> ModeReport:
-        """Read the mode and its counts. The lists of tables are not refreshed."""
+        """Read the fence mode and the count of writes without a token, but not which tables are guarded."""
         row = connection.execute(_READ, (self._resource,)).fetchone()
         if row is None:
             self.seen = OFF
             return OFF
         mode, since_ns, observed_ns, unfenced, last_ns = row
-        # Tokens are checked in every mode, so would_reject equals unfenced.
+        # The report has two counts: writes without a token, and writes that the mode "enforce" would reject. Here they
+        # are equal, because a write with a stale token is rejected in every mode.
         self.seen = ModeReport(
             FenceMode(mode), since_ns, observed_ns, unfenced, unfenced, last_ns, self.seen.guarded, self.seen.unguarded
         )
         return self.seen
 
     def report(self, connection: sqlite3.Connection, tables: Iterable[str]) -> ModeReport:
-        """Like :meth:`read`, but also refreshes the lists of tables."""
+        """Like :meth:`read`, but also finds out which of ``tables`` have guard triggers."""
         report = self.read(connection)
         if report.mode is FenceMode.OFF:
             return report
@@ -90,16 +94,20 @@ class Guard:
         self._installed_for = None
 
     def forget(self) -> None:
-        """Check the guards again at the next transaction."""
+        """Make the next transaction check again that the guard triggers exist."""
         self._installed_for = None
 
     def enter(self, connection: sqlite3.Connection, tables: frozenset[str]) -> bool:
-        """Install the guards and exempt this fenced transaction. If True, call :meth:`leave` before committing."""
+        """Create missing guard triggers, and let the current transaction's writes pass them.
+
+        If this returns True, call :meth:`leave` before committing.
+        """
         if connection.execute(_ANY).fetchone() is None:
             return False
         if self.read(connection).mode is not FenceMode.OFF:
             self.install_triggers(connection, tables)
-        # Even in mode off: another resource may guard the same tables.
+        # Mark the transaction as fenced even if this resource has no guards. Another resource may guard the same
+        # tables.
         connection.execute(_ENTER, (self._resource,))
         return True
 

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from itertools import chain
 
 _SIZES = (64, 16, 4, 1)
-"""Rows per statement. There are few sizes, so that all stay prepared."""
+"""The allowed numbers of rows per INSERT. There are only a few, so that every variant stays in the statement cache."""
 _VALUE = r"\s*(?::\w+|-?[0-9.]+|NULL|CURRENT_TIMESTAMP|'[^':]*')\s*"
 _NAME = r'(?:\w+|"\w+")'
 _PLAIN = re.compile(
@@ -24,7 +24,11 @@ _PARAMETER = re.compile(r":(\w+)")
 
 class MultiInsert:
     def __init__(self, head: str, row: str) -> None:
-        """``head`` ends with VALUES. ``row`` has ``?1``, ``?2`` … for what all rows share, then ``?`` for the rest."""
+        """``head`` is the INSERT up to and including VALUES, and ``row`` is the SQL for one row.
+
+        In ``row``, numbered parameters (``?1``, ``?2``) are values that all rows share. Each plain ``?`` differs by
+        row.
+        """
         self._statements = [(size, f"{head} {', '.join([row] * size)}") for size in _SIZES]
 
     def execute(self, connection: sqlite3.Connection, rows: Sequence[Iterable[object]], *shared: object) -> int:

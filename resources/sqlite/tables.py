@@ -7,7 +7,7 @@ from .multi_insert import MultiInsert
 TABLE_PREFIX = "fencepost_"
 
 SCHEMA_VERSION = 1
-"""The format while no mode is set; see ``guard.FORMAT``."""
+"""The ledger's format version until a fence mode is set. After that it is ``guard.FORMAT``."""
 
 SCHEMA = (
     """CREATE TABLE IF NOT EXISTS fencepost_fence (
@@ -27,7 +27,7 @@ SCHEMA = (
         accepted_before INTEGER NOT NULL,
         claimed_ns INTEGER NOT NULL
     )""",
-    # `accepted` is the rowid: it rises with every acceptance.
+    # One row per applied command. `accepted` is the rowid, so it numbers the commands in order of application.
     """CREATE TABLE IF NOT EXISTS fencepost_operations (
         accepted INTEGER PRIMARY KEY,
         resource TEXT NOT NULL,
@@ -46,7 +46,7 @@ SCHEMA = (
     # A second line of defence: the unique index rejects a repeated operation id even if the lookup missed it.
     """CREATE UNIQUE INDEX IF NOT EXISTS fencepost_operations_by_id
         ON fencepost_operations (operation_id, resource)""",
-    # Each lane's position. Indexes are comparable only within one incarnation.
+    # The log position of each lane's latest applied command. Indexes are comparable only within one incarnation.
     """CREATE TABLE IF NOT EXISTS fencepost_lanes (
         resource TEXT NOT NULL,
         lane TEXT NOT NULL,

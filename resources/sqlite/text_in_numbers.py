@@ -1,8 +1,10 @@
-"""Warns when a numeric column keeps a string, such as ``$12.5`` or ``12,5`` from a spreadsheet.
+"""Warns when SQLite stores a string such as ``$12.5`` or ``12,5`` in a numeric column.
 
-Outside a STRICT table, SQLite stores what it cannot convert as text (Datatypes In SQLite, Type Affinity), and sums then
-count it as 0 or cut it at the comma. Reading rows back is slow, and a parameter normally goes to the same columns every
-time. So they are read back only until each parameter has been written once with such a string.
+Outside a STRICT table, SQLite keeps a string that it cannot convert as text (Datatypes In SQLite, Type Affinity). SUM
+then reads ``$12.5`` as 0, and ``12,5`` as 12.
+
+To detect this, the written row is read back, which is slow. A parameter normally goes to the same column every time, so
+a row is read back only the first time that each parameter holds a non-numeric string.
 """
 
 from __future__ import annotations
@@ -22,7 +24,10 @@ _NUMERIC = re.compile(r"(?<!PO)INT(?!ERVAL)|REAL|FLOA|DOUB|NUM|DEC|MONEY", re.IG
 
 
 class TextInNumbers:
-    """For one statement. ``warned`` has the tables and columns already reported, and is shared within a resource."""
+    """Checks whether one statement stores text in numeric columns.
+
+    ``warned`` has the tables and columns that were already reported. All statements of a resource share it.
+    """
 
     def __init__(self, resource: str, effect: str, warned: set[tuple[str, str]]) -> None:
         self._resource = resource
@@ -31,10 +36,13 @@ class TextInNumbers:
         self._table = ""
         self._columns: set[str] = set()
         self._untraced: set[str] = set()
-        """Parameters for which it is not yet known which column stores their text."""
+        """The parameters that have not yet been written with a non-numeric string, and so still need checking."""
 
     def watch(self, connection: sqlite3.Connection, table: str, parameters: Iterable[str]) -> None:
-        """``table`` is the one that the statement writes to, or empty if its rows cannot be read back."""
+        """Find the numeric columns of ``table``, to which the statement writes.
+
+        ``table`` is empty if the written rows cannot be read back.
+        """
         declared = connection.execute("SELECT name, type FROM pragma_table_info(?)", (table,)).fetchall()
         self._table = table
         self._columns = {name for name, kind in declared if _NUMERIC.search(kind)}
@@ -47,7 +55,7 @@ class TextInNumbers:
         return name in self._untraced and str in set(map(type, values)) and any(map(is_text, values))
 
     def inspect(self, parameters: Mapping[str, Any], columns: Sequence[str], row: Sequence[Any]) -> None:
-        """Look at a row that the statement has written."""
+        """Warn if a row that the statement has written holds text in a numeric column."""
         self._untraced = {name for name in self._untraced if not is_text(parameters[name])}
         for column, cell in zip(columns, row, strict=True):
             if type(cell) is str and column in self._columns and (self._table, column) not in self._warned:

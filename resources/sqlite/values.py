@@ -19,7 +19,7 @@ _ADVICE = "send it as a string and store it in a TEXT column"
 
 
 def fit(name: str, value: Any) -> Any:
-    """The value as the sqlite3 module takes it. Raises :class:`NotBindable`, naming the value."""
+    """Convert a JSON value to what the sqlite3 module expects. Raises :class:`NotBindable`, naming the value."""
     if type(value) is str:
         return value
     if isinstance(value, int):
@@ -45,17 +45,22 @@ def is_text(value: Any) -> bool:
 
 
 def is_long_number(value: Any) -> bool:
-    """Whether a column of another type could round this parameter."""
+    """Whether the value is a number with so many digits that a column's type affinity could round it."""
     if type(value) is int:
         return abs(value) > 1 << 53
     text = str(value)
-    if text >= ":":  # The common case: it starts with a letter.
+    # The common case: the text starts with a character that sorts after the digits, so it is not a number.
+    if text >= ":":
         return False
     return (len(text) > _SAFE_DIGITS or "e" in text.lower()) and _NUMBER.fullmatch(text) is not None
 
 
 def fit_column(name: str, values: list[Any]) -> list[Any]:
-    """:func:`fit` for many values. Also raises :class:`NotBindable` for a long number, which must be read back."""
+    """Apply :func:`fit` to many values.
+
+    Raises :class:`NotBindable` for a number that a column could round, because its row must be inserted alone and
+    checked.
+    """
     if set(map(type, values)) == {int} and max(map(abs, values)) <= 1 << 53:
         return values
     values = [each if type(each) is str else fit(name, each) for each in values]
@@ -65,7 +70,7 @@ def fit_column(name: str, values: list[Any]) -> list[Any]:
 
 
 def check_stored(name: str, value: Any, row: Sequence[Any]) -> None:
-    """Raises :class:`NotBindable` if the written row holds a rounded copy of a long number, and no exact one."""
+    """Raise :class:`NotBindable` if the written row holds ``value`` only in rounded form."""
     if value in row:
         return
     exact = Decimal(str(value))

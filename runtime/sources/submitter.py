@@ -57,7 +57,9 @@ class BatchSubmitter:
             if blocked and (row.resource, row.lane) in blocked:
                 continue
             if isinstance(submission, Submission) and self._service.is_archived(submission.command.operation_id):
-                await asyncio.sleep(0)  # Yield, so that each loop iteration does at most one disk read.
+                # Looking up an archived id reads the disk. Yield first, so that one turn of the event loop does at most
+                # one such read.
+                await asyncio.sleep(0)
             # Check for refusals before submitting. If the log refused a command instead, the later commands of its lane
             # would already be committed.
             error = submission if isinstance(submission, FencepostError) else None

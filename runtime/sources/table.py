@@ -114,7 +114,10 @@ def _select_shown(text: str) -> str:
 
 
 def read_refused(text: str) -> str:
-    """The query for the first refused rows. ``text`` is a format that wraps each column."""
+    """The SQL that lists the oldest outbox rows which the cluster has refused to accept as commands.
+
+    ``text`` is a format string, such as ``"{}"``, that wraps each column in the database's conversion for reading text.
+    """
     return f"{_select_shown(text)} WHERE error IS NOT NULL ORDER BY id LIMIT {REFUSED_SHOWN}"
 
 

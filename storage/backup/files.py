@@ -317,7 +317,10 @@ class BackupDraft:
 
 
 class BackupStream:
-    """A backup that is being written to a pipe or another open file. Readers refuse it unless it was published."""
+    """A backup that is being written to a pipe or another open file.
+
+    :meth:`publish` ends the backup with a trailer. Readers refuse a backup without the trailer as incomplete.
+    """
 
     def __init__(self, stream: IO[bytes], path: Path, label: BackupLabel) -> None:
         self._stream = stream

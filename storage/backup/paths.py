@@ -116,7 +116,7 @@ def open_backup(source: Path | IO[bytes]) -> Iterator[tuple[Disk, BackupFile]]:
 
 
 class _DiskWithCopy(RealDisk):
-    """Reads one path from an open file."""
+    """A disk that serves reads of ``path`` from an open temporary file, which holds a copy of a piped backup."""
 
     def __init__(self, path: Path, descriptor: int) -> None:
         self._path = path

@@ -1,7 +1,8 @@
-"""Formats an empty data directory and writes its identity.
+"""Formats an empty data directory and writes its ``identity`` file, which names the cluster and the node.
 
-The identity is renamed into place last. Until then it is ``identity.new``, which lets formatting start over after a
-crash and never coexists with a used log. During a restore it is ``identity.restoring``, on which no node starts.
+The file is first written as ``identity.new``, and is renamed as the last step. A directory with ``identity.new`` has
+never been used, so formatting can safely start over after a crash. A restore uses the name ``identity.restoring``
+instead, and a node refuses to start while that file exists.
 """
 
 from __future__ import annotations

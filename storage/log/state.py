@@ -127,8 +127,9 @@ class LogStateTracker:
         self.last_index = last_index
         self.commit_index = max(self.commit_index, last_index)
         self._terms.clear()
-        # A reset deletes all earlier entries. So recovery needs no earlier segment, and no later truncation can stop
-        # recovery from starting at the active segment.
+        # ``_starts`` lists the segments at which recovery can begin to read. A reset deletes all earlier entries, so
+        # keep only the active segment, if it is listed. Its last index is set to 0, so that no later truncation removes
+        # it from the list.
         here = self._starts[-1:]
         self._starts = [Start(self.number, 0)] if here and here[0].number == self.number else []
         self.compact(last_index)
