@@ -18,14 +18,15 @@ from ...raft.times import moment_ns
 class Command(CarriesMetadata, codec.Command):
     """A command to submit: ``effect`` is executed on ``resource`` with ``payload``, once for each ``operation_id``.
 
-    Commands with the same resource and ``lane`` execute in order; those without a lane are unordered. The payload is
+    Commands with the same resource and ``lane`` execute in order. Commands without a lane are unordered. The payload is
     bytes, or a dict, list or dataclass, which is sent as canonical JSON.
 
-    No attempt begins before ``not_before``, or from ``deadline`` on. Each is a ``datetime`` with a time zone, or a
-    ``timedelta`` from now. ``not_before_ns`` and ``deadline_ns`` are the same in nanoseconds since the Unix epoch.
+    An attempt may begin only at or after ``not_before``, and only before ``deadline``. Give each time as a ``datetime``
+    with a time zone, or as a ``timedelta`` from now. Alternatively, give ``not_before_ns`` and ``deadline_ns`` in
+    nanoseconds since the Unix epoch.
 
-    ``metadata`` is a small map of strings for the handler. It is not part of the command's identity, and it is an
-    attribute but not an item of the tuple.
+    ``metadata`` is a small map of strings for the handler. A resubmission with different metadata is still the same
+    command. This class is a named tuple, but ``metadata`` is only an attribute, so unpacking a command leaves it out.
     """
 
     def __new__(

@@ -76,9 +76,10 @@ class LeaderSearch:
         """The number of link checks to wait before a late answer may trigger another status request."""
         self._refresh_at_ns = 0
         self._probing: dict[Endpoint, bool] = {}
-        """The endpoints whose status is being requested.
+        """The endpoints that have been asked for their status and have not answered yet.
 
-        If the value is True and the endpoint turns out not to be the leader, all other endpoints are asked next.
+        Each endpoint maps to a flag. True means: if this endpoint turns out not to be the leader, ask all other
+        endpoints.
         """
         self._found: asyncio.Future[Endpoint] | None = None
 
