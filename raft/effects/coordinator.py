@@ -28,7 +28,7 @@ from .activation import ActivationState, StageClock
 from .authority import Authority
 from .batch import checked_fence, text_of
 from .context import Definition, EffectsContext, ManagedResource
-from .explanations import own_reason, pause_warnings
+from .explanations import is_behind_scheduled, own_reason, pause_warnings
 from .late_successes import LateSuccesses
 from .limits import backlog_status
 from .measures import ResourceMeasures
@@ -316,6 +316,14 @@ class EffectsCoordinator:
     def limits(self, name: str) -> Limits | None:
         managed = self._managed.get(name)
         return None if managed is None else managed.dispatch_policy.limits
+
+    def startable(self, command: CommandRecord) -> bool:
+        """False if the command's effect is undefined, or its lane waits for a start time that has not come yet."""
+        resource = self._resources.get(command.resource)
+        if resource is None or command.effect not in resource.effects:
+            return False
+        pending = self._machine.pending.get(command.resource, {}).values()
+        return not is_behind_scheduled(command, pending, self._node_loop.cluster_time_ns())
 
     def has_resource(self, name: str) -> bool:
         return name in self._resources

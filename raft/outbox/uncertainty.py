@@ -74,8 +74,13 @@ def is_uncertain_dead_letter(
     return marked or incarnation_start(state, incarnation, term, now_ns).inherited(command)
 
 
-def may_have_been_applied(state: OutboxState, command: CommandRecord, start: IncarnationStart, term: int) -> bool:
-    """Whether an attempt with an unknown outcome may have taken effect. ``term`` is the current term."""
+def may_have_been_applied(
+    state: OutboxState, command: CommandRecord, start: IncarnationStart, term: int, *, startable: bool
+) -> bool:
+    """Whether an attempt with an unknown outcome may have taken effect.
+
+    ``term`` is the current term. ``startable`` is false if no leader can have started the command yet.
+    """
     if command.maybe_applied or start.inherited(command):
         return True
     if state.level >= REVIVAL_LEVEL and may_be_revived(command) and command.token is not None:
@@ -89,7 +94,9 @@ def may_have_been_applied(state: OutboxState, command: CommandRecord, start: Inc
         return False
     # At a fenced resource a leader executes a command before the dispatch entry commits. So an earlier leader may have
     # executed this command although the log shows no attempt.
-    return command.lost_attempts > 0 or (was_fenced(state, command) and not waits_for_its_dispatch(command))
+    return command.lost_attempts > 0 or (
+        startable and was_fenced(state, command) and not waits_for_its_dispatch(command)
+    )
 
 
 def apply_uncertain(state: OutboxState, entry: Entry, uncertain: Uncertain) -> list[CommandRecord]:

@@ -63,6 +63,7 @@ class NodeQueries:
     """Returns the readiness checks, given the resources' statuses as ``resources`` returns them."""
     waiting_reason: Callable[[CommandRecord], str]
     explanation: Callable[[CommandRecord], str]
+    startable: Callable[[CommandRecord], bool]
     earliest_try_ns: Callable[[CommandRecord], int | None]
     leader_address: Callable[[str], str]
     addresses: Callable[[], Mapping[str, str]]
@@ -258,7 +259,7 @@ class NodeQueries:
     def _may_have_been_applied(self, command: CommandRecord) -> bool:
         term = self.loop.raft.current_term
         start = incarnation_start(self.machine, self.identity["incarnation"], term, self.loop.cluster_time_ns())
-        return may_have_been_applied(self.machine, command, start, term)
+        return may_have_been_applied(self.machine, command, start, term, startable=self.startable(command))
 
     @serves(ListCommands)
     def command_list(self, request: ListCommands) -> CommandPage:
