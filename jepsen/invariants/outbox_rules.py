@@ -256,7 +256,7 @@ class OutboxRules(Property):
             current = token is None or _is_current(entry, token, _active_token(replay, operation.resource))
             then = was
             if isinstance(made, Cancel) and current:
-                then = _after_cancel(entry, made, operation, was, fenced=_is_fenced(replay, operation))
+                then = _after_cancel(replay, entry, made, operation, was)
             elif isinstance(made, Discard) and was.state is CommandState.DEAD:
                 then = was._replace(state=CommandState.FAILED)
             elif isinstance(made, Resolve) and current and _is_open_to(made, was):
@@ -317,7 +317,7 @@ def _is_over(entry: Entry, operation: CommandRecord) -> bool:
     return 0 < operation.deadline_ns <= entry.time_ns
 
 
-def _after_cancel(entry: Entry, made: Cancel, operation: CommandRecord, was: RuleState, *, fenced: bool) -> RuleState:
+def _after_cancel(replay: Replay, entry: Entry, made: Cancel, operation: CommandRecord, was: RuleState) -> RuleState:
     """The expected state after a cancel request. The command is cancelled only if it is certain that no attempt has
     applied it or still can.
     """
@@ -326,6 +326,7 @@ def _after_cancel(entry: Entry, made: Cancel, operation: CommandRecord, was: Rul
     if was.state not in _FREE:
         return was
     cancelled, unwanted = was._replace(state=CommandState.CANCELLED, unwanted=True), was._replace(unwanted=True)
+    fenced = _is_fenced(replay, operation)
     heard = was.all_attempts_settled(entry, fenced=fenced)
     if not fenced:
         # The product also handles a resource that used to be fenced. That case is omitted here, because a simulated
@@ -333,7 +334,10 @@ def _after_cancel(entry: Entry, made: Cancel, operation: CommandRecord, was: Rul
         return cancelled if heard else unwanted._replace(state=CommandState.IN_DOUBT)
     timed = operation.not_before_ns > 0 or operation.deadline_ns > 0
     of_this_leader = operation.term == entry.term or (was.token is not None and was.token.term == entry.term)
-    if heard and (timed or of_this_leader):
+    # No leader can have executed the command if none has activated the resource in the command's term or later. The
+    # product makes use of that from feature level 3.
+    inactive = replay.applier.cluster.level >= 3 and _active_token(replay, operation.resource).term < operation.term
+    if heard and (timed or of_this_leader or inactive):
         return cancelled
     behind_the_fence = was.token is None or was.token < made.token
     return cancelled if made.absent and behind_the_fence else unwanted
