@@ -21,7 +21,7 @@ def _parse_variable(value: Any, _folder: Path) -> str:
     if not isinstance(value, str) or re.fullmatch(r"[A-Za-z_][A-Za-z0-9_]*", value) is None:
         # Show the value only if it looks like a variable name. Otherwise it may be the secret itself, and this error
         # can appear in the log and in the status.
-        shown = show(value) if re.fullmatch(r"[\w${}-]{0,30}", str(value)) else "its value"
+        shown = show(value) if isinstance(value, float) or re.fullmatch(r"[\w${}-]{0,30}", str(value)) else "its value"
         raise ValueError(f"{shown} is not the name of an environment variable")
     return value
 
