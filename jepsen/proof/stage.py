@@ -239,6 +239,8 @@ class Stage:
     def reset_resource_latency(self) -> None:
         for resource in self.world.resources.values():
             resource.settings = resource.spec.settings
+            if self.over:  # A healthy resource never delays a call long enough for the call to time out.
+                resource.settings = resource.settings._replace(tail_max_ns=self.world.options.heartbeat_interval)
 
     # -- processes ----------------------------------------------------------------------------------
 
