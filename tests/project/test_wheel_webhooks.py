@@ -1,4 +1,4 @@
-"""Runs the installed wheel end to end: webhooks go into PostgreSQL and an HTTP API while the leader is killed."""
+"""Runs the installed wheel end to end: webhooks go into PostgreSQL and an HTTP API through a kill and a restore."""
 
 import asyncio
 import json
@@ -49,6 +49,24 @@ async def submit(cluster, program, resource):
     )
 
 
+async def run(cluster, *command):
+    process = await asyncio.create_subprocess_exec(
+        *map(str, command), cwd=cluster.folder, env=cluster.environment, stdout=asyncio.subprocess.DEVNULL
+    )
+    assert await process.wait() == 0
+
+
+async def restore(cluster, program):
+    """Replace every node's data by the backup."""
+    cluster.kill_all()
+    for node in cluster.endpoints:
+        data = cluster.data_path(node)
+        data.rename(data.with_suffix(".old"))
+        await run(cluster, program, "snapshot", "restore", "halfway", data, "--node", node)
+    cluster.start()
+    await cluster.ready(within_s=60)
+
+
 async def test_every_value_arrives_once_and_unchanged(owner, data_folder):
     require("initdb", package="postgresql")
     deliveries = [*(data_folder / "webhooks.jsonl").read_text().splitlines(), HARD]
@@ -74,10 +92,16 @@ async def test_every_value_arrives_once_and_unchanged(owner, data_folder):
             return len(read_calls(api.log_path)) >= 20
 
         await until(under_way, within_s=60, what="the first deliveries")
+        await run(cluster, program, "snapshot", "save", "halfway")
         cluster.kill(leader)
         for each in submitters:
             output, _ = await each.communicate("".join(lines[200:]).encode())
             assert each.returncode == 0, output
+        await restore(cluster, program)
+        for resource in ("database", "api"):
+            again = await submit(cluster, program, resource)
+            output, _ = await again.communicate("".join(lines).encode())
+            assert again.returncode == 0, output
         connection = await asyncpg.connect(database.url)
         stack.push_async_callback(connection.close)
         rows = await connection.fetch("SELECT delivery, event, body FROM deliveries")
