@@ -27,8 +27,8 @@ class OneFollowUp(Property):
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self._replay: Replay | None = None
-        self._ids: set[str] = set()
-        """The ids of all follow-ups, including those lost in a restore."""
+        self._ids: dict[str, Entry] = {}
+        """The entry that created each follow-up, by id. It includes follow-ups that were lost in a restore."""
         self._lanes: dict[int, str] = {}
         """The lane of each command's latest follow-up, by the command's index."""
 
@@ -64,14 +64,14 @@ class OneFollowUp(Property):
             if [(each.resource, each.effect, each.state, each.result, each.request) for each in own] != expected:
                 raise self.broken(f"entry {entry.index} makes {operation.operation_id!r} {operation.state}, with {own}")
             created.remove(own[0])
-            self._check_names(operation, own[0])
+            self._check_names(entry, operation, own[0])
         if created:
             raise self.broken(f"entry {entry.index} creates follow-ups without an ending: {created}")
 
-    def _check_names(self, operation: CommandRecord, follow_up: FollowUp) -> None:
-        if follow_up.id in self._ids:
+    def _check_names(self, entry: Entry, operation: CommandRecord, follow_up: FollowUp) -> None:
+        # A forced recovery commits its surviving entries again. The same entry is the same ending, not a new one.
+        if self._ids.setdefault(follow_up.id, entry) != entry:
             raise self.broken(f"{follow_up} has the id of an earlier one, so it would be taken for a repeat")
-        self._ids.add(follow_up.id)
         earlier = self._lanes.get(operation.index)
         if earlier is not None and not (earlier and earlier == follow_up.lane):
             raise self.broken(f"{follow_up} may overtake an earlier ending, whose lane is {earlier!r}")
