@@ -156,7 +156,8 @@ async def test_a_command_waits_while_a_replicated_stream_is_still_storing_its_id
     nats.api("DELETE")  # A subscriber replies in the stream's place.
     async with await pytest.importorskip("nats").connect(f"nats://127.0.0.1:{nats.port}") as stream:
         await stream.subscribe("credits.>", cb=answer)
-        await stream.flush()
+        for _ in range(2):  # The library's first ping can overtake the subscription, which is still in its buffer.
+            await stream.flush()
         assert await status(resource, attempt("a")) is AttemptStatus.NOT_ATTEMPTED
     nats.stream()
     assert await status(resource, attempt("a")) is AttemptStatus.SUCCEEDED
