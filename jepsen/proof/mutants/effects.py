@@ -13,9 +13,9 @@ from ....raft.effects.queue import DispatchQueue
 from ....raft.effects.replacements import Replacements
 from ....raft.effects.resource_session import ResourceSession
 from ....raft.effects.throttle import Throttle
+from ....raft.node.answers import ClientAnswers
 from ....raft.node.cluster_time import ClusterTime
 from ....raft.node.loop import RaftLoop
-from ....raft.node.service import ClientService
 from ....raft.node.waiters.proposals import Waiters
 from .mutant import Mutant
 
@@ -127,7 +127,7 @@ MUTANTS = (
     ),
     _mutant(
         "a command is reported as done before it has finished",
-        ClientService._answer_submission,
+        ClientAnswers._answer_submission,
         "elif wait != _UNTIL_DONE or command.state in TERMINAL:",
         "elif True:",
     ),

@@ -12,10 +12,10 @@ from .....raft.effects.runtime import GuardedRuntime
 from .....raft.effects.tenure import Tenure
 from .....raft.node.admin.members import _MembershipChange
 from .....raft.node.admin.transfer import TransferCalls
+from .....raft.node.answers import ClientAnswers, _SubmissionSink
 from .....raft.node.apply.machines import Applier
 from .....raft.node.loop import RaftLoop
 from .....raft.node.reads import LocalReads, _PendingRead
-from .....raft.node.service import ClientService, _SubmissionSink
 from .....raft.node.snapshots import SnapshotKeeper
 from .....raft.node.step_executor import StepExecutor
 from .....raft.node.waiters.proposals import Waiters
@@ -92,14 +92,14 @@ MUTANTS = (
     ),
     _mutant(
         "done-waiters leaked",
-        ClientService.role_changed,
+        ClientAnswers.role_changed,
         "elif self._done_waiters and not self._done_expire_at:",
         "elif False:",
         "node/test_answers.py::test_clients_waiting_at_a_deposed_leader_get_the_next_leaders_outcome_or_unknown",
     ),
     _mutant(
         "done-waiters of closed connections kept",
-        ClientService.closed,
+        ClientAnswers.closed,
         "self._closed.add(connection)",
         "pass",
         "node/test_answers.py::test_closed_connections_stop_waiting_for_unfinished_commands",
@@ -358,7 +358,7 @@ MUTANTS = (
     ),
     _mutant(
         "done-waiters of a replaced state kept",
-        ClientService.restored,
+        ClientAnswers.restored,
         "self._answer_waiters([each for each in awaited if each.state in AT_REST])",
         "pass",
         "node/test_snapshots.py::test_waiting_clients_are_answered_after_a_snapshot_install",

@@ -9,7 +9,7 @@ from .....raft.core.state import RaftState
 from .....raft.effects.authority import Authority
 from .....raft.effects.coordinator import EffectsCoordinator
 from .....raft.effects.dispatcher import Dispatcher
-from .....raft.node.service import _SubmissionSink
+from .....raft.node.answers import _SubmissionSink
 from .....raft.node.step_executor import StepExecutor
 from .....raft.outbox import snapshot
 from .....resources.common import ledger
