@@ -134,7 +134,7 @@ def consequences(plan: RecoveryPlan) -> list[str]:
     old = plan.identity.incarnation
     found.append(
         f"incarnation {plan.incarnation} begins: nodes of incarnation {old} are refused permanently; "
-        "stop them, move their data directories away, and add nodes with empty ones, under new ids"
+        "stop them, move their data directories away, and add them again with empty ones"
     )
     return found
 

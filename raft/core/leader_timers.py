@@ -6,6 +6,7 @@ from .install_snapshot import send_chunk
 from .membership import configuration_committed, drop_removed_peers
 from .progress import Progress, ProgressState
 from .replication import send_heartbeat
+from .snapshot import ask_for_snapshot
 from .state import RaftState
 from .transfer import drive_transfer
 
@@ -20,6 +21,8 @@ def leader_tick(state: RaftState) -> None:
         state.heartbeat_deadline = state.now + interval
         if state.configuration.is_joint:
             configuration_committed(state)
+        if state.needs_recovery_snapshot and state.apply_reported >= state.recovery_index:
+            ask_for_snapshot(state)
         if state.departing:
             drop_removed_peers(state)
         for peer, progress in state.progress.items():

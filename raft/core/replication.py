@@ -60,8 +60,9 @@ def send_entries(state: RaftState, peer: str, progress: Progress) -> None:
     while progress.next_index <= log.last_index:
         if progress.state is ProgressState.PROBE and progress.probe_sent:
             return
-        if progress.next_index <= log.previous_index:
-            send_snapshot(state, peer, progress)
+        if progress.next_index <= log.previous_index or progress.next_index <= state.recovery_index:
+            if not state.needs_recovery_snapshot:  # Otherwise the follower's answer to a heartbeat leads here again.
+                send_snapshot(state, peer, progress)
             return
         if progress.in_flight and (
             len(progress.in_flight) >= options.in_flight_max or progress.in_flight_bytes >= options.in_flight_bytes_max

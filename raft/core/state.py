@@ -188,6 +188,13 @@ class RaftState:
             self._note_configurations(older.configurations)
         self._note_configurations(entries)
         self.configuration = self._configurations[-1][1]
+        self.recovery_index = self._find_recovery([*(older.configurations if older is not None else ()), *entries])
+        """The index of the configuration that the last forced recovery appended, if the log held it at the start.
+
+        A joining node must receive everything up to this index as one snapshot. If it reuses the id of a lost node and
+        received the entries, it would find itself a voter in the old configurations. Two such nodes could then elect a
+        leader that lacks committed entries.
+        """
         self.reset_election_deadline()
         if self.current_term != hard_state.term:
             self.save_hard_state()
@@ -195,7 +202,18 @@ class RaftState:
             self._open_write()
             self._write_reset = snapshot
 
+    def _find_recovery(self, entries: list[Entry]) -> int:
+        """A leader begins its term with a no-op, so only a forced recovery begins one with a configuration."""
+        kind = int(EntryKind.CONFIGURATION)
+        found = [each for each in entries if each.kind == kind and 0 < self.log.term_at(each.index - 1) < each.term]
+        return found[-1].index if found else 0
+
     # -- reading ----------------------------------------------------------------------------------
+
+    @property
+    def needs_recovery_snapshot(self) -> bool:
+        """Whether no snapshot covers ``recovery_index`` yet."""
+        return self.recovery_index > (0 if self.snapshot is None else self.snapshot.last_index)
 
     @property
     def is_voter(self) -> bool:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from fencepost.raft.core.entry import Snapshot
+from fencepost.raft.core.configuration import Configuration, encode_configuration
+from fencepost.raft.core.entry import Entry, EntryKind, Snapshot
 from fencepost.raft.core.events import (
     ChunkUnavailable,
     Role,
@@ -18,7 +19,7 @@ from fencepost.raft.core.messages import (
 from fencepost.raft.core.options import MILLISECOND, SECOND, Options
 from fencepost.raft.core.progress import ProgressState
 
-from .single_node import SingleNode, label
+from .single_node import THREE, SingleNode, entry, label
 
 HEARTBEAT = 100 * MILLISECOND
 CHUNKS = Options(chunk_bytes=4, chunk_timeout=300 * MILLISECOND, retained_entries=0)
@@ -249,3 +250,26 @@ def test_stalled_transfer_does_not_block_new_snapshots() -> None:
     assert taken()
     node.step(ChunkUnavailable(node.now, "n3"))
     assert taken()
+
+
+@pytest.mark.parametrize("older", [None, label(1, 1, size_bytes=3)], ids=["whole log", "snapshot from before"])
+def test_after_a_forced_recovery_a_joining_node_never_sees_the_old_configuration(older: Snapshot | None) -> None:
+    old, alone = Configuration(THREE), Configuration(("n1",), learners=("n2",))
+    log = [
+        entry(1, 1),
+        Entry(2, 1, EntryKind.CONFIGURATION, 0, encode_configuration(old)),
+        Entry(3, 2, EntryKind.CONFIGURATION, 0, encode_configuration(alone)),
+    ]
+    start = 1 if older else 0
+    node = SingleNode(term=2, log=log[start:], snapshot=older, previous=(start, start), commit_index=2)
+    node.become_leader()
+    node.refuse("n2", 3, (0, 0))
+    node.acknowledge("n2", 0)
+    assert (node.take("n2"), node.chunks) == ([], [])
+    node.advance(HEARTBEAT)
+    [wanted] = node.wanted
+    assert (wanted.last_index, wanted.configuration) == (4, alone)
+    node.step(SnapshotTaken(node.now, wanted._replace(size_bytes=3)))
+    node.acknowledge("n2", 0)
+    assert [chunk.message.snapshot.last_index for chunk in node.chunks] == [4]
+    assert not any(message.entries for message in node.take("n2"))

@@ -493,4 +493,11 @@ MUTANTS = (
         "",
         "test_authority.py::test_joint_configuration_is_not_left_without_a_quorum",
     ),
+    _mutant(
+        "a node that joins after a forced recovery is sent the old configurations",
+        replication.send_entries,
+        " or progress.next_index <= state.recovery_index",
+        "",
+        "test_send_snapshot.py::test_after_a_forced_recovery_a_joining_node_never_sees_the_old_configuration",
+    ),
 )
