@@ -37,6 +37,7 @@ from ...runtime.cluster_files import (
 )
 from ...transport.client.api import Client
 from ...transport.tls.credentials import Credentials
+from .servers import free_port
 
 T = TypeVar("T")
 Status = dict[str, Any]
@@ -91,7 +92,8 @@ def free_peer_addresses(
 ) -> dict[str, str]:
     """Return a loopback address for each node id, with a free peer port and a free client port.
 
-    Until ``reserved`` closes, other callers in any process skip these ports, but a server can still bind them.
+    Other callers in any process skip these ports, but a server can still bind them. That lasts until ``reserved``
+    closes, or about a minute without it.
     """
     candidates = (randomness or random.SystemRandom()).sample(_PORTS, len(_PORTS))
     found: dict[str, str] = {}
@@ -101,6 +103,9 @@ def free_peer_addresses(
                 if not candidates:
                     raise ConfigurationError("no free ports on 127.0.0.1")
             found[node] = f"127.0.0.1:{port}"
+            if reserved is None:
+                free_port(port)
+                free_port(port + CLIENT_PORT_OFFSET)
     return found
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import socket
 import threading
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import ExitStack
@@ -15,6 +14,7 @@ import uvloop
 
 from fencepost import Command, FencepostError, Guarantee, PythonEffect, PythonResource, Retryable, SyncClient, Wait
 from fencepost.jepsen.cluster.local import free_peer_addresses
+from fencepost.jepsen.cluster.servers import free_port
 from fencepost.raft.effects.policy import RetryPolicy
 from fencepost.raft.outbox.codec import decode_submission
 from fencepost.raft.ports import Answer, AnswerStatus
@@ -299,6 +299,4 @@ class _Edited:
 
 def unused_address() -> str:
     """An address on which nothing listens."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{probe.getsockname()[1]}"
+    return f"127.0.0.1:{free_port()}"

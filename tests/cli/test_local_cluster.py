@@ -20,7 +20,7 @@ def unused_below_ephemeral() -> int:
         with contextlib.ExitStack() as held:
             try:
                 for each in (port, port + 1, port + CLIENT_PORT_OFFSET, port + 1 + CLIENT_PORT_OFFSET):
-                    held.enter_context(socket.create_server(("127.0.0.1", each)))
+                    held.enter_context(socket.socket()).bind(("127.0.0.1", each))
             except OSError:
                 continue
             return port
@@ -42,4 +42,6 @@ async def test_a_reserved_port_is_exclusive_and_a_node_can_listen_on_it(monkeypa
         await server.wait_closed()
         other.close()
         assert free_peer_addresses(["n1"]) == yours
-    assert len(free_peer_addresses(["n1", "n2"])) == 2
+    assert free_peer_addresses(["n1"]) == mine, "the other port is still reserved, although nobody holds it"
+    with pytest.raises(ConfigurationError, match="no free ports"):
+        free_peer_addresses(["n1"])

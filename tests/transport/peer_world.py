@@ -106,7 +106,7 @@ class SocketCluster:
     async def __aenter__(self) -> SocketCluster:
         targets: dict[str, str] = {}
         for name in self.names:
-            targets[name] = await unused_address()
+            targets[name] = unused_address()
         for name in self.names:
             peers = {}
             for peer in self.names:

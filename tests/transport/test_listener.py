@@ -199,7 +199,7 @@ async def test_an_address_in_use_is_a_configuration_error() -> None:
 
 
 async def test_port_can_be_rebound_at_once() -> None:
-    address = await unused_address()
+    address = unused_address()
     for _ in range(3):
         node = FakeNode()
         node.listener = node.make_listener(address)

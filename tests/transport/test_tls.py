@@ -94,7 +94,7 @@ async def test_a_token_goes_to_no_server_that_fails_verification(pki):
 
 
 async def test_a_node_that_is_down_does_not_hide_the_refusal_of_another(pki):
-    async with TlsNode(pki.node()) as node, Client([node.address, await unused_address()]) as client:
+    async with TlsNode(pki.node()) as node, Client([node.address, unused_address()]) as client:
         with pytest.raises(TlsFailed):
             await client.call("echo", {})
         with pytest.raises(TlsFailed):

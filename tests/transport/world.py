@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Callable
 from typing import Any, Self, cast
 
+from fencepost.jepsen.cluster.servers import free_port
 from fencepost.raft.core.errors import FencepostError
 from fencepost.raft.outbox.codec import Command, decode_submission
 from fencepost.raft.ports import Answer, AnswerStatus, Connection, ProposeRequest, SubmitRequest
@@ -373,20 +373,6 @@ def command(operation_id: str = "op-1", payload: bytes = b'{"cents":5}') -> Comm
     return Command(operation_id, "ledger", "credit", "", payload)
 
 
-async def unused_address() -> str:
-    """A loopback address on which nothing listens.
-
-    The port is below the ephemeral range, so the system never assigns it, and no port is returned twice.
-    """
-    while True:
-        port = _PORTS.pop()
-        try:
-            server = await asyncio.get_running_loop().create_server(asyncio.Protocol, "127.0.0.1", port)
-        except OSError:
-            continue
-        server.close()
-        await server.wait_closed()
-        return f"127.0.0.1:{port}"
-
-
-_PORTS = random.sample(range(20_000, 32_000), 4_000)
+def unused_address() -> str:
+    """A loopback address on which nothing listens, and which no other test gets."""
+    return f"127.0.0.1:{free_port()}"

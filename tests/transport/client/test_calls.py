@@ -52,13 +52,13 @@ async def test_concurrent_calls_get_their_own_replies() -> None:
 
 
 async def test_call_goes_to_the_first_node_that_answers() -> None:
-    dead = await unused_address()
+    dead = unused_address()
     async with FakeNode() as node, client_of(dead, node.address) as client:
         assert (await client.call("m", {}))["node_id"] == "n1"
 
 
 async def test_call_to_one_endpoint_does_not_fail_over() -> None:
-    dead = await unused_address()
+    dead = unused_address()
     async with FakeNode("n1") as one, FakeNode("n2") as two, client_of(one.address, two.address, dead) as client:
         assert (await client.call("m", {}, endpoint=two.address))["node_id"] == "n2"
         with pytest.raises(NoEndpoint, match="connection refused"):
@@ -69,7 +69,7 @@ async def test_call_to_one_endpoint_does_not_fail_over() -> None:
 
 
 async def test_unreachable_cluster_fails_call_at_once() -> None:
-    addresses = [await unused_address() for _ in range(2)]
+    addresses = [unused_address() for _ in range(2)]
     async with client_of(*addresses) as client:
         with pytest.raises(NoEndpoint) as caught:
             await client.call("status", {})
@@ -152,14 +152,14 @@ async def test_call_without_leader_raises_no_leader() -> None:
         async with client_of(one.address, two.address, timeout_s=0.4) as client:
             with pytest.raises(NoLeader):
                 await client.call("m", {}, leader=True)
-    async with client_of(await unused_address()) as client:
+    async with client_of(unused_address()) as client:
         with pytest.raises(NoEndpoint):
             await client.call("m", {}, leader=True)
 
 
 async def test_call_waits_for_a_new_leader_while_followers_still_name_the_dead_one() -> None:
     """Followers name the dead leader until they time out. They are reachable, so NO_ENDPOINT would be wrong."""
-    dead = await unused_address()
+    dead = unused_address()
     async with FakeNode("n1") as one, FakeNode("n2") as two:
         one.hint = two.hint = dead
         async with client_of(one.address, two.address) as client:
@@ -181,7 +181,7 @@ async def test_unsent_call_is_reported_as_not_executed() -> None:
 
 
 async def test_call_all_returns_each_reply_or_error() -> None:
-    dead = await unused_address()
+    dead = unused_address()
     async with FakeNode("n1") as one, FakeNode("n2") as two, client_of(one.address, dead, two.address) as client:
         answers: dict[str, Any] = await client.call_all("m", {})
         assert list(answers) == [one.address, dead, two.address]
@@ -275,5 +275,5 @@ async def test_leaving_early_cancels_pending_commands() -> None:
 
 
 async def test_submit_many_yields_nothing_for_an_empty_iterable() -> None:
-    async with client_of(await unused_address()) as client:
+    async with client_of(unused_address()) as client:
         assert [x async for x in client.submit_many([])] == []

@@ -42,7 +42,7 @@ async def test_a_client_keeps_working_after_the_only_node_it_was_given_has_gone(
 
 
 async def test_a_removed_member_is_forgotten():
-    gone = await unused_address()
+    gone = unused_address()
     async with Member("n1", peers={"n2": gone}, role="leader") as one, Client([one.address]) as client:
         await client.call_all("status", {}, discover=True)
         assert client.endpoints == [one.address, gone]
@@ -53,7 +53,7 @@ async def test_a_removed_member_is_forgotten():
 
 async def test_discovery_adds_each_reachable_member_once():
     async with Member("n1") as one, Member("n2") as two, Proxy(one.address) as alias:
-        one.peers = {"n1": one.address, "n2": two.address, "n3": await unused_address()}
+        one.peers = {"n1": one.address, "n2": two.address, "n3": unused_address()}
         async with Client([alias.address]) as client:
             assert list(await client.call_all("status", {}, discover=True)) == [alias.address, two.address]
             assert list(await client.call_all("status", {})) == [alias.address]

@@ -16,7 +16,7 @@ from ..world import FakeNode, Proxy, answering, command, unused_address
 
 @pytest.mark.parametrize("addressed", [True, False])
 async def test_a_call_that_times_out_while_connecting_was_not_executed(addressed):
-    async with Proxy(await unused_address()) as proxy, Client([proxy.address], timeout_s=0.05) as client:
+    async with Proxy(unused_address()) as proxy, Client([proxy.address], timeout_s=0.05) as client:
         proxy.hold = True
         with pytest.raises(NoEndpoint):
             await client.call("m", {}, endpoint=proxy.address if addressed else None, idempotent=False)
@@ -47,7 +47,7 @@ async def test_the_outcome_stays_unknown_if_the_retry_is_denied_access(denial):
 
 
 async def test_expired_requests_are_released_while_the_cluster_is_down():
-    async with Client([await unused_address()], timeout_s=0.01) as client:
+    async with Client([unused_address()], timeout_s=0.01) as client:
         with pytest.raises(NoEndpoint):
             await client.submit(command())
         assert not client._engines.current().waiting

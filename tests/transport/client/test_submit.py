@@ -115,7 +115,7 @@ async def test_refusal_with_unknown_code_keeps_its_outcome() -> None:
 
 
 async def test_a_malformed_command_is_refused_without_a_connection() -> None:
-    async with client_of(await unused_address()) as client:
+    async with client_of(unused_address()) as client:
         with pytest.raises(CommandInvalid):
             await client.submit(command(""))
 
@@ -166,7 +166,7 @@ async def test_circular_hints_are_retried_with_backoff() -> None:
 
 @pytest.mark.scenario("S32")
 async def test_no_leader_says_what_each_endpoint_answered() -> None:
-    dead = await unused_address()
+    dead = unused_address()
     async with FakeNode("n1", script=follow) as one, FakeNode("n2", script=follow) as two:
         two.leader = "n3"
         async with client_of(one.address, two.address, dead, timeout_s=2.0) as client:
@@ -199,7 +199,7 @@ async def test_no_retry_starts_just_before_deadline() -> None:
 
 
 async def test_unreachable_cluster_raises_no_endpoint() -> None:
-    addresses = [await unused_address() for _ in range(3)]
+    addresses = [unused_address() for _ in range(3)]
     async with client_of(*addresses, timeout_s=0.5) as client:
         with pytest.raises(NoEndpoint, match="nothing was committed") as caught:
             await client.submit(command())
@@ -208,7 +208,7 @@ async def test_unreachable_cluster_raises_no_endpoint() -> None:
 
 
 async def test_unreachable_after_setting_makes_a_submission_fail_before_its_timeout() -> None:
-    async with Client([await unused_address()], sweep_s=0.02, unreachable_after_s=0.1) as client:
+    async with Client([unused_address()], sweep_s=0.02, unreachable_after_s=0.1) as client:
         # The client's default timeout is 30 s, longer than this test waits.
         async with asyncio.timeout(DEADLINE_S):
             with pytest.raises(NoEndpoint, match=r"for 0\.1 s"):

@@ -32,7 +32,7 @@ async def connected(transport, peer):
 
 
 async def test_a_peer_is_found_at_the_address_it_advertises(start):
-    one, old, new = [await unused_address() for _ in range(3)]
+    one, old, new = [unused_address() for _ in range(3)]
     n1 = await start("n1", one, {"n2": old})
     before = await start("n2", old, {"n1": one})
     await connected(n1, "n2")
@@ -49,7 +49,7 @@ async def test_a_peer_is_found_at_the_address_it_advertises(start):
 
 
 async def test_address_from_the_log_is_tried_if_the_configured_one_fails(start):
-    one, old, new = [await unused_address() for _ in range(3)]
+    one, old, new = [unused_address() for _ in range(3)]
     await start("n2", new, {})
     n1 = await start("n1", one, {"n2": old})
     n1.set_peers({"n2": old}, recorded={"n2": new})
@@ -57,7 +57,7 @@ async def test_address_from_the_log_is_tried_if_the_configured_one_fails(start):
 
 
 async def test_a_proxy_is_not_bypassed_when_it_fails(start):
-    one, two = await unused_address(), await unused_address()
+    one, two = unused_address(), unused_address()
     resolver = FakeResolver()
     async with Proxy(two) as proxy:
         n2 = await start("n2", two, {"n1": one})
@@ -72,7 +72,7 @@ async def test_a_proxy_is_not_bypassed_when_it_fails(start):
 
 
 async def test_an_advertised_name_takes_over_when_the_old_one_is_retired(start):
-    one, two = await unused_address(), await unused_address()
+    one, two = unused_address(), unused_address()
     resolver = FakeResolver()
     resolver.table["new"] = [("127.0.0.1", int(two.rpartition(":")[2]))]
     async with Proxy(two) as old:

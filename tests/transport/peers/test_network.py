@@ -196,7 +196,7 @@ async def test_queue_overflow_is_reported_and_keeps_connection() -> None:
     ],
 )
 async def test_foreign_node_is_refused_with_reason(changes: dict[str, Any], says: str) -> None:
-    one, two = await unused_address(), await unused_address()
+    one, two = unused_address(), unused_address()
     handlers = Recorder(), Recorder()
     stranger = local_node("n2")._replace(**changes)
     own = local_node("n1", bootstrap_voters=("n1", "n2", "n3"))
@@ -222,7 +222,7 @@ async def test_foreign_node_is_refused_with_reason(changes: dict[str, Any], says
 async def test_a_peer_that_lost_acknowledged_entries_is_refused_once_and_stops_with_an_error() -> None:
     lost = AcknowledgedLost("entries up to 50 are gone", next_step="replace it")
     failures: list[BaseException] = []
-    one, two = await unused_address(), await unused_address()
+    one, two = unused_address(), unused_address()
     handlers = Recorder(), Recorder()
     leader = transport_of(local_node("n1"), one, {"n2": two}, handlers[0])
     follower = transport_of(local_node("n2"), two, {"n1": one}, handlers[1], on_failure=failures.append)
@@ -249,7 +249,7 @@ async def test_a_peer_that_lost_acknowledged_entries_is_refused_once_and_stops_w
 
 async def test_ordinary_handshake_refusals_do_not_stop_the_refused_node() -> None:
     failures: list[BaseException] = []
-    one, two = await unused_address(), await unused_address()
+    one, two = unused_address(), unused_address()
     first = transport_of(local_node("n1"), one, {})
     other = transport_of(local_node("n2", cluster_id="cluster-b"), two, {"n1": one}, on_failure=failures.append)
     await first.start()
@@ -287,7 +287,7 @@ async def test_peer_is_refused_if_instance_cannot_be_persisted(kind: type[Storag
 @pytest.mark.parametrize("sent", STRANGERS.values(), ids=STRANGERS.keys())
 async def test_garbage_on_peer_port_closes_connection(sent: bytes) -> None:
     handler, lines = Recorder(), Lines()
-    transport = transport_of(local_node("n1"), "127.0.0.1:0", {"n2": await unused_address()}, handler, log=lines)
+    transport = transport_of(local_node("n1"), "127.0.0.1:0", {"n2": unused_address()}, handler, log=lines)
     await transport.start()
     try:
         raw = await RawClient.to(transport.address)
@@ -319,7 +319,7 @@ async def test_idle_connections_are_closed_and_clients_redirected() -> None:
 
 async def test_only_peer_message_frames_are_accepted_after_the_handshake() -> None:
     handler = Recorder()
-    transport = transport_of(local_node("n1"), "127.0.0.1:0", {"n2": await unused_address()}, handler)
+    transport = transport_of(local_node("n1"), "127.0.0.1:0", {"n2": unused_address()}, handler)
     await transport.start()
     try:
         raw = await RawClient.to(transport.address)
@@ -333,7 +333,7 @@ async def test_only_peer_message_frames_are_accepted_after_the_handshake() -> No
 
 async def test_a_peer_that_dials_again_replaces_its_half_open_connection() -> None:
     handler = Recorder()
-    transport = transport_of(local_node("n1"), "127.0.0.1:0", {"n2": await unused_address()}, handler)
+    transport = transport_of(local_node("n1"), "127.0.0.1:0", {"n2": unused_address()}, handler)
     await transport.start()
     hello = codec.encode_hello(hello_to_peer(local_node("n2"), "n1"))
     try:
@@ -364,7 +364,7 @@ async def test_the_client_address_of_a_peer_is_learned() -> None:
 @pytest.mark.scenario("S39")
 async def test_names_are_resolved_at_every_dial() -> None:
     resolver = FakeResolver()
-    address = await unused_address()
+    address = unused_address()
     port = int(address.rpartition(":")[2])
     handler = Recorder()
     one = transport_of(local_node("n1"), "127.0.0.1:0", {"n2": "two.example:1"}, resolver=resolver)
@@ -379,7 +379,7 @@ async def test_names_are_resolved_at_every_dial() -> None:
         await until(lambda: one.links()["n2"].connected, "connected when the name appeared")
         # The peer moves to another port under the same name, and the first of the name's two addresses is dead.
         await two.close()
-        dead, moved = await unused_address(), await unused_address()
+        dead, moved = unused_address(), unused_address()
         two = transport_of(local_node("n2"), moved, {"n1": one.address}, handler)
         await two.start()
         resolver.table["two.example"] = [("127.0.0.1", int(a.rpartition(":")[2])) for a in (dead, moved)]
@@ -393,7 +393,7 @@ async def test_names_are_resolved_at_every_dial() -> None:
 
 @pytest.mark.scenario("S39")
 async def test_peer_that_starts_late_is_connected() -> None:
-    one_address, two_address = await unused_address(), await unused_address()
+    one_address, two_address = unused_address(), unused_address()
     one = transport_of(local_node("n1"), one_address, {"n2": two_address})
     await one.start()
     two = transport_of(local_node("n2"), two_address, {"n1": one_address})
@@ -410,7 +410,7 @@ async def test_peer_that_starts_late_is_connected() -> None:
 async def test_an_incoming_connection_triggers_a_redial_without_waiting_for_the_backoff() -> None:
     # The backoff lasts hours, so only the peer's own connection can trigger a redial during the test.
     hours = LIMITS._replace(backoff_first_s=7200.0, backoff_most_s=7200.0)
-    one_address, two_address = await unused_address(), await unused_address()
+    one_address, two_address = unused_address(), unused_address()
     one = transport_of(local_node("n1"), one_address, {"n2": two_address}, limits=hours)
     await one.start()
     two = transport_of(local_node("n2"), two_address, {"n1": one_address})
@@ -430,7 +430,7 @@ async def test_a_full_default_executor_delays_no_dial() -> None:
     sleepers = [loop.run_in_executor(None, release.wait) for _ in range(64)]
     resolver = ThreadResolver(lambda host, port: [("127.0.0.1", port)])
     try:
-        one_address, two_address = await unused_address(), await unused_address()
+        one_address, two_address = unused_address(), unused_address()
         ports = [address.rpartition(":")[2] for address in (one_address, two_address)]
         one = transport_of(local_node("n1"), one_address, {"n2": f"two.example:{ports[1]}"}, resolver=resolver)
         two = transport_of(local_node("n2"), two_address, {"n1": f"one.example:{ports[0]}"}, resolver=resolver)
@@ -491,7 +491,7 @@ async def test_a_message_for_several_peers_is_encoded_once(monkeypatch: pytest.M
 
 
 async def test_nothing_is_encoded_for_disconnected_peer(monkeypatch: pytest.MonkeyPatch) -> None:
-    transport = transport_of(local_node("n1"), "127.0.0.1:0", {"n2": await unused_address()})
+    transport = transport_of(local_node("n1"), "127.0.0.1:0", {"n2": unused_address()})
     await transport.start()
     monkeypatch.setattr(peers, "encode_message", None)
     for _ in range(10):
@@ -591,7 +591,7 @@ async def test_handler_exception_is_reported(asyncio_complaints: list[str]) -> N
         def receive(self, source: str, message: Any) -> None:
             raise ZeroDivisionError("a bug in the node")
 
-    transport = transport_of(local_node("n1"), "127.0.0.1:0", {"n2": await unused_address()}, Broken())
+    transport = transport_of(local_node("n1"), "127.0.0.1:0", {"n2": unused_address()}, Broken())
     await transport.start()
     raw = await RawClient.to(transport.address)
     hello = hello_to_peer(local_node("n2"), "n1")

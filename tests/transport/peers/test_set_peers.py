@@ -40,7 +40,7 @@ class Nodes:
         about = ("instance_id", "cluster_id", "bootstrap_voters")
         changes = {key: arguments.pop(key) for key in about if key in arguments}
         if name not in self.addresses:
-            self.addresses[name] = await unused_address()
+            self.addresses[name] = unused_address()
         handler = self.handlers[name] = Recorder()
         transport = transport_of(
             local_node(name, **changes),
@@ -55,7 +55,7 @@ class Nodes:
 
     async def pair(self) -> tuple[PeerTransport, PeerTransport]:
         """n1 and n2, connected both ways."""
-        self.addresses |= {"n1": await unused_address(), "n2": await unused_address()}
+        self.addresses |= {"n1": unused_address(), "n2": unused_address()}
         one, two = await self.start("n1", "n2"), await self.start("n2", "n1")
         await until(lambda: is_up(one, "n2") and is_up(two, "n1"), "n1 and n2 connected")
         return one, two
@@ -207,7 +207,7 @@ async def test_last_messages_to_removed_peer_arrive(nodes: Nodes) -> None:
 
 @pytest.mark.parametrize("closed", [False, True], ids=["while the node runs on", "as the node closes"])
 async def test_removed_peer_that_does_not_read_is_dropped(nodes: Nodes, closed: bool) -> None:
-    nodes.addresses["n2"] = await unused_address()
+    nodes.addresses["n2"] = unused_address()
     await nodes.start("n2")
     async with Proxy(nodes.addresses["n2"]) as proxy:
         limits = LIMITS._replace(ping_s=30.0) if closed else LIMITS
@@ -374,7 +374,7 @@ async def test_broken_reply_connection_is_reported(nodes: Nodes) -> None:
 
 async def test_reply_queue_is_bounded_and_prefers_heartbeats(nodes: Nodes) -> None:
     limits = LIMITS._replace(ping_s=30.0, queue_bytes_max=256 * 1024, write_buffer_bytes=64 * 1024)
-    nodes.addresses["n1"] = await unused_address()
+    nodes.addresses["n1"] = unused_address()
     one = await nodes.start("n1", limits=limits)
     async with Proxy(nodes.addresses["n1"]) as proxy:
         handler = Recorder()
