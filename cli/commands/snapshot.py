@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import io
 import os
 import shlex
+import stat
 import sys
 from contextlib import closing, redirect_stdout, suppress
 from pathlib import Path
@@ -11,6 +13,7 @@ from typing import IO, Any
 
 import click
 
+from ...raft.fsync import fsync
 from ...storage.backup.files import BackupFile, BackupLabel, verified_backup
 from ...storage.backup.paths import BackupWriter, is_stream, open_backup
 from ...storage.backup.restore import restore_directory, restored_configuration
@@ -59,6 +62,8 @@ def save(session: Session, file: str, source: str | None, data_dir: Path | None,
         )
     else:
         saved = _save_offline(session, target, data_dir, force)
+    if to_stdout:
+        _sync_stdout()
     with redirect_stdout(sys.stderr if to_stdout else sys.stdout):
         path = saved.path if isinstance(target, Path) else Path(file)
         session.render.show("SnapshotSave", backup_json(path, saved._label), _COLUMNS)
@@ -69,6 +74,14 @@ def _is_stdout(file: str) -> bool:
     with suppress(OSError):
         return file == "-" or (file.startswith("/dev/") and os.path.samestat(os.stat(file), os.fstat(1)))
     return False
+
+
+def _sync_stdout() -> None:
+    """Make the backup durable if standard output is a regular file."""
+    # A program that runs the command line may have replaced standard output by an object without a descriptor.
+    with disk_errors("syncing", Path("/dev/stdout")), suppress(io.UnsupportedOperation):
+        if stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
+            fsync(sys.stdout.fileno())
 
 
 def _target(file: Path) -> Path | IO[bytes]:

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import threading
+from contextlib import redirect_stdout
 from pathlib import Path
 
 import pytest
 
+from fencepost.cli.commands import snapshot
+from fencepost.cli.main import fencepost
 from fencepost.runtime.certificates import replace_files
 
 from .directories import COMMITTED, make_directory
@@ -30,6 +34,27 @@ def save(file: str, *more: str):
 
 def owners(folder: str) -> set[tuple[int, int]]:
     return {(path.stat().st_uid, path.stat().st_gid) for path in [Path(folder), *Path(folder).rglob("*")]}
+
+
+def save_redirected(file: str) -> int:
+    with open(file, "w", encoding="utf-8") as output, redirect_stdout(output):
+        return fencepost.main(["snapshot", "save", "-", "--data-dir", "n1"], standalone_mode=False)
+
+
+def test_standard_output_is_synced_only_if_it_is_a_regular_file(monkeypatch: pytest.MonkeyPatch) -> None:
+    synced_sizes = []
+    monkeypatch.setattr(snapshot, "fsync", lambda descriptor: synced_sizes.append(os.fstat(descriptor).st_size))
+    assert save_redirected(os.devnull) == save_redirected("backup") == 0
+    assert synced_sizes == [Path("backup").stat().st_size]
+
+
+def test_saving_fails_if_standard_output_cannot_be_synced(monkeypatch: pytest.MonkeyPatch, capsys) -> None:
+    def broken_disk(descriptor: int) -> None:
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    monkeypatch.setattr(snapshot, "fsync", broken_disk)
+    assert save_redirected("backup") != 0
+    assert "syncing /dev/stdout" in capsys.readouterr().err
 
 
 def test_a_backup_passes_through_standard_streams() -> None:
