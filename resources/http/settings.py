@@ -12,6 +12,7 @@ from ...raft.ports import Guarantee, Resource
 from ...raft.settings import BOOL, DURATION, NAME, choice, count, setting, size
 from ..common.errors import misconfigured
 from ..common.http_client import uses_tls
+from ..common.http_request import basic_credentials
 from ..common.registration import Finding
 from ..common.shared_settings import VARIABLE, http_url, parse_http_url, secret_key
 from ..common.tls import TlsSettings
@@ -106,6 +107,10 @@ class Settings(TlsSettings):
 
     def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
         url = self.url or self._secret_url(environment, self.url_env, with_path=True)
+        secret_names = [self.authorization_env and self.authorization_header, *(name for name, _ in self.headers_env)]
+        if basic_credentials(url) and "authorization" in map(str.lower, secret_names):
+            problem = f"the user and password in {self.url_env} would replace the configured Authorization header"
+            raise misconfigured(self.name, problem, "remove either them or the header's setting")
         forward_proxy = self.forward_proxy or self._secret_url(environment, self.forward_proxy_env, with_path=False)
         return HttpResource(
             self.name,

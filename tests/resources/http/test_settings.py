@@ -101,6 +101,23 @@ async def test_credentials_in_the_address_are_in_no_error(api, scripted, login):
         assert (await call(resource)).error.endswith(("HTTP 401: Basic *** ***:", "HTTP 401: Basic *** me:***"))
 
 
+@pytest.mark.parametrize("setting", ['authorization_env = "KEY"', 'headers_env.authorization = "KEY"'])
+async def test_credentials_in_the_address_are_refused_beside_an_authorization_header(api, scripted, tmp_path, setting):
+    environment = {"URL": scripted.url.replace("//", "//me:hunter2@"), "KEY": "Bearer hunter3"}
+    with pytest.raises(ConfigurationError, match="in URL would replace the configured Authorization") as caught:
+        await api(f'url_env = "URL"\n{setting}', **environment).__aenter__()
+    assert "hunter" not in str(caught.value.as_dict())
+    (finding,) = load(tmp_path / "n1.toml").resources["api"].check(environment)
+    assert (finding.text, finding.unusable) == (caught.value.message, True)
+
+
+async def test_credentials_in_the_address_are_sent_beside_another_secret_header(api, scripted):
+    scripted.answer = lambda got: (200, {}, f'"{got.headers["Authorization"]} {got.headers["X-Key"]}"'.encode())
+    settings = 'url_env = "URL"\nauthorization_env = "KEY"\nauthorization_header = "X-Key"'
+    async with api(settings, URL=scripted.url.replace("//", "//me:hunter%2F2@"), KEY="key") as resource:
+        assert LOGIN + b" key" in (await call(resource)).result
+
+
 @pytest.mark.parametrize("setting", ['authorization_env = "Bearer hunter2"', 'url_env = "https://me:hunter2@a.test"'])
 async def test_a_secret_given_instead_of_a_variable_name_is_not_shown(api, setting):
     with pytest.raises(ConfigurationError) as caught:
