@@ -13,10 +13,8 @@ import click
 from ...raft.api.commands import CommandDetail, CommandSummary, FollowUpLink, GetCommand, ListCommands, Transition
 from ...raft.api.method import to_wire
 from ...raft.api.sources import FindRows
-from ...raft.api.status import GetStatus
 from ...raft.core.command_state import CommandState
 from ...raft.core.errors import CheckFailed, CommandFailed, FencepostError, NotFound
-from ...raft.core.level import FIRST_VERSIONS, LevelTooLow
 from ...raft.outbox.record import TERMINAL
 from ...raft.values import suggested
 from ...transport.client.api import Client
@@ -100,9 +98,7 @@ async def find_commands(
     given = {key: value for key, value in fields.items() if value is not None}
     # Send a single state as "state", because older nodes do not know the "states" parameter.
     query = ListCommands(state=wanted[0], **given) if len(wanted) == 1 else ListCommands(states=wanted, **given)
-    if query.order == "newest" and (await client.ask(GetStatus())).supported_level < 2:
-        raise LevelTooLow(f"the leader lists only the oldest first; upgrade it to {FIRST_VERSIONS[2]} or later")
-    found = [row async for row in Listing(client.ask, query, limit)]
+    found = [row async for row in Listing(client, query, limit)]
     return found, query.after_index or None  # Listing has moved query.after_index to where the next page starts.
 
 

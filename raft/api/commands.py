@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal
+from typing import Any, Literal, NotRequired, TypedDict
 
 from msgspec import UNSET, Struct, UnsetType, field
 
@@ -171,6 +171,20 @@ class Decision(Struct, omit_defaults=True):
     attempt: int
     error: str | None
     entry_index: Int64 | None = None
+
+
+class CommandDecision(TypedDict):
+    """The result of cancelling, retrying, redriving, resolving or discarding a command. It is a plain dict."""
+
+    id: str
+    did: str
+    """One of cancelled, requested, retried, unchanged, redriven, resolved and discarded."""
+    definite: bool
+    """False if a cancellation is only requested, because an attempt may be running."""
+    state: str
+    attempt: int
+    error: str | None
+    entry_index: NotRequired[int]
 
 
 class CommandRequest(Timed[Decision]):

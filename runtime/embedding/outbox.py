@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, TypeVar, cast, overload
 from uuid import UUID
 
+from ...raft.api.commands import CommandDecision
 from ...raft.api.health import Health
 from ...raft.api.resources import Paused
 from ...raft.core.backlog_limits import Limits
@@ -377,7 +378,7 @@ class Outbox:
         return await self._running.client.resume(resource, note=note, timeout_s=timeout_s)
 
     @on_owner_loop
-    async def retry(self, id: str | UUID, *, note: str = "", timeout_s: Duration | None = None) -> dict[str, Any]:
+    async def retry(self, id: str | UUID, *, note: str = "", timeout_s: Duration | None = None) -> CommandDecision:
         """As :meth:`Client.retry`, from any node."""
         return await self._running.client.retry(id, note=note, timeout_s=timeout_s)
 

@@ -20,7 +20,7 @@ if os.path.isfile(os.path.join(os.path.dirname(__file__), "raft")):
 __version__ = "0.3.0"
 
 if TYPE_CHECKING:
-    from .raft.api.commands import CommandDetail, CommandSummary, FollowUpLink, Transition
+    from .raft.api.commands import CommandDecision, CommandDetail, CommandSummary, FollowUpLink, Transition
     from .raft.api.health import Health, HealthState
     from .raft.api.members import Member, Membership
     from .raft.api.resources import Paused
@@ -127,6 +127,7 @@ __all__ = [
     "ClusterMismatch",
     "Codec",
     "Command",
+    "CommandDecision",
     "CommandDetail",
     "CommandFailed",
     "CommandInvalid",
@@ -229,6 +230,7 @@ _HOMES = {
     "Client": "transport.client.api",
     "Codec": "runtime.embedding.codec",
     "Command": "transport.client.command",
+    "CommandDecision": "raft.api.commands",
     "CommandDetail": "raft.api.commands",
     "CommandState": "raft.core.command_state",
     "CommandSummary": "raft.api.commands",

@@ -11,12 +11,12 @@ import time
 from collections.abc import Iterable
 from contextlib import suppress
 from datetime import datetime, timedelta
-from functools import partial
 from typing import IO, TYPE_CHECKING, Any
 from uuid import UUID
 
 from ...raft.api.commands import (
     CancelCommand,
+    CommandDecision,
     CommandDetail,
     CommandRequest,
     DiscardCommand,
@@ -99,7 +99,8 @@ class AdminClient:
 
         ``search`` is a part of the id, and ``error`` a part of the error in any letter case. ``since`` and ``until``
         limit the time of submission; a ``timedelta`` means that long ago. ``timeout_s`` applies to each page of the
-        list. Raises :class:`CommandInvalid`, :class:`NoLeader` or :class:`NoEndpoint`.
+        list. Raises :class:`CommandInvalid`, :class:`NoLeader` or :class:`NoEndpoint`, and for ``newest_first``
+        :class:`LevelTooLow` if the leader runs version 0.1.0.
         """
         now_ns = time.time_ns()
         since_ns, until_ns = (moment_ns(-abs(t) if isinstance(t, timedelta) else t, now_ns) for t in (since, until))
@@ -110,7 +111,7 @@ class AdminClient:
             | {"states": () if isinstance(state, str) else list(state or ())}
             | {"since_ns": since_ns, "until_ns": until_ns or None}
         )
-        return Listing(partial(self.ask, timeout_s=timeout_s), query, limit)
+        return Listing(self, query, limit, timeout_s)
 
     async def status(self, *, endpoint: str | None = None, timeout_s: Duration | None = None) -> Status:
         """The status of the leader, or of the node at ``endpoint``, which needs no leader.
@@ -180,7 +181,7 @@ class AdminClient:
 
     async def cancel(
         self, operation_id: str | UUID, *, note: str = "", timeout_s: Duration | None = None
-    ) -> dict[str, Any]:
+    ) -> CommandDecision:
         """Cancel a command. If ``definite`` in the answer is false, an attempt may be running, and the command is
         cancelled only if that attempt turns out not to have been applied.
 
@@ -191,7 +192,7 @@ class AdminClient:
 
     async def retry(
         self, operation_id: str | UUID, *, note: str = "", timeout_s: Duration | None = None
-    ) -> dict[str, Any]:
+    ) -> CommandDecision:
         """Skip the backoff of a command and of its resource.
 
         If there was no backoff to skip, the reply's ``did`` field is ``unchanged``. A pause, the rate limit and the
@@ -201,7 +202,7 @@ class AdminClient:
 
     async def redrive(
         self, operation_id: str | UUID, *, note: str = "", not_applied: bool = False, timeout_s: Duration | None = None
-    ) -> dict[str, Any]:
+    ) -> CommandDecision:
         """Retry a dead letter or a failed command under its id, at the end of its lane.
 
         ``not_applied`` asserts that no earlier attempt took effect. If the resource reports that a dead letter was
@@ -211,7 +212,7 @@ class AdminClient:
 
     async def resolve(
         self, operation_id: str | UUID, outcome: str, *, note: str, result: str = "", timeout_s: Duration | None = None
-    ) -> dict[str, Any]:
+    ) -> CommandDecision:
         """Record the outcome (``done`` or ``failed``) of a command in doubt.
 
         ``note`` says who checked and where; ``result`` is JSON. A dead letter can also be resolved as ``done``. Raises
@@ -223,12 +224,12 @@ class AdminClient:
 
     async def discard(
         self, operation_id: str | UUID, *, note: str = "", timeout_s: Duration | None = None
-    ) -> dict[str, Any]:
+    ) -> CommandDecision:
         """Discard a dead letter permanently. Raises what :meth:`cancel` does."""
         return await self._decide(DiscardCommand(id_text(operation_id), note), timeout_s)
 
-    async def _decide(self, request: CommandRequest, timeout_s: Duration | None) -> dict[str, Any]:
-        body: dict[str, Any] = to_wire(await self.ask(request, timeout_s=timeout_s))
+    async def _decide(self, request: CommandRequest, timeout_s: Duration | None) -> CommandDecision:
+        body: CommandDecision = to_wire(await self.ask(request, timeout_s=timeout_s))
         return body
 
     async def ask(

@@ -3,18 +3,25 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING
 
-from ...raft.api.commands import LIST_LIMIT_MAX, CommandPage, CommandSummary, ListCommands
+from ...raft.api.commands import LIST_LIMIT_MAX, CommandSummary, ListCommands
+from ...raft.core.level import FIRST_VERSIONS, LevelTooLow
+from ...raft.times import Duration
+
+if TYPE_CHECKING:
+    from .admin import AdminClient
 
 
 class Listing(AsyncIterator[CommandSummary]):
     """At most ``limit`` commands that match ``query``. Each page is fetched when it is needed."""
 
     def __init__(
-        self, ask: Callable[[ListCommands], Awaitable[CommandPage]], query: ListCommands, limit: int | None
+        self, client: AdminClient, query: ListCommands, limit: int | None, timeout_s: Duration | None = None
     ) -> None:
-        self._ask = ask
+        self._client = client
+        self._timeout_s = timeout_s
         self._query = query
         self._left = float("inf") if limit is None else limit
         self._rows: deque[CommandSummary] = deque()
@@ -24,7 +31,10 @@ class Listing(AsyncIterator[CommandSummary]):
         query, rows = self._query, list[CommandSummary]()
         while self._left > 0 and not rows:
             query.limit = int(min(self._left, LIST_LIMIT_MAX))
-            page = await self._ask(query)
+            # Version 0.1.0 ignores the order. The leader may change between pages, so check before each.
+            if query.order == "newest" and (await self._client.status(timeout_s=self._timeout_s)).supported_level < 2:
+                raise LevelTooLow(f"the leader lists only the oldest first; upgrade it to {FIRST_VERSIONS[2]} or later")
+            page = await self._client.ask(query, timeout_s=self._timeout_s)
             rows, query.after_index = [row for row in page.commands if query.matches(row)], page.next_after
             self._left = self._left - len(rows) if page.next_after else 0
         return rows

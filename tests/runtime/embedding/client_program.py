@@ -7,6 +7,7 @@ from fencepost import (
     Answer,
     Client,
     Command,
+    CommandDecision,
     CommandDetail,
     CommandState,
     CommandSummary,
@@ -26,6 +27,7 @@ async def main() -> None:
         assert_type(await client.get("order-17", wait=True), CommandDetail)
         async for command in client.commands(state="dead", resource="payments", since=datetime.now(UTC)):
             assert_type(command, CommandSummary)
+        assert_type(await client.cancel("order-17"), CommandDecision)
         assert_type(await client.status(), Status)
         assert_type(await client.members(), list[Member])
         assert_type(await client.add_member("n4", "host:7001"), Membership)
@@ -40,4 +42,5 @@ def blocking(client: SyncClient) -> str:
     assert_type(next(client.commands(state=CommandState.DEAD)), CommandSummary)
     assert_type(client.status().resources["payments"].pending, int)
     assert_type(client.add_member("n4", "host:7001"), Membership)
+    assert_type(client.redrive("order-17")["definite"], bool)
     return answer.state

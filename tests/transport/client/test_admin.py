@@ -10,6 +10,7 @@ import pytest
 
 import fencepost
 from fencepost import Client, Command, CommandInvalid, CommandState, SyncClient, Wait
+from fencepost.raft.api.commands import Decision
 from fencepost.raft.api.resources import ClaimResource
 from fencepost.raft.api.status import GetStatus
 from fencepost.raft.node.admin import queries
@@ -83,6 +84,24 @@ async def test_commands_are_filtered_across_pages(cluster, client, monkeypatch, 
     assert await ids(until=timedelta(days=1)) == await ids(limit=0) == await ids(resource="mail") == ""
     with pytest.raises(CommandInvalid, match="daed"):
         client.commands(state="daed")
+
+
+async def test_newest_first_is_refused_if_the_leader_would_ignore_it(cluster, client):
+    cluster.tap.ignored = {"order"}
+    cluster.tap.rewrite["status"] = lambda status: {k: v for k, v in status.items() if k != "supported_level"}
+    with pytest.raises(fencepost.LevelTooLow, match="only the oldest first"):
+        await anext(client.commands(newest_first=True))
+    with pytest.raises(fencepost.LevelTooLow, match="only the oldest first"):
+        next(cluster.client.commands(newest_first=True))
+    assert (await anext(client.commands())).id == "a-list"
+
+
+async def test_a_decision_is_a_dict_with_the_declared_keys(cluster, client):
+    cluster.add("dead", "unwanted")
+    decision = await client.discard("unwanted")
+    assert type(decision) is dict
+    assert (decision["did"], decision["state"]) == ("discarded", "failed")
+    assert tuple(decision) == tuple(fencepost.CommandDecision.__annotations__) == Decision.__struct_fields__
 
 
 async def test_a_command_takes_datetimes_and_timedeltas(client):
