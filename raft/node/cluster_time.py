@@ -18,8 +18,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from statistics import median_low
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
+from ..api.status import Clocks
 from ..core.events import Role
 from ..core.messages import ClockQuery, ClockReading, Message
 from ..core.options import SECOND
@@ -128,24 +129,19 @@ class ClusterTime:
         self._readings[source] = _Reading(now, offset)
         self._advance()
 
-    def status(self) -> dict[str, Any]:
-        """The clocks' part of the node's status.
-
-        ``skew_s`` is each member's clock minus the majority's time, and ``skewed`` lists the members beyond the limit.
-        ``ahead_s`` is how far cluster time is ahead of the majority's time, or 0 if that is within the limit.
-        """
+    def status(self) -> Clocks:
         survey = self._survey()
         if survey is None:
-            return {"skew_s": {}, "skewed": [], "ahead_s": 0.0}
+            return Clocks({}, [], 0.0)
         stamped_ns = self.now_ns() if self._raft.role is Role.LEADER else self._raft.log.last_time_ns
         offset = stamped_ns - self._clock.monotonic_ns()
         reference = min(max(offset, survey.low), survey.high)
         skews = {name: each - reference for name, each in sorted(survey.offsets.items())}
-        return {
-            "skew_s": {name: round(skew / SECOND, 3) for name, skew in skews.items()},
-            "skewed": [name for name, skew in skews.items() if abs(skew) > SKEW_MAX_NS],
-            "ahead_s": round((offset - reference) / SECOND, 3) if offset - reference > SKEW_MAX_NS else 0.0,
-        }
+        return Clocks(
+            skew_s={name: round(skew / SECOND, 3) for name, skew in skews.items()},
+            skewed=[name for name, skew in skews.items() if abs(skew) > SKEW_MAX_NS],
+            ahead_s=round((offset - reference) / SECOND, 3) if offset - reference > SKEW_MAX_NS else 0.0,
+        )
 
     def _own_offset(self) -> int:
         return self._clock.time_ns() - self._clock.monotonic_ns()
@@ -181,11 +177,11 @@ class ClusterTime:
 
     def _log_alarms(self) -> None:
         status = self.status()
-        skewed, ahead = status["skewed"], bool(status["ahead_s"])
+        skewed, ahead = status.skewed, bool(status.ahead_s)
         if skewed and skewed != self._skewed:
-            _LOG.error("clock_skew", nodes=skewed, skew_s=status["skew_s"], next_step="synchronise the clocks (NTP)")
+            _LOG.error("clock_skew", nodes=skewed, skew_s=status.skew_s, next_step="synchronise the clocks (NTP)")
         elif self._skewed and not skewed:
             _LOG.info("clock_skew_ended")
         if ahead and not self._ahead:
-            _LOG.error("cluster_time_ahead", seconds=status["ahead_s"])
+            _LOG.error("cluster_time_ahead", seconds=status.ahead_s)
         self._skewed, self._ahead = skewed, ahead

@@ -39,14 +39,11 @@ class LocalConnection:
             self._flush_soon()
         return future
 
-    def call(self, method: str, parameters: dict[str, Any]) -> asyncio.Future[Any]:
+    async def ask(self, request: Request[R]) -> R:
         request_id, future = self._begin()
         if self._ended is None:
-            self._service.call(self, request_id, method, parameters)
-        return future
-
-    async def ask(self, request: Request[R]) -> R:
-        return request.parse_reply(await self.call(request.method.name, to_wire(request)))
+            self._service.call(self, request_id, request.method.name, to_wire(request))
+        return request.parse_reply(await future)
 
     def _flush_soon(self) -> None:
         """Schedule a flush, so that all requests made in one event loop iteration form one batch."""

@@ -96,8 +96,7 @@ class Submissions:
 
     @on_owner_loop
     async def stored_payload(self, operation_id: str) -> bytes:
-        found = await self._client.call("command.get", {"id": operation_id}, leader=True, timeout_s=self._timeout_s)
-        return str(found["payload"]).encode()
+        return (await self._client.get(operation_id, timeout_s=self._timeout_s)).payload.encode()
 
     @on_owner_loop
     async def submit(self, command: Command, wait: Wait, timeout_s: float | None) -> Answer:

@@ -12,7 +12,7 @@ from typing import Any
 from msgspec import Struct
 from starlette.responses import StreamingResponse
 
-from ...raft.api.cluster import Events, GetEvents, Leader, TransferLeader
+from ...raft.api.cluster import Events, GetEvents, TransferLeader
 from ...raft.api.method import Int64, to_wire
 from ...raft.api.reload import Reloaded, ReloadNode
 from ...raft.api.status import GetStatus
@@ -78,11 +78,6 @@ async def get_cluster(call: ApiRequest) -> Any:
     return Cluster(own.node_id, own.cluster_id, own.leader, own.term, own.applied_index, caller, nodes)
 
 
-async def transfer_leader(call: ApiRequest) -> Any:
-    """Transfer leadership."""
-    return await call.ask(TransferLeader)
-
-
 async def reload_node(call: ApiRequest) -> Any:
     """Make the node that receives this request read its configuration again."""
     return await call.ask(ReloadNode)
@@ -140,7 +135,7 @@ async def _new_events(session: Session, process: str, cursor: dict[str, int]) ->
 _RESUME = {"Last-Event-ID": "Resume after this event, on any node."}
 ROUTES = (
     Route("GET", "/v1/cluster", get_cluster, Cluster),
-    Route("POST", "/v1/cluster/transfer", transfer_leader, Leader, body=Transfer),
+    Route.of("POST", "/v1/cluster/transfer", TransferLeader, body=Transfer),
     Route("POST", "/v1/node/reload", reload_node, Reloaded, body=Reload),
     Route("GET", "/v1/events", get_events, Events, headers=_RESUME, streams=True),
 )

@@ -6,7 +6,7 @@ import asyncio
 import re
 from collections.abc import AsyncIterator
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import datetime
 from functools import partial
 from typing import Annotated, Any, Literal
 from urllib.parse import quote_from_bytes
@@ -53,7 +53,6 @@ _REREAD_S = 1.0
 
 A notification may never come if this node is partitioned or catches up from a snapshot.
 """
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 Name = Annotated[str, Meta(min_length=1, max_length=codec.NAME_BYTES_MAX)]
 Time = Annotated[datetime, Meta(tz=True)]
@@ -220,10 +219,8 @@ def command_of(
 
 
 def _time_ns(moment: datetime | None) -> int:
-    if moment is None:
-        return 0
-    time_ns = (moment - _EPOCH) // timedelta(microseconds=1) * 1000
-    if not 0 < time_ns < codec.TIME_NS_MAX:
+    time_ns = moment_ns(moment, 0)
+    if moment is not None and not 1 < time_ns < codec.TIME_NS_MAX:  # Times up to the epoch give 1.
         raise CommandInvalid(f"{moment.isoformat()} is not after 1970, or too far in the future")
     return time_ns
 
@@ -336,26 +333,6 @@ async def _get_when_done(call: ApiRequest) -> api.CommandDetail:
     return command
 
 
-async def cancel_command(call: ApiRequest) -> Any:
-    """Cancel a command that has not finished."""
-    return await call.ask(api.CancelCommand)
-
-
-async def retry_command(call: ApiRequest) -> Any:
-    """Skip the backoff of a command and of its resource."""
-    return await call.ask(api.RetryCommand)
-
-
-async def redrive_command(call: ApiRequest) -> Any:
-    """Retry a dead letter."""
-    return await call.ask(api.RedriveCommand)
-
-
-async def discard_command(call: ApiRequest) -> Any:
-    """Discard a dead letter permanently."""
-    return await call.ask(api.DiscardCommand)
-
-
 async def resolve_command(call: ApiRequest) -> Any:
     """Record the outcome of a command in doubt."""
     parameters = await call.parameters()
@@ -371,10 +348,10 @@ ROUTES = (
     SUBMIT,
     Route("GET", "/v1/commands", list_commands, CommandList, ListQuery),
     Route("POST", "/v1/batch", submit_batch, BatchLine, SubmitQuery, Submission, LINES, _PREFIX),
-    Route("POST", "/v1/commands/{id}/cancel", cancel_command, api.Decision, body=Note),
-    Route("POST", "/v1/commands/{id}/retry", retry_command, api.Decision, body=Note),
-    Route("POST", "/v1/commands/{id}/redrive", redrive_command, api.Decision, body=Redrive),
-    Route("POST", "/v1/commands/{id}/discard", discard_command, api.Decision, body=Note),
+    Route.of("POST", "/v1/commands/{id}/cancel", api.CancelCommand, body=Note),
+    Route.of("POST", "/v1/commands/{id}/retry", api.RetryCommand, body=Note),
+    Route.of("POST", "/v1/commands/{id}/redrive", api.RedriveCommand, body=Redrive),
+    Route.of("POST", "/v1/commands/{id}/discard", api.DiscardCommand, body=Note),
     Route("POST", "/v1/commands/{id}/resolve", resolve_command, api.Decision, body=Resolution),
     Route("GET", "/v1/commands/{id}", get_command, Command, GetQuery),
 )

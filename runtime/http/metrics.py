@@ -109,9 +109,9 @@ def _peers(out: _Scrape, node: WiredNode) -> None:
         expiry.add(tls["authority_expires_s"], certificate="authority")
     clocks = node.loop.cluster_time.status()
     skew = out.gauge("clock_skew_seconds", "How far a node's clock is ahead of the majority's.")
-    for peer, seconds in clocks["skew_s"].items():
+    for peer, seconds in clocks.skew_s.items():
         skew.add(seconds, peer=peer)
-    out.gauge("cluster_time_ahead_seconds", "How far cluster time is ahead of the majority.").add(clocks["ahead_s"])
+    out.gauge("cluster_time_ahead_seconds", "How far cluster time is ahead of the majority.").add(clocks.ahead_s)
 
 
 def _disk(out: _Scrape, node: WiredNode) -> None:

@@ -108,6 +108,17 @@ class Route:
     streams: bool = False
     """Whether the route can also respond with server-sent events."""
 
+    @classmethod
+    def of(cls, method: str, path: str, request: type[Request[Any]], **inputs: Any) -> Route:
+        """A route that only calls an admin method, whose definition gives its name, description and reply."""
+
+        async def handler(call: ApiRequest) -> Any:
+            return await call.ask(request)
+
+        handler.__name__ = re.sub(r"\B(?=[A-Z])", "_", request.__name__).lower()
+        handler.__module__, handler.__doc__ = request.__module__, request.__doc__
+        return cls(method, path, handler, request.reply_type, **inputs)
+
 
 @dataclass(slots=True)
 class ApiRequest:

@@ -62,16 +62,6 @@ async def list_scopes(call: ApiRequest) -> Any:
     return ScopeList(page.scopes, page.next, page.held, page.waiters, read=page.read)
 
 
-async def get_scope(call: ApiRequest) -> Any:
-    """Show a scope and its queue."""
-    return await call.ask(api.GetScope)
-
-
-async def resign_scope(call: ApiRequest) -> Any:
-    """Stop renewing the current holder's lease."""
-    return await call.ask(api.ResignScope)
-
-
 async def acquire_scope(call: ApiRequest) -> Json:
     """Acquire a scope.
 
@@ -126,6 +116,6 @@ ROUTES = (
     Route("POST", "/v1/scopes/{scope}/acquire", acquire_scope, Lease, body=Acquire, statuses=(200, 202)),
     Route("POST", "/v1/scopes/{scope}/renew", renew_scope, Lease, body=LeaseSecret, statuses=(200, 202)),
     Route("POST", "/v1/scopes/{scope}/release", release_scope, Lease, body=LeaseSecret),
-    Route("POST", "/v1/scopes/{scope}/resign", resign_scope, api.Resigned, body=Resign),
-    Route("GET", "/v1/scopes/{scope}", get_scope, api.ScopeDetail, ReadQuery),
+    Route.of("POST", "/v1/scopes/{scope}/resign", api.ResignScope, body=Resign),
+    Route.of("GET", "/v1/scopes/{scope}", api.GetScope, query=ReadQuery),
 )

@@ -111,7 +111,7 @@ class NodeQueries:
             peers=peers,
             tls=self.tls(),
             disk=self.disk(),
-            clock=api.Clocks(**self.loop.cluster_time.status()),
+            clock=self.loop.cluster_time.status(),
             resources=resources,
             sources=self.sources(),
             readiness=self.readiness(resources),

@@ -49,7 +49,7 @@ def test_clock_jump_during_a_term_is_logged_and_ignored(skew):
         world.advance(3)
         assert error_s(leader) == 0
         assert world.logged("clock_skew")[0]["nodes"] == [leader.name]
-        assert round(leader.loop.cluster_time.status()["skew_s"][leader.name]) == skew // SECOND
+        assert round(leader.loop.cluster_time.status().skew_s[leader.name]) == skew // SECOND
         leader.clock.skew_ns = 0
         world.advance(3)
         assert world.logged("clock_skew_ended")
