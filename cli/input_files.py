@@ -55,7 +55,7 @@ def open_source(source: str, stack: ExitStack) -> IO[bytes]:
             # exits, and for sys.stdin that is a fatal error.
             return io.BufferedReader(_PolledInput(sys.stdin.fileno(), closefd=False))
         except (OSError, ValueError):  # sys.stdin has been replaced by an object without a file descriptor.
-            return io.BufferedReader(sys.stdin.buffer)  # type: ignore[type-var]
+            return io.BufferedReader(sys.stdin.buffer)  # type: ignore[type-var]  # It only needs readinto.
     try:
         return stack.enter_context(open(source[1:], "rb"))
     except OSError as error:

@@ -74,7 +74,7 @@ async def _next_holder(session: Session, client: Client, scope: str, token: str 
             if error.outcome is Outcome.REFUSED:
                 raise
             session.render.warning(f"{error.message}; still watching")
-            await asyncio.sleep(1)
+            await asyncio.sleep(1)  # The call may fail at once, so this limits the rate of warnings.
         else:
             if found.token != token:
                 return found

@@ -92,7 +92,8 @@ def _target(file: Path) -> Path | IO[bytes]:
     with disk_errors("opening", file):
         if not is_stream(file):
             return file
-        stream = click.get_current_context().with_resource(open(file, "wb", buffering=0))  # noqa: SIM115
+        opened = open(file, "wb", buffering=0)  # noqa: SIM115 - click closes it when the command ends
+        stream = click.get_current_context().with_resource(opened)
     return _not_a_terminal(stream, "> FILE")
 
 

@@ -65,8 +65,10 @@ class Child:
         program = [sys.executable, "-I", "-S", watchdog.__file__, str(self._grace_s)]
         pipe = subprocess.PIPE
         # Use Popen, because asyncio would kill the watchdog on cleanup, before the watchdog has ended the child's
-        # process group. Popen blocks the loop only until exec.
-        with subprocess.Popen(program, 0, stdin=pipe, stdout=pipe, start_new_session=True) as watcher:  # noqa: ASYNC220
+        # process group.
+        with subprocess.Popen(  # noqa: ASYNC220 - it blocks only until exec
+            program, 0, stdin=pipe, stdout=pipe, start_new_session=True
+        ) as watcher:
             assert watcher.stdin
             assert watcher.stdout
             self._orders, orders = watcher.stdin, watcher.stdin.fileno()
@@ -112,7 +114,7 @@ class Child:
 
     def _order(self, line: bytes) -> None:
         if self._orders and not self._orders.closed:
-            with contextlib.suppress(BrokenPipeError):
+            with contextlib.suppress(BrokenPipeError):  # The watchdog has exited.
                 self._orders.write(line)
 
     def _extend(self) -> None:
@@ -148,7 +150,7 @@ class Child:
         """
         if (process := self.process) is None:
             return False
-        with contextlib.suppress(ChildProcessError):
+        with contextlib.suppress(ChildProcessError):  # No child is left in the group.
             while (found := os.waitpid(-process.pid, os.WNOHANG | options))[0]:
                 pid, status = found
                 if os.WIFSTOPPED(status):

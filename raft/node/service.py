@@ -166,7 +166,7 @@ class ClientService(ClientAnswers):
         if not without_trace(command.metadata):
             raft = self._loop.raft
             return raft.role is not _LEADER or self._loop.applier.last_applied >= raft.term_start_index
-        with suppress(NotLeader):
+        with suppress(NotLeader):  # The level is not known here, so the client is sent to the leader.
             self._require_level("metadata", METADATA_LEVEL)
         return False
 

@@ -64,7 +64,12 @@ class Handle(Generic[R]):
             answer = await self._submitter.submit(self._command, Wait.COMMITTED, None)
         return Committed(answer.index, answer.term, answer.replayed)
 
-    async def result(self, timeout: Duration | None = None, *, timeout_s: Duration | None = None) -> R:  # noqa: ASYNC109
+    async def result(
+        self,
+        timeout: Duration | None = None,  # noqa: ASYNC109 - covers retries
+        *,
+        timeout_s: Duration | None = None,
+    ) -> R:
         """Wait until the command has been executed, and return its result. A repeated id returns the first result.
 
         Raises :class:`CommandFailed` (failed or dead), :class:`OutcomeUnknown` (in doubt, or unfinished after

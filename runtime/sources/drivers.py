@@ -36,14 +36,14 @@ def run(connection: Any, work: Work[T]) -> T:
         while True:
             statement = steps.send(_tuples(execute(*statement)))
     except StopIteration as stop:
-        return stop.value  # type: ignore[no-any-return]
+        return stop.value  # type: ignore[no-any-return]  # StopIteration does not keep the generator's type.
 
 
 async def run_async(connection: Any, work: Work[T]) -> T:
     if is_instance(connection, "sqlalchemy", "async_scoped_session"):
         connection = connection()
     if is_instance(connection, "sqlalchemy", "AsyncSession", "AsyncConnection"):
-        return await connection.run_sync(run, work)  # type: ignore[no-any-return]
+        return await connection.run_sync(run, work)  # type: ignore[no-any-return]  # The connection is untyped.
     asyncpg = is_instance(connection, "asyncpg", "Connection", "PoolConnectionProxy")
     if not asyncpg and not is_instance(connection, "psycopg", "AsyncConnection"):
         raise _unsupported(connection, "the form without _async for a blocking driver")
@@ -58,7 +58,7 @@ async def run_async(connection: Any, work: Work[T]) -> T:
                 rows = await cursor.fetchall() if cursor.description else []
             sql, parameters = steps.send(_tuples(rows))
     except StopIteration as stop:
-        return stop.value  # type: ignore[no-any-return]
+        return stop.value  # type: ignore[no-any-return]  # StopIteration does not keep the generator's type.
 
 
 def _open(target: Any) -> tuple[Database, Callable[[str, Sequence[Any]], Sequence[Any]]]:

@@ -78,7 +78,7 @@ def _close_with_loop(engine: Engine) -> AsyncGenerator[None, None]:
             await engine.close()
 
     guard = hold()
-    with suppress(StopIteration):
+    with suppress(StopIteration):  # This is raised when the generator reaches its yield.
         guard.asend(None).send(None)
     return guard
 

@@ -22,7 +22,7 @@ def handshake_in_memory(server: ssl.SSLContext, client: ssl.SSLContext, host: st
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     dialling, accepting = client.wrap_bio(down, up, server_hostname=host), server.wrap_bio(up, down, server_side=True)
     for end in (dialling, accepting) * 3:
-        with suppress(ssl.SSLWantReadError):
+        with suppress(ssl.SSLWantReadError):  # It is the other end's turn.
             end.do_handshake()
     return certificate_of(accepting.getpeercert() or {})
 
