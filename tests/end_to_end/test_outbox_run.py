@@ -13,6 +13,7 @@ import pytest
 from fencepost.jepsen.cluster.__main__ import conclude
 from fencepost.jepsen.cluster.nemesis import FAULTS, SCHEDULE
 from fencepost.jepsen.cluster.run import Settings, run
+from fencepost.jepsen.proof.mutants.preludes import NO_DEDUPE, NO_FENCE, NO_LANES
 
 from ..cli.running import environment
 from ..servers.program import require, shared_folder
@@ -20,42 +21,6 @@ from ..servers.program import require, shared_folder
 pytestmark = [pytest.mark.servers, pytest.mark.endure]
 
 OFTEN_S = (0.5, 1.5)
-
-NO_MEMORY = """
-from fencepost.resources.sqlite import tables as sqlite_tables
-sqlite_tables.SCHEMA = tuple(text.replace("CREATE UNIQUE INDEX", "CREATE INDEX") for text in sqlite_tables.SCHEMA)
-from fencepost.resources.sqlite import adapter as sqlite
-sqlite.SqliteResource._known = lambda self, connection, attempts: {}
-"""
-
-# The fence is stored correctly but accepts lower tokens. Deduplication is disabled too, because a stale write is nearly
-# always a repeat and would otherwise leave no trace. The pause makes it likely that a leader is frozen just before it
-# writes.
-NO_FENCE = f"""{NO_MEMORY}
-sqlite.check_fence = lambda name, stored, cluster, token, holder: stored is None or token > stored.token
-sqlite.SqliteResource._think = lambda self, attempts: self._pause(0.3)
-"""
-
-# The pause makes it likely that a leader is killed after an effect and before its outcome is committed.
-NO_DEDUPE = f"""{NO_MEMORY}
-execute = sqlite.SqliteResource._execute
-def slowly(self, token, holder, attempts):
-    outcomes = execute(self, token, holder, attempts)
-    self._pause(0.3)
-    return outcomes
-sqlite.SqliteResource._execute = slowly
-"""
-
-HASTE = """
-from fencepost.raft.effects import queue
-# A lane is not waited for.
-queue.DispatchQueue._enter_lane = lambda self, name: None
-def offer(self, operation):
-    if self.startable(operation):
-        self._enter(operation, operation)
-queue.DispatchQueue.offer = offer
-queue.DispatchQueue.release_lane = lambda self, name, returned: [offer(self, each) for each in returned]
-"""
 
 
 @pytest.fixture
@@ -84,7 +49,7 @@ async def test_commands_take_effect_once_and_in_order_despite_kills_and_freezes(
 @pytest.mark.scenario("S47", "S52")
 @pytest.mark.parametrize(
     ("prelude", "violated"),
-    [(NO_FENCE, "F1 token order"), (NO_DEDUPE, "F2 effect once"), (HASTE, "F6 lane order")],
+    [(NO_FENCE, "F1 token order"), (NO_DEDUPE, "F2 effect once"), (NO_LANES, "F6 lane order")],
     ids=["no fence", "no dedupe", "no lanes"],
 )
 async def test_run_detects_a_fault_planted_in_the_nodes(folder: Path, prelude: str, violated: str) -> None:

@@ -7,23 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import pairwise
-from pathlib import Path
 from random import Random
-from types import SimpleNamespace
-from typing import cast
 
 import pytest
 
 from fencepost.jepsen.sim.disk import SimDisk
-from fencepost.raft.core.errors import StorageCorrupt
-from fencepost.raft.core.events import Persist
-from fencepost.storage.directory.disk_space import DiskSpace
-from fencepost.storage.disk import File
-from fencepost.storage.log import chain, recovery, tail
-from fencepost.storage.log import store as log_store
-from fencepost.storage.log.segments import ActiveSegment, SegmentHeader
-from fencepost.storage.log.spare import Spare
-from fencepost.storage.log.state import LogStateTracker
 
 from .crashes import Aftermath, crash_at_every_step
 from .lives import Life, Told
@@ -122,103 +110,3 @@ def test_log_survives_crashes_in_many_random_workloads(seed: int) -> None:
     aftermaths, told = aftermaths_of_a_life(seed, writes=200)
     assert_all_old_or_new(aftermaths, told)
     cut_again_while_it_recovers(seed, aftermaths, told, sample=20)
-
-
-# -- planted faults: each must be caught ------------------------------------------------------------
-
-
-def deleted_before_the_manifest_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    def hasty(
-        disk: SimDisk, directory: Path, instance: bytes, manifest: chain.Manifest, spare: Spare, space: DiskSpace
-    ) -> None:
-        chain.remove_before(disk, directory, manifest.first, spare)
-        chain.write_manifest(disk, directory, instance, manifest)
-
-    monkeypatch.setattr(tail, "trim", hasty)
-
-
-def the_manifest_is_not_told(monkeypatch: pytest.MonkeyPatch) -> None:
-    def silent(
-        disk: SimDisk, directory: Path, instance: bytes, manifest: chain.Manifest, spare: Spare, space: DiskSpace
-    ) -> None:
-        chain.remove_before(disk, directory, manifest.first, spare)
-
-    monkeypatch.setattr(tail, "trim", silent)
-
-
-def a_segment_too_many_is_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(LogStateTracker, "first_needed", lambda self: self.number)
-
-
-def truncations_do_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Lets compaction start the log at a segment although a later record truncates entries before that segment."""
-    genuine = LogStateTracker.truncate
-
-    def careless(self: LogStateTracker, truncate_from: int) -> None:
-        starts = list(self._starts)
-        genuine(self, truncate_from)
-        self._starts = starts
-
-    monkeypatch.setattr(LogStateTracker, "truncate", careless)
-
-
-def compacted_before_it_is_durable(monkeypatch: pytest.MonkeyPatch) -> None:
-    genuine = log_store.FileLogStore._collect
-
-    def early(self: log_store.FileLogStore, write: Persist) -> tuple[list[bytes], int, bool]:
-        collected = genuine(self, write)
-        if self._tracker.freed:
-            self._tail._trim()
-        return collected
-
-    monkeypatch.setattr(log_store.FileLogStore, "_collect", early)
-
-
-def a_salt_is_used_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Reuses the checksum salt, so that the stale records in a recycled segment pass as new records."""
-    monkeypatch.setattr(Spare, "draw_salt", lambda self, entropy: b"salt" * 4)
-
-
-def a_recycled_segment_gets_its_name_too_early(monkeypatch: pytest.MonkeyPatch) -> None:
-    genuine = Spare.become
-
-    def hasty(self: Spare, header: SegmentHeader) -> ActiveSegment:
-        file = self._file
-        assert file is not None
-        self._file = cast(File, SimpleNamespace(write_at=file.write_at, sync_data=lambda: None))
-        segment = genuine(self, header)
-        segment._file = file
-        return segment
-
-    monkeypatch.setattr(Spare, "become", hasty)
-
-
-def resets_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(recovery.Replay, "_reset", lambda self, reset: None)
-
-
-FAULTS = (
-    deleted_before_the_manifest_says_so,
-    the_manifest_is_not_told,
-    a_segment_too_many_is_deleted,
-    truncations_do_not_count,
-    compacted_before_it_is_durable,
-    resets_are_forgotten,
-    a_salt_is_used_again,
-    a_recycled_segment_gets_its_name_too_early,
-)
-
-
-@pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.__name__)
-@pytest.mark.endure
-def test_log_crash_tests_catch_a_planted_fault(
-    fault: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    fault(monkeypatch)
-    with pytest.raises((AssertionError, StorageCorrupt)):
-        live_and_recover()
-
-
-def live_and_recover() -> None:
-    for seed in SEEDS:
-        assert_all_old_or_new(*aftermaths_of_a_life(seed, WRITES))

@@ -5,20 +5,12 @@ The workloads and the checker come from ``jepsen/crashes``. ``fencepost debug`` 
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
-
 import pytest
 
-from fencepost.jepsen.crashes import judge, workload
 from fencepost.jepsen.crashes.explore import Explored, Explorer
 from fencepost.jepsen.crashes.plan import make_plan
-from fencepost.jepsen.proof.mutants import MUTANTS, Mutant
-from fencepost.jepsen.proof.planting import planted
-from fencepost.storage import statefiles
 from fencepost.storage.log import segments
 from fencepost.storage.log.spare import Spare
-from fencepost.storage.snapshots import files as snapshot_files
 
 STEPS = 25
 KINDS = {"kill", "power", "torn", "drop", "name", "mixed"}
@@ -33,11 +25,11 @@ def told(explored: Explored) -> str:
 @pytest.mark.scenario("S09", "S14")
 @pytest.mark.endure
 def test_sampled_crash_states_keep_all_acknowledged_data() -> None:
-    explorer = Explorer(every=3, again_every=30)
+    explorer = Explorer(every=3, again_every=30, problems_max=1)
     for seed in (1, 2):
         explorer.live(seed, STEPS)
+        assert explorer.explored().problems == []
     explored = explorer.explored()
-    assert explored.problems == []
     assert set(explored.kinds) >= KINDS | {"again-kill", "again-torn", "again-power"}
     assert explored.states > 1_000, told(explored)
 
@@ -89,76 +81,3 @@ def test_workloads_use_both_zeroed_and_recycled_spare_segments(monkeypatch: pyte
     for seed in (1, 2, 3):
         explorer.live(seed, STEPS)
     assert set(became) == {True, False}
-
-
-# -- planted faults: each must be found by the same exploration --------------------------------------
-
-
-def _planted(name: str, function: Callable[..., Any], line: str, fault: str) -> Mutant:
-    return Mutant(name, "storage", function, line, fault)
-
-
-FROM_THE_PROOF = (
-    "a record is not synced",
-    "term and vote are not read back",
-    "a truncation is not read back",
-    "the checksum of a body is not compared",
-    "a new segment is not named in the manifest",
-    "a name is not synced",
-    "compaction deletes a needed segment",
-    "a snapshot is not synced before it gets its name",
-)
-FAULTS = (
-    *(MUTANTS[name] for name in FROM_THE_PROOF),
-    _planted(
-        "the name of a new segment is not synced",
-        segments.create_segment,
-        "disk.sync_directory(directory)",
-        "pass",
-    ),
-    _planted("a recycled segment is not synced before it gets its name", Spare.become, "file.sync_data()", "pass"),
-    _planted("a state file gets its name before it is synced", statefiles.write_new_file, "file.sync()", "pass"),
-    _planted(
-        "the name of a snapshot is not synced",
-        snapshot_files.Draft.publish,
-        "self._disk.sync_directory(path.parent)",
-        "pass",
-    ),
-)
-
-
-def hunt(seeds: range, steps: int) -> list[str]:
-    explorer = Explorer(every=2, again_every=50, problems_max=1)
-    for seed in seeds:
-        try:
-            explorer.live(seed, steps)
-        except Exception as error:
-            return [f"the life itself fails: {error!r}"]
-        if problems := explorer.explored().problems:
-            return problems
-    return []
-
-
-@pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name)
-@pytest.mark.endure
-def test_crash_exploration_catches_a_planted_fault(fault: Mutant) -> None:
-    with fault.plant():
-        assert hunt(range(1, 6), STEPS), fault.name
-
-
-@pytest.mark.parametrize(
-    ("function", "line", "fault"),
-    [
-        (
-            workload.Workload._on_durable,
-            "while self._acknowledged < sequence:",
-            "while self._acknowledged <= sequence:",
-        ),
-        (judge.known_after, "plan.states[acknowledged :", "plan.states[acknowledged + 1 :"),
-    ],
-)
-def test_checker_reports_a_problem_if_it_expects_one_write_too_many(
-    function: Callable[..., Any], line: str, fault: str
-) -> None:
-    with planted(function, line, fault):
-        assert hunt(range(1, 2), STEPS)

@@ -55,9 +55,11 @@ class Mutant(NamedTuple):
     also: tuple[tuple[Target, str, str], ...] = ()
     """Further (target, line, fault) replacements, for a rule that the product enforces in several places."""
     tests: tuple[str, ...] = ()
-    """Pytest node ids, without parameters. At least one of these tests must fail with the fault."""
+    """Pytest node ids; one without parameters stands for all its cases. At least one case must fail with the fault."""
     violates: str = ""
     """If set, the test must fail because the property of this name is violated."""
+    says: str = ""
+    """If set, the text of the test's error must match this regular expression."""
 
     @contextmanager
     def plant(self) -> Iterator[None]:
@@ -79,12 +81,19 @@ def caught_by_tests(area: str, folder: str) -> Callable[..., Mutant]:
     """A constructor for mutants that name their tests, relative to ``folder``."""
 
     def mutant(
-        name: str, target: Target, line: str, fault: str, *tests: str, copy: Target | None = None, violates: str = ""
+        name: str,
+        target: Target,
+        line: str,
+        fault: str,
+        *tests: str,
+        copy: Target | None = None,
+        violates: str = "",
+        says: str = "",
     ) -> Mutant:
         """Make a mutant. If ``copy`` is given, the same line is replaced in that second target too."""
         also = ((copy, line, fault),) if copy else ()
         paths = tuple(f"{folder}/{test}" for test in tests)
-        return Mutant(name, area, target, line, fault, also=also, tests=paths, violates=violates)
+        return Mutant(name, area, target, line, fault, also=also, tests=paths, violates=violates, says=says)
 
     return mutant
 

@@ -1,18 +1,16 @@
-"""The outbox rules detect bugs planted in the state machine, which affect all replicas alike."""
+"""The state machine follows the outbox rules. The mutants in ``by_tests/outbox.py`` must break them here."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
 import pytest
 
 from fencepost.jepsen.invariants.outbox_rules import OutboxRules
-from fencepost.jepsen.proof.planting import planted
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.token import FencingToken
-from fencepost.raft.outbox import bookkeeping, lifecycle
 from fencepost.raft.outbox.codec import (
     Activation,
     Cancel,
@@ -24,7 +22,7 @@ from fencepost.raft.outbox.codec import (
     OutcomeRow,
     encode,
 )
-from fencepost.raft.outbox.transitions import TAKE_OVER_BY_GUARANTEE, AttemptVerdict, Trigger
+from fencepost.raft.outbox.transitions import AttemptVerdict
 
 from .scene import Scene, scene
 
@@ -115,104 +113,15 @@ def test_correct_state_machine_passes() -> None:
         )
 
 
-FAULTS: tuple[tuple[str, Callable[..., Any], str, str, str], ...] = (
-    (
-        "a superseded leader is listened to",
-        bookkeeping.is_current,
-        "if token.term != entry.term:",
-        "if False:",
-        "was RuleState.*committed.* and is RuleState.*dispatched",
-    ),
-    (
-        "a lower token is active again",
-        bookkeeping.is_current,
-        "return active is None or token >= active.token",
-        "return True",
-        "activates 1.2 at ledger, and 1.2 is active there",
-    ),
-    (
-        "attempts are not counted",
-        lifecycle.apply_dispatch,
-        "command.attempt + 1 != attempt or ",
-        "",
-        "attempt=0.* and is RuleState.*attempt=2",
-    ),
-    (
-        "a failure counts whatever its attempt",
-        lifecycle._fail,
-        "command.attempt != row.attempt or ",
-        "",
-        "attempt=3.* and is RuleState.*retry-wait",
-    ),
-    (
-        "failures are not counted",
-        lifecycle._fail,
-        "command.failures += trigger in _FAILURES",
-        "pass",
-        "failures=0.*should be",
-    ),
-    (
-        "a skipped attempt counts as a failure",
-        lifecycle._fail,
-        "command.failures += trigger in _FAILURES",
-        "command.failures += 1",
-        "failures=1",
-    ),
-    (
-        "a deposed leader's success is ignored",
-        lifecycle.apply_outcome,
-        "if verdict:",
-        "if verdict or not current:",
-        "should be RuleState.*succeeded",
-    ),
-    (
-        "the first result is lost",
-        lifecycle.apply_outcome,
-        "command.result = result",
-        "pass",
-        "result=b''",
-    ),
-    (
-        "dispatched commands are not taken over",
-        lifecycle.apply_activation,
-        "if after is None or command.token is None or command.token >= token:",
-        "if True:",
-        "was RuleState.*dispatched.*should be RuleState.*committed",
-    ),
-    (
-        "lost attempts are not counted",
-        lifecycle.apply_activation,
-        "command.lost_attempts += 1",
-        "pass",
-        "lost=0",
-    ),
-    (
-        "a repeated id creates a second command",
-        lifecycle.apply_command,
-        "if known is not None:",
-        "if False:",
-        "submits 'one' once more, and it is CommandRecord",
-    ),
-)
-
-
-@pytest.mark.parametrize(("name", "function", "line", "fault", "says"), FAULTS, ids=[each[0] for each in FAULTS])
-def test_state_machine_that_breaks_a_rule_is_found(
-    name: str, function: Callable[..., Any], line: str, fault: str, says: str
-) -> None:
-    with begun() as feed, planted(function, line, fault), feed.it.breaks(OutboxRules, says):
-        exercise_rules(feed)
-
-
-def test_new_leader_that_retries_a_naked_command_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_leader_puts_a_dispatched_naked_command_in_doubt() -> None:
     with scene() as it:
         feed = Feed(it)
         feed.submit("naked")
         feed.activate(OLD, resource="naked", guarantee="naked")
         feed.tell(Dispatch("naked", OLD, [DispatchRow(feed.operation, 1)]))
-        monkeypatch.setitem(TAKE_OVER_BY_GUARANTEE, "naked", Trigger.TAKE_OVER)
-        with it.breaks(OutboxRules, "and is RuleState.*committed.*should be RuleState.*in-doubt"):
-            feed.activate(NEW, resource="naked", guarantee="naked")
+        feed.activate(NEW, resource="naked", guarantee="naked")
+        assert feed.own._replay is not None
+        assert feed.own._replay.machine.commands["one"].state == "in-doubt"
 
 
 def take_over_cancelled_command(feed: Feed) -> None:
@@ -230,13 +139,3 @@ def test_new_leader_retries_a_cancelled_fenced_command_from_feature_level_3_on(l
         take_over_cancelled_command(feed)
         assert feed.own._replay is not None
         assert feed.own._replay.machine.commands["one"].state == state
-
-
-def test_new_leader_that_puts_a_cancelled_fenced_command_in_doubt_is_found() -> None:
-    fault = planted(lifecycle.apply_activation, " and not repeats_cancelled", "")
-    with (
-        begun() as feed,
-        fault,
-        feed.it.breaks(OutboxRules, "is RuleState.*in-doubt.*should be RuleState.*committed"),
-    ):
-        take_over_cancelled_command(feed)

@@ -6,6 +6,7 @@ get their usual parameters and fixtures. The fault is planted before the fixture
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Sequence
 
@@ -33,7 +34,7 @@ class Hunter:
         if session.testsfailed:
             raise session.Interrupted("the named tests could not be collected")
         for mutant in self._mutants:
-            cases = [item for test in mutant.tests for item in session.items if item.nodeid.partition("[")[0] == test]
+            cases = [item for test in mutant.tests for item in session.items if test in names_of(item)]
             catcher = next((item for item in cases if self._catches(item, mutant)), None)
             print(f"{mutant.name}: caught by {catcher.nodeid}" if catcher else f"{mutant.name}: NOT CAUGHT", flush=True)
             session.testsfailed += catcher is None
@@ -52,6 +53,8 @@ class Hunter:
             return False
         if mutant.violates and mutant.violates not in violated_properties(self._error):
             return False
+        if not re.search(mutant.says, str(self._error)):
+            return False
         if item.nodeid not in self._passing:
             if failures := [report.longreprtext for report in self._run(item) if report.failed]:
                 print(f"{item.nodeid} fails without a fault:", *failures, sep="\n")
@@ -67,6 +70,11 @@ class Hunter:
             if report.skipped:
                 pytest.exit(report.longrepr[2], SKIPPED)
         return reports
+
+
+def names_of(item: pytest.Item) -> tuple[str, str]:
+    """The node id of a case, with and without its parameters."""
+    return item.nodeid, item.nodeid.partition("[")[0]
 
 
 def violated_properties(error: BaseException | None) -> list[str]:

@@ -55,7 +55,7 @@ def test_each_mutant_finds_its_source_line_replaces_it_and_restores_it(group: st
 def test_each_named_test_exists() -> None:
     """This test only searches the source files. ``test_named_tests_catch_their_mutants`` runs the named tests."""
     for test in {test for group in GROUPS.values() for mutant in group for test in mutant.tests}:
-        path, *names = test.split("::")
+        path, *names = test.partition("[")[0].split("::")
         defines = "class" if len(names) > 1 else "def"
         assert f"{defines} {names[0]}(" in (ROOT / path).read_text(encoding="utf-8"), test
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from xml.etree import ElementTree
 
 import pytest
@@ -11,13 +10,13 @@ import pytest
 from fencepost.jepsen.report.bars import Mark, Row, bars
 from fencepost.jepsen.report.storm import APART_S, DEAD, FAILING, FAILOVERS, LIVE, SHARES, SLOW, Storm, bounds, storm
 from fencepost.raft.core.command_state import CommandState
-from fencepost.raft.effects import dispatcher, queue, resource_session, throttle
+from fencepost.raft.effects import throttle
 from fencepost.raft.outbox.record import CommandRecord
 
 from ...project.tree import ROOT
 
 PICTURE = ROOT / "jepsen" / "report" / "retry-storm.svg"
-SMALL, SMALLER = 600, 300
+SMALL = 600
 
 
 def of(seen: Storm, endpoint: str) -> list[CommandRecord]:
@@ -66,80 +65,13 @@ def check(seen: Storm) -> None:
 def test_failovers_cause_no_retry_storm() -> None:
     seen = storm(seed=2, pending=SMALL)
     check(seen)
-    assert hurried(seen) == []
+    assert hurried(seen) == [], "a new leader forgot the backoffs"
 
 
 @pytest.mark.scenario("S53")
 @pytest.mark.endure
 def test_no_retry_storm_with_ten_thousand_commands() -> None:
     check(storm())
-
-
-# -- the check can fail ------------------------------------------------------------------------------
-
-
-def without_pauses_between_claims(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(resource_session, "CLAIM_RETRY_MAX_S", 0.1)
-
-
-def without_a_bound_on_calls(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(dispatcher.Dispatcher, "_concurrency", lambda self: 64)
-
-
-def without_slow_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Plant a bug: batches never grow beyond one command."""
-    monkeypatch.setattr(
-        queue.DispatchQueue,
-        "take",
-        lambda self, limit, isolated, take=queue.DispatchQueue.take: take(self, 1, isolated),
-    )
-
-
-def without_a_suspension(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Plant a bug: the leader keeps sending commands to an endpoint that refuses connections."""
-    monkeypatch.setattr(dispatcher.Dispatcher, "suspend", lambda self: None)
-
-
-@pytest.mark.scenario("S53")
-@pytest.mark.endure
-@pytest.mark.parametrize(
-    ("plant", "endpoint"),
-    [
-        (without_pauses_between_claims, DEAD),
-        (without_a_suspension, DEAD),
-        (without_a_bound_on_calls, SLOW),
-        (without_slow_start, LIVE),
-    ],
-)
-@pytest.mark.usefixtures("without_resource_backoff")
-def test_planted_retry_storm_is_found(
-    monkeypatch: pytest.MonkeyPatch, plant: Callable[[pytest.MonkeyPatch], None], endpoint: str
-) -> None:
-    plant(monkeypatch)
-    assert endpoint in too_many(storm(seed=2, pending=SMALLER))
-
-
-@pytest.mark.scenario("S53")
-@pytest.mark.endure
-@pytest.mark.usefixtures("without_resource_backoff")
-def test_leader_that_forgets_backoffs_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The planted bug makes every waiting command due as soon as a new leader takes over."""
-    offer = queue.DispatchQueue.offer
-    known: set[tuple[int, int]] = set()
-    queues: list[queue.DispatchQueue] = []
-
-    def forgetful(self: queue.DispatchQueue, operation: CommandRecord) -> None:
-        if all(each is not self for each in queues):
-            queues.append(self)  # Keep the queue alive, so that its id() is not reused.
-        if (id(self), operation.index) in known:
-            offer(self, operation)
-        elif self.startable(operation):
-            known.add((id(self), operation.index))
-            self._ready[operation] = None
-
-    monkeypatch.setattr(queue.DispatchQueue, "offer", forgetful)
-    monkeypatch.setattr(queue.DispatchQueue, "_may_start", queue.DispatchQueue.startable)
-    assert hurried(storm(seed=2, pending=SMALL))
 
 
 # -- the picture -------------------------------------------------------------------------------------

@@ -13,10 +13,7 @@ from fencepost.jepsen.sim.violation import Violation
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.entry import Entry
 from fencepost.raft.core.errors import StateDiverged
-from fencepost.raft.node.apply.divergence import DivergenceWatch
-from fencepost.raft.node.apply.machines import Applier
 
-from ...raft.core.planting import planted
 from .observers import MILLISECOND, SECOND, running_world
 
 
@@ -139,28 +136,3 @@ def test_a_run_in_which_a_node_diverges_fails() -> None:
         diverge(next(node for node in world.up() if node is not leader), at=1)
         with pytest.raises(Violation, match="StateDiverged"):
             work(world, 2 * POINT_ENTRIES)
-
-
-@pytest.mark.parametrize(
-    ("function", "line", "fault", "sees"),
-    [
-        (
-            DivergenceWatch.before_turn_ends,
-            "if newest is not None:",
-            "if False:",
-            test_isolated_diverged_node_stops_after_reconnecting,
-        ),
-        (
-            Applier.apply,
-            "self._points.append((point, self.digests()))",
-            "pass",
-            test_healthy_nodes_agree_on_every_digest,
-        ),
-    ],
-    ids=["told once", "no points"],
-)
-def test_planted_digest_bug_is_found(
-    function: Any, line: str, fault: str, sees: Any, ends: list[tuple[str, BaseException]]
-) -> None:
-    with planted(function, line, fault), pytest.raises((AssertionError, Violation)):
-        sees(ends)

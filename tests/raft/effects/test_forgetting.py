@@ -9,10 +9,8 @@ from fencepost.raft.core.errors import Outcome, ResourceUnavailable, StaleLeader
 from fencepost.raft.effects import pruning
 from fencepost.raft.effects.policy import RetryPolicy
 from fencepost.raft.outbox.codec import Retention
-from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.ports import Wait
 
-from ..core.planting import planted
 from ..node.world import ResourceSpec, SimNode, World
 from .operator_requests_helpers import executed, failing
 
@@ -76,7 +74,8 @@ def test_dead_letter_holds_back_pruning_of_later_commands() -> None:
         assert executed(world) == ["before", "behind", "dead"]
 
 
-def repeated_after_a_round() -> None:
+@pytest.mark.scenario("S33")
+def test_pruning_keeps_records_of_commands_that_may_be_retried() -> None:
     """``h`` and ``x`` take effect, and the leader crashes before it records that. The next leader prunes old records
     and then repeats both commands, which the resource must still recognise.
     """
@@ -99,17 +98,6 @@ def repeated_after_a_round() -> None:
         world.until(lambda: new.record("x").state is CommandState.SUCCEEDED)
         assert executed(world) == ["old", "h", "x"]
         assert "h" in kept(world)
-
-
-@pytest.mark.scenario("S33")
-def test_pruning_keeps_records_of_commands_that_may_be_retried() -> None:
-    repeated_after_a_round()
-    for wrong in ("self.last_applied + 1", "lowest + 1"):
-        with (
-            planted(OutboxMachine.remembers_from, "lowest or self.last_applied + 1", wrong),
-            pytest.raises(AssertionError, match="'h'"),
-        ):
-            repeated_after_a_round()
 
 
 def test_failed_pruning_of_a_resources_records_is_retried_in_the_next_round() -> None:

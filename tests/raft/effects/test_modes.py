@@ -12,15 +12,13 @@ from fencepost.raft.api.resources import SetMode
 from fencepost.raft.core.errors import CommandInvalid, FencepostError, ModeUnsupported, NotFound, NotLeader
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.effects.authority import Authority
-from fencepost.raft.effects.modes import ModeCalls, modal, seen_json
+from fencepost.raft.effects.modes import ModeCalls, seen_json
 from fencepost.raft.ports import OFF, FenceMode, ModeReport
 from fencepost.resources.file.adapter import FileResource
 from fencepost.resources.http.adapter import HttpResource
 from fencepost.resources.python.adapter import PythonResource
 from fencepost.resources.redis.adapter import RedisResource
 from fencepost.resources.s3.adapter import S3Resource
-
-from ..core.planting import planted
 
 
 class Plain:
@@ -118,43 +116,3 @@ def test_invalid_fence_mode_report_from_a_resource_does_not_break_the_status() -
     for report in ("junk", resource.mode_seen._replace(unfenced=None)):
         resource.mode_seen = report
         assert seen_json(resource) is None
-
-
-def any_kind_that_cannot() -> None:
-    test_resource_kind_without_fence_modes_explains_why_and_suggests_an_alternative(S3Resource, "")
-
-
-@pytest.mark.parametrize(
-    ("function", "line", "fault", "test"),
-    [
-        (
-            modal,
-            " or resource.mode_seen is None",
-            "",
-            test_resource_that_reports_no_fence_mode_is_treated_as_having_none,
-        ),
-        (modal, "not isinstance(resource, ModalResource)", "resource.kind != 's3'", any_kind_that_cannot),
-        (ModeCalls.mode, "next_step=fix", "next_step=''", any_kind_that_cannot),
-        (
-            ModeCalls.mode,
-            " or authority.revoked",
-            "",
-            test_only_the_leader_sets_a_resources_fence_mode_and_any_node_reads_it,
-        ),
-        (
-            ModeCalls.mode,
-            "authority is None or ",
-            "authority and ",
-            test_only_the_leader_sets_a_resources_fence_mode_and_any_node_reads_it,
-        ),
-        (
-            seen_json,
-            "except Exception",
-            "except OSError",
-            test_invalid_fence_mode_report_from_a_resource_does_not_break_the_status,
-        ),
-    ],
-)
-def test_a_planted_fault_is_seen(function: Callable[..., Any], line: str, fault: str, test: Callable[[], None]) -> None:
-    with planted(function, line, fault), pytest.raises((Exception, pytest.fail.Exception)):
-        test()

@@ -8,12 +8,10 @@ import pytest
 
 from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.errors import CommandInvalid, NotFound, NotLeader, WrongState
-from fencepost.raft.effects.dispatcher import Dispatcher
 from fencepost.raft.effects.policy import DispatchPolicy, OnDead, RetryPolicy
 from fencepost.raft.outbox.codec import Command, Retention, encode
 from fencepost.raft.ports import Attempt, Guarantee, SubmitRequest, Wait
 
-from ..core.planting import planted
 from ..node.world import ResourceSpec, SimNode, World
 from .operator_requests_helpers import S, executed, failing
 
@@ -61,7 +59,7 @@ def test_cancelling_a_running_command_is_recorded_but_does_not_guarantee_that_it
         assert executed(world) == []
 
 
-def cancelled_while_nothing_commits() -> None:
+def test_due_retry_does_not_overtake_an_uncommitted_cancel() -> None:
     """A retry becomes due while a cancel is still uncommitted. The retry must wait for the cancel, and never run."""
     policy = RetryPolicy(backoff_ns=100_000_000, backoff_max_ns=100_000_000)
     with World(ResourceSpec(effects=failing({"a": 1}), policy=policy), seed=3) as world:
@@ -78,12 +76,6 @@ def cancelled_while_nothing_commits() -> None:
         world.advance(1)
         assert leader.record("a").state is CommandState.CANCELLED
         assert executed(world) == []
-
-
-def test_due_retry_does_not_overtake_an_uncommitted_cancel() -> None:
-    cancelled_while_nothing_commits()
-    with planted(Dispatcher.hold, "self._held.add(command.index)", "pass"), pytest.raises(AssertionError):
-        cancelled_while_nothing_commits()
 
 
 def test_fenced_effect_does_not_run_if_a_cancel_precedes_its_dispatch_in_the_log() -> None:

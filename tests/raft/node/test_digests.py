@@ -3,17 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
-
-import pytest
 
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry
-from fencepost.raft.node.apply import digests
 from fencepost.raft.node.apply.digests import DigestLedger, DigestVerdict, Finding
 from fencepost.raft.node.apply.machines import Applier
-
-from ..core.planting import planted
 
 A, B, C = b"\x01aaaa", b"\x01bbbb", b"\x01cccc"
 THREE = Configuration(("n1", "n2", "n3"))
@@ -170,33 +164,3 @@ class NoDigest:
         return []
 
     def restore(self, chunks: Iterable[bytes]) -> None: ...
-
-
-def all_of_them() -> None:
-    for name, test in list(globals().items()):
-        if name.startswith("test_") and name != "test_a_planted_fault_is_seen":
-            test()
-
-
-@pytest.mark.parametrize(
-    ("function", "line", "fault"),
-    [
-        (digests._is_majority, "dict.fromkeys(nodes, True)", "dict.fromkeys(configuration.members, True)"),
-        (DigestLedger._judge, "and digest[:1] == own[kind][:1]", ""),
-        (DigestLedger._differences, "if (index, kind, holders) in self._told:", "if False:"),
-        (DigestLedger.forget, "self._own.clear()", "pass"),
-        (Applier.apply, "entries[len(results) : point - first + 1]", "entries[len(results) :]"),
-        (digests._keep_highest, "del points[min(points)]", "del points[max(points)]"),
-    ],
-    ids=[
-        "anybody is a majority",
-        "compared all the same",
-        "found again",
-        "not forgotten",
-        "at another index",
-        "the newest forgotten",
-    ],
-)
-def test_a_planted_fault_is_seen(function: Any, line: str, fault: str) -> None:
-    with planted(function, line, fault), pytest.raises(AssertionError):
-        all_of_them()

@@ -8,12 +8,10 @@ from uuid import UUID
 import pytest
 
 from fencepost.raft.core.errors import NotFound
-from fencepost.raft.effects.deadlines import Deadlines
 from fencepost.raft.outbox.codec import Retention
 from fencepost.raft.outbox.retention import FORGOTTEN_AT_ONCE
 from fencepost.raft.ports import AnswerStatus
 
-from ..core.planting import planted
 from .world import OPTIONS, SimNode, World
 
 S = 1_000_000_000
@@ -97,7 +95,8 @@ def test_forgotten_uuid7_is_refused_after_a_restart() -> None:
         assert effects.count(name) == 1
 
 
-def setting_changed() -> None:
+@pytest.mark.scenario("S33")
+def test_leaders_retention_setting_applies_to_all_nodes() -> None:
     with World(seed=4, retention=Retention()) as world:
         leader = world.active_leader()
         work(world, leader, "op", 3)
@@ -124,16 +123,6 @@ def setting_changed() -> None:
         assert (leader.machine.forgotten, list(leader.machine.commands)) == (3, ["later"])
         world.settle_log()
         world.check_equal()
-
-
-@pytest.mark.scenario("S33")
-def test_leaders_retention_setting_applies_to_all_nodes() -> None:
-    setting_changed()
-    with (
-        planted(Deadlines.settle, "if current != wanted:", "if not any(current):"),
-        pytest.raises(AssertionError),
-    ):
-        setting_changed()
 
 
 def test_unchanged_retention_appends_no_entry() -> None:

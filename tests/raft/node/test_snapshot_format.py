@@ -9,16 +9,13 @@ from typing import Any
 import pytest
 
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.raft.core.errors import FencepostError, StorageCorrupt, StorageFormatUnknown, UnknownEntry
-from fencepost.raft.node import snapshot_format
+from fencepost.raft.core.errors import StorageCorrupt, StorageFormatUnknown, UnknownEntry
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.apply.plain_log import PlainLog
 from fencepost.raft.node.snapshot_format import decode_snapshot, encode_snapshot
 from fencepost.raft.outbox.codec import Command, encode
 from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.ports import Machine
-
-from ..core.planting import planted
 
 
 class Embedded:
@@ -212,41 +209,3 @@ def test_an_entry_of_an_unknown_kind_is_not_applied(node: Node) -> None:
     with pytest.raises(UnknownEntry):
         node.applier.apply([Entry(13, 1, 77, 1, b"")])
     assert node.applier.last_applied == 12
-
-
-@pytest.mark.parametrize(
-    ("function", "line", "fault"),
-    [
-        (snapshot_format._Chunks.check_tail, "if digest != expected:", "if False:"),
-        (snapshot_format._Chunks.check_tail, "if self._source.peek():", "if False:"),
-        (snapshot_format.decode_snapshot, "if next(section, None) is not None:", "if False:"),
-        (
-            snapshot_format.decode_snapshot,
-            "if not set(readers) - set(optional) <= set(kinds) <= set(readers):",
-            "if False:",
-        ),
-        (snapshot_format._read_head, "if version != FORMAT_VERSION:", "if False:"),
-        (Applier.capture, "machine.snapshot()", "(chunk for _ in (0,) for chunk in machine.snapshot())"),
-        (Applier.adopt, "if not isinstance(machine, PreparingMachine):", "if False:"),
-    ],
-)
-def test_a_planted_fault_is_seen(function: Any, line: str, fault: str) -> None:
-    def tests() -> None:
-        for test in (
-            test_any_flipped_bit_is_found_and_the_old_state_stays,
-            test_truncated_or_extended_snapshot_is_refused,
-            test_snapshot_with_a_newer_format_or_different_state_machines_is_refused_before_any_change,
-            test_no_machine_changes_if_one_cannot_load_its_part,
-            test_snapshot_holds_the_state_at_its_capture,
-        ):
-            fresh = Node()
-            fresh.apply("a", "b", "c")
-            test(fresh)
-        test_chunks_assigned_to_the_wrong_state_machine_are_refused()
-        test_reordered_or_repeated_chunks_are_refused([2, 1, 0])
-
-    with (
-        planted(function, line, fault),
-        pytest.raises((AssertionError, pytest.fail.Exception, LookupError, FencepostError)),
-    ):
-        tests()

@@ -19,7 +19,6 @@ from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.outbox.state_digest import command_hash_sum
 
 from ...storage.memory_snapshots import MemorySnapshotStore
-from ..core.planting import planted
 from ..outbox.script import Script
 
 
@@ -162,21 +161,3 @@ def test_taking_a_snapshot_reads_no_command_record_on_the_event_loop(busy: list[
     other.keeper.adopt(made)
     assert other.machine.state_digest() == one.machine.state_digest()
     assert other.applier.last_applied == made.last_index
-
-
-@pytest.mark.endure
-@pytest.mark.parametrize(
-    ("function", "line", "fault"),
-    [
-        (SnapshotKeeper.take, "contents = self._applier.capture()", "contents = list(self._applier.capture())"),
-        (
-            SnapshotKeeper.store,
-            "self._run(partial(self._receive, part), partial(self._received, part.snapshot))",
-            "self._received(part.snapshot, self._receive(part), None)",
-        ),
-    ],
-    ids=["encoded on the loop", "read in on the loop"],
-)
-def test_a_planted_fault_is_seen(function: Any, line: str, fault: str, busy: list[Runner]) -> None:
-    with planted(function, line, fault), pytest.raises(AssertionError):
-        test_taking_a_snapshot_reads_no_command_record_on_the_event_loop(busy)

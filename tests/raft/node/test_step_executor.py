@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, cast
 
@@ -34,9 +34,7 @@ from fencepost.raft.core.step import NEVER, Raft
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.loop import RaftLoop
 from fencepost.raft.node.snapshots import SnapshotKeeper
-from fencepost.raft.node.step_executor import StepExecutor
 
-from ..core.planting import planted
 from .requests_helpers import Sink
 from .world import OPTIONS
 
@@ -236,33 +234,3 @@ def test_entries_on_disk_are_not_skipped_without_a_reader() -> None:
         witness.agenda.run_to(witness.agenda.now_ns + 1_000_000)
         assert isinstance(loop.failed.result(), AssertionError)
         assert witness.seen == ["stopped"]
-
-
-def both() -> None:
-    test_outputs_of_a_step_are_carried_out_in_a_fixed_order()
-    test_messages_and_snapshot_parts_wait_for_their_write()
-
-
-@pytest.mark.parametrize(
-    ("function", "line", "fault"),
-    [
-        (StepExecutor.execute, "for write in effects.persist:", "for write in []:"),
-        (
-            StepExecutor.execute,
-            "if effects.restore is not None:",
-            "if effects.apply_to:\n        self._backlog.up_to(effects.apply_to)\n    if effects.restore is not None:",
-        ),
-        (
-            StepExecutor.execute,
-            "if effects.apply_to:",
-            "if effects.take_snapshot:\n        self._backlog.snapshot(effects.take_snapshot)\n"
-            "    if effects.apply_to:",
-        ),
-        (StepExecutor.execute, "if send.after > self.durable_sequence:", "if False:"),
-        (StepExecutor._move_chunks, "if chunk.after > self.durable_sequence:", "if False:"),
-    ],
-    ids=["not written", "applied before restored", "taken before applied", "message too early", "part too early"],
-)
-def test_a_planted_fault_is_seen(function: Callable[..., Any], line: str, fault: str) -> None:
-    with planted(function, line, fault), pytest.raises(AssertionError):
-        both()

@@ -7,13 +7,12 @@ import pytest
 from fencepost.raft.core.contents import Contents
 from fencepost.raft.core.errors import StorageCorrupt
 from fencepost.raft.core.token import FencingToken
-from fencepost.raft.outbox import archive, blocks, bookkeeping, lifecycle, listing, retention, sealing, snapshot
+from fencepost.raft.outbox import archive, lifecycle
 from fencepost.raft.outbox.codec import Command, Dispatch, Outcome, Retention, Tick
 from fencepost.raft.outbox.invariants import check, view
 from fencepost.raft.outbox.listing import Filter, records_at, scan
 from fencepost.raft.outbox.machine import OutboxMachine, SubmitResult
 
-from ..core.planting import planted
 from .archive_helpers import finish, write
 from .walk_helpers import RESOURCES, Walk
 
@@ -145,7 +144,8 @@ def test_erasing_forgotten_commands_keeps_replicas_equal_and_loses_no_other_comm
 
 
 @pytest.mark.endure
-def test_replicas_agree_on_many_random_logs():
+def test_replicas_agree_on_many_random_logs(monkeypatch):
+    monkeypatch.setattr(lifecycle, "_NO_ROWS", [])  # A planted fault may write to this shared list.
     for seed in range(4, 40):
         compare(seed)
 
@@ -248,35 +248,3 @@ def test_commands_are_forgotten_gradually_and_completely():
     write(machine, Tick())
     kept = machine.archive
     assert not any([machine.commands, kept.volumes, kept.loose, kept.blocks, *kept._buckets])
-
-
-@pytest.mark.endure
-@pytest.mark.parametrize(
-    ("function", "line", "fault"),
-    [
-        (lifecycle.apply_new_commands, " or (archived(operation_id) and state.archive.get(operation_id))", ""),
-        (lifecycle.apply_new_commands, "if time_ns >= due_ns:", "if False:"),
-        (lifecycle.apply_new_commands, "operation_id <= old_ids", "False"),
-        (lifecycle.apply_outcome, " and command.token == token", ""),
-        (lifecycle.apply_outcome, "command.rows is not dispatched", "dispatched is _NO_ROWS"),
-        (bookkeeping.begin_change, "expand(state, command)", "pass"),
-        (sealing._take, "sorted(group, key=_index)", "list(group)"),
-        (blocks.encode_block, "groupby(commands, _shared)", "((_shared(each), [each]) for each in commands[::-1])"),
-        (archive.Archive.register, "self._lows[-1].indexes[0] > block.indexes[0]", "False"),
-        (archive.Archive.register, "*self._highest.values(), ", ""),
-        (archive.Archive.may_hold, "operation_id > self", "operation_id >= self"),
-        (archive.Archive.forget_oldest, "[size:]", "[:0]; buckets[:] = [b''] * len(buckets)"),
-        (retention.forget_run, "latest_believed_ns(ids, run.submitted_ns)", "0"),
-        (snapshot._load_archive, "head.unsealed", "0"),
-        (listing._archived, " and heap[0][0] < start", ""),
-    ],
-)
-def test_a_planted_fault_is_found(function, line, fault, monkeypatch):
-    monkeypatch.setattr(lifecycle, "_NO_ROWS", [])  # A planted fault may write to this shared list.
-    with planted(function, line, fault), pytest.raises((AssertionError, KeyError, StorageCorrupt)):
-        all_comparisons()
-
-
-def all_comparisons():
-    test_id_forgotten_during_a_batch_counts_as_a_new_command_later_in_that_batch()
-    test_replicas_agree_on_many_random_logs()

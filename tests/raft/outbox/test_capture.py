@@ -11,13 +11,12 @@ import pytest
 from msgspec.structs import replace
 
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.raft.outbox import bookkeeping, capture, lifecycle, snapshot
+from fencepost.raft.outbox import capture, snapshot
 from fencepost.raft.outbox.codec import Command, Dispatch, DispatchRow, encode
 from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.outbox.record import CommandRecord
 from fencepost.raft.outbox.snapshot import CHUNK_BYTES
 
-from ..core.planting import planted
 from .script import Script
 from .walk_helpers import STEPS, Walk
 
@@ -238,68 +237,3 @@ def test_a_chunk_is_bounded_in_bytes() -> None:
     restored = OutboxMachine()
     restored.restore(chunks)
     assert restored.state_hash() == script.machine.state_hash()
-
-
-def any_walk() -> None:
-    with pytest.MonkeyPatch.context() as monkeypatch:
-        monkeypatch.setattr(snapshot, "COMMANDS_PER_CHUNK", 1)
-        for seed in range(20):
-            test_applying_between_chunks_does_not_change_the_snapshot(seed)
-
-
-def copies() -> None:
-    with pytest.MonkeyPatch.context() as monkeypatch:
-        monkeypatch.setattr(snapshot, "COMMANDS_PER_CHUNK", 1)
-        test_snapshot_in_progress_keeps_copies_only_of_commands_that_it_has_not_yet_read()
-
-
-def cut_through() -> None:
-    with pytest.MonkeyPatch.context() as monkeypatch:
-        test_torn_read_of_a_command_is_discarded(monkeypatch)
-
-
-@pytest.mark.parametrize(
-    ("function", "line", "fault", "sees"),
-    [
-        (lifecycle.apply_dispatch, "if captures.active:", "if False:", any_walk),
-        (lifecycle.apply_outcome, "if captures.active:", "if False:", any_walk),
-        (bookkeeping.begin_change, "if state.captures.active:", "if False:", any_walk),
-        (OutboxMachine.remove_records, "if self.captures.active:", "if False:", any_walk),
-        (capture.Capture.records, "record = kept.pop(index, record)", "pass", any_walk),
-        (
-            capture.Capture.records,
-            "record = record_of(resident[index]) if index in resident else kept[index]",
-            "record = kept.get(index) or record_of(resident[index]); yield record; continue",
-            cut_through,
-        ),
-        (capture.Capture.records, "self.drawn = index", "pass", copies),
-        (
-            capture.Capture.__init__,
-            "dict(by_index.parts)",
-            "by_index.parts",
-            test_snapshot_in_progress_is_unaffected_when_the_state_is_replaced,
-        ),
-        (capture.Capture.records, "kept.pop(index, record)", "kept.get(index, record)", copies),
-        (
-            capture.Captures.keep,
-            "elif capture.drawn < index <= capture.last_index and index not in capture.kept:",
-            "elif capture.drawn < index <= capture.last_index:",
-            any_walk,
-        ),
-    ],
-    ids=[
-        "dispatch",
-        "outcome",
-        "all others",
-        "forgotten",
-        "copies not looked at",
-        "looks before it reads",
-        "not said to be drawn",
-        "freed while it is read",
-        "kept",
-        "copied twice",
-    ],
-)
-def test_a_planted_fault_is_seen(function: Any, line: str, fault: str, sees: Any) -> None:
-    with planted(function, line, fault), pytest.raises(AssertionError):
-        sees()

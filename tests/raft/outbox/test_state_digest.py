@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 import hashlib
-from typing import Any
 
 import msgspec
 import pytest
 
 from fencepost.raft.core.entry import Entry
 from fencepost.raft.core.errors import StorageCorrupt
-from fencepost.raft.outbox import bookkeeping, lifecycle, operator_requests, retention
 from fencepost.raft.outbox.bookkeeping import HISTORY_ROWS_MAX
 from fencepost.raft.outbox.codec import Redrive, Retention, Tick, decode, encode
 from fencepost.raft.outbox.invariants import check
 from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.outbox.transitions import AttemptVerdict
 
-from ..core.planting import planted
 from .script import Script
 from .walk_helpers import STEPS, Walk
 
@@ -152,10 +149,10 @@ def test_snapshot_that_missed_a_change_is_refused_on_load() -> None:
     script = Script()
     script.activate(1)
     command = script.submit("a")
-    with planted(lifecycle.apply_dispatch, "if captures.active:", "if False:"):
-        chunks = script.machine.snapshot()
-        script.dispatch((command, 1))
-        written = list(chunks)
+    chunks = script.machine.snapshot()
+    script.machine.captures.active.clear()  # The snapshot gets no copy of the command from before its dispatch.
+    script.dispatch((command, 1))
+    written = list(chunks)
     with pytest.raises(StorageCorrupt, match="does not add up"):
         OutboxMachine().restore(written)
 
@@ -166,7 +163,7 @@ def test_entries_are_not_changed_by_being_decoded() -> None:
         assert encode(decode(entry.data)) == entry.data
 
 
-def any_life() -> None:
+def test_hash_sum_is_correct_after_every_type_of_change() -> None:
     """Check the invariants on logs that change the state digest in every possible way."""
     script = Script()
     for term in range(1, 130):  # Write more activations than the state machine keeps.
@@ -187,38 +184,3 @@ def any_life() -> None:
     check(script.machine)
     for seed in range(6):
         check(walked(seed).machine)
-
-
-@pytest.mark.parametrize(
-    ("function", "line", "fault"),
-    [
-        (
-            lifecycle.apply_command,
-            "state.hash_sum = sum_of(state.hash_sum + submission_hash(record) + schedule_hash(record))",
-            "pass",
-        ),
-        (lifecycle.apply_dispatch, "state.hash_sum = sum_of(hash_sum)", "pass"),
-        (
-            lifecycle.apply_outcome,
-            "state.hash_sum = sum_of(state.hash_sum + hash_sum)",
-            "state.hash_sum = sum_of(hash_sum)",
-        ),
-        (lifecycle._fail, "begin_change(state, command)", "pass"),
-        (bookkeeping.finish_change, "state.hash_sum += counters_hash(command) + schedule_hash(command)", "pass"),
-        (operator_requests.apply_redrive, "begin_change(state, command)", "pass"),
-        (retention._forget_resident, "state.hash_sum = sum_of(state.hash_sum - command_hash_sum(command))", "pass"),
-        (retention.apply_retention, "state.hash_sum -= record_hash(was) if any(was) else 0", "pass"),
-        (lifecycle.apply_activation, "state.hash_sum -= record_hash(active)", "pass"),
-        (lifecycle.apply_activation, "begin_change(state, command)", "pass"),
-        (lifecycle.apply_election, "state.hash_sum -= record_hash(state.elections.pop())", "state.elections.pop()"),
-        (bookkeeping.remember, "hash_sum -= record_hash(records[0])", "pass"),
-        (
-            bookkeeping.finish_change,
-            "state.hash_sum = sum_of(state.hash_sum + kept_row_hash(command, command.rows[-1]))",
-            "pass",
-        ),
-    ],
-)
-def test_missed_update_of_the_hash_sum_is_detected(function: Any, line: str, fault: str) -> None:
-    with planted(function, line, fault), pytest.raises(AssertionError):
-        any_life()

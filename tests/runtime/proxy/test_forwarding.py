@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -16,15 +16,12 @@ from fencepost.raft.core.errors import ConfigurationError
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.ports import FenceMode
 from fencepost.resources.common.http_client import HttpClient
-from fencepost.resources.common.http_connection import _Response
-from fencepost.resources.common.http_request import Request
 from fencepost.runtime.proxy.forwarding import FencedProxy
 from fencepost.runtime.proxy.settings import ProxySettings
 from fencepost.runtime.proxy.store import FenceHeaders, ProxyStore, StoredResponse
-from fencepost.transport.http.messages import HttpAnswer, buffered
+from fencepost.transport.http.messages import buffered
 from fencepost.transport.http.port import HttpPort
 
-from ...raft.core.planting import planted
 from ...servers.http_api import HttpApi, http_api, http_api_server
 
 __all__ = ["http_api", "http_api_server"]
@@ -185,58 +182,6 @@ def test_status_does_not_scan_stored_responses(tmp_path: Path) -> None:
 
 
 # -- faults ----------------------------------------------------------------------------------------------
-
-
-async def dots(between: Between) -> None:
-    await test_path_cannot_escape_upstream_prefix(between, "/v1/%2e%2e/admin")
-
-
-@pytest.mark.endure
-@pytest.mark.parametrize(
-    ("function", "line", "fault", "test"),
-    [
-        (Request.encoded, '.encode("latin-1")', ".encode()",
-         test_non_ascii_header_bytes_are_forwarded_unchanged_in_both_directions),
-        (_Response.on_header, '.strip().decode("latin-1")', ".strip().decode()",
-         test_non_ascii_header_bytes_are_forwarded_unchanged_in_both_directions),
-        (FencedProxy._stored, "dropped = _DROPPED_FROM_ANSWERS | named",
-         "dropped = _DROPPED_FROM_ANSWERS | named | {'content-encoding'}",
-         test_non_ascii_header_bytes_are_forwarded_unchanged_in_both_directions),
-        (FencedProxy._send, '",".join(lines)', "lines[0]",
-         test_connection_header_cannot_remove_the_token_or_idempotency_key),
-        (FencedProxy._send, " - _KEPT", "",
-         test_connection_header_cannot_remove_the_token_or_idempotency_key),
-        (FencedProxy._send, ' or name.startswith("x-fencepost-")', "",
-         test_connection_header_cannot_remove_the_token_or_idempotency_key),
-        (FencedProxy.__call__, 'if not {".", ".."}', 'if 0 and not {".", ".."}', dots),
-        (FencedProxy.__call__, "except sqlite3.Error as error:", "except ZeroDivisionError as error:",
-         test_fence_file_failure_is_reported_and_nothing_is_sent),
-        (FencedProxy.__call__, "contextlib.suppress(sqlite3.Error)", "contextlib.suppress(ZeroDivisionError)",
-         test_a_stale_leader_is_refused_even_if_the_refusal_cannot_be_counted),
-        (HttpAnswer.raw_headers, 'method != "HEAD"', "True",
-         test_the_proxy_adds_no_content_length_to_a_head_response),
-    ],
-)  # fmt: skip
-async def test_forwarding_tests_detect_a_planted_fault(
-    between: Between, function: Callable[..., Any], line: str, fault: str, test: Callable[[Between], Awaitable[None]]
-) -> None:
-    with planted(function, line, fault), pytest.raises((Exception, pytest.fail.Exception)):
-        await test(between)
-
-
-@pytest.mark.endure
-@pytest.mark.parametrize(
-    ("function", "line", "fault"),
-    [
-        (ProxyStore.status, "WHERE state <> 'answered' ", ""),
-        (ProxyStore.answered, "SET answered = answered + 1", "SET answered = 0"),
-    ],
-)
-def test_status_test_detects_a_planted_fault_in_the_counters(
-    tmp_path: Path, function: Callable[..., Any], line: str, fault: str
-) -> None:
-    with planted(function, line, fault), pytest.raises((Exception, pytest.fail.Exception)):
-        test_status_does_not_scan_stored_responses(tmp_path)
 
 
 async def test_rate_limit_response_and_its_cookie_are_not_stored(between):

@@ -7,7 +7,7 @@ import json
 import os
 import signal
 import sqlite3
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import closing
 from pathlib import Path
 from subprocess import Popen
@@ -32,11 +32,9 @@ from fencepost.raft.core.token import FencingToken
 from fencepost.raft.effects.modes import modal, mode_json, seen_json
 from fencepost.raft.ports import AttemptOutcome, AttemptStatus, Fence, FenceMode, Guarantee
 from fencepost.resources.http.adapter import HttpEffect, HttpResource
-from fencepost.resources.http.proxied import ProxyLink
 from fencepost.runtime.proxy.settings import load_proxy
 
 from ...cli.running import fork, start
-from ...raft.core.planting import planted
 from ...resources.subjects import attempt
 from ...servers.http_api import HttpApi, http_api, http_api_server
 from ...waiting import eventually, eventually_async
@@ -525,23 +523,6 @@ async def test_resource_reports_proxy_mode_and_where_to_change_it(proxy: Proxy, 
         assert (await resource.mode()).mode is FenceMode.ENFORCE
     finally:
         await resource.close()
-
-
-@pytest.mark.endure
-@pytest.mark.parametrize(
-    ("function", "line", "fault"),
-    [
-        (HttpResource.set_mode, "self._pass_fence(token, holder)", "pass"),
-        (HttpResource.set_mode, "if check_step(", "if None and check_step("),
-        (ProxyLink._request, "self.seen = _report(fields)", "pass"),
-        (ProxyLink.mode, 'self._request("GET"', 'self._request("POST"'),
-    ],
-)
-async def test_proxy_mode_test_detects_a_planted_fault(
-    proxy: Proxy, resources: list[HttpResource], function: Callable[..., Any], line: str, fault: str
-) -> None:
-    with planted(function, line, fault), pytest.raises((Exception, pytest.fail.Exception)):
-        await test_resource_reports_proxy_mode_and_where_to_change_it(proxy, resources)
 
 
 async def test_resource_detects_wrong_cluster_and_missing_proxy(proxy: Proxy) -> None:

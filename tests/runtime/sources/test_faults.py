@@ -14,6 +14,7 @@ import pytest
 
 from fencepost.jepsen.cluster.local import LocalCluster, node_command
 from fencepost.jepsen.cluster.servers import free_port
+from fencepost.jepsen.proof.mutants.preludes import DELETES_BEFORE_COMMIT, SKIPS_LOWER_IDS
 
 from ...waiting import eventually_async
 from .support import only_postgres, only_sqlite, until
@@ -179,21 +180,11 @@ async def test_a_leader_frozen_between_commit_and_delete_repeats_nothing(shop):
 
 @only_postgres
 @pytest.mark.parametrize(
-    ("fault", "lane"),
-    [
-        ("rows = [row for row in rows if row.id > self.top]; self.top = rows[-1].id if rows else self.top", "b"),
-        ("await self._table.settle(rows, [])", "a"),
-    ],
+    ("prelude", "lane"),
+    [(SKIPS_LOWER_IDS, "b"), (DELETES_BEFORE_COMMIT, "a")],
     ids=["highest id", "delete before commit"],
 )
-async def test_lane_check_detects_a_planted_fault(shop, fault, lane):
-    prelude = (
-        "from fencepost.jepsen.proof.planting import planted\n"
-        "from fencepost.runtime.sources.relay import Relay\n"
-        "Relay.top = 0\n"
-        f"fault = planted(Relay.step, 'if not rows:', '{fault}\\n    if not rows:')\n"
-        "fault.__enter__()"
-    )
+async def test_lane_check_detects_a_planted_fault(shop, prelude, lane):
     assert lane in await wrong_lanes(shop, 0, prelude)
 
 

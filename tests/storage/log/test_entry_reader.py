@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import gc
 import tracemalloc
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from threading import Thread
@@ -19,7 +19,6 @@ from fencepost.raft.core.errors import NotFound, StorageCorrupt, StorageError
 from fencepost.raft.core.log import OlderEntries
 from fencepost.storage.disk import Disk
 from fencepost.storage.log import entry_reader
-from fencepost.storage.log.entry_reader import EntryIndex
 from fencepost.storage.log.recovery import Recovered, Window
 from fencepost.storage.log.store import FileLogStore
 
@@ -85,57 +84,13 @@ def test_reading_contract_holds_on_the_simulated_disk(check: Check) -> None:
     check(FileSubject(SimDisk()))
 
 
-def forgets_truncations(monkeypatch: pytest.MonkeyPatch) -> None:
-    genuine = EntryIndex.note
-    monkeypatch.setattr(
-        EntryIndex, "note", lambda self, mark, truncate_from, reset_to: genuine(self, mark, 0, reset_to)
-    )
-
-
-def forgets_resets(monkeypatch: pytest.MonkeyPatch) -> None:
-    genuine = EntryIndex.note
-    monkeypatch.setattr(EntryIndex, "note", lambda self, mark, truncate_from, _: genuine(self, mark, truncate_from, 0))
-
-
-def counts_a_record_as_a_whole(monkeypatch: pytest.MonkeyPatch) -> None:
-    genuine = EntryIndex.note
-    monkeypatch.setattr(
-        EntryIndex,
-        "note",
-        lambda self, mark, truncate_from, reset_to: genuine(self, mark._replace(skip=0), truncate_from, reset_to),
-    )
-
-
-def keeps_what_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(EntryIndex, "drop_before", lambda self, segment: None)
-
-
-@pytest.mark.parametrize("fault", [forgets_truncations, forgets_resets, keeps_what_is_dropped])
-def test_reading_contract_catches_a_planted_fault(
-    fault: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def check_all() -> None:
-        for check in CHECKS:
-            check(FileSubject(SimDisk()))
-
-    fault(monkeypatch)
-    with pytest.raises((AssertionError, StorageError, pytest.fail.Exception)):
-        check_all()
-
-
-def a_truncation_in_the_record_of_what_it_deletes(log: Log) -> None:
+def test_entries_replaced_within_one_record_are_read_correctly() -> None:
+    log = FileSubject(SimDisk()).log
     log.write(entries(1, 3))
     log.write(entries(2, 3, term=2), truncate_from=2)
     log.wait(log.sequence)
     assert log.store.status().syncs == 1
     assert log.store.read(1, 3, EVERYTHING) == [*entries(1, 1), *entries(2, 3, term=2)]
-
-
-def test_entries_replaced_within_one_record_are_read_correctly(monkeypatch: pytest.MonkeyPatch) -> None:
-    a_truncation_in_the_record_of_what_it_deletes(FileSubject(SimDisk()).log)
-    counts_a_record_as_a_whole(monkeypatch)
-    with pytest.raises(AssertionError):
-        a_truncation_in_the_record_of_what_it_deletes(FileSubject(SimDisk()).log)
 
 
 def test_reads_are_correct_while_the_writer_thread_runs(tmp_path: Path) -> None:

@@ -19,7 +19,6 @@ import pytest
 from fencepost.jepsen.crashes.judge import log_difference, opened
 from fencepost.jepsen.crashes.plan import Plan, State, Writes, make_plan
 from fencepost.jepsen.crashes.workload import Workload, small_preallocation
-from fencepost.jepsen.proof.planting import planted
 from fencepost.jepsen.sim.disk import Image, SimDisk
 from fencepost.jepsen.sim.quiet import logging_to
 from fencepost.raft.core.errors import StorageCorrupt, StorageFormatUnknown
@@ -233,12 +232,3 @@ def test_log_of_a_killed_node_is_repaired_only_in_its_last_record() -> None:
         for place, became in ((0, REFUSED), (files.last_record - 1, REFUSED), (files.end - 1, REPAIRED)):
             changed = content[:place] + bytes([content[place] ^ 16]) + content[place + 1 :]
             assert try_damage(files, files.last_segment, changed, place, cut=False) == became
-
-
-def test_missing_checksum_check_is_detected() -> None:
-    unchecked = "if len(padded) != end - start:"
-    checked = "if len(padded) != end - start or google_crc32c.value(padded) != header.body_check:"
-    with small_preallocation(), logging_to(lambda level, event: None):
-        files = live(closed=False)
-        with planted(record_at, checked, unchecked), pytest.raises(AssertionError):
-            damage_all(files, STRIDE)

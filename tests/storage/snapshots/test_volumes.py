@@ -7,11 +7,8 @@ from structlog.testing import capture_logs
 from fencepost.jepsen.sim.disk import NO_LIMIT, SimDisk
 from fencepost.raft.core.contents import Contents, Volume, VolumeName
 from fencepost.raft.core.errors import StorageCorrupt, StorageFull
-from fencepost.storage.snapshots.receiver import SnapshotReceiver
-from fencepost.storage.snapshots.store import FileSnapshotStore
 from fencepost.storage.snapshots.volumes import VolumeFiles
 
-from ...raft.core.planting import planted
 from .. import saved
 from ..crashes import crash_at_every_step
 from ..snapshots_helpers import open_store
@@ -180,23 +177,3 @@ def test_a_backup_is_restored_into_volumes(monkeypatch):
     saved.restore(disk)
     assert saved.start(disk.after_power_loss())[1] is not None
     assert set(files(disk)) == {1, 2}
-
-
-@pytest.mark.parametrize(
-    ("function", "line", "fault", "test"),
-    [
-        (VolumeFiles.write, "file.sync()", "pass", test_a_crash_at_any_step_leaves_a_whole_snapshot),
-        (VolumeFiles.prune, "in self._in_use", "in ()", test_a_volume_is_deleted_once_no_snapshot_or_reader_needs_it),
-        (VolumeFiles.read, "if whole and", "if False and", test_a_transfer_keeps_intact_volumes_across_a_restart),
-        (SnapshotReceiver._volume, "self._intact = False", "pass", test_damage_in_transit_is_refused),
-        (
-            FileSnapshotStore._prune_volumes,
-            "self._receiving is not None",
-            "False",
-            test_taking_a_snapshot_during_a_transfer_keeps_the_received_volumes,
-        ),
-    ],
-)
-def test_a_planted_fault_is_found(function, line, fault, test):
-    with planted(function, line, fault), pytest.raises((AssertionError, StorageCorrupt)):
-        test()

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import pytest
 
@@ -19,7 +19,6 @@ from fencepost.transport.http.messages import CONNECTION, HttpAnswer, HttpReques
 from fencepost.transport.http.port import HttpPort
 
 from ...own_network import in_own_network
-from ...raft.core.planting import planted
 from ...waiting import eventually_async
 
 
@@ -243,25 +242,6 @@ async def test_address_in_use_is_reported_and_close_skips_idle_clients() -> None
         with pytest.raises((asyncio.IncompleteReadError, ConnectionResetError)):
             await reader.readexactly(1)
         await gone(writer)
-
-
-@pytest.mark.parametrize(
-    ("function", "line", "fault", "test"),
-    [
-        (http_connection.HttpConnection._reject, "self._receiving = True", "pass",
-         test_oversized_request_gets_error_while_still_sending),
-        (HttpAnswer.raw_headers, "self.status not in (204, 304)", "True",
-         test_empty_response_has_no_length_and_headers_are_sanitised),
-    ],
-)  # fmt: skip
-@pytest.mark.endure
-async def test_port_tests_detect_a_planted_fault(
-    monkeypatch: pytest.MonkeyPatch, function: Callable[..., Any], line: str, fault: str, test: Callable[..., Any]
-) -> None:
-    more = {"monkeypatch": monkeypatch} if "monkeypatch" in test.__annotations__ else {}
-    with planted(function, line, fault), pytest.raises((Exception, pytest.fail.Exception)):
-        async with asyncio.timeout(10):
-            await test(**more)
 
 
 async def test_a_malformed_header_of_spaces_does_not_hang_the_server() -> None:

@@ -10,10 +10,8 @@ from msgspec import structs
 from fencepost.raft.core.messages import StateDigest, TimeoutNow
 from fencepost.transport.peers import link as peer_link
 from fencepost.transport.peers import port as peer_port
-from fencepost.transport.peers.network import PeerTransport
 from fencepost.transport.wire import handshake
 
-from ...raft.core.planting import planted
 from ..peer_world import SocketCluster
 
 DIGEST = StateDigest(1000, [])
@@ -53,9 +51,3 @@ async def test_current_peer_receives_digests() -> None:
 @pytest.mark.usefixtures("earlier")
 async def test_older_peer_receives_everything_but_digests() -> None:
     assert await exchange() == {"n2": [AFTER], "n3": [DIGEST, AFTER]}
-
-
-@pytest.mark.usefixtures("earlier")
-async def test_sending_digests_to_an_older_peer_would_be_detected() -> None:
-    with planted(PeerTransport.send, "if type(message) is StateDigest and not path.takes_digests:", "if False:"):
-        assert await exchange() != {"n2": [AFTER], "n3": [DIGEST, AFTER]}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .....raft.core import append_entries, commitment, election, replication
+from .....raft.core import append_entries, commitment, election, membership, replication
 from .....raft.core import leader_timers as leading
 from .....raft.core import responses as answers
 from .....raft.core.log import RaftLog
@@ -178,5 +178,13 @@ MUTANTS = (
         "max(event.time_ns, state.log.last_time_ns)",
         "event.time_ns",
         "test_scenarios.py::test_entry_timestamps_follow_the_wall_clock_but_never_go_back",
+    ),
+    # -- membership
+    _mutant(
+        "a new leader changes the membership before its first commit",
+        membership._why_not_now,
+        "state.commit_index < state.term_start_index",
+        "False",
+        "scenarios/test_texts.py::test_scenario_output_matches_its_text[s23_two_changes_from_one_base]",
     ),
 )

@@ -12,9 +12,6 @@ from types import ModuleType
 
 import pytest
 
-from fencepost.raft.core import commitment, election, membership
-
-from ..planting import planted
 from .adapter import NOT_APPLICABLE, Adapter
 
 FIELDS = ["role", "term", "vote", "commit", "lead", "log", "config"]
@@ -62,33 +59,3 @@ def test_states_match_etcd_whenever_no_message_is_in_flight(replay: ModuleType, 
         assert not differences, "\n".join(differences)
         points += compared
     assert points >= POINTS_LEAST
-
-
-@pytest.mark.parametrize(
-    ("name", "function", "line", "fault"),
-    [
-        (
-            "confchange_v1_remove_leader_stepdown",
-            membership.configuration_committed,
-            "state.options.step_down_on_removal and",
-            "False and",
-        ),
-        (
-            "confchange_v2_add_double_auto",
-            membership.configuration_committed,
-            "configuration.auto_leave and",
-            "False and",
-        ),
-        ("prevote", election.handle_pre_vote_response, "_count_pre_votes(state)", "pass"),
-        ("campaign", commitment.advance_commit_index, "state.commit_index = index", "state.commit_index = index - 1"),
-    ],
-)
-def test_the_comparison_sees_a_planted_fault(
-    replay: ModuleType, conformance_folder: Path, name: str, function: object, line: str, fault: str
-) -> None:
-    with planted(function, line, fault):  # type: ignore[arg-type]
-        try:
-            _, differences = _compare(replay, conformance_folder, name)
-        except AssertionError as error:
-            differences = [str(error)]
-    assert differences

@@ -6,9 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.raft.core import membership
-
-from ..planting import planted
 from .texts import FOLDER, differences, parse
 
 TEXTS = sorted(FOLDER.glob("*.txt"))
@@ -27,13 +24,6 @@ def test_scenario_texts_are_not_trivial() -> None:
         parts = parse(path.read_text())
         assert len(parts) >= 5, path.name
         assert any(part.expected != ["ok"] for part in parts), path.name
-
-
-def test_scenario_detects_a_planted_fault() -> None:
-    text = (FOLDER / "s23_two_changes_from_one_base.txt").read_text()
-    assert not differences(text)
-    with planted(membership._why_not_now, "state.commit_index < state.term_start_index", "False"):
-        assert differences(text)
 
 
 def test_directive_without_separator_is_refused() -> None:
