@@ -255,7 +255,7 @@ class Cluster(Generic[M]):
             if asyncio.get_running_loop().time() >= deadline:
                 roles = [f"{name}  {node.status.role}" for name, node in self.nodes.items()]
                 raise NoLeader(f"no leader within {timeout_s:g} s", tried=roles)
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(POLL_S)  # No single node reports that the cluster has a leader, so poll.
         return max(leaders, key=lambda name: self.nodes[name].status.term)
 
     def _leads(self, name: str) -> bool:
@@ -283,4 +283,4 @@ class Cluster(Generic[M]):
             except (TransferRefused, NotLeader, OutcomeUnknown):
                 if asyncio.get_running_loop().time() >= deadline:
                     raise
-                await asyncio.sleep(POLL_S)
+                await asyncio.sleep(POLL_S)  # Give the cluster time to settle before the next try.

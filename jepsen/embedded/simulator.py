@@ -79,7 +79,7 @@ class Simulator(SimLoop):
             return self.between(*_SYNC_NS)
 
         def thread() -> SimLoop:
-            return SimLoop(self.agenda, self.clock)  # type: ignore[abstract]
+            return SimLoop(self.agenda, self.clock)  # type: ignore[abstract]  # It omits sockets and subprocesses.
 
         return Platform(
             clock=self.clock,
@@ -101,12 +101,12 @@ class Simulator(SimLoop):
 
     # -- the asyncio interface ----------------------------------------------------------------------
 
-    def call_soon(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> Handle:  # type: ignore[override]
+    def call_soon(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> Handle:  # type: ignore[override]  # The simulator has its own handles.
         return (
             super().call_soon(callback, *args) if context is None else super().call_soon(context.run, callback, *args)
         )
 
-    def run_in_executor(self, executor: object, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
+    def run_in_executor(self, executor: object, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]  # The arguments are typed loosely.
         done: asyncio.Future[T] = self.create_future()
         try:
             done.set_result(func(*args))
@@ -114,13 +114,13 @@ class Simulator(SimLoop):
             done.set_exception(error)
         return done
 
-    async def create_server(self, make: Callable[[], asyncio.Protocol], host: str, port: int) -> _Server:  # type: ignore[override]
+    async def create_server(self, make: Callable[[], asyncio.Protocol], host: str, port: int) -> _Server:  # type: ignore[override]  # Only the arguments in use.
         return _Server(self._servers, make, host, port or self.free_port())
 
-    async def create_connection(  # type: ignore[override]
+    async def create_connection(  # type: ignore[override]  # Only the arguments in use.
         self, make: Callable[[], asyncio.Protocol], host: str, port: int
     ) -> tuple[asyncio.Transport, asyncio.Protocol]:
-        await asyncio.sleep(self.between(*_LATENCY_NS) / SECOND)
+        await asyncio.sleep(self.between(*_LATENCY_NS) / SECOND)  # The handshake takes simulated time.
         if port not in self._servers:
             raise ConnectionRefusedError(errno.ECONNREFUSED, f"nothing listens on {host}:{port}")
         # Each end has its own random stream, so that delays do not depend on the order in which connections are closed.

@@ -163,7 +163,7 @@ class Properties(Observer):
         self._notify("started", seen)
         seen.pending.clear()
         seen.settled = is_settled(node.raft)
-        node.raft.step = watched(seen, self._check_step)  # type: ignore[method-assign, assignment]
+        node.raft.step = watched(seen, self._check_step)  # type: ignore[method-assign, assignment]  # Wraps this one node's step.
 
     def _adopt(self, seen: ObservedNode) -> None:
         """Add to the checker's committed log the entries that were already committed on this node's disk before the
@@ -276,14 +276,14 @@ class Properties(Observer):
         node = self._nodes[source]
         kind = type(message)
         if kind is AppendEntries:
-            if message.term <= node.spoken_term and message.sent_at < node.renews_until:  # type: ignore[union-attr]
+            if message.term <= node.spoken_term and message.sent_at < node.renews_until:  # type: ignore[union-attr]  # kind is the message's type.
                 return
         elif kind in (StateDigest, ClockQuery, ClockReading):
             return  # These messages say nothing about the sender's term or log.
         elif (
             kind is AppendEntriesResponse
             and message.term == node.vouched_term
-            and message.match_index <= node.vouched_index  # type: ignore[union-attr]
+            and message.match_index <= node.vouched_index  # type: ignore[union-attr]  # kind is the message's type.
         ):
             return
         self._notify("said", node, to, message)

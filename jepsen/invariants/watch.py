@@ -84,7 +84,7 @@ def watched(node: ObservedNode, full_check: FullCheck) -> Callable[[Event], Effe
             if raft.role is leader:
                 if _leader_is_idle(raft, effects):
                     if kind is Receive:
-                        note_contact(node, event)  # type: ignore[arg-type]
+                        note_contact(node, event)  # type: ignore[arg-type]  # kind is the event's type.
                         node.quorum_contact = raft.quorum_contact
                     return effects
             elif not raft.progress and not raft.uncommitted:
@@ -140,7 +140,7 @@ def note_contact(node: ObservedNode, event: Receive) -> None:
     _, source, message = event
     if type(message) in _ANSWERS and message.term == node.raft.current_term:
         contacts = node.contacts
-        sent_at = message.sent_at  # type: ignore[union-attr]
+        sent_at = message.sent_at  # type: ignore[union-attr]  # Every type in _ANSWERS has this field.
         if source not in contacts or contacts[source] < sent_at:
             contacts[source] = sent_at
 

@@ -91,7 +91,7 @@ class Contenders:
             # faults.
             with suppress(FencepostError):
                 await holder.session.ask(UpgradeCluster())
-            await asyncio.sleep(0.5)
+            await asyncio.sleep(0.5)  # Wait in simulated time before the next campaign.
 
     async def _work(self, holder: HolderProcess, leader: Leader, steps: int) -> None:
         properties = self._properties
@@ -109,9 +109,9 @@ class Contenders:
                     properties.saved(leader.scope, checkpoint)
                 if steps == 1 or not self._repeat:
                     break
-                await asyncio.sleep(self.ttl_ns / 10 / SECOND)
+                await asyncio.sleep(self.ttl_ns / 10 / SECOND)  # A step of work takes simulated time.
         except asyncio.CancelledError:
-            await asyncio.sleep(leader.margin_s / 2)
+            await asyncio.sleep(leader.margin_s / 2)  # Cleaning up takes half of the margin, in simulated time.
             raise
         finally:
             self.working.remove(holder)

@@ -46,7 +46,7 @@ class _Subscriber:
                     # The next entries have been compacted, so skip to the node's current state, as a real subscriber
                     # would.
                     self.after = node.applier.last_applied
-                await asyncio.sleep(RETRY_S)
+                await asyncio.sleep(RETRY_S)  # Wait in simulated time before subscribing again.
 
 
 class Subscribers(Observer):

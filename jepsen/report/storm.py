@@ -191,7 +191,7 @@ def _watch(world: World, name: str, seen: Storm, began_ns: int) -> None:
         arrive(request)
 
     # Count calls in ``arrive``, which every call passes through whatever its outcome.
-    outside.arrive = counted  # type: ignore[method-assign]
+    outside.arrive = counted  # type: ignore[method-assign]  # Wraps this one resource.
 
 
 def _fail_over(world: World, seen: Storm, began_ns: int, *, freeze: bool) -> None:

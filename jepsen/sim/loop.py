@@ -47,19 +47,19 @@ class SimLoop(asyncio.AbstractEventLoop):
     def time(self) -> float:
         return self.clock.monotonic_ns() / 1e9
 
-    def call_soon(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> Handle:  # type: ignore[override]
+    def call_soon(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> Handle:  # type: ignore[override]  # The simulator has its own handles.
         handle = Handle(self, callback, args)
         self._append(handle)
         return handle
 
-    call_soon_threadsafe = call_soon  # type: ignore[assignment]
+    call_soon_threadsafe = call_soon  # type: ignore[assignment]  # The simulator has its own handles.
 
-    def call_later(  # type: ignore[override]
+    def call_later(  # type: ignore[override]  # The simulator has its own handles.
         self, delay: float, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> Handle:
         return self.call_after_ns(self.clock.true_ns(int(delay * 1e9 + 0.999)), callback, *args)
 
-    def call_at(  # type: ignore[override]
+    def call_at(  # type: ignore[override]  # The simulator has its own handles.
         self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> Handle:
         return self.call_later(when - self.time(), callback, *args)
@@ -73,7 +73,7 @@ class SimLoop(asyncio.AbstractEventLoop):
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
 
-    def create_task(  # type: ignore[override]
+    def create_task(  # type: ignore[override]  # Only the arguments in use.
         self, coro: Coroutine[Any, Any, T], *, name: str | None = None, context: Context | None = None
     ) -> asyncio.Task[T]:
         task = asyncio.Task(coro, loop=self, name=name)
@@ -137,7 +137,7 @@ class SimLoop(asyncio.AbstractEventLoop):
     def _await_free(self) -> None:
         if not self._awaited and not self.stopped and not self.dead:
             self._awaited = True
-            self.agenda.put(max(self._busy_until_ns, self.agenda.now_ns), Handle(_Free(), self._free, ()))  # type: ignore[arg-type]
+            self.agenda.put(max(self._busy_until_ns, self.agenda.now_ns), Handle(_Free(), self._free, ()))  # type: ignore[arg-type]  # _Free stands in for a loop.
 
     def _free(self) -> None:
         self._awaited = False

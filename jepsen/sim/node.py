@@ -53,7 +53,7 @@ class SimNode(WiredNode):
     writer: LogWriter
     transport: SimTransport
     runtime: SimRuntime
-    resources: dict[str, ResourceClient]  # type: ignore[assignment]
+    resources: dict[str, ResourceClient]  # type: ignore[assignment]  # A simulated node has only simulated clients.
 
     def __init__(self, world: World, host: Host, process: Process) -> None:
         self.name = host.name

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import groupby
 
 from .past import Disk, Log, Past, initial_state
@@ -72,7 +73,7 @@ def _may_vote(terms: tuple[int, ...], candidate: tuple[int, ...], term: int) -> 
 
 
 for _letter in "abcdef":
-    initial_state(f"figure-7{_letter}")(lambda past, letter=_letter: _figure_7(past, letter))  # type: ignore[misc]
+    initial_state(f"figure-7{_letter}")(partial(_figure_7, letter=_letter))
 
 
 @initial_state("no-op-uncommitted")

@@ -14,6 +14,7 @@ from ....raft.core.token import FencingToken
 from ....raft.node.apply.machines import Applier
 from ....raft.outbox.codec import Activation, OutboxEntry, encode
 from ....raft.outbox.machine import OutboxMachine
+from ....raft.ports import Attempt
 from ....storage.directory.identity import DataDirectory
 from ....storage.log.store import FileLogStore
 from ....storage.snapshots.store import FileSnapshotStore
@@ -112,7 +113,9 @@ class Past:
         guarantee = resource.spec.guarantee.value
         log.outbox(token.term, Activation(resource.name, token, self.holder(node), guarantee))
 
-    def call(self, resource: OutsideResource, kind: str, token: FencingToken, node: str, attempts: tuple = ()) -> None:  # type: ignore[type-arg]
+    def call(
+        self, resource: OutsideResource, kind: str, token: FencingToken, node: str, attempts: tuple[Attempt, ...] = ()
+    ) -> None:
         """Apply a call from a dead process, and drop the response."""
         resource._act(
             Request(kind, node, 1, token, self.holder(node), attempts, 0, lambda result, error: None),

@@ -96,7 +96,7 @@ MUTANTS = (
         "elif command.state in _FREE and command.resource not in blocked:",
         "elif False:",
     ),
-    _mutant("a paused resource is sent more commands", Dispatcher.paused.fget, "return ", "return False and "),  # type: ignore[attr-defined]
+    _mutant("a paused resource is sent more commands", Dispatcher.paused.fget, "return ", "return False and "),  # type: ignore[attr-defined]  # mypy takes the property for a method.
     _mutant(
         "an attempt that waited for its dispatch ignores a pause",
         Dispatcher.dispatched,
