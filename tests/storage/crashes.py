@@ -12,7 +12,7 @@ from fencepost.jepsen.sim.inodes import Directory, Inode
 TORN_PER_STEP = 6
 
 
-class Aftermath(NamedTuple):
+class CrashState(NamedTuple):
     """A disk after a crash, and the number of acknowledgements given before the crash."""
 
     disk: SimDisk
@@ -28,12 +28,12 @@ def contents(node: Inode | Directory) -> object:
 
 def crash_at_every_step(
     disk: SimDisk, act: Callable[[Callable[[], None]], None], *, torn_per_step: int = TORN_PER_STEP
-) -> list[Aftermath]:
+) -> list[CrashState]:
     """Run ``act`` once and collect the distinct crash states after each of its steps.
 
     ``act`` gets a function to call for each acknowledgement.
     """
-    found: dict[object, Aftermath] = {}
+    found: dict[object, CrashState] = {}
     acknowledged = 0
     steps = 0
 
@@ -50,7 +50,7 @@ def crash_at_every_step(
                 # A disk built from an image counts as fully synced. A killed process leaves unsynced data that a later
                 # power loss can still destroy, so that case uses ``after_kill``.
                 left = disk.after_kill() if kind == "kill" else SimDisk(image)
-                found[key] = Aftermath(left, acknowledged, f"{kind} after step {steps} ({operation})")
+                found[key] = CrashState(left, acknowledged, f"{kind} after step {steps} ({operation})")
 
     disk.after_step = after_step
     act(acknowledge)

@@ -26,9 +26,9 @@ def test_crash_leaves_the_old_or_the_new_term_and_vote_but_no_mix() -> None:
             log.at_durable = lambda sequence: acknowledge()
             log.wait(log.write(hard_state=HardState(5, "n2")))
 
-        aftermaths = crash_at_every_step(disk, save)
+        states = crash_at_every_step(disk, save)
     seen = set()
-    for left, acknowledged, what in aftermaths:
+    for left, acknowledged, what in states:
         pair = recover(left).hard_state
         assert pair in (HardState(4, "n1"), HardState(5, "n2")), what
         assert pair == HardState(5, "n2") or not acknowledged, what
@@ -47,9 +47,9 @@ def test_directory_initialization_is_completed_after_a_crash_at_any_step() -> No
         instances.append(directory.instance_id)
         directory.close()
 
-    aftermaths = crash_at_every_step(disk, act)
-    assert len(aftermaths) > 20
-    for left, _, what in aftermaths:
+    states = crash_at_every_step(disk, act)
+    assert len(states) > 20
+    for left, _, what in states:
         with opened(left) as log:
             assert log.recovered.entries == [], what
             assert log.directory.boot >= 1
@@ -76,10 +76,10 @@ def test_log_with_several_segments_survives_a_crash_at_any_step() -> None:
         log.close()
         recover(disk)
 
-    aftermaths = crash_at_every_step(disk, act)
-    assert len(aftermaths) > 60
+    states = crash_at_every_step(disk, act)
+    assert len(states) > 60
     whole = entries(1, 10, size=600)
-    for left, acknowledged, what in aftermaths:
+    for left, acknowledged, what in states:
         recovered = recover(left)
         held = len(recovered.entries)
         assert held >= acknowledged, what
@@ -148,8 +148,8 @@ def test_a_crash_between_truncation_and_append_leaves_the_old_log_or_the_new() -
             log.at_durable = lambda sequence: acknowledge()
             log.wait(log.write(entries(3, 4, term=2), truncate_from=3, hard_state=HardState(2, "")))
 
-        aftermaths = crash_at_every_step(disk, replace)
-    for left, acknowledged, what in aftermaths:
+        states = crash_at_every_step(disk, replace)
+    for left, acknowledged, what in states:
         recovered = recover(left)
         assert (recovered.entries, recovered.hard_state.term) in ((old, 1), (new, 2)), what
         assert recovered.entries == new or not acknowledged, what
@@ -165,8 +165,8 @@ def test_crash_while_saving_a_peer_instance_id_leaves_the_old_or_the_new_table()
         directory.remember_instance("n3", "bb")
         acknowledge()
 
-    aftermaths = crash_at_every_step(disk, act)
-    for left, acknowledged, what in aftermaths:
+    states = crash_at_every_step(disk, act)
+    for left, acknowledged, what in states:
         again = open_directory(left)
         expected = ({"n2": "aa", "n3": "bb"},) if acknowledged else ({"n2": "aa"}, {"n2": "aa", "n3": "bb"})
         assert again.known_instances() in expected, what

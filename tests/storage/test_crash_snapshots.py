@@ -1,6 +1,6 @@
 """Crashes a follower's log and snapshots after each disk operation. No committed entry may be lost (scenario S14).
 
-A "life" is a random workload. The follower appends, replaces and commits entries, takes snapshots and compacts its log,
+In a random workload, the follower appends, replaces and commits entries, takes snapshots and compacts its log,
 and receives newer snapshots and resets its log to them. The content of a committed entry depends only on its index, so
 the tests can compute the expected state at any index.
 """
@@ -21,7 +21,7 @@ from fencepost.storage.log.recovery import Recovered
 from fencepost.storage.log.store import FileLogStore
 from fencepost.storage.snapshots.store import FileSnapshotStore, check_log_follows
 
-from .crashes import Aftermath, crash_at_every_step
+from .crashes import CrashState, crash_at_every_step
 from .world import ROOT, Log, entries, label, label_of, open_directory, open_log
 
 SEEDS = (1, 2, 3)
@@ -118,7 +118,7 @@ class Follower:
         return label_of(state(index), index, term_of(index)), state(index)
 
 
-def aftermaths_of_a_life(seed: int, acts: int) -> list[Aftermath]:
+def crash_states_of_workload(seed: int, acts: int) -> list[CrashState]:
     disk = SimDisk()
     chance = Random(seed)
 
@@ -178,10 +178,10 @@ def holds(log: Recovered, snapshot: Snapshot) -> bool:
 
 def cut(seed: int, acts: int) -> int:
     """Check every crash state of one random workload, and return the number of states."""
-    aftermaths = aftermaths_of_a_life(seed, acts)
-    for left, acknowledged, what in aftermaths:
+    states = crash_states_of_workload(seed, acts)
+    for left, acknowledged, what in states:
         assert_nothing_is_lost(left, acknowledged, what)
-    return len(aftermaths)
+    return len(states)
 
 
 @pytest.mark.scenario("S14")
@@ -193,7 +193,7 @@ def test_log_and_snapshots_survive_a_crash_at_any_step(seed: int) -> None:
 def cut_again(seed: int, acts: int, sample: int) -> int:
     """Crash again at every step of recovering from a first crash. Return the number of states checked."""
     count = 0
-    for left, acknowledged, what in Random(seed).sample(aftermaths_of_a_life(seed, acts), sample):
+    for left, acknowledged, what in Random(seed).sample(crash_states_of_workload(seed, acts), sample):
         for there, _, second in crash_at_every_step(left, opening_of(left, acknowledged, what), torn_per_step=2):
             assert_nothing_is_lost(there, acknowledged, f"{what}, then {second}")
             count += 1

@@ -140,10 +140,10 @@ def test_recovery_interrupted_at_any_step_can_be_completed() -> None:
         force(disk)
         acknowledge()
 
-    aftermaths = crash_at_every_step(disk, act)
-    assert len(aftermaths) > 15
+    states = crash_at_every_step(disk, act)
+    assert len(states) > 15
     seen = set()
-    for left, acknowledged, what in aftermaths:
+    for left, acknowledged, what in states:
         if "recovering" in left.list_directory(ROOT):
             seen.add("unfinished")
             assert not acknowledged, what

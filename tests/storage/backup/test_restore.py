@@ -222,10 +222,10 @@ def test_restore_interrupted_at_any_step_can_be_completed() -> None:
         restore(disk)
         acknowledge()
 
-    aftermaths = crash_at_every_step(disk, act)
-    assert len(aftermaths) > 25
+    states = crash_at_every_step(disk, act)
+    assert len(states) > 25
     seen = set()
-    for left, acknowledged, what in aftermaths:
+    for left, acknowledged, what in states:
         names = names_in_root(left)
         if "identity" in names:
             seen.add("done")

@@ -137,10 +137,10 @@ def test_retry_after_a_full_disk_is_crash_safe_at_every_step() -> None:
         log.at_durable = lambda sequence: acknowledge()
         log.wait(log.write(entries(4, 4, size=6000)))
 
-    aftermaths = crash_at_every_step(disk, act)
+    states = crash_at_every_step(disk, act)
     assert not has_reserve(disk)
-    assert len(aftermaths) > 8
-    for left, acknowledged, what in aftermaths:
+    assert len(states) > 8
+    for left, acknowledged, what in states:
         found = recover(left, stepped=True).entries
         assert found in (whole[:3], whole), what
         assert found == whole or not acknowledged, what

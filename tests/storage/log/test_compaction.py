@@ -367,9 +367,9 @@ def test_compacted_log_never_starts_at_a_format_1_segment() -> None:
 @pytest.mark.scenario("S14")
 def test_upgrade_from_format_1_is_crash_safe() -> None:
     disk = format_1()
-    aftermaths = crash_at_every_step(disk, lambda acknowledge: _go_on(disk))
-    assert len(aftermaths) >= 10
-    for left, _, what in aftermaths:
+    states = crash_at_every_step(disk, lambda acknowledge: _go_on(disk))
+    assert len(states) >= 10
+    for left, _, what in states:
         found = recover(left)
         assert found.entries == HELD, what
         assert (found.hard_state, found.commit_index) == (HardState(2, ""), 8), what

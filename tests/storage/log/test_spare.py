@@ -251,9 +251,9 @@ def test_recycling_is_crash_safe_at_every_step() -> None:
             recycled += has_stale_records(disk, log)
         log.close()
 
-    aftermaths = crash_at_every_step(disk, act, torn_per_step=4)
+    states = crash_at_every_step(disk, act, torn_per_step=4)
     assert recycled > 5
-    for left, acknowledged, what in aftermaths:
+    for left, acknowledged, what in states:
         with opened(left, segment_bytes=SEGMENT_BYTES, stepped=True) as log:
             found = log.recovered
             # The first acknowledged write holds no entry, so the log may have one entry fewer than acknowledgements.

@@ -14,7 +14,7 @@ NO_TERM = HardState(0, "")
 
 
 @dataclass(frozen=True, slots=True)
-class Told:
+class ExpectedLog:
     """The expected state of a log after some writes. Compacted entries stay in this model; only a reset drops them."""
 
     hard_state: HardState = NO_TERM
@@ -52,16 +52,16 @@ class Told:
 
 
 @dataclass
-class Life:
+class RandomWrites:
     """A random sequence of valid writes to a log, with the expected state after each write."""
 
     chance: Random
-    told: list[Told] = field(default_factory=lambda: [Told()])
+    expected: list[ExpectedLog] = field(default_factory=lambda: [ExpectedLog()])
     """Item n is the expected state after n writes. The count continues when the log is reopened."""
 
     def write(self, log: Log) -> int:
         """Queue one random write, and return its sequence number in ``log``."""
-        chance, now = self.chance, self.told[-1]
+        chance, now = self.chance, self.expected[-1]
         kind = chance.choices(("entries", "conflict", "hard state", "compaction", "reset"), weights=(10, 2, 2, 4, 1))[0]
         hard_state = None
         truncate_from = compact_to = 0
@@ -75,7 +75,7 @@ class Life:
             now = self._truncated(now, truncate_from)
         if kind == "reset":
             reset = self._reset(now, term)
-            now = Told(now.hard_state, reset.last_index, reset.last_term, (), reset.last_index, reset.last_index)
+            now = ExpectedLog(now.hard_state, reset.last_index, reset.last_term, (), reset.last_index, reset.last_index)
         count = chance.randint(1, 3) if kind == "entries" else chance.choice((0, 0, 1))
         made = entries(now.last_index + 1, now.last_index + count, term, size=chance.choice((20, 200, 700)))
         last = now.last_index + count
@@ -83,8 +83,8 @@ class Life:
         committed = max(now.commit_index, commit_index)
         if kind == "compaction":
             compact_to = chance.randint(max(0, committed - 3), committed)
-        self.told.append(
-            Told(
+        self.expected.append(
+            ExpectedLog(
                 hard_state or now.hard_state,
                 now.base_index,
                 now.base_term,
@@ -103,10 +103,10 @@ class Life:
         )
 
     @staticmethod
-    def _truncated(now: Told, truncate_from: int) -> Told:
+    def _truncated(now: ExpectedLog, truncate_from: int) -> ExpectedLog:
         kept = now.entries[: truncate_from - 1 - now.base_index]
-        return Told(now.hard_state, now.base_index, now.base_term, kept, now.commit_index, now.compact_to)
+        return ExpectedLog(now.hard_state, now.base_index, now.base_term, kept, now.commit_index, now.compact_to)
 
-    def _reset(self, now: Told, term: int) -> Snapshot:
+    def _reset(self, now: ExpectedLog, term: int) -> Snapshot:
         """Choose a snapshot to reset the log to. It ends after the commit index, and may end after the last entry."""
         return label(now.commit_index + self.chance.randint(1, 6), term)
