@@ -1,8 +1,9 @@
 """Logs and snapshots that a release wrote must keep their meaning.
 
 Each file in ``stored/`` is a zlib-compressed MessagePack map: the ``entries`` of a random log with every type of
-record, and the ``snapshot`` and ``digests`` that they led to. Version 0.2.0 wrote those of levels 1 and 2. Never
-regenerate them: a failure here means that stored data would not load, or that nodes of two versions would diverge.
+record, and the ``snapshot`` and ``digests`` that they led to. Version 0.2.0 wrote those of levels 1 and 2, and 0.3.0
+that of level 3. Never regenerate them: a failure here means that stored data would not load, or that nodes of two
+versions would diverge.
 """
 
 import zlib
@@ -20,10 +21,14 @@ from fencepost.raft.outbox.invariants import check
 from fencepost.raft.outbox.machine import OutboxMachine
 
 
-@pytest.fixture(params=[1, 2])
-def stored(request):
-    data = (Path(__file__).parent / "stored" / f"level-{request.param}.bin").read_bytes()
+def read(level):
+    data = (Path(__file__).parent / "stored" / f"level-{level}.bin").read_bytes()
     return msgspec.msgpack.decode(zlib.decompress(data))
+
+
+@pytest.fixture(params=[1, 2, 3])
+def stored(request):
+    return read(request.param)
 
 
 def empty():
@@ -38,6 +43,24 @@ def test_a_stored_snapshot_loads(stored):
     assert applier.digests() == dict(stored["digests"])
     assert {each.state for each in outbox.commands.values()} == set(CommandState)
     assert all([outbox.elections, outbox.activations, outbox.tokens, any(outbox.retention)])
+
+
+def test_the_records_that_level_3_added_are_loaded():
+    stored = read(3)
+    types = {data[1] for _, _, kind, _, data in stored["entries"] if kind == EntryKind.OUTBOX}
+    assert types == set(range(codec.SUBMIT, codec.RETRY + 1))
+    outbox, applier = empty()
+    applier.adopt(applier.prepare(stored["snapshot"]), stored["entries"][-1][0])
+    assert {name: pause.note for name, pause in applier.cluster.pauses.items()} == {"mail": "maintenance"}
+    assert all([outbox.fenced_terms, outbox.purge.index, outbox.on_end, outbox.incarnations, outbox.archive.hidden])
+    assert outbox.follow_ups
+    assert all(each.metadata == {"tenant": each.command_id} for each in outbox.follow_ups.values())
+    commands = outbox.commands
+    assert (commands["s0"].metadata, commands["a0"].metadata) == ({"tenant": "s0"}, {"tenant": "a0"})
+    assert "a0" not in outbox.by_id, "this command is archived"
+    # A restore left it uncertain whether these two commands were executed.
+    uncertain = [(commands[name].state, commands[name].maybe_applied) for name in ("s8", "s9")]
+    assert uncertain == [(CommandState.COMMITTED, True), (CommandState.IN_DOUBT, True)]
 
 
 def test_a_stored_log_leads_to_the_stored_snapshot(stored):
