@@ -94,4 +94,6 @@ def main(group: str, part: str = "") -> int:
 
 
 if __name__ == "__main__":
+    # Make multiprocessing find this module by its path, because conftest.py removes the root from sys.path.
+    __spec__ = None
     sys.exit(main(*sys.argv[1:]))

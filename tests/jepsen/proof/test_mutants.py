@@ -62,7 +62,8 @@ def test_each_named_test_exists() -> None:
 
 @pytest.mark.endure
 @pytest.mark.parametrize(
-    "group", [pytest.param(group, marks=pytest.mark.servers if group == "guards" else ()) for group in GROUPS]
+    "group",
+    [pytest.param(group, marks=pytest.mark.servers if group in ("guards", "proxy") else ()) for group in GROUPS],
 )
 def test_named_tests_catch_their_mutants(group: str) -> None:
     command = [sys.executable, "-m", "tests.jepsen.proof.hunting", group]
