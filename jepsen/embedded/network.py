@@ -130,5 +130,6 @@ class _Accepted(_End):
             super().data_received(data)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._connecting.cancel()
+        # Let the other end finish connecting. If it were cancelled just after ``connection_made``, uvloop would close
+        # it without calling ``connection_lost``, and ``Network.close`` would wait for it forever.
         self._connecting.add_done_callback(lambda _: _End.connection_lost(self, exc))
