@@ -3,7 +3,7 @@
 import pytest
 
 from fencepost.raft.core.errors import Outcome
-from fencepost.raft.node import service
+from fencepost.raft.node import answers, service
 from fencepost.raft.node.admin import members
 from fencepost.raft.ports import AnswerStatus, Wait
 
@@ -25,16 +25,18 @@ def test_admin_call_that_raises_after_its_change_was_committed_is_answered_as_un
 
 
 @pytest.mark.parametrize(
-    ("step", "status"), [("decode_submission", AnswerStatus.REFUSED), ("_done_answer", AnswerStatus.UNKNOWN)]
+    ("module", "step", "status"),
+    [(service, "decode_submission", AnswerStatus.REFUSED), (answers, "_done_answer", AnswerStatus.UNKNOWN)],
+    ids=["before", "after"],
 )
-def test_a_submission_that_raises_is_refused_only_if_it_was_not_committed(monkeypatch, step, status):
+def test_a_submission_that_raises_is_refused_only_if_it_was_not_committed(monkeypatch, module, step, status):
     def once(*_):
         monkeypatch.undo()
         broken()
 
     with World(seed=1) as world:
         leader = world.active_leader()
-        monkeypatch.setattr(service, step, once)
+        monkeypatch.setattr(module, step, once)
         requests = world.submit(leader, "a", "b", wait=Wait.COMMITTED)
         assert [world.answer(request).status for request in requests] == [status, AnswerStatus.DONE]
         assert ("a" in leader.machine.commands) == (status is AnswerStatus.UNKNOWN)
