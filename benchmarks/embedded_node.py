@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import sys
 import threading
 import time
@@ -78,6 +79,8 @@ def serve_pysyncobj(name: str, own: str, others: dict[str, str], folder: Path, *
             self.count, self.value = self.count + 1, value
             return self.count
 
+    # With these short timers the leader often resends entries, and its followers log a warning each time.
+    logging.getLogger("pysyncobj").addHandler(logging.NullHandler())
     options = SyncObjConf(
         journalFile=str(folder / f"{name}.journal"),
         fullDumpFile=str(folder / f"{name}.dump"),

@@ -34,7 +34,7 @@ async def wait(context: EffectContext, _: Any) -> None:
 @blocking.effect("charge", resource="api", payload=dict)
 def block(context: EffectContext, _: Any) -> None:
     os.write(_calls(), f"{context.operation_id}\n".encode())
-    time.sleep(DELAY_MS / 1000)
+    time.sleep(DELAY_MS / 1000)  # The handler stands for a blocking call to an API.
 
 
 async def balance(port: int, workers: list[int]) -> None:
