@@ -58,6 +58,7 @@ class Network:
         self._groups = []
         while self._relays:
             (await self._relays.popitem()[1]).close()
+        await asyncio.sleep(0)  # A connection that was just accepted registers itself in the next turn.
         while self._ends:
             self.partition([])
             await asyncio.wait([end.closed for end in self._ends])

@@ -7,7 +7,7 @@ tokens.
 Each step is durable before the next, and a rerun after a crash skips completed steps:
 
 1. Write the plan to ``recovering``, which stops nodes from starting on the directory.
-2. Append the new configuration in a new term.
+2. Append the new configuration in a new term. The core recognises that entry (see ``RaftState.recovery_index``).
 3. Forget the peers' instance ids, so that their node ids can be reused with empty directories.
 4. Write the new incarnation to ``identity``.
 5. Remove ``recovering``.
