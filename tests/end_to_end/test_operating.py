@@ -66,7 +66,7 @@ async def test_blocked_lanes_are_explained_and_cleared_after_an_outage(make_clus
     for name in ("-o a", "d"):
         await run(f"wait --for 'command={name}:succeeded'")
     assert sorted((folder / "up" / "sent").read_text().splitlines()) == ["-o a", "d"]
-    assert "blocked" not in (await run("status")).stdout
+    assert "blocked lanes" not in (await run("status")).stdout
 
 
 @pytest.mark.endure

@@ -379,6 +379,7 @@ async def test_names_are_resolved_at_every_dial() -> None:
         await until(lambda: one.links()["n2"].connected, "connected when the name appeared")
         # The peer moves to another port under the same name, and the first of the name's two addresses is dead.
         await two.close()
+        await until(lambda: not one.links()["n2"].connected, "disconnected")
         dead, moved = unused_address(), unused_address()
         two = transport_of(local_node("n2"), moved, {"n1": one.address}, handler)
         await two.start()
