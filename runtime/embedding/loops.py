@@ -62,6 +62,12 @@ def iterates_on_owner_loop(method: F) -> F:
     async def iterate(self: Any, /, *args: Any, **kwargs: Any) -> AsyncGenerator[Any, None]:
         source = method(self, *args, **kwargs)
         while (item := await step(self, source)) is not None:
-            yield item
+            try:
+                yield item
+            except GeneratorExit:
+                # Otherwise asyncio would close the source later, in a task of its own. The sources only return when
+                # they are closed, so that can happen on this loop.
+                await source.aclose()
+                raise
 
     return cast(F, iterate)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable, Collection
+from contextlib import aclosing
 from pathlib import Path
 from types import TracebackType
 from typing import IO, Any, Generic, TypeVar, overload
@@ -336,8 +337,10 @@ class Node(Generic[C, R]):
         :meth:`read_with_index` then gives a state to continue from.
         """
         running = self._running
-        async for entry in follow(running.server.loop, running.watch, running.connection, self._machine, start):
-            yield entry
+        applied = follow(running.server.loop, running.watch, running.connection, self._machine, start)
+        async with aclosing(applied):
+            async for entry in applied:
+                yield entry
         running.raise_if_failed()
 
     @iterates_on_owner_loop

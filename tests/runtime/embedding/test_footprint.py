@@ -63,6 +63,8 @@ def test_closed_nodes_leave_process_unchanged(tmp_path: Path) -> None:
             await cluster.stop("n1", "n2", "n3")
             await entries.aclose()
             await changes.aclose()
+            await asyncio.sleep(0)  # A generator that was left to the garbage collector would now have a task.
+            assert not [task for task in asyncio.all_tasks() if "async_generator" in repr(task)]
         assert asyncio.all_tasks() == {asyncio.current_task()}
 
     with asyncio.Runner() as runner:
