@@ -50,7 +50,8 @@ class MemberCalls:
             raise _refused(f"{node} is a learner of this cluster already", f"fencepost member promote {node}")
         if node in configuration.members:
             raise _refused(f"{node} is a member of this cluster already")
-        taken = [member for member, used in self.addresses().items() if used == address]
+        # A node that was just removed is still dialled for a while, but its address is free.
+        taken = [member for member in configuration.members if self.addresses().get(member) == address]
         if taken:
             raise _refused(f"{address} is the address of {taken[0]}", "give the new node an address of its own")
         try:

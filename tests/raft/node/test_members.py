@@ -130,6 +130,17 @@ def test_removed_node_is_harmless_and_its_id_cannot_be_reused() -> None:
         assert "removed already" in world.error(leader, "member.remove", node=gone.name).message
 
 
+def test_address_of_a_removed_node_can_be_reused_at_once() -> None:
+    with World(seed=5) as world:
+        leader = world.active_leader()
+        gone = next(node.name for node in world.up() if node is not leader)
+        world.crash(gone)
+        world.reply(leader, "member.remove", node=gone)
+        assert gone in leader.raft.departing, "the leader still tries to tell the node of its removal"
+        body = world.reply(leader, "member.add", node="n4", address=f"{gone}:1", learner=True)
+        assert body["configuration"]["addresses"] == {"n4": f"{gone}:1"}
+
+
 def test_leader_that_removes_itself_answers_and_steps_down() -> None:
     with World(seed=6) as world:
         leader = world.active_leader()
