@@ -219,7 +219,7 @@ async def drive(
     call: ApiCall, target: Target, callers: int, row: Row, seconds: float, processes: list[int]
 ) -> tuple[float, float]:
     """Calls a second after a warm-up, and the microseconds of CPU that ``processes`` spend on one."""
-    numbers, done, running = itertools.count(), 0, True
+    numbers, done, running, answered = itertools.count(), 0, True, asyncio.Event()
 
     async def caller(start_s: float) -> None:
         nonlocal done
@@ -227,18 +227,25 @@ async def drive(
         while running:
             await call(f"c-{next(numbers):09}")
             done += 1
+            answered.set()
+
+    async def run_for(least_s: float) -> None:
+        """Wait this long, and until a call has been answered. On a busy machine, that can outlast a short run."""
+        answered.clear()
+        await asyncio.sleep(least_s)
+        await answered.wait()
 
     async with asyncio.TaskGroup() as tasks:
         for number in range(callers):
             tasks.create_task(caller(row.delay_ms / 1000 * number / row.at_once))
-        await asyncio.sleep(seconds / 4 + 4 * row.delay_ms / 1000)
+        await run_for(seconds / 4 + 4 * row.delay_ms / 1000)
         used_s, before, started = processor_s(processes), done, time.monotonic()
-        await asyncio.sleep(seconds)
+        await run_for(seconds)
         calls, elapsed_s, running = done - before, time.monotonic() - started, False
         used_s = processor_s(processes) - used_s
     if (received := await target.received()) != done:
         raise RuntimeError(f"{done} calls were acknowledged, and the target has {received}")
-    return calls / elapsed_s, used_s / max(calls, 1) * 1e6
+    return calls / elapsed_s, used_s / calls * 1e6
 
 
 async def measure(row: Row, seconds: float, *, bare: bool) -> tuple[float, float]:
