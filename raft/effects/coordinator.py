@@ -318,9 +318,12 @@ class EffectsCoordinator:
         return None if managed is None else managed.dispatch_policy.limits
 
     def startable(self, command: CommandRecord) -> bool:
-        """False if the command's effect is undefined, or its lane waits for a start time that has not come yet."""
+        """False if the command's resource lacks its effect, or its lane waits for a start time in the future.
+
+        A resource that this node does not define proves nothing, because an earlier leader may have defined it.
+        """
         resource = self._resources.get(command.resource)
-        if resource is None or command.effect not in resource.effects:
+        if resource is not None and command.effect not in resource.effects:
             return False
         pending = self._machine.pending.get(command.resource, {}).values()
         return not is_behind_scheduled(command, pending, self._node_loop.cluster_time_ns())

@@ -252,3 +252,8 @@ def test_after_a_failover_only_commands_that_could_start_may_have_been_applied()
         new = world.active_leader()
         names = ("scheduled", "behind", "misspelt", "due")
         assert [name for name in names if world.reply(new, "command.get", id=name)["may_have_been_applied"]] == ["due"]
+
+        # The old leader may have executed the command, whether or not the new one still defines its resource.
+        new.reload("ledger", remove=True)
+        world.until(lambda: not new.effects.has_resource("ledger"))
+        assert world.reply(new, "command.get", id="due")["may_have_been_applied"]
