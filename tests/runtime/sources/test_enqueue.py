@@ -127,7 +127,7 @@ async def test_an_old_table_works_and_is_migrated_under_a_running_relay(shop):
         with TracerProvider().get_tracer("shop").start_as_current_span("checkout"):
             enqueue(shop.connection, "cards", "charge", 1)
         shop.execute("COMMIT")
-        await until(lambda: shop.charged == [1])
+        await until(lambda: shop.charged == [1] and not shop.errors())
 
         done = await asyncio.to_thread(run, "source", "init", "shop", "--config", str(shop.folder / "n1.toml"))
         assert "Added the columns" in done.stdout
