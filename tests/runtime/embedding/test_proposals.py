@@ -9,6 +9,7 @@ import pytest
 from fencepost import CommandInvalid, FencepostError, Node, OperationIdReused, Retention
 from fencepost.runtime.embedding.codec import MsgpackCodec
 from fencepost.runtime.embedding.envelope import Envelope, encode_envelope
+from tests.waiting import eventually_async
 
 from .support import Add, Counters, counting
 
@@ -65,6 +66,12 @@ async def test_the_entries_iterator_omits_repeated_and_refused_proposals_also_af
         await node.propose(Add("end", 0))
         applied = [Add("a", number) for number in range(6)]
         assert await commands_until_end(node) == applied
+
+        async def snapshot_has_a_command():
+            snapshot = node._started.server.raft.snapshot
+            return snapshot is not None and snapshot.last_index >= cluster.machines["n1"].applied[0]
+
+        await eventually_async(snapshot_has_a_command, within_s=30, what="a snapshot")
         await cluster.restart()
         assert await commands_until_end(cluster.nodes["n1"]) == applied
         assert len(cluster.machines["n1"].applied) < 7, "the rest came from a snapshot"
