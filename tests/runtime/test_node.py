@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack
+from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 
@@ -21,6 +21,7 @@ from fencepost.runtime.node import Server
 from fencepost.transport.client.api import Client
 
 from ..waiting import eventually_async
+from .elections import CALM_S, electing
 
 LEDGER = """
 [resources.ledger]
@@ -87,8 +88,8 @@ class Servers:
 
     def __init__(self, folder: Path, *names: str) -> None:
         self.folder = folder
-        self._reserved = ExitStack()
-        self.peers = free_peer_addresses(names, reserved=self._reserved)
+        self._held = AsyncExitStack()
+        self.peers = free_peer_addresses(names, reserved=self._held)
         self.nodes: dict[str, Server] = {}
 
     def write(self, name: str, peers: Iterable[str], *, join: bool = False) -> None:
@@ -97,7 +98,7 @@ class Servers:
         (self.folder / f"{name}.toml").write_text(
             f'[cluster]\nid = "several"\njoin = {str(join).lower()}\n'
             f'[node]\nid = "{name}"\ndata_dir = "{name}"\npeer = "{self.peers[name]}"\n'
-            f'client = "{host}:{int(port) + 100}"\n[raft]\nheartbeat = "50ms"\nelection_timeout = "400ms"\n'
+            f'client = "{host}:{int(port) + 100}"\n[raft]\nheartbeat = "50ms"\nelection_timeout = "{CALM_S}s"\n'
             f'[snapshots]\nentries = 50\nretained = 10\nchunk = "1KiB"\n[storage]\nsegment = "64KiB"\n'
             f"[peers]\n{others}" + LEDGER
         )
@@ -126,10 +127,11 @@ class Servers:
         await eventually_async(look, within_s=20, what="it")
 
     async def __aenter__(self) -> Servers:
+        await self._held.enter_async_context(electing(self.nodes.values))
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self._reserved.close()
+        await self._held.aclose()
         for node in self.nodes.values():
             await node.close()
 

@@ -24,8 +24,11 @@ from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses
 from fencepost.raft.core.level import LevelTooLow
 from fencepost.runtime.http.metrics import scrape
 from tests.project.run_benchmark import run
+from tests.runtime.elections import patient_leaders
 from tests.runtime.embedding.support import counting
 from tests.waiting import eventually_async
+
+__all__ = ["patient_leaders"]
 
 
 async def take(client, scope="jobs", **options):

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import json
 import threading
-from collections.abc import Iterable
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from fencepost import Effect, EffectContext, Outbox, Permanent, Retry, Retryable
 from fencepost.testing import Cluster
+
+from ..elections import CALM_S, electing
 
 
 @dataclass(frozen=True)
@@ -88,3 +91,13 @@ def mailing(post: Post, **options: Any) -> tuple[Outbox, Effect[Mail, Sent]]:
 
 def counting(folder: Path, nodes: int = 1, **options: Any) -> Cluster[Counters]:
     return Cluster(nodes, machine=Counters, folder=folder, cluster_id="embedded", **options)
+
+
+@asynccontextmanager
+async def calm(folder: Path, nodes: int, **options: Any) -> AsyncIterator[Cluster[Counters]]:
+    """Like :func:`counting`, but a leader keeps leading until the test replaces it."""
+    async with (
+        counting(folder, nodes, election_timeout_s=CALM_S, **options) as cluster,
+        electing(lambda: [node._started.server for node in cluster.nodes.values()]),
+    ):
+        yield cluster

@@ -13,7 +13,7 @@ from fencepost import Client, StorageError, SyncClient
 from fencepost.storage.backup.files import backup_contents
 from fencepost.storage.backup.paths import open_backup
 
-from .support import Add, counting
+from .support import Add, calm, counting
 
 
 def state_in(source) -> bytes:
@@ -22,7 +22,7 @@ def state_in(source) -> bytes:
 
 
 async def test_a_follower_and_both_clients_save_the_acknowledged_state(tmp_path: Path) -> None:
-    async with counting(tmp_path, 3) as cluster:
+    async with calm(tmp_path, 3) as cluster:
         follower = await cluster.follower()
         applied = await cluster.nodes[await cluster.leader()].propose(Add("a", 7))
         saved = await cluster.nodes[follower].backup(tmp_path / "node")

@@ -14,14 +14,14 @@ from .support import Add, Counters
 
 async def isolate_the_leader() -> None:
     async with Cluster(3, machine=Counters) as cluster:
+        await cluster.nodes[await cluster.leader()].propose(Add("a", 1), id="before")
         old = await cluster.leader()
-        await cluster.nodes[old].propose(Add("a", 1))
         cluster.partition(old)
         with pytest.raises((OutcomeUnknown, NoLeader, NoEndpoint)):
             await cluster.nodes[old].propose(Add("lost", 1), timeout=0.2)
         new = await cluster.leader()
         assert new != old
-        await cluster.nodes[new].propose(Add("a", 1))
+        await cluster.nodes[new].propose(Add("a", 1), id="after")
         assert cluster.machines[old].values == {"a": 1}
         cluster.heal()
         assert await cluster.nodes[old].read(lambda: cluster.machines[old].values) == {"a": 2}

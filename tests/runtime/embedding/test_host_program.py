@@ -4,13 +4,14 @@ import asyncio
 import sys
 import threading
 import uuid
+from dataclasses import replace
 
 import pytest
 from structlog.testing import capture_logs
 
 from fencepost import CommandInvalid, ConfigurationError, Node, Outbox, OutcomeUnknown, Retry
 
-from .support import Add, Counters, counting
+from .support import Add, Counters, calm, counting
 
 
 def jobs(handler):
@@ -65,11 +66,13 @@ async def test_a_leader_that_loses_its_quorum_cancels_its_async_handlers(tmp_pat
         effects[outbox] = effect
         return outbox
 
-    async with counting(tmp_path, 2, outbox=make) as cluster:
-        outbox = cluster.outboxes[await cluster.leader()]
+    async with calm(tmp_path, 2, outbox=make) as cluster:
+        leader = await cluster.leader()
+        outbox, raft = cluster.outboxes[leader], cluster.nodes[leader]._started.server.raft
         await outbox.submit(effects[outbox], 0)
         assert await asyncio.to_thread(entered.wait, 20)
         await cluster.stop(await cluster.follower(), hand_over=False)
+        raft.options = replace(raft.options, election_timeout=300_000_000)  # The leader notices the loss sooner.
         assert await asyncio.to_thread(cancelled.wait, 20)
 
 

@@ -11,11 +11,11 @@ from fencepost import ChangeRefused, Node
 from fencepost.testing import Cluster, simulate
 from tests.cli.running import run
 
-from .support import Add, Counters, counting
+from .support import Add, Counters, calm, counting
 
 
-async def add_promote_and_remove() -> None:
-    async with Cluster(2, machine=Counters) as cluster:
+async def test_members_change_from_any_node(tmp_path):
+    async with calm(tmp_path, 2) as cluster:
         node = cluster.nodes[await cluster.follower()]
         await node.propose(Add("a", 7))
         assert (await node.add_member("n3", await cluster.start_new("n3"), learner=True)).learners == ["n3"]
@@ -33,10 +33,6 @@ async def add_promote_and_remove() -> None:
         assert [name for name, each in cluster.nodes.items() if each.status.removed] == [leader]
         assert not cluster.nodes[leader].status.ready
         assert (await new.propose(Add("a", 1), id="after")).result == 8
-
-
-async def test_members_change_from_any_node():
-    await add_promote_and_remove()
 
 
 @pytest.mark.parametrize("seed", range(4))

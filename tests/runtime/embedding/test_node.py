@@ -32,13 +32,13 @@ from fencepost.runtime.embedding.dedupe import Ids, Remembered
 from fencepost.runtime.embedding.settings import configuration_of
 from tests.waiting import eventually_async
 
-from .support import Add, Counters, counting
+from .support import Add, Counters, calm, counting
 
 THREE = ("n1", "n2", "n3")
 
 
 async def test_id_is_applied_once_across_failover_restart_and_snapshot(tmp_path: Path) -> None:
-    async with counting(tmp_path, 3, snapshot_entries=20, retained_entries=5) as cluster:
+    async with calm(tmp_path, 3, snapshot_entries=20, retained_entries=5) as cluster:
         leader, follower = await cluster.leader(), await cluster.follower()
         first = await cluster.nodes[leader].propose(Add("a", 5), id="x")
         assert (first.result, first.replayed) == (5, False)
@@ -65,8 +65,7 @@ async def test_id_is_applied_once_across_failover_restart_and_snapshot(tmp_path:
         assert (late.result, late.index, late.replayed) == (12, missed.index, True)
 
         # All nodes restart from their disks.
-        await cluster.stop(*THREE)
-        await cluster.start(*THREE)
+        await cluster.restart()
         with pytest.raises(OperationIdReused):
             await cluster.nodes["n1"].propose(Add("c", 1), id="x")
         assert (await cluster.nodes["n2"].propose(Add("a", 5), id="x")).replayed
@@ -140,7 +139,7 @@ async def test_invalid_command_is_not_sent(tmp_path: Path) -> None:
 
 
 async def test_linearizable_reads_need_a_quorum_and_stale_reads_do_not(tmp_path: Path) -> None:
-    async with counting(tmp_path, 3) as cluster:
+    async with calm(tmp_path, 3) as cluster:
         assert await cluster.nodes["n1"].read(lambda: 7) == 7, "a read waits for the first election"
         leader, follower = await cluster.leader(), await cluster.follower()
         for number in range(20):
@@ -182,7 +181,7 @@ async def test_linearizable_reads_need_a_quorum_and_stale_reads_do_not(tmp_path:
 
 
 async def test_the_entries_iterator_yields_stored_and_new_entries(tmp_path: Path) -> None:
-    async with counting(tmp_path, 3) as cluster:
+    async with calm(tmp_path, 3) as cluster:
         leader, follower = await cluster.leader(), await cluster.follower()
         for number in range(3):
             await cluster.nodes[leader].propose(Add("a", number), id=f"id-{number}")
@@ -234,7 +233,7 @@ async def test_new_leader_is_reported_after_applying_its_log(tmp_path: Path) -> 
 
 
 async def test_leadership_is_reported_only_after_an_entry_of_the_new_term_is_applied(tmp_path: Path) -> None:
-    async with counting(tmp_path, 3) as cluster:
+    async with calm(tmp_path, 3) as cluster:
         leader, follower = await cluster.leader(), await cluster.follower()
         led = await cluster.nodes[leader].led()
         assert led.leads
@@ -302,7 +301,7 @@ async def test_apply_error_stops_node_and_fails_all_calls(tmp_path: Path) -> Non
 
 
 async def test_cancelled_proposals_leak_nothing(tmp_path: Path) -> None:
-    async with counting(tmp_path, 3) as cluster:
+    async with calm(tmp_path, 3) as cluster:
         for name in (await cluster.leader(), await cluster.follower()):
             node = cluster.nodes[name]
             tasks = [asyncio.create_task(node.propose(Add("a", 1), id=f"{name}-{number}")) for number in range(20)]
@@ -325,7 +324,7 @@ async def test_cancelled_proposals_leak_nothing(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("hand_over", [True, pytest.param(False, marks=pytest.mark.endure)])
 async def test_close_fails_pending_calls_with_correct_outcome(tmp_path: Path, hand_over: bool) -> None:
-    async with counting(tmp_path, 3) as cluster:
+    async with calm(tmp_path, 3) as cluster:
         leader = await cluster.leader()
         node = cluster.nodes[leader]
         tasks = [asyncio.create_task(node.propose(Add("a", 1), id=f"{number}")) for number in range(200)]
@@ -352,7 +351,7 @@ async def test_close_fails_pending_calls_with_correct_outcome(tmp_path: Path, ha
 
 
 async def test_uncommitted_proposal_is_unknown_after_close(tmp_path: Path) -> None:
-    async with counting(tmp_path, 3) as cluster:
+    async with calm(tmp_path, 3) as cluster:
         leader = await cluster.leader()
         node = cluster.nodes[leader]
         await node.propose(Add("a", 1))

@@ -34,7 +34,7 @@ from fencepost import (
 from fencepost.raft.outbox.codec import Command
 from tests.waiting import eventually_async
 
-from .support import Add, Counters, Mail, Post, Sent, counting, mailing
+from .support import Add, Counters, Mail, Post, Sent, calm, counting, mailing
 
 
 class Row(TypedDict):
@@ -179,7 +179,7 @@ async def test_effect_runs_once_across_nodes_and_leaders(tmp_path: Path) -> None
         effects[str(id(outbox))] = send
         return outbox
 
-    async with counting(tmp_path, 3, outbox=make) as cluster:
+    async with calm(tmp_path, 3, outbox=make) as cluster:
 
         def sender(name: str) -> tuple[Outbox, Any]:
             return cluster.outboxes[name], effects[str(id(cluster.outboxes[name]))]

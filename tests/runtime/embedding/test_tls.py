@@ -28,7 +28,7 @@ async def test_a_follower_forwards_proposals_with_its_own_certificate(tmp_path):
                 tls=TlsSettings(**pki.issue(name, host="elsewhere.invalid")._asdict()),
             )
             nodes.append(await stack.enter_async_context(Node(settings, Counters())))
-        assert [(await node.propose(Add("a", 1))).result for node in nodes] == [1, 2]
+        assert [(await node.propose(Add("a", 1), id=node.status.node_id)).result for node in nodes] == [1, 2]
         async with Client([settings.client]) as plain:
             with pytest.raises(TlsFailed):
                 await plain.call("status", {})
