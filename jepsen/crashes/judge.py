@@ -6,7 +6,7 @@ all.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from random import Random
@@ -105,7 +105,7 @@ def match(found: Opened, known: Known) -> tuple[int, list[str]]:
 
 def difference(found: Opened, state: State, known: Known) -> str:
     """How the files differ from ``state``; empty if they match."""
-    if reason := log_difference(found, state):
+    if reason := log_difference(found.recovered, found.entries, state):
         return f"log: {reason}"
     if reason := _snapshot_difference(found, state):
         return f"snapshots: {reason}"
@@ -113,9 +113,8 @@ def difference(found: Opened, state: State, known: Known) -> str:
     return reason and f"identity: {reason}"
 
 
-def log_difference(found: Opened, state: State) -> str:
+def log_difference(log: Recovered, entries: Sequence[Entry], state: State) -> str:
     """How the log differs from ``state``. Compacted entries may still be present."""
-    log = found.recovered
     previous = log.previous_index
     if log.hard_state != state.hard_state:
         return f"term and vote are {log.hard_state}, not {state.hard_state}"
@@ -125,8 +124,8 @@ def log_difference(found: Opened, state: State) -> str:
         return f"it begins after {previous}; reset to {state.base_index}, compacted up to {state.compact_to}"
     if log.previous_term != state.term_at(previous):
         return f"the term at {previous} is {log.previous_term}, not {state.term_at(previous)}"
-    if tuple(found.entries) != state.entries[previous - state.base_index :]:
-        return f"its entries, up to {previous + len(found.entries)}, are not those up to {state.last_index}"
+    if tuple(entries) != state.entries[previous - state.base_index :]:
+        return f"its entries, up to {previous + len(entries)}, are not those up to {state.last_index}"
     return ""
 
 

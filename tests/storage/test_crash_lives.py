@@ -11,17 +11,19 @@ from random import Random
 
 import pytest
 
+from fencepost.jepsen.crashes.judge import log_difference
+from fencepost.jepsen.crashes.plan import State
 from fencepost.jepsen.sim.disk import SimDisk
 
 from .crashes import CrashState, crash_at_every_step
-from .random_writes import ExpectedLog, RandomWrites
+from .random_writes import RandomWrites
 from .world import open_log, recover
 
 SEGMENT_BYTES = 2500
 """A segment of this size holds three or four records."""
 
 
-def crash_states_of_workload(seed: int, writes: int) -> tuple[list[CrashState], list[ExpectedLog]]:
+def crash_states_of_workload(seed: int, writes: int) -> tuple[list[CrashState], list[State]]:
     """Run random writes, alone or in batches, and reopen the log from time to time.
 
     Return every crash state, and the expected state of the log after each write.
@@ -55,13 +57,13 @@ def crash_states_of_workload(seed: int, writes: int) -> tuple[list[CrashState], 
     return crash_at_every_step(disk, act, torn_per_step=3), workload.expected
 
 
-def assert_old_or_new(left: SimDisk, acknowledged: int, expected: list[ExpectedLog], what: str) -> None:
+def assert_old_or_new(left: SimDisk, acknowledged: int, expected: list[State], what: str) -> None:
     found = recover(left, stepped=True)
-    differences = [one.differs(found) for one in expected[acknowledged:]]
+    differences = [log_difference(found, found.entries, one) for one in expected[acknowledged:]]
     assert "" in differences, (what, differences[:3])
 
 
-def assert_all_old_or_new(states: list[CrashState], expected: list[ExpectedLog]) -> None:
+def assert_all_old_or_new(states: list[CrashState], expected: list[State]) -> None:
     for left, acknowledged, what in states:
         assert_old_or_new(left, acknowledged, expected, what)
 
@@ -80,7 +82,7 @@ def test_log_with_compactions_and_resets_survives_a_crash_at_any_step(seed: int)
     assert_all_old_or_new(states, expected)
 
 
-def cut_again_while_it_recovers(seed: int, states: list[CrashState], expected: list[ExpectedLog], sample: int) -> int:
+def cut_again_while_it_recovers(seed: int, states: list[CrashState], expected: list[State], sample: int) -> int:
     """Crash the recovery of ``sample`` crash states at every step. Return the number of resulting states checked."""
     count = 0
     for left, acknowledged, what in Random(seed).sample(states, sample):

@@ -153,7 +153,7 @@ def try_damage(files: Files, path: str, content: bytes, place: int, *, cut: bool
     try:
         found, differs = find(
             {**files.image, path: content},
-            lambda opened: [log_difference(opened, state) for state in possible],
+            lambda opened: [log_difference(opened.recovered, opened.entries, state) for state in possible],
         )
     except (StorageCorrupt, StorageFormatUnknown) as error:
         refusal = error
