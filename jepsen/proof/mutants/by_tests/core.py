@@ -84,7 +84,7 @@ MUTANTS = (
         RaftState.truncate_from,
         "write.last_index = min(write.last_index, index - 1)",
         "pass",
-        "test_scenarios.py::test_completing_an_overwritten_write_does_not_make_its_replacement_durable",
+        "test_scenarios_disks.py::test_completing_an_overwritten_write_does_not_make_its_replacement_durable",
     ),
     _mutant(
         "a truncation does not lower the durable index",
@@ -113,7 +113,7 @@ MUTANTS = (
         commitment.advance_commit_index,
         "state.durable_index",
         "state.log.last_index",
-        "test_scenarios.py::test_leaders_own_copy_counts_only_when_durable",
+        "test_scenarios_disks.py::test_leaders_own_copy_counts_only_when_durable",
     ),
     # -- the leader
     _mutant(
@@ -163,14 +163,14 @@ MUTANTS = (
         leading.leader_tick,
         "if state.disk_is_stalled():",
         "if False:",
-        "test_scenarios.py::test_leader_with_a_hung_disk_is_replaced",
+        "test_scenarios_disks.py::test_leader_with_a_hung_disk_is_replaced",
     ),
     _mutant(
         "a failed disk is forgotten",
         Raft._storage_failed,
         "self.failed = True",
         "pass",
-        "test_scenarios.py::test_first_storage_failure_stops_the_node_for_good",
+        "test_scenarios_disks.py::test_first_storage_failure_stops_the_node_for_good",
     ),
     _mutant(
         "entry timestamps go back with the wall clock",

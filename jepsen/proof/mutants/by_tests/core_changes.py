@@ -95,7 +95,7 @@ MUTANTS = (
         membership.configuration_committed,
         "and not state.is_voter:",
         "and False:",
-        "test_membership.py::test_removed_leader_leads_until_the_removal_commits_without_counting_itself",
+        "test_removal.py::test_removed_leader_leads_until_the_removal_commits_without_counting_itself",
     ),
     _mutant(
         "a learner that never responded is promoted",
@@ -151,7 +151,7 @@ MUTANTS = (
         election.handle_pre_vote,
         "configuration = state.committed_configuration()",
         "configuration = state.configuration",
-        "test_membership.py::test_uncommitted_removal_is_not_reported_to_the_node",
+        "test_removal.py::test_uncommitted_removal_is_not_reported_to_the_node",
     ),
     _mutant(
         "a node votes only if it knows that it is a voter",
@@ -165,21 +165,21 @@ MUTANTS = (
         membership.drop_removed_peers,
         "if told or away:",
         "if True:",
-        "test_membership.py::test_leader_stops_tracking_a_removed_member_once_that_member_knows_of_its_removal",
+        "test_removal.py::test_leader_stops_tracking_a_removed_member_once_that_member_knows_of_its_removal",
     ),
     _mutant(
         "a leader that is removed leaves the others to their timeouts",
         membership.configuration_committed,
         "transfer_before_removal(state)",
         "pass",
-        "test_membership.py::test_removed_leader_is_replaced_before_the_election_timeout",
+        "test_removal.py::test_removed_leader_is_replaced_before_the_election_timeout",
     ),
     _mutant(
         "a removed leader ignores the target of a running transfer",
         transfer.transfer_before_removal,
         "if state.transfer is None else state.transfer.target",
         "",
-        "test_membership.py::test_removed_leader_keeps_the_target_of_a_running_transfer",
+        "test_removal.py::test_removed_leader_keeps_the_target_of_a_running_transfer",
     ),
     # -- transfers
     _mutant(

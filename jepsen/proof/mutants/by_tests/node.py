@@ -46,7 +46,7 @@ MUTANTS = (
         Dispatcher.pump,
         "if self._suspended:",
         "if False:",
-        "effects/test_activation.py::test_drain_finishes_effects_before_leadership_ends",
+        "effects/test_deactivation.py::test_drain_finishes_effects_before_leadership_ends",
     ),
     _mutant(
         "authority not revoked",
@@ -74,7 +74,7 @@ MUTANTS = (
         ResourceSession._trouble,
         'self._context.node_loop.step_down(f"resource {self.name} has seen a higher token")',
         "pass",
-        "effects/test_activation.py::test_stale_token_refusal_makes_the_leader_step_down",
+        "effects/test_deactivation.py::test_stale_token_refusal_makes_the_leader_step_down",
     ),
     _mutant(
         "waiters not ended at step-down",
@@ -186,7 +186,7 @@ MUTANTS = (
         policy.judge,
         "elif status == AttemptStatus.NOT_ATTEMPTED and error and not suspended:",
         "elif False:",
-        "effects/test_dispatch.py::test_handler_that_always_raises_causes_no_retry_storm",
+        "effects/test_dispatch_limits.py::test_handler_that_always_raises_causes_no_retry_storm",
     ),
     _mutant(
         "take-over skipped",
@@ -235,21 +235,21 @@ MUTANTS = (
         Dispatcher.pump,
         "while queue.has_ready and self._running + others < self._concurrency():",
         "while queue.has_ready:",
-        "effects/test_dispatch.py::test_concurrent_calls_reach_but_never_exceed_their_limit",
+        "effects/test_dispatch_limits.py::test_concurrent_calls_reach_but_never_exceed_their_limit",
     ),
     _mutant(
         "concurrency counted by tenure",
         Dispatcher.pump,
         "others = self._managed.executing - self._executing",
         "others = 0",
-        "effects/test_dispatch.py::test_hanging_effect_from_earlier_term_counts_against_concurrency",
+        "effects/test_dispatch_limits.py::test_hanging_effect_from_earlier_term_counts_against_concurrency",
     ),
     _mutant(
         "full speed at once after an activation",
         Dispatcher.resume,
         "self._batch_max = self._dispatch_policy.slow_start",
         "pass",
-        "effects/test_dispatch.py::test_batch_size_starts_small_again_each_time_the_resource_is_activated",
+        "effects/test_dispatch_limits.py::test_batch_size_starts_small_again_each_time_the_resource_is_activated",
     ),
     _mutant(
         "an exception in a completion callback is ignored",
@@ -277,7 +277,7 @@ MUTANTS = (
         EffectsCoordinator.before_turn_ends,
         "if self._when_idle and tenure.idle:",
         "if self._when_idle:",
-        "effects/test_activation.py::test_drain_finishes_effects_before_leadership_ends",
+        "effects/test_deactivation.py::test_drain_finishes_effects_before_leadership_ends",
     ),
     _mutant(
         "a leader that is handing over puts what it finishes into the log",
