@@ -81,7 +81,7 @@ async def test_node_executes_nothing_until_the_hook_succeeds(tmp_path):
         await client.submit(command, wait=Wait.COMMITTED)
 
         async def failure():
-            return (await cluster.status("n1"))["resources"]["r"]["last_error"]
+            return (status := await cluster.status("n1")) and status["resources"]["r"]["last_error"]
 
         assert "exited with 1: cat: r.isolated" in await eventually_async(failure, within_s=30, what="the failure")
         assert (await client.submit(command, wait=Wait.COMMITTED)).state == "committed"
