@@ -117,6 +117,10 @@ def _insert(command: codec.Command, database: Database) -> Steps[str]:
     needed = bool(command.not_before_ns or command.deadline_ns or command.metadata)
     metadata = codec.with_trace(command, current_trace()).metadata
     if needed or metadata:
+        if database.sqlite:
+            # Take the write lock before reading the columns. A transaction that has read does not wait for that lock:
+            # it fails with "database is locked" if the relay writes in between.
+            yield "INSERT INTO fencepost_outbox (payload) SELECT NULL WHERE 0", ()
         if (yield from _is_migrated(database)):
             times = _moment(command.not_before_ns, database), _moment(command.deadline_ns, database)
             text = json.dumps(plain_metadata(metadata)) if metadata else None

@@ -1,8 +1,9 @@
 """enqueue, and the columns that it fills."""
 
 import asyncio
+import sqlite3
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
@@ -61,6 +62,24 @@ async def test_a_command_commits_with_its_transaction(shop, driver):
 
     await asyncio.to_thread(application)
     check_everything(enqueued(shop.connection))
+
+
+@only_sqlite
+async def test_enqueue_is_not_locked_out_by_a_write_between_its_statements(shop):
+    shop.execute("PRAGMA journal_mode = WAL")
+    shop.insert(1)
+
+    def delete_as_the_relay_would(statement):
+        if "VALUES" in statement:
+            with suppress(sqlite3.OperationalError):  # enqueue holds the write lock.
+                relay.execute("DELETE FROM fencepost_outbox")
+
+    with closing(sqlite3.connect(shop.path, timeout=0, isolation_level=None)) as relay:
+        shop.connection.set_trace_callback(delete_as_the_relay_would)
+        shop.execute("BEGIN")
+        enqueue(shop.connection, "cards", "charge", Charge(TEXT), **EVERYTHING)
+        shop.execute("COMMIT")
+    check_everything(enqueued(shop.connection)[-1:])
 
 
 @only_postgres
