@@ -61,6 +61,31 @@ heartbeat = "50ms"
 """
 """Halves the election timeout, to make failover tests quicker."""
 
+STEADY = """
+[raft]
+election_timeout = "3s"
+heartbeat = "50ms"
+"""
+"""An election timeout that outlasts the stalls of a busy machine. A killed leader is still replaced at once."""
+
+CAMPAIGNS_FIRST = """
+from fencepost.raft.core.events import Role
+from fencepost.raft.core.state import RaftState
+reset = RaftState.reset_election_deadline
+def reset_election_deadline(self):
+    reset(self)
+    alone = self.role is Role.FOLLOWER and self.configuration.voters == (self.node_id,)
+    if alone or self.current_term == 0:
+        self.election_deadline = self.now + 250_000_000
+RaftState.reset_election_deadline = reset_election_deadline
+"""
+"""A prelude for one node. It does not wait for its timeout in a cluster's first election, or as the only voter."""
+
+
+def steady(definitions: str = LEDGER, *, first: str = "n1") -> dict[str, Any]:
+    """Options for a cluster that elects ``first`` quickly, and changes its leader only when the test causes it."""
+    return {"definitions": STEADY + definitions, "commands": {first: node_command(CAMPAIGNS_FIRST)}}
+
 
 def credit(name: str, effect: str = "credit", lane: str = "", cents: int = 1) -> Command:
     return Command(name, "ledger", effect, lane, json.dumps({"cents": cents}).encode())
@@ -240,6 +265,11 @@ async def command(cluster, line, code=0):
     result = await asyncio.to_thread(run, *line.split(), "--context", context)
     assert result.exit_code == code, f"{line}: {result.output}"
     return result.output
+
+
+async def status_of(cluster, node):
+    """Wait for a running node's status. ``cluster.status`` gives up too soon for a busy machine."""
+    return await eventually_async(lambda: cluster.status(node), within_s=60, what=f"the status of {node}")
 
 
 async def on_every_node(cluster, holds):

@@ -13,7 +13,7 @@ import pytest
 from fencepost.jepsen.cluster.local import LocalCluster, node_command, until
 
 from ..cli.running import run
-from .support import FAST, fencepost
+from .support import CAMPAIGNS_FIRST, STEADY, fencepost
 
 pytestmark = pytest.mark.servers
 
@@ -86,7 +86,7 @@ class Shell:
 
     async def loses_its_leader(self) -> str:
         """Kill the leader, wait for a new one, restart the old one, and return its name."""
-        leader: str = (await self.cluster.leader())["node_id"]
+        leader: str = (await self.cluster.all_ready())["node_id"]
         self.cluster.kill(leader)
         await self.cluster.ready(besides=[leader])
         self.cluster.start(leader)
@@ -105,9 +105,11 @@ async def test_command_lifecycle_survives_two_failovers(
 ) -> None:
     (tmp_path / "bank.py").write_text(BANK)
     down, hang, calls = (tmp_path / name for name in ("down", "hang", "calls"))
+    finds_bank = f"import sys; sys.path.insert(0, {str(tmp_path)!r})"
     cluster = make_cluster(
-        definitions=FAST + RESOURCES,
-        command=node_command(f"import sys; sys.path.insert(0, {str(tmp_path)!r})"),
+        definitions=STEADY + RESOURCES,
+        command=node_command(finds_bank),
+        commands={"n1": node_command(finds_bank + CAMPAIGNS_FIRST)},
     )
     cluster.start()
     await cluster.ready()

@@ -67,8 +67,7 @@ async def _leader(folder: Path) -> str:
 
 async def _all_are_up(folder: Path) -> bool:
     status = await fencepost("status", "-o", "json", cwd=folder)
-    assert status.code == 0, status.stderr
-    return all(row["reachable"] for row in status.document()["nodes"])
+    return status.code == 0 and all(row["reachable"] for row in status.document()["nodes"])
 
 
 def _stored(folder: Path) -> int:

@@ -14,7 +14,7 @@ from fencepost.jepsen.cluster.local import LocalCluster, Status, node_command, u
 from fencepost.raft.core.errors import FencepostError
 from fencepost.raft.outbox.codec import Command
 
-from .support import Load, audit, credit, unfinished
+from .support import Load, audit, credit, status_of, unfinished
 
 pytestmark = [pytest.mark.servers, pytest.mark.endure]
 
@@ -71,6 +71,8 @@ class Block(Request[Empty]):
 @serves(Block)
 def block(self, request, reply):
     time.sleep(request.seconds)
+    while planted("loop"):
+        time.sleep(0.02)
     reply(Empty(), None)
 NodeQueries.block = block
 """
@@ -158,8 +160,7 @@ async def test_leader_with_a_hung_disk_steps_down_and_can_be_stopped(
             plant(cluster, leader, "disk")
             # The leader with the hung disk is still connected and responsive, but must stop leading.
             successor = await cluster.ready(besides=[leader], within_s=20)
-            status = await cluster.status(leader)
-            assert status is not None
+            status = await status_of(cluster, leader)
             assert status["role"] != "leader"
             assert status["resources"]["ledger"]["in_flight"] == 0
             await load.finished()
@@ -186,10 +187,12 @@ async def test_leader_with_a_blocked_event_loop_is_replaced(
     blocked_s = 2.5
     async with cluster.client(timeout_s=60) as client, Load(client, _paced(400)) as load:
         await load.answered(50)
+        plant(cluster, node, "loop")  # The block lasts until there is a successor, however long the election takes.
         block = asyncio.ensure_future(
             client.call("test.block", {"seconds": blocked_s}, endpoint=cluster.endpoints[node], timeout_s=30)
         )
         successor = await cluster.ready(besides=[node])
+        plant(cluster, node, "")
         assert int(successor["term"]) > int(leader["term"])
         # Once unblocked, the node must find that it was deposed before it executes anything.
         await asyncio.gather(block, return_exceptions=True)

@@ -13,7 +13,7 @@ from fencepost.raft.ports import Wait
 from fencepost.raft.principal import PermissionDenied, Unauthenticated, token_hash
 from fencepost.transport.tls.credentials import Credentials
 
-from .support import command, credit
+from .support import command, credit, steady
 
 pytestmark = pytest.mark.endure
 
@@ -26,7 +26,7 @@ async def refused_by_every_node(cluster, client):
 
 
 async def test_credentials_survive_restore_and_recovery_and_secrets_never_leak(make_cluster, monkeypatch):
-    cluster = make_cluster(tls=True, environment={"FENCEPOST_NODE_LOG_LEVEL": "debug"})
+    cluster = make_cluster(**steady(), tls=True, environment={"FENCEPOST_NODE_LOG_LEVEL": "debug"})
     monkeypatch.chdir(cluster.folder)
     cluster.start("n1", "n2")
     await cluster.ready()

@@ -13,16 +13,11 @@ from fencepost.raft.core.errors import FencepostError
 from fencepost.raft.core.token import FencingToken
 from fencepost.resources.common.audit import read_ledger
 
-from .support import FAST, LEDGER, credit, endpoints, fencepost, read_table
+from .support import LEDGER, credit, endpoints, fencepost, read_table, steady
 
 pytestmark = [pytest.mark.servers, pytest.mark.endure]
 
-PATIENT = """
-[raft]
-election_timeout = "3s"
-heartbeat = "50ms"
-"""
-SHARED = FAST + LEDGER.replace('"ledger.db"', '"../ledger.db"')
+SHARED = LEDGER.replace('"ledger.db"', '"../ledger.db"')
 """Definitions that let two clusters in sibling folders share one ledger."""
 
 
@@ -32,7 +27,7 @@ async def test_old_cluster_is_fenced_off_after_a_restore(
     make_cluster: Callable[..., LocalCluster],
 ) -> None:
     """The old cluster keeps running, and its leader still has a majority. The ledger refuses that leader's writes."""
-    old = make_cluster(definitions=SHARED)
+    old = make_cluster(**steady(SHARED))
     ledger = old.folder.parent / "ledger.db"
     old.start()
     before = await old.ready()
@@ -47,7 +42,7 @@ async def test_old_cluster_is_fenced_off_after_a_restore(
         # This command is in the ledger but not in the backup.
         assert (await client.submit(credit("between", lane="a"))).state == "succeeded"
 
-    new = make_cluster(nodes=["n1"], definitions=SHARED, cluster_id=old.cluster_id)
+    new = make_cluster(nodes=["n1"], **steady(SHARED), cluster_id=old.cluster_id)
     restored = await fencepost(
         "snapshot", "restore", "saved.snapshot", str(new.data_path("n1")), "--node", "n1",
         "--nodes", f"n1={new.peers['n1']}", "-o", "json", cwd=ledger.parent,
@@ -127,8 +122,7 @@ async def test_recovered_node_refuses_the_old_incarnation_and_accepts_a_new_memb
 async def test_a_second_process_over_a_copy_of_a_directory_is_refused(
     make_cluster: Callable[..., LocalCluster],
 ) -> None:
-    # A long election timeout, so that a busy machine cannot cause a change of term.
-    cluster = make_cluster(nodes=["n1", "n2"], definitions=PATIENT + LEDGER)
+    cluster = make_cluster(nodes=["n1", "n2"], **steady())
     cluster.start()
     await cluster.ready()
     await cluster.stop("n2")

@@ -10,16 +10,9 @@ import pytest
 from fencepost.jepsen.cluster.local import LocalCluster
 
 from .election_logs import elections, missed
-from .support import LEDGER, Load, audit, endless, endpoints, fencepost
+from .support import Load, audit, endless, endpoints, fencepost, steady
 
 pytestmark = pytest.mark.servers
-
-PATIENT = """
-[raft]
-election_timeout = "1500ms"
-heartbeat = "100ms"
-"""
-"""The election timeout is long, so that it expires only if a leadership transfer fails."""
 
 
 class Watched(NamedTuple):
@@ -55,7 +48,7 @@ class Watched(NamedTuple):
 async def test_transfer_and_rolling_restart_cause_no_election_timeout(
     make_cluster: Callable[..., LocalCluster],
 ) -> None:
-    cluster = make_cluster(definitions=PATIENT + LEDGER)
+    cluster = make_cluster(**steady())
     cluster.start()
     async with cluster.client(timeout_s=60) as client:
         first = await cluster.all_ready()

@@ -13,7 +13,7 @@ from fencepost.jepsen.cluster.local import LocalCluster, node_command, until
 from fencepost.raft.core.errors import FencepostError
 from fencepost.resources.common.audit import read_ledger
 
-from .support import audit, credit, unfinished
+from .support import CAMPAIGNS_FIRST, LEDGER, STEADY, audit, credit, unfinished
 
 pytestmark = pytest.mark.servers
 
@@ -58,13 +58,16 @@ async def test_effect_happens_once_if_the_leader_dies_before_during_or_after_the
     If it is killed during the call, the database rolls back. If it is killed after the call, the effect exists but its
     outcome is not in the log.
     """
-    cluster = make_cluster(command=node_command(STOP_ONCE.format(folder=str(tmp_path))))
+    stops = STOP_ONCE.format(folder=str(tmp_path))
+    cluster = make_cluster(
+        definitions=STEADY + LEDGER, command=node_command(stops), commands={"n1": node_command(stops + CAMPAIGNS_FIRST)}
+    )
     cluster.start()
     effects_at = {"before": 0, "inside": 0, "after": 1}
     names = []
     async with cluster.client(timeout_s=60) as client:
         for point, effects in effects_at.items():
-            await cluster.ready()
+            await cluster.all_ready()
             # The later commands of the lane must wait for the first command, even after a change of leader.
             names += [point, f"{point}-2", f"{point}-3"]
             answers = asyncio.gather(*(client.submit(credit(name, lane="lane")) for name in names[-3:]))

@@ -11,7 +11,7 @@ import pytest
 from fencepost.jepsen.cluster.local import LocalCluster, until
 from fencepost.storage.reader import read_log
 
-from .support import FAST, LEDGER, credit, endpoints, fencepost
+from .support import credit, endpoints, fencepost, steady
 
 pytestmark = pytest.mark.servers
 
@@ -76,7 +76,7 @@ async def test_node_of_another_cluster_at_a_peer_address_is_refused(
 ) -> None:
     """n3's address now belongs to a node of another cluster. Neither cluster affects the other."""
     ours = make_cluster()
-    theirs = LocalCluster(tmp_path / "theirs", definitions=FAST + LEDGER)
+    theirs = LocalCluster(tmp_path / "theirs", **steady())
     async with theirs:
         theirs.start()
         leader = await theirs.ready()

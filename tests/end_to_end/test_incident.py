@@ -17,7 +17,7 @@ from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Wait
 
 from ..waiting import eventually_async
-from .support import LEDGER, Load, command, credit, on_every_node, share_definitions
+from .support import LEDGER, Load, command, credit, on_every_node, share_definitions, steady
 
 pytestmark = pytest.mark.endure
 
@@ -104,7 +104,7 @@ async def test_an_operator_gets_through_a_provider_outage_without_restarting_a_n
         await eventually_async(look, within_s=60 + 10 * PHASE_S, what="the provider's state")
 
     async with await asyncio.start_server(provider.connection, "127.0.0.1", 0) as server:
-        cluster = make_cluster(definitions="")
+        cluster = make_cluster(**steady(""))
         definitions = LEDGER + PAYMENTS.format(port=server.sockets[0].getsockname()[1])
         shared, token = share_definitions(cluster, definitions), cluster.folder / "token"
         token.write_text("Bearer old\n")

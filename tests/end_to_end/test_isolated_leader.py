@@ -14,7 +14,7 @@ from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Wait
 from fencepost.transport.client.api import Client
 
-from .support import audit, credit
+from .support import audit, credit, status_of
 
 pytestmark = pytest.mark.servers
 
@@ -90,8 +90,7 @@ async def test_isolated_leader_refuses_linearizable_reads_and_ends_every_request
     unknown = [caller.ended[f"pending-{number}"] for number in range(5)]
     assert [(error.code, error.outcome) for error in unknown] == [("OUTCOME_UNKNOWN", Outcome.UNKNOWN)] * 5
     # The leader has stepped down by itself.
-    alone = await cluster.status(node)
-    assert alone is not None
+    alone = await status_of(cluster, node)
     assert (alone["role"] == "leader", alone["confirmed"]) == (False, False)
     # After the followers resume, resubmitting executes each command exactly once.
     cluster.thaw(*others)

@@ -11,7 +11,7 @@ from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Wait
 
-from .support import LEDGER, Load, audit, credit, unfinished
+from .support import LEDGER, Load, audit, credit, status_of, unfinished
 
 pytestmark = pytest.mark.servers
 
@@ -73,6 +73,10 @@ async def test_killing_nodes_during_5000_submissions_loses_and_repeats_no_comman
     await _kill_under_load(make_cluster(definitions=LEDGER), seed=1, submissions=5000, kills=6)
 
 
+async def _highest_term(cluster: LocalCluster) -> int:
+    return max([int((await status_of(cluster, node))["term"]) for node in cluster.nodes])
+
+
 async def _restart_all(cluster: LocalCluster, seed: int, rounds: int) -> None:
     """Kill all nodes at once under load, then restart two, and later the third."""
     randomness = random.Random(seed)
@@ -85,7 +89,7 @@ async def _restart_all(cluster: LocalCluster, seed: int, rounds: int) -> None:
         commands = (credit(f"{restart}-{n}", "paced", lane=f"lane-{n % 7}") for n in range(20_000))
         async with cluster.client(timeout_s=60) as client, Load(client, commands) as load:
             await load.answered(randomness.randint(50, 400))
-            highest_term = max(int(each["term"]) for each in (await cluster.statuses()).values())
+            highest_term = await _highest_term(cluster)
             cluster.kill_all()
             acknowledged += load.answers
             order = randomness.sample(cluster.nodes, 3)
@@ -97,7 +101,7 @@ async def _restart_all(cluster: LocalCluster, seed: int, rounds: int) -> None:
             assert int(status["term"]) > highest_term, "terms have restarted"
             cluster.start(order[2])
             await cluster.caught_up(int(status["commit_index"]))
-            highest_term = max(int(each["term"]) for each in (await cluster.statuses()).values())
+            highest_term = await _highest_term(cluster)
             acknowledged += load.answers
             cluster.kill_all()
         cluster.start()

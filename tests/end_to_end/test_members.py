@@ -14,7 +14,7 @@ from fencepost.raft.outbox.codec import Command
 from fencepost.transport.client.api import Client
 
 from .members_helpers import SMALL
-from .support import FAST, LEDGER, Load, Ran, audit, credit, endless, endpoints, fencepost, unfinished
+from .support import LEDGER, Load, Ran, audit, credit, endless, endpoints, fencepost, status_of, steady, unfinished
 
 pytestmark = pytest.mark.servers
 
@@ -37,7 +37,7 @@ def logged(cluster: LocalCluster, node: str, event: str) -> list[dict[str, Any]]
 @pytest.mark.scenario("S02", "S20", "S28", "S57")
 @pytest.mark.endure
 async def test_members_are_added_and_removed_under_load(make_cluster: Callable[..., LocalCluster]) -> None:
-    cluster = make_cluster(definitions=FAST + SMALL + LEDGER)
+    cluster = make_cluster(**steady(SMALL + LEDGER))
     cluster.start()
     first = await cluster.ready()
     async with cluster.client(timeout_s=60) as client:
@@ -71,9 +71,7 @@ async def test_members_are_added_and_removed_under_load(make_cluster: Callable[.
             await cluster.stop(follower)
             cluster.start(follower)
             await cluster.caught_up(int((await cluster.ready())["commit_index"]), follower)
-            again = await cluster.status(follower)
-            assert again is not None
-            assert again["voters"] == ["n1", "n2", "n3", "n4"]
+            assert (await status_of(cluster, follower))["voters"] == ["n1", "n2", "n3", "n4"]
             (warning,) = logged(cluster, follower, OTHER_PEERS)
             assert warning["cluster"] == sorted({"n1", "n2", "n3", "n4"} - {follower})
 
@@ -89,6 +87,7 @@ async def test_members_are_added_and_removed_under_load(make_cluster: Callable[.
         assert load.errors == {}
         done += load.answers
         # The removed node cannot rejoin, and does not disrupt the cluster when restarted.
+        cluster.environment["FENCEPOST_RAFT_ELECTION_TIMEOUT"] = "500ms"
         cluster.start(leader)
         ran = await command(cluster, "member", "add", leader, cluster.peers[leader])
         assert (ran.code, ran.error()["code"]) == (6, "CHANGE_REFUSED")

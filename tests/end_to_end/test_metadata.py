@@ -114,6 +114,12 @@ async def test_metadata_is_refused_below_feature_level_3(tmp_path, outside):
         await started(cluster, ("traced", {"traceparent": PARENT}), ("refused", {"user": "7"}), ("behind", None))
         await called(outside, 1)
         assert "traceparent" not in outside.headers["traced"]
+
+        async def refused():
+            with closing(sqlite3.connect(tmp_path / "shop.db", timeout=30)) as connection:
+                return connection.execute("SELECT 1 FROM fencepost_outbox WHERE error IS NOT NULL").fetchall()
+
+        await eventually_async(refused, within_s=30, what="the refusal of the second row")
         async with cluster.client() as client:
             command = Command("a", "api", "charge", metadata={"user": "7", "traceparent": PARENT})
             with pytest.raises(LevelTooLow):

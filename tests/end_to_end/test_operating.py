@@ -13,7 +13,7 @@ from fencepost.raft.ports import Wait
 from fencepost.runtime.cluster_files import client_address
 
 from .operator_shell import HANDLER, shell
-from .support import FAST, LEDGER, credit, fencepost
+from .support import LEDGER, credit, fencepost, status_of, steady
 
 MAIL = """
 [resources.mail]
@@ -35,7 +35,7 @@ async def eventually(run, line, text):
 
 @pytest.mark.endure
 async def test_blocked_lanes_are_explained_and_cleared_after_an_outage(make_cluster):
-    cluster = make_cluster(nodes=("n1",), definitions=FAST + MAIL)
+    cluster = make_cluster(nodes=("n1",), **steady(MAIL))
     folder, run = cluster.folder, shell(cluster.folder)
     (folder / "mailer.py").write_text(HANDLER)
     cluster.environment["PYTHONPATH"] += f":{folder}"
@@ -71,7 +71,7 @@ async def test_blocked_lanes_are_explained_and_cleared_after_an_outage(make_clus
 
 @pytest.mark.endure
 async def test_cli_waits_for_a_node_to_catch_up_and_finds_the_leader_from_one_endpoint(make_cluster):
-    cluster = make_cluster()
+    cluster = make_cluster(**steady())
     run = shell(cluster.folder)
     cluster.start()
     await cluster.ready()
@@ -81,7 +81,7 @@ async def test_cli_waits_for_a_node_to_catch_up_and_finds_the_leader_from_one_en
     assert (await fencepost("wait", "--for", "node=n2:caught-up", "--timeout", "1s", cwd=cluster.folder)).code in (4, 8)
     cluster.start("n2")
     await run("wait --for node=n2:caught-up")
-    assert (await cluster.status("n2"))["applied_index"] >= answer.index
+    assert (await status_of(cluster, "n2"))["applied_index"] >= answer.index
     for line in ("wait --for ready", "check ready", "status"):
         assert "UNCONFIRMED" not in (await run(f"{line} --endpoints {cluster.endpoints['n2']}")).stdout
 
@@ -93,7 +93,8 @@ async def test_status_names_the_node_with_the_wrong_clock(make_cluster):
         subprocess.check_output, ["faketime", "-m", "now", "printenv", "LD_PRELOAD"], text=True
     )
     ahead = ("env", f"LD_PRELOAD={found.strip()}", "FAKETIME=+40d", "DONT_FAKE_MONOTONIC=1", *node_command())
-    cluster = make_cluster(commands={"n3": ahead}, definitions="")
+    cluster = make_cluster(**steady(""))
+    cluster.commands["n3"] = ahead
     cluster.start()
     await cluster.ready()
     await eventually(shell(cluster.folder), "status", "clock skew: n3 is 40.0 days ahead")
@@ -101,8 +102,8 @@ async def test_status_names_the_node_with_the_wrong_clock(make_cluster):
 
 @pytest.mark.endure
 async def test_operator_releases_a_resource_owned_by_a_deleted_cluster(make_cluster, tmp_path):
-    definitions = FAST + LEDGER.replace("ledger.db", str(tmp_path / "ledger.db"))
-    old, new = (make_cluster(nodes=("n1",), definitions=definitions) for _ in range(2))
+    options = steady(LEDGER.replace("ledger.db", str(tmp_path / "ledger.db")))
+    old, new = (make_cluster(nodes=("n1",), **options) for _ in range(2))
     old.start()
     await old.ready()
     await old.stop()

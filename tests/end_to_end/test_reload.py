@@ -10,7 +10,7 @@ import pytest
 from fencepost.runtime.cluster_files import HTTP_PORT_OFFSET, client_address
 
 from ..waiting import eventually_async
-from .support import FAST, LEDGER, Load, audit, command, credit, endless, on_every_node, share_definitions
+from .support import LEDGER, Load, audit, command, credit, endless, on_every_node, share_definitions, steady
 
 pytestmark = pytest.mark.endure
 
@@ -27,7 +27,7 @@ def events(cluster, node, name):
 
 
 async def test_a_busy_cluster_is_reloaded_without_losing_or_repeating_an_effect(make_cluster):
-    cluster = make_cluster(definitions=FAST)
+    cluster = make_cluster(**steady(""))
     shared = share_definitions(cluster, LEDGER)
     http = client_address(cluster.peers["n1"], HTTP_PORT_OFFSET)
     edit(cluster.folder / "n1.toml", "[node]\n", f'[node]\nhttp = "{http}"\nlog_level = "warning"\n')

@@ -12,7 +12,7 @@ from fencepost.jepsen.cluster.local import LocalCluster, until
 from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.errors import FencepostError
 
-from .support import FAST, LEDGER, Load, audit, credit, unfinished
+from .support import Load, audit, credit, steady, unfinished
 
 pytestmark = pytest.mark.servers
 
@@ -75,10 +75,10 @@ async def test_stop_during_startup_leaves_a_usable_directory(make_cluster: Calla
 @pytest.mark.requirement(69, 108)
 @pytest.mark.endure
 async def test_stopping_leader_finishes_running_effects(make_cluster: Callable[..., LocalCluster]) -> None:
-    cluster = make_cluster()
+    cluster = make_cluster(**steady())
     cluster.start()
     async with cluster.client(timeout_s=60) as client:
-        leader = (await cluster.ready())["node_id"]
+        leader = (await cluster.all_ready())["node_id"]
         async with Load(client, [credit(f"op-{n}", "paced") for n in range(600)]) as load:
             await load.answered(100)
             # A slow effect guarantees that one is running when the signal arrives.
@@ -113,7 +113,7 @@ async def test_endless_effect_does_not_block_a_stop(make_cluster: Callable[..., 
 
     If the effect writes later, the fence refuses the write.
     """
-    cluster = make_cluster(definitions=FAST + LEDGER)
+    cluster = make_cluster(**steady())
     cluster.start()
     leader = (await cluster.ready())["node_id"]
     async with cluster.client() as client:

@@ -13,7 +13,7 @@ from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses, un
 from fencepost.raft.core.errors import FencepostError
 
 from ..cli.running import run
-from .support import Ran, endpoints, fencepost, read_table, start_fencepost
+from .support import Ran, endpoints, fencepost, read_table, start_fencepost, steady
 
 pytestmark = pytest.mark.servers
 
@@ -23,9 +23,9 @@ JSON = ("-o", "json")
 
 @pytest.fixture
 async def cluster(make_cluster: Callable[..., LocalCluster]) -> LocalCluster:
-    made = make_cluster()
+    made = make_cluster(**steady())
     made.start()
-    await made.ready()
+    await made.all_ready()
     return made
 
 
@@ -110,8 +110,12 @@ async def test_submit_reports_each_outcome_with_its_exit_code(
 
 
 @pytest.mark.endure
-async def test_submit_without_a_leader_says_that_nothing_was_committed(cluster: LocalCluster, tmp_path: Path) -> None:
-    leader = (await cluster.ready())["node_id"]
+async def test_submit_without_a_leader_says_that_nothing_was_committed(
+    make_cluster: Callable[..., LocalCluster], tmp_path: Path
+) -> None:
+    cluster = make_cluster()
+    cluster.start()
+    leader = (await cluster.all_ready())["node_id"]
     left, *others = (node for node in cluster.nodes if node != leader)
     cluster.kill(leader, *others)
     refused = await fencepost(
@@ -145,11 +149,10 @@ async def test_submit_without_a_leader_says_that_nothing_was_committed(cluster: 
 async def test_unanswered_submission_has_an_unknown_outcome(cluster: LocalCluster, tmp_path: Path) -> None:
     """The leader freezes after accepting the command. The output has exit code 5, the id, and the next step."""
     leader = (await cluster.ready())["node_id"]
-    slow = await start_fencepost(
-        "submit", "ledger", "slow", '{"cents": 1}', "--id", "slow", "--timeout", "2s",
-        "--endpoints", cluster.endpoints[leader], cwd=tmp_path,
-    )  # fmt: skip
+    submit = (*CREDIT, '{"cents": 1}', "--id", "slow")
     async with cluster.client() as client:
+        await client.pause("ledger")  # The command must not finish before the freeze.
+        slow = await start_fencepost(*submit, "--timeout", "2s", "--endpoints", cluster.endpoints[leader], cwd=tmp_path)
 
         async def taken() -> bool:
             try:
@@ -166,10 +169,8 @@ async def test_unanswered_submission_has_an_unknown_outcome(cluster: LocalCluste
     assert "error OUTCOME_UNKNOWN" in text
     assert "fencepost command show slow" in text
     cluster.thaw(*cluster.nodes)
-    await cluster.ready()
+    async with cluster.client() as client:
+        await client.resume("ledger")
     # Resubmitting the same id returns the real outcome.
-    again = await fencepost(
-        "submit", "ledger", "slow", '{"cents": 1}', "--id", "slow", *JSON, "--endpoints", endpoints(cluster),
-        cwd=tmp_path,
-    )  # fmt: skip
+    again = await fencepost(*submit, *JSON, "--endpoints", endpoints(cluster), cwd=tmp_path)
     assert (again.code, again.document()["replayed"]) == (0, True)

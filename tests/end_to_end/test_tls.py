@@ -18,7 +18,7 @@ from fencepost.transport.wire.handshake import LocalNode, hello_to_peer
 from ..cli.running import run
 from ..transport.certificates import Pki, client_hello
 from ..waiting import eventually_async
-from .support import LEDGER, Load, audit, command, credit, endless, endpoints, on_every_node
+from .support import LEDGER, Load, audit, command, credit, endless, endpoints, on_every_node, steady
 
 pytestmark = pytest.mark.endure
 
@@ -110,7 +110,7 @@ async def test_a_cluster_moves_to_tls_node_by_node_under_load(make_cluster):
 
 
 async def test_tls_cluster_adds_a_node_replaces_its_ca_and_is_restored(make_cluster):
-    cluster = make_cluster(tls=True, nodes=["n1"])
+    cluster = make_cluster(**steady(), tls=True, nodes=["n1"])
     folder, address = cluster.folder, cluster.prepare("n2")
     cluster.start("n1")
     await cluster.ready()

@@ -21,7 +21,7 @@ from ..deploy.files import tool
 from ..project.tree import ROOT
 from ..transport.certificates import Pki
 from ..transport.tls_helpers import greet
-from .support import FAST, LEDGER, audit, command, unfinished
+from .support import CAMPAIGNS_FIRST, LEDGER, STEADY, audit, command, on_every_node, unfinished
 
 pytestmark = pytest.mark.endure
 
@@ -157,7 +157,7 @@ async def upgrade(cluster, level, old, new):
 
     assert f"raised the feature level from {level} to {SUPPORTED_LEVEL}" in await command(cluster, "cluster upgrade")
     await digests_agree(cluster)
-    assert {status["feature_level"] for status in (await cluster.statuses()).values()} == {SUPPORTED_LEVEL}
+    await on_every_node(cluster, lambda status: status["feature_level"] == SUPPORTED_LEVEL)
     for line in ("status", "member list", "check ready", "command show op-0-0"):
         await asyncio.to_thread(tool, *old, *line.split(), cwd=cluster.folder)
 
@@ -175,13 +175,19 @@ async def test_rolling_upgrade_can_be_reverted_until_the_level_is_raised(make_cl
     release = RELEASES[version]
     installed = await asyncio.to_thread(install, release.commit, tmp_path)
     new = node_command()
-    old = (
-        "env",
-        f"PYTHONPATH={installed}",
-        *(part.replace("jepsen.cluster.local", release.cluster_module) for part in new),
+
+    def released(program):
+        parts = (part.replace("jepsen.cluster.local", release.cluster_module) for part in program)
+        return ("env", f"PYTHONPATH={installed}", *parts)
+
+    old = released(new)
+    cluster = make_cluster(
+        command=old,
+        commands={"n2": released(node_command(CAMPAIGNS_FIRST))},
+        initial_level=release.level,
+        tls=release.level > 1,
+        definitions=STEADY + SNAPSHOTS + LEDGER,
     )
-    definitions = FAST + SNAPSHOTS + LEDGER
-    cluster = make_cluster(command=old, initial_level=release.level, tls=release.level > 1, definitions=definitions)
     cluster.start()
     assert (await cluster.all_ready(within_s=60)).get("feature_level", 1) == release.level
     token = ""

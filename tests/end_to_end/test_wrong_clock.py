@@ -6,7 +6,7 @@ import pytest
 
 from fencepost.jepsen.cluster.local import node_command, until
 
-from .support import credit
+from .support import credit, steady
 
 pytestmark = [pytest.mark.servers, pytest.mark.scenario("S33")]
 
@@ -14,7 +14,8 @@ pytestmark = [pytest.mark.servers, pytest.mark.scenario("S33")]
 @pytest.mark.parametrize("days", [40, pytest.param(-40, marks=pytest.mark.endure)])
 async def test_ids_and_deadlines_survive_a_leader_with_a_wrong_clock(make_cluster, days):
     wrong = f"import time; time.time_ns = lambda real=time.time_ns: real() + {days} * 86_400 * 10**9"
-    cluster = make_cluster(commands={"n1": node_command(wrong)})
+    cluster = make_cluster(**steady(first="n2"))
+    cluster.commands["n1"] = node_command(wrong)
     cluster.start("n2", "n3")
     async with cluster.client() as client:
         await client.submit(credit("first"))

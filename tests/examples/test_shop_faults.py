@@ -19,6 +19,7 @@ from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.jepsen.cluster.servers import free_port, reachable
 from fencepost.raft.api.commands import CancelCommand, ListCommands, ResolveCommand
 
+from ..end_to_end.support import steady
 from ..servers.postgres import PostgresServer
 from ..servers.program import running as server
 from ..waiting import eventually_async
@@ -233,7 +234,7 @@ async def test_orders_are_charged_settled_and_receipted_once(tmp_path, monkeypat
         monkeypatch.setenv("DATABASE_URL", database.url)
         monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "shop.settings")
         processes = stack.enter_context(running(shop.folder))
-        cluster = LocalCluster(tmp_path / "cluster", definitions=definitions)
+        cluster = LocalCluster(tmp_path / "cluster", **steady(definitions))
         run = Run(shop, processes, cluster, database)
         await stack.enter_async_context(balancer(shop.worker, run.workers.values()))
         await stack.enter_async_context(cluster)
