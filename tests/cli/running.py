@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import multiprocessing
 import os
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
+import pytest
 from click.testing import CliRunner, Result
 
 from fencepost.cli.main import fencepost
@@ -28,6 +31,22 @@ def run_json(*arguments: str, **keywords: Any) -> tuple[int, Any]:
     """The exit code and the JSON document on stdout."""
     result = run(*arguments, "-o", "json", **keywords)
     return result.exit_code, json.loads(result.stdout) if result.stdout else None
+
+
+def run_one_poll(*arguments: str) -> Result:
+    """Run ``wait`` or ``command watch``, and let its time run out just after the first poll.
+
+    With a short ``--timeout`` instead, a busy machine might not finish even one poll.
+    """
+
+    async def time_out(_: float) -> None:
+        raise TimeoutError
+
+    with pytest.MonkeyPatch.context() as patch:
+        for module in ("wait", "command"):
+            fake = SimpleNamespace(timeout=asyncio.timeout, sleep=time_out)
+            patch.setattr(f"fencepost.cli.commands.{module}.asyncio", fake)
+        return run(*arguments)
 
 
 def error_of(result: Result) -> dict[str, Any]:

@@ -63,6 +63,13 @@ def dev(tmp_path, monkeypatch):
     return start
 
 
+def save(file, text):
+    """Replace the file in one step, because the node would reload an empty file too."""
+    draft = file.with_suffix(".draft")
+    draft.write_text(text)
+    draft.replace(file)
+
+
 def sql(path, statement):
     with closing(sqlite3.connect(path, timeout=30)) as database, database:
         return database.execute(statement).fetchall()
@@ -89,12 +96,12 @@ def test_dev_creates_source_tables_and_reloads_its_definitions(dev, tmp_path):
     enqueue = """INSERT INTO fencepost_outbox(resource, effect, payload) VALUES ('ledger', '{}', '{{"cents": {}}}')"""
     with dev("app/definitions.toml") as node:
         sql(file.parent / "first.db", enqueue.format("credit", 1))
-        file.write_text(LEDGER + "efects.debit.sql = 'x'")
+        save(file, LEDGER + "efects.debit.sql = 'x'")
         node.wait_until_it_says("was not reloaded")
         assert node.submit("credit", 2) == "succeeded"
 
         debit = 'effects.debit.sql = "INSERT INTO entries VALUES (-:cents)"'
-        file.write_text(LEDGER + debit + SOURCE.format(name="first") + SOURCE.format(name="second"))
+        save(file, LEDGER + debit + SOURCE.format(name="first") + SOURCE.format(name="second"))
         node.wait_until_it_says("Reloaded")
         sql(file.parent / "second.db", enqueue.format("debit", 3))
         entries = "SELECT cents FROM entries ORDER BY cents"

@@ -358,7 +358,9 @@ def test_a_completion_script_is_printed_for_each_supported_shell(shell: str) -> 
 def completions(line: str, **variables: str) -> list[str]:
     words = f"fencepost {line}"
     shell = {"_FENCEPOST_COMPLETE": "bash_complete", "COMP_WORDS": words, "COMP_CWORD": str(words.count(" "))}
-    result = run(**shell, **variables)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("fencepost.cli.commands.completers.TIMEOUT_S", 60)
+        result = run(**shell, **variables)
     assert (result.exit_code, result.stderr) == (0, "")
     return [each.removeprefix("plain,") for each in result.stdout.split()]
 

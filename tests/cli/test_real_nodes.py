@@ -19,7 +19,7 @@ async def test_a_leader_that_is_out_of_file_descriptors_is_reported_as_busy(tmp_
     command = node_command("import resource; resource.setrlimit(resource.RLIMIT_NOFILE, (128, 128))")
     async with LocalCluster(tmp_path, definitions=LEDGER, command=command) as cluster, AsyncExitStack() as held:
         cluster.start()
-        await cluster.ready()
+        await cluster.all_ready()
 
         async def fill():
             for number in range(128):

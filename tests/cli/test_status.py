@@ -20,7 +20,7 @@ from fencepost.raft.api.status import GetStatus, Status
 from fencepost.raft.core.errors import NoEndpoint
 
 from .nodes import LEDGER, THREE, TOKEN, Cluster, unused_address
-from .running import error_of, run, run_json, start
+from .running import error_of, run, run_json, run_one_poll, start
 
 
 @pytest.mark.requirement(94)
@@ -293,7 +293,7 @@ def test_wait_succeeds_for_the_conditions_leader_ready_and_applied(trio: Cluster
     at = trio.settle()
     code, body = run_json("wait", "--for", f"applied={at}", "--endpoints", trio.endpoints)
     assert (code, body["found"]) == (0, f"applied n1:{at}, n2:{at}, n3:{at}")
-    result = run("wait", "--for", f"applied={at + 1}", "--endpoints", trio.endpoints, "--timeout", "300ms")
+    result = run_one_poll("wait", "--for", f"applied={at + 1}", "--endpoints", trio.endpoints)
     assert result.exit_code == 8
     assert f"applied={at + 1} did not hold in time; applied n1:{at}, n2:{at}, n3:{at}" in result.stderr
 
@@ -306,7 +306,7 @@ def test_wait_for_applied_waits_for_a_learner_but_not_for_a_removed_node(tmp_pat
         at = cluster.settle()
         cluster.tap.rewrite["status"] = lambda each: each | {"applied_index": 1} if each["node_id"] == "n2" else each
         wait = ("wait", "--for", f"applied={at}", "--endpoints", ",".join(cluster.addresses.values()))
-        result = run(*wait, "--timeout", "300ms")
+        result = run_one_poll(*wait)
         assert (result.exit_code, f"applied n1:{at}, n2:1" in result.stderr) == (8, True)
         removed = cluster.call("member.remove", node="n2")
         assert run_json(*wait)[1]["found"] == f"applied n1:{removed['index']}"
@@ -316,7 +316,7 @@ def test_wait_for_applied_waits_for_a_learner_but_not_for_a_removed_node(tmp_pat
 def test_wait_reports_why_a_resource_is_inactive_and_ends_when_it_is_active(tmp_path: Path) -> None:
     with Cluster(tmp_path, definitions=LEDGER.replace("ledger.db", "later/ledger.db")) as cluster:
         wait = ("wait", "--for", "ready", "--endpoints", cluster.endpoints)
-        result = run(*wait, "--timeout", "300ms")
+        result = run_one_poll(*wait)
         assert result.exit_code == 8
         assert re.search(r"leader n1 in term 1; ledger:fencing \(.*later.*\)", result.stderr), result.stderr
         cluster.begin_test()
@@ -339,8 +339,8 @@ def test_a_frozen_node_does_not_use_up_the_timeout(trio: Cluster, monkeypatch: p
 
 
 def test_wait_can_wait_for_the_state_of_a_command(trio: Cluster) -> None:
-    wait = ("--endpoints", trio.endpoints, "--timeout", "300ms")
-    assert run("wait", "--for", "command=a:b:done", *wait).exit_code == 8
+    wait = ("--endpoints", trio.endpoints)
+    assert run("wait", "--for", "command=a:b:done", *wait, "--timeout", "300ms").exit_code == 8
     run("submit", "ledger", "credit", "--id", "a:b", "--endpoints", trio.endpoints)
     assert run("wait", "--for", "command=a:b:done", *wait).exit_code == 0
     assert run("wait", "--for", "command=a:b:succeeded", *wait).exit_code == 0
@@ -356,8 +356,8 @@ def test_wait_refuses_an_unknown_state() -> None:
 
 
 def test_wait_exits_with_4_without_a_leader_and_with_3_without_a_reachable_node(leaderless: Cluster) -> None:
-    assert run("wait", "--for", "leader", "--endpoints", leaderless.endpoints, "--timeout", "300ms").exit_code == 4
-    assert run("wait", "--for", "ready", "--endpoints", unused_address(), "--timeout", "300ms").exit_code == 3
+    assert run_one_poll("wait", "--for", "leader", "--endpoints", leaderless.endpoints).exit_code == 4
+    assert run_one_poll("wait", "--for", "ready", "--endpoints", unused_address()).exit_code == 3
 
 
 @pytest.mark.parametrize("text", ["lead", "applied=x", "applied=", "command=x", "command=:done", "command", "ready=1"])

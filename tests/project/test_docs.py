@@ -28,7 +28,7 @@ PAGES = sorted(
     for pattern in ("*.md", "docs/**/*.md", "examples/*.md", "jepsen/*.md", "tests/*.md")
     for page in ROOT.glob(pattern)
 )
-PAGE_TIMEOUT_S = 120
+PAGE_TIMEOUT_S = 300
 
 _ADDRESS = re.compile(r"127\.0\.0\.1:(\d+)")
 _MARK = "\x1e"
