@@ -41,7 +41,7 @@ class Register:
 async def serve_fencepost(name: str, own: str, others: dict[str, str], folder: Path) -> None:
     async def caller(operation: str, end: float) -> int:
         count = 0
-        while time.perf_counter() < end:
+        while not count or time.perf_counter() < end:
             if operation == "write":
                 await node.propose(VALUE)
             elif await node.read(lambda: register.value) != VALUE:

@@ -55,7 +55,7 @@ async def measure(arguments: argparse.Namespace, acknowledged: list[str | int]) 
 
         async def submitter(lane: str) -> None:
             before = time.perf_counter()
-            while before < end:
+            while before < end or not latencies:
                 await one(lane)
                 now = time.perf_counter()
                 latencies.append(now - before)
