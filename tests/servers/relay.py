@@ -28,8 +28,9 @@ class Relay:
 
     async def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._accepting.append(asyncio.current_task())  # type: ignore[arg-type]
+        self._writers.append(writer)
         upstream_reader, upstream_writer = await asyncio.open_connection("127.0.0.1", self._port)
-        self._writers += (writer, upstream_writer)
+        self._writers.append(upstream_writer)
         answers = asyncio.create_task(self._forward(upstream_reader, writer))
         with contextlib.suppress(OSError):
             while data := await reader.read(1 << 16):
@@ -72,5 +73,9 @@ async def relay_to(port: int) -> AsyncIterator[Relay]:
     try:
         yield relay
     finally:
+        # A connection that was just accepted needs three loop iterations to reach ``accept``, and would otherwise leak.
+        asyncio.get_running_loop().remove_reader(server.sockets[0])
+        for _ in range(3):
+            await asyncio.sleep(0)
         server.close()
         await relay.close()

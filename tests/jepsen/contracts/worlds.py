@@ -8,6 +8,7 @@ import sqlite3
 import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
@@ -240,6 +241,14 @@ class HttpWorld(ServerWorld):
 
     def effects(self) -> list[str]:
         return self.api.rows("effects")
+
+    def close(self) -> None:
+        super().close()
+        # A crashed node's request may still be waiting at the API, and must not be applied while the next world deletes
+        # the API's files. The API serves requests in order, so one more request waits for it.
+        with closing(HTTPConnection("127.0.0.1", self.api.port, timeout=60)) as connection:
+            connection.request("GET", "/operations/none")
+            connection.getresponse().read()
 
 
 __all__ = ["FileWorld", "HttpWorld", "PostgresWorld", "RedisWorld", "S3World", "SqliteWorld", "run_aside"]
