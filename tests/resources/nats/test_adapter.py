@@ -3,6 +3,7 @@
 import asyncio
 import base64
 import json
+import os
 import signal
 import traceback
 from types import SimpleNamespace
@@ -195,6 +196,7 @@ async def test_the_resource_recovers_after_its_server_hangs_crashes_and_restarts
     await status(resource, attempt("a"))
     nats.process.send_signal(signal.SIGSTOP)
     try:
+        os.waitpid(nats.process.pid, os.WUNTRACED)  # Its other threads run on until one has handled the signal.
         await unavailable(status(connect(connect_timeout_ns=SECOND // 10), attempt("c")), "cannot connect")
         assert await status(resource, attempt("b")) is AttemptStatus.UNKNOWN
         nats.end()

@@ -193,10 +193,12 @@ async def test_an_effect_that_conflicts_is_retried_and_blocks_no_other(
         "touch": "UPDATE entries SET cents = cents + 1 WHERE operation = 'held'",
         "sleep": "SELECT pg_sleep(30)",
     }
-    bounds = PostgresBounds(lock_ns=200 * MS, idle_ns=100 * MS, statement_ns=400 * MS)
-    resource = subject.node(effects=effects, bounds=bounds)
+    patient = subject.node(effects=effects)  # Creating the tables may take longer than the short timeouts.
+    await patient.open()
+    await patient.execute(token(1), "n1", [attempt("held")])
+    await patient.close()
+    resource = subject.node(effects=effects, bounds=PostgresBounds(lock_ns=200 * MS, statement_ns=400 * MS))
     await resource.open()
-    await resource.execute(token(1), "n1", [attempt("held")])
     other = await asyncpg.connect(postgres.url)
     await other.execute("BEGIN; SELECT 1 FROM entries FOR UPDATE")
     batch = [attempt("t", 2, effect="touch"), attempt("s", 3, effect="sleep"), attempt("free", 4)]

@@ -147,7 +147,7 @@ async def test_a_leader_that_stalls_after_preparing_a_statement_is_disconnected(
 async def test_a_wait_for_the_fence_times_out_and_is_reported(postgres: PostgresServer) -> None:
     """Another program's session has none of fencepost's timeouts, and may lock the fence row indefinitely."""
     subject = PostgresSubject(postgres)
-    resource = subject.node(bounds=PostgresBounds(lock_ns=200 * MS, idle_ns=100 * MS))
+    resource = subject.node(bounds=PostgresBounds(lock_ns=200 * MS))
     await resource.open()
     await resource.claim(token(1), "n1")
     other = await asyncpg.connect(postgres.url)
@@ -207,18 +207,21 @@ async def test_a_connection_lost_before_commit_is_certainly_not_applied(postgres
         await resource.close()
 
 
-async def test_a_frozen_server_times_out_and_is_used_again_when_it_wakes(postgres: PostgresServer) -> None:
+async def test_a_frozen_server_times_out_and_is_used_again_when_it_wakes(
+    postgres: PostgresServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("fencepost.resources.postgres.connection.ANSWER_MARGIN_S", 0.2)
     subject = PostgresSubject(postgres)
-    resource = subject.node(bounds=PostgresBounds(statement_ns=200 * MS, connect_ns=500 * MS))
+    resource = subject.node(bounds=PostgresBounds(statement_ns=2_000 * MS))
     await resource.open()
     await resource.claim(token(1), "n1")
-    (row,) = postgres.query("SELECT pid FROM pg_stat_activity WHERE application_name = 'fencepost ledger'")
-    os.kill(row["pid"], signal.SIGSTOP)
+    pid = resource._connection._session.driver.get_server_pid()
+    os.kill(pid, signal.SIGSTOP)
     try:
         with pytest.raises(ResourceUnavailable) as caught:
             await resource.execute(token(1), "n1", [attempt("a")])
     finally:
-        os.kill(row["pid"], signal.SIGCONT)
+        os.kill(pid, signal.SIGCONT)
     assert caught.value.outcome is Outcome.RETRY
     (outcome,) = await resource.execute(token(1), "n1", [attempt("a")])
     assert (outcome.status, outcome.replayed) == (AttemptStatus.SUCCEEDED, False)
@@ -233,14 +236,16 @@ async def test_the_resource_recovers_from_server_restarts_under_load(
     restartable: PostgresServer, number: signal.Signals
 ) -> None:
     subject = PostgresSubject(restartable)
-    resource = subject.node(bounds=PostgresBounds(connect_ns=1000 * MS))
+    resource = subject.node()
     await resource.open()
     await resource.claim(token(1), "n1")
     done: list[int] = []
     troubles: list[ResourceUnavailable] = []
+    restarted = asyncio.Event()
 
     async def load() -> None:
-        for index in range(1, 201):
+        while len(done) < 200 or not restarted.is_set():
+            index = len(done) + 1
             while True:
                 try:
                     (outcome,) = await resource.execute(token(1), "n1", [attempt(f"a{index}", index, lane="k")])
@@ -259,10 +264,11 @@ async def test_the_resource_recovers_from_server_restarts_under_load(
         await eventually_async(lambda count=count: reached(count), within_s=30, what=f"{count} are done")  # type: ignore[misc]
         await asyncio.to_thread(restartable.end, number)
         await restartable.start()
+    restarted.set()
     await running
     await resource.close()
     assert troubles, "the server was away, and nobody noticed"
-    assert subject.world() == [f"a{index}" for index in range(1, 201)]
+    assert subject.world() == [f"a{index}" for index in done]
     assert check_ledger(subject.ledger()) == []
 
 

@@ -473,10 +473,14 @@ async def test_a_lost_script_is_loaded_again(redis: RedisServer) -> None:
     await resource.close()
 
 
-async def test_a_frozen_server_times_out_and_is_used_again_when_it_wakes(own_server: RedisServer) -> None:
+async def test_a_frozen_server_times_out_and_is_used_again_when_it_wakes(
+    own_server: RedisServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
     subject = RedisSubject(own_server)
-    resource = subject.node(answer_ns=300_000_000, connect_ns=300_000_000)
-    await resource.claim(token(1), "n1")
+    resource = subject.node(answer_ns=300_000_000)
+    with monkeypatch.context() as patch:  # The short timeout is only for the frozen server.
+        patch.setattr(resource._connection, "_answer_s", 60)
+        await resource.claim(token(1), "n1")
     assert own_server.process is not None
     own_server.process.send_signal(signal.SIGSTOP)
     try:
@@ -485,6 +489,7 @@ async def test_a_frozen_server_times_out_and_is_used_again_when_it_wakes(own_ser
     finally:
         own_server.process.send_signal(signal.SIGCONT)
     assert caught.value.outcome is Outcome.UNKNOWN
+    monkeypatch.setattr(resource._connection, "_answer_s", 60)
     (outcome,) = await resource.execute(token(1), "n1", [attempt("a")])
     assert outcome.status is SUCCEEDED
     assert subject.world() == ["a"]
@@ -493,13 +498,15 @@ async def test_a_frozen_server_times_out_and_is_used_again_when_it_wakes(own_ser
 
 async def test_kills_under_load_lose_nothing_and_repeat_nothing(own_server: RedisServer) -> None:
     subject = RedisSubject(own_server)
-    resource = subject.node(connect_ns=1_000_000_000)
+    resource = subject.node()
     await resource.claim(token(1), "n1")
     done: list[int] = []
     troubles: list[ResourceUnavailable] = []
+    restarted = asyncio.Event()
 
     async def load() -> None:
-        for index in range(1, 301):
+        while len(done) < 300 or not restarted.is_set():
+            index = len(done) + 1
             while True:
                 try:
                     (outcome,) = await resource.execute(token(1), "n1", [attempt(f"a{index}", index, lane="k")])
@@ -518,8 +525,9 @@ async def test_kills_under_load_lose_nothing_and_repeat_nothing(own_server: Redi
         await eventually_async(lambda count=count: reached(count), within_s=30, what=f"{count} are done")  # type: ignore[misc]
         await asyncio.to_thread(own_server.end)
         await own_server.start()
+    restarted.set()
     await running
     await resource.close()
     assert troubles, "the server was away, and nobody noticed"
-    assert subject.world() == [f"a{index}" for index in range(1, 301)]
+    assert subject.world() == [f"a{index}" for index in done]
     assert check_ledger(subject.ledger()) == []
