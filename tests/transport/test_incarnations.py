@@ -12,7 +12,7 @@ from fencepost.transport.client.api import Client
 from fencepost.transport.listener import ClientListener
 
 from .samples import local_node
-from .world import FakeNode
+from .world import FakeNode, SteadyClock
 
 
 class NodeOf(FakeNode):
@@ -32,7 +32,8 @@ def command(name: str) -> Command:
 
 
 async def test_client_leaves_old_incarnation_after_seeing_new_one() -> None:
-    async with NodeOf(1) as old, NodeOf(2, "n2") as new, Client([old.address, new.address], timeout_s=10) as client:
+    clock = SteadyClock()  # After a stall, the client would also dial the second node.
+    async with NodeOf(1) as old, NodeOf(2, "n2") as new, Client([old.address, new.address], clock=clock) as client:
         await client.submit(command("before"))
         assert [len(node.submissions) for node in (old, new)] == [1, 0]
         # Any call to the new node reveals its incarnation.

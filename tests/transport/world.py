@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable
 from typing import Any, Self, cast
 
@@ -35,6 +36,27 @@ class Changes:
                     await self._event.wait()
         except TimeoutError:
             raise AssertionError(f"{what} did not come to hold") from None
+
+
+class SteadyClock:
+    """Real time without the stalls of the event loop, so that a short deadline leaves time for a few requests."""
+
+    STEP_NS_MAX = 10_000_000
+
+    def __init__(self) -> None:
+        self.stalls = 0
+        self._now_ns = self._read_ns = time.monotonic_ns()
+        self._tick()
+
+    def monotonic_ns(self) -> int:
+        before, self._read_ns = self._read_ns, time.monotonic_ns()
+        self.stalls += self._read_ns - before > self.STEP_NS_MAX
+        self._now_ns += min(self._read_ns - before, self.STEP_NS_MAX)
+        return self._now_ns
+
+    def _tick(self) -> None:
+        self.monotonic_ns()
+        asyncio.get_running_loop().call_later(0.005, self._tick)
 
 
 class Ledger:

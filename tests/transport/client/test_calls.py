@@ -116,6 +116,7 @@ async def test_lost_reply_to_repeatable_write_has_unknown_outcome(addressed: boo
 @pytest.mark.parametrize(("idempotent", "error"), [(True, NoEndpoint), (False, OutcomeUnknown)])
 async def test_unanswered_call_times_out(idempotent: bool, error: type[Exception]) -> None:
     async with FakeNode() as node, client_of(node.address) as client:
+        await client.call("status", {})  # Connect first, so that the call is sent before it can time out.
         node.answer_calls = False
         with pytest.raises(error, match=r"within 0\.2 s"):
             await client.call("m", {}, timeout_s=0.2, idempotent=idempotent)
@@ -171,6 +172,7 @@ async def test_call_waits_for_a_new_leader_while_followers_still_name_the_dead_o
 
 async def test_unsent_call_is_reported_as_not_executed() -> None:
     async with FakeNode("n1") as node, client_of(node.address) as client:
+        await client.call("status", {})  # Connecting must not use up the short timeout.
         with pytest.raises(NoLeader, match="no leader answered"):
             await client.call("m", {}, leader=True, idempotent=False, timeout_s=0.3)
         assert {method for method, _ in node.calls} == {"status"}

@@ -10,7 +10,7 @@ from fencepost.raft.core.errors import FrameInvalid
 from fencepost.raft.outbox.codec import decode_submission
 from fencepost.transport.wire.codec import encode_refuse
 
-from ..world import DEADLINE_S, FakeNode, Proxy, command, silent, unused_address
+from ..world import DEADLINE_S, FakeNode, Proxy, SteadyClock, command, silent, unused_address
 
 
 class Member(FakeNode):
@@ -29,7 +29,7 @@ class Member(FakeNode):
 
 
 def client_of(*addresses):
-    return Client(addresses, timeout_s=DEADLINE_S, sweep_s=0.03)
+    return Client(addresses, timeout_s=DEADLINE_S, sweep_s=0.03, clock=SteadyClock())
 
 
 async def test_a_client_keeps_working_after_the_only_node_it_was_given_has_gone():

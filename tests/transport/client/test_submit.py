@@ -29,7 +29,19 @@ from fencepost.transport.client.api import Client
 from fencepost.transport.client.engine import FLUSH_REQUESTS, Engine
 from fencepost.transport.client.requests import last_leader_of
 
-from ..world import DEADLINE_S, FakeNode, Ledger, Proxy, answering, command, done, follow, silent, unused_address
+from ..world import (
+    DEADLINE_S,
+    FakeNode,
+    Ledger,
+    Proxy,
+    SteadyClock,
+    answering,
+    command,
+    done,
+    follow,
+    silent,
+    unused_address,
+)
 
 BUSY = answering(AnswerStatus.RETRY, "BUSY")
 LOST = answering(AnswerStatus.RETRY, "LEADERSHIP_LOST")
@@ -37,7 +49,7 @@ UNKNOWN = answering(AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", "the disk failed")
 
 
 def client_of(*addresses: str, timeout_s: float = DEADLINE_S, sweep_s: float = 0.1) -> Client:
-    return Client(addresses, timeout_s=timeout_s, sweep_s=sweep_s)
+    return Client(addresses, timeout_s=timeout_s, sweep_s=sweep_s, clock=SteadyClock())
 
 
 # -- done and refused -----------------------------------------------------------------------------
@@ -185,12 +197,13 @@ async def test_no_retry_starts_just_before_deadline() -> None:
             return low
 
     # The client retries every 10 ms, so it would certainly try just before the deadline if that were allowed.
-    async with FakeNode(script=BUSY) as node, Client([node.address], randomness=Impatient()) as client:
+    clock = SteadyClock()
+    async with FakeNode(script=BUSY) as node, Client([node.address], randomness=Impatient(), clock=clock) as client:
         # The node answers BUSY until shortly before the deadline, and then accepts requests without answering.
-        started = asyncio.get_running_loop().time()
+        started_ns = clock.monotonic_ns()
 
         def later(node: FakeNode, connection: Connection, request: SubmitRequest) -> Answer | None:
-            late = asyncio.get_running_loop().time() - started > 0.9
+            late = clock.monotonic_ns() - started_ns > 0.9e9
             return (silent if late else BUSY)(node, connection, request)
 
         node.script = later
@@ -334,7 +347,7 @@ async def test_lost_reply_is_retried_and_executed_once() -> None:
 async def test_lost_reply_stays_unknown_after_later_refusal() -> None:
     """The client must never report "not committed, safe to retry" for a command that was executed."""
     async with FakeNode() as node, Proxy(node.address) as proxy, client_of(proxy.address, timeout_s=0.6) as client:
-        await client.call("status", {})
+        await client.call("status", {}, timeout_s=DEADLINE_S)
         node.once, node.script = [done], follow
         proxy.reset_on_reply = True
         with pytest.raises(OutcomeUnknown):
@@ -373,7 +386,7 @@ async def test_a_proposal_of_unknown_outcome_ends_at_once() -> None:
 @pytest.mark.scenario("S32")
 async def test_when_every_reply_is_lost_the_outcome_is_unknown() -> None:
     async with FakeNode() as node, Proxy(node.address) as proxy, client_of(proxy.address, timeout_s=0.5) as client:
-        await client.call("status", {})
+        await client.call("status", {}, timeout_s=DEADLINE_S)
         proxy.reset_on_reply = True
         asked = asyncio.ensure_future(client.submit(command()))
         await node.changes.until(lambda: node.frames)
@@ -460,12 +473,13 @@ async def test_all_requests_share_one_timeout_timer(monkeypatch: pytest.MonkeyPa
         sweep(engine)
 
     monkeypatch.setattr(Engine, "_sweep", counted)
-    async with FakeNode(script=follow) as node, client_of(node.address, timeout_s=0.5, sweep_s=0.02) as client:
+    clock = SteadyClock()
+    async with FakeNode(script=follow) as node, Client([node.address], sweep_s=0.02, clock=clock) as client:
         with pytest.raises(NoLeader):
-            await client.submit(command())
+            await client.submit(command(), timeout_s=0.5)
         assert node.calls
-    # The client checks for timeouts every 20 ms, and once more at the deadline. Timers never fire early.
-    assert 3 <= sweeps <= 0.5 / 0.02 + 2
+    # The client checks for timeouts every 20 ms, and once more at the deadline. Only a stall makes a timer early.
+    assert 3 <= sweeps <= 0.5 / 0.02 + 2 + clock.stalls
 
 
 async def test_closing_ends_every_request() -> None:

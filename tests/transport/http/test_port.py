@@ -190,11 +190,15 @@ async def test_handler_error_fails_only_its_request() -> None:
 
 
 async def test_incomplete_requests_and_idle_connections_time_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http_connection, "REQUEST_TIMEOUT_S", 0.05)
-    monkeypatch.setattr(http_connection, "IDLE_TIMEOUT_S", 0.05)
     async with serving() as server:
-        told, rest = await send(server, b"GET / HTTP/1.1\r\nHo")
-        assert (told.status, rest) == (408, b"")
+        async with connected(server) as (reader, writer):
+            # Shorten the timeouts only after an answer, or the connection could expire before its first bytes are read.
+            writer.write(GET)
+            await read_answer(reader)
+            monkeypatch.setattr(http_connection, "REQUEST_TIMEOUT_S", 0.05)
+            monkeypatch.setattr(http_connection, "IDLE_TIMEOUT_S", 0.05)
+            writer.write(b"GET / HTTP/1.1\r\nHo")
+            assert ((await read_answer(reader)).status, await reader.read()) == (408, b"")
         silent, writer = await asyncio.open_connection(*parse_address(server.address))
         with pytest.raises((asyncio.IncompleteReadError, ConnectionResetError)):
             await silent.readexactly(1)
@@ -231,12 +235,13 @@ async def test_the_port_knows_whether_it_listens_beyond_loopback(request, host: 
         await server.close()
 
 
-async def test_address_in_use_is_reported_and_close_skips_idle_clients() -> None:
+async def test_address_in_use_is_reported_and_close_skips_idle_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("fencepost.transport.acceptor.CLOSE_TIMEOUT_S", 3600.0)
     async with serving() as server:
         with pytest.raises(ConfigurationError, match="cannot listen on"):
             await HttpPort(server.address, buffered(echo)).start()
         reader, writer = await asyncio.open_connection(*parse_address(server.address))
-        async with asyncio.timeout(1.0):
+        async with asyncio.timeout(http_connection.REQUEST_TIMEOUT_S / 2):
             await server.close()
             await server.close()
         with pytest.raises((asyncio.IncompleteReadError, ConnectionResetError)):

@@ -200,8 +200,9 @@ async def test_foreign_node_is_refused_with_reason(changes: dict[str, Any], says
     handlers = Recorder(), Recorder()
     stranger = local_node("n2")._replace(**changes)
     own = local_node("n1", bootstrap_voters=("n1", "n2", "n3"))
-    good = transport_of(own, one, {"n2": two}, handlers[0], known_instances={"n2": "instance-of-n2"})
-    bad = transport_of(stranger, two, {"n1": one}, handlers[1])
+    limits = LIMITS._replace(connect_timeout_s=DEADLINE_S)  # The first error must be the refusal, not a timeout.
+    good = transport_of(own, one, {"n2": two}, handlers[0], known_instances={"n2": "instance-of-n2"}, limits=limits)
+    bad = transport_of(stranger, two, {"n1": one}, handlers[1], limits=limits)
     await good.start()
     await bad.start()
     try:
@@ -410,7 +411,7 @@ async def test_peer_that_starts_late_is_connected() -> None:
 
 async def test_an_incoming_connection_triggers_a_redial_without_waiting_for_the_backoff() -> None:
     # The backoff lasts hours, so only the peer's own connection can trigger a redial during the test.
-    hours = LIMITS._replace(backoff_first_s=7200.0, backoff_most_s=7200.0)
+    hours = LIMITS._replace(connect_timeout_s=DEADLINE_S, backoff_first_s=7200.0, backoff_most_s=7200.0)
     one_address, two_address = unused_address(), unused_address()
     one = transport_of(local_node("n1"), one_address, {"n2": two_address}, limits=hours)
     await one.start()

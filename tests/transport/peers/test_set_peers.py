@@ -47,16 +47,16 @@ class Nodes:
             self.addresses[name],
             {peer: self.addresses[peer] for peer in peers},
             handler,
-            **{"log": self.lines, **arguments},
+            **{"log": self.lines, "limits": LIMITS._replace(connect_timeout_s=DEADLINE_S), **arguments},
         )
         self.transports[name] = transport
         await transport.start()
         return transport
 
-    async def pair(self) -> tuple[PeerTransport, PeerTransport]:
+    async def pair(self, **arguments: Any) -> tuple[PeerTransport, PeerTransport]:
         """n1 and n2, connected both ways."""
         self.addresses |= {"n1": unused_address(), "n2": unused_address()}
-        one, two = await self.start("n1", "n2"), await self.start("n2", "n1")
+        one, two = await self.start("n1", "n2", **arguments), await self.start("n2", "n1", **arguments)
         await until(lambda: is_up(one, "n2") and is_up(two, "n1"), "n1 and n2 connected")
         return one, two
 
@@ -196,7 +196,8 @@ async def test_removed_peer_is_refused_with_not_a_member() -> None:
 
 
 async def test_last_messages_to_removed_peer_arrive(nodes: Nodes) -> None:
-    one, _ = await nodes.pair()
+    """No ping may be in flight, because its pong would reset the closed connection and discard the last messages."""
+    one, _ = await nodes.pair(limits=LIMITS._replace(ping_s=30.0))
     last = [AppendEntries(1, 0, 0, 0, n, [Entry(1, 1, 2, 1, b"x" * 100_000)]) for n in range(5)]
     for message in last:
         one.send("n2", message)
