@@ -14,6 +14,6 @@ def pytest_asyncio_loop_factories():
 
 
 def pytest_itemcollected(item):
-    other = "uvloop" if "client" in item.path.name else "asyncio"
+    other = "uvloop" if "client" in f"{item.path.parent.name}/{item.path.name}" else "asyncio"
     if hasattr(item, "callspec") and other in item.callspec.id.split("-"):
         item.add_marker(pytest.mark.endure)
