@@ -114,3 +114,7 @@ BODIES: list[tuple[FrameType, Any, bytes]] = [
 def local_node(node_id: str = "n1", **changes: Any) -> LocalNode:
     node = LocalNode("cluster-a", 1, node_id, f"instance-of-{node_id}", f"127.0.0.1:71{node_id[1:]:0>2}")
     return node._replace(**changes)
+
+
+BEAT = AppendEntries(1, 0, 0, 0, 0, [])
+"""A heartbeat."""

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
-import signal
 import socket
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -14,31 +11,20 @@ from structlog.testing import capture_logs
 from fencepost.raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable, StaleLeader
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.ports import AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
-from fencepost.resources.common.audit import check_ledger
 from fencepost.resources.redis.adapter import RedisEffect, RedisResource
 from fencepost.resources.redis.settings import Settings
 
 from ...servers.program import running
 from ...servers.redis import RedisServer, redis, redis_server
-from ...servers.relay import relay_to
-from ...waiting import eventually_async
 from ..closing import closing
 from ..server_subjects import RedisSubject
 from ..subjects import attempt, attempt_of, token
+from .adapter_helpers import SUCCEEDED, own_server
 
-__all__ = ["redis", "redis_server"]
+__all__ = ["own_server", "redis", "redis_server"]
 
 pytestmark = pytest.mark.servers
-
-SUCCEEDED = AttemptStatus.SUCCEEDED
 FAILED = AttemptStatus.FAILED
-
-
-@pytest.fixture
-def own_server() -> Iterator[RedisServer]:
-    """A server that a test may restart with other settings."""
-    with running(RedisServer) as server:
-        yield server
 
 
 async def run(server: RedisServer, effects: dict[str, Any], *attempts: Any, **options: Any) -> list[AttemptOutcome]:
@@ -431,103 +417,3 @@ async def test_a_server_out_of_memory_refuses_before_anything_is_applied(redis: 
     (outcome,) = await resource.execute(token(1), "n1", [attempt("a")])
     assert (outcome.status, outcome.replayed) == (SUCCEEDED, False)
     await resource.close()
-
-
-# -- failures -----------------------------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize("delivered", [True, False])
-async def test_a_lost_answer_is_unknown_until_the_retry(redis: RedisServer, delivered: bool) -> None:
-    subject = RedisSubject(redis)
-    async with relay_to(redis.port) as relay:
-        resource = subject.node(url=redis.url.replace(str(redis.port), str(relay.port)))
-        await resource.claim(token(1), "n1")
-        relay.cut_at(b"EVALSHA", delivered=delivered)
-        with pytest.raises(ResourceUnavailable) as caught:
-            await resource.execute(token(1), "n1", [attempt("a")])
-        assert (caught.value.outcome, relay.cuts) == (Outcome.UNKNOWN, 1)
-        (outcome,) = await resource.execute(token(1), "n1", [attempt("a")])
-        assert (outcome.status, outcome.replayed) == (SUCCEEDED, delivered)
-        assert subject.world() == ["a"]
-        await resource.close()
-
-
-async def test_an_emptied_server_must_be_claimed_before_use(redis: RedisServer) -> None:
-    resource = RedisSubject(redis).node()
-    await resource.claim(token(2), "n1")
-    redis.call("FLUSHALL")
-    with pytest.raises(ResourceUnavailable, match="remembers no token at all"):
-        await resource.execute(token(2), "n1", [attempt("a")])
-    assert await resource.claim(token(2), "n1") is None
-    (outcome,) = await resource.execute(token(2), "n1", [attempt("a")])
-    assert outcome.status is SUCCEEDED
-    await resource.close()
-
-
-async def test_a_lost_script_is_loaded_again(redis: RedisServer) -> None:
-    resource = RedisSubject(redis).node()
-    await resource.execute(token(1), "n1", [attempt("a")])
-    redis.call("SCRIPT", "FLUSH")
-    (outcome,) = await resource.execute(token(1), "n1", [attempt("b", 2)])
-    assert outcome.status is SUCCEEDED
-    await resource.close()
-
-
-async def test_a_frozen_server_times_out_and_is_used_again_when_it_wakes(
-    own_server: RedisServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    subject = RedisSubject(own_server)
-    resource = subject.node(answer_ns=300_000_000)
-    with monkeypatch.context() as patch:  # The short timeout is only for the frozen server.
-        patch.setattr(resource._connection, "_answer_s", 60)
-        await resource.claim(token(1), "n1")
-    assert own_server.process is not None
-    own_server.process.send_signal(signal.SIGSTOP)
-    try:
-        with pytest.raises(ResourceUnavailable) as caught:
-            await resource.execute(token(1), "n1", [attempt("a")])
-    finally:
-        own_server.process.send_signal(signal.SIGCONT)
-    assert caught.value.outcome is Outcome.UNKNOWN
-    monkeypatch.setattr(resource._connection, "_answer_s", 60)
-    (outcome,) = await resource.execute(token(1), "n1", [attempt("a")])
-    assert outcome.status is SUCCEEDED
-    assert subject.world() == ["a"]
-    await resource.close()
-
-
-async def test_kills_under_load_lose_nothing_and_repeat_nothing(own_server: RedisServer) -> None:
-    subject = RedisSubject(own_server)
-    resource = subject.node()
-    await resource.claim(token(1), "n1")
-    done: list[int] = []
-    troubles: list[ResourceUnavailable] = []
-    restarted = asyncio.Event()
-
-    async def load() -> None:
-        while len(done) < 300 or not restarted.is_set():
-            index = len(done) + 1
-            while True:
-                try:
-                    (outcome,) = await resource.execute(token(1), "n1", [attempt(f"a{index}", index, lane="k")])
-                    break
-                except ResourceUnavailable as error:
-                    troubles.append(error)
-                    await asyncio.sleep(0)
-            assert outcome.status is SUCCEEDED
-            done.append(index)
-
-    async def reached(count: int) -> bool:
-        return len(done) >= count
-
-    running = asyncio.create_task(load())
-    for count in (50, 150):
-        await eventually_async(lambda count=count: reached(count), within_s=30, what=f"{count} are done")  # type: ignore[misc]
-        await asyncio.to_thread(own_server.end)
-        await own_server.start()
-    restarted.set()
-    await running
-    await resource.close()
-    assert troubles, "the server was away, and nobody noticed"
-    assert subject.world() == [f"a{index}" for index in done]
-    assert check_ledger(subject.ledger()) == []

@@ -19,10 +19,9 @@ from fencepost.transport.wire.handshake import NotAMember, hello_to_peer
 
 from ..listener_helpers import bodies
 from ..peer_world import LIMITS, Recorder, transport_of, until
-from ..samples import SNAPSHOT, local_node
+from ..samples import BEAT, SNAPSHOT, local_node
 from ..world import DEADLINE_S, Lines, Proxy, RawClient, unused_address
 
-BEAT = AppendEntries(1, 0, 0, 0, 0, [])
 ANSWER = AppendEntriesResponse(1, True, 1, 0, 0, 1)
 
 

@@ -10,13 +10,12 @@ from fencepost.raft.core.messages import AppendEntries, InstallSnapshot
 from fencepost.transport.peers.link import PeerLimits
 
 from ..peer_world import LIMITS, Recorder, SocketCluster, until
-from ..samples import SNAPSHOT
+from ..samples import BEAT, SNAPSHOT
 from ..world import Proxy
 
 CHUNK_BYTES = 1024 * 1024
 CHUNKS = 64
 DATA = bytes(CHUNK_BYTES)
-BEAT = AppendEntries(1, 0, 0, 0, 0, [])
 PATIENT = LIMITS._replace(ping_s=30.0)
 """The ping interval is so long that no ping occurs during a test."""
 
