@@ -16,10 +16,13 @@ from hypothesis import example, given, settings
 from fencepost import Client, Command, CommandInvalid, OperationIdReused, Outbox
 from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.raft.values import DEPTH_MAX, dumps, parse
+from tests.runtime.elections import patient_leaders
 from tests.runtime.embedding.support import counting
 from tests.strategies import exact, json_texts
 
 from .running import PROGRAM, environment, run
+
+__all__ = ["patient_leaders"]
 
 pytestmark = pytest.mark.servers
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 
@@ -11,6 +12,8 @@ import pytest
 from fencepost.raft.core.events import Role
 from fencepost.raft.core.options import SECOND, Options
 from fencepost.runtime.node import Server
+
+from ..waiting import eventually_async
 
 CALM_S = 5
 """An election timeout that outlasts a stall. A lost read is repeated only after this time, so it is not longer."""
@@ -35,20 +38,19 @@ def patient_leaders(monkeypatch: pytest.MonkeyPatch) -> None:
 @asynccontextmanager
 async def electing(servers: Callable[[], Iterable[Server]]) -> AsyncIterator[None]:
     """Start an election whenever none of the nodes leads, so that a test need not wait for a long election timeout."""
+    idle = 0
 
-    async def watch() -> None:
-        idle = 0
-        while True:
-            # Polls are counted instead of time, so that an election in progress gets its turns even after a stall.
-            await asyncio.sleep(0.01)
-            voters = [each for each in servers() if each.raft.is_voter and not each.loop.stopped]
-            busy = any(each.raft.role is Role.LEADER or each.raft.pending_writes for each in voters)
-            idle = 0 if busy or not voters else idle + 1
-            if idle == _IDLE_POLLS:
-                idle = 0
-                max(voters, key=lambda each: (each.raft.log.last_term, each.raft.log.last_index)).loop.campaign()
+    async def campaign_if_idle() -> None:
+        # Polls are counted instead of time, so that an election in progress gets its turns even after a stall.
+        nonlocal idle
+        voters = [each for each in servers() if each.raft.is_voter and not each.loop.stopped]
+        busy = any(each.raft.role is Role.LEADER or each.raft.pending_writes for each in voters)
+        idle = 0 if busy or not voters else idle + 1
+        if idle == _IDLE_POLLS:
+            idle = 0
+            max(voters, key=lambda each: (each.raft.log.last_term, each.raft.log.last_index)).loop.campaign()
 
-    watching = asyncio.create_task(watch())
+    watching = asyncio.create_task(eventually_async(campaign_if_idle, within_s=math.inf, what="the end of the test"))
     try:
         yield
     finally:
