@@ -305,7 +305,7 @@ def limit_text(place: str) -> str:
     if owner:
         found = getattr(found, owner)
         if isinstance(found, type) and issubclass(found, tuple):
-            value = found._field_defaults[name]  # type: ignore[attr-defined]
+            value = found._field_defaults[name]
         else:
             value = next(field.default for field in fields(found) if field.name == name)
             assert value is not MISSING, place

@@ -27,7 +27,7 @@ class Relay:
         self.word, self.delivered = word, delivered
 
     async def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._accepting.append(asyncio.current_task())  # type: ignore[arg-type]
+        self._accepting.append(asyncio.current_task())
         self._writers.append(writer)
         upstream_reader, upstream_writer = await asyncio.open_connection("127.0.0.1", self._port)
         self._writers.append(upstream_writer)

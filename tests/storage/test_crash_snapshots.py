@@ -65,7 +65,7 @@ class Follower:
         told = self.commit_index
         self.term = max(self.term, term_of(self.last_index))
         hard_state = HardState(self.term, "")
-        self.log.wait(self.log.write(rows, hard_state=hard_state, commit_index=told, **what))  # type: ignore[arg-type]
+        self.log.wait(self.log.write(rows, hard_state=hard_state, commit_index=told, **what))
         self.known(told)
 
     def act(self) -> None:

@@ -59,6 +59,6 @@ async def connections_of(node: FakeNode) -> list[Any]:
         seen.append(connection)
         submit(connection, requests)
 
-    node.submit = spy  # type: ignore[method-assign]
+    node.submit = spy
     await node.changes.until(lambda: seen)
     return seen

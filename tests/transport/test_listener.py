@@ -164,7 +164,7 @@ async def test_a_reply_that_is_too_large_is_an_error(monkeypatch: pytest.MonkeyP
     async with FakeNode() as node, Client([node.address]) as client:
         with pytest.raises(Exception, match="the limit is 1000") as caught:
             await client.call("m", {"text": "x" * 2000})
-        assert caught.value.next_step  # type: ignore[attr-defined]
+        assert caught.value.next_step
 
 
 @pytest.mark.scenario("S45")

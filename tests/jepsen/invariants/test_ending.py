@@ -76,7 +76,7 @@ def forget_an_entry(it: Scene) -> None:
 def read_the_past(it: Scene) -> None:
     job = it.world.client("reader").read("r")
     it.world.run_until(lambda: job.done)
-    job.final.body["value"] = None  # type: ignore[union-attr]
+    job.final.body["value"] = None
 
 
 def deny_what_is_in_the_log(it: Scene) -> None:
@@ -220,7 +220,7 @@ def test_log_history_has_each_command_and_proposal_once() -> None:
         jobs = [job for job in it.properties.jobs if job.kind is not Kind.READ]
         history = of_log([*jobs, *jobs], it.ledger.first_index, it.ledger.committed)
         assert [operation.value for operation in history.operations] == [job.name for job in jobs]
-        assert list(history.committed.values()) == [job.final.index for job in jobs]  # type: ignore[union-attr]
+        assert list(history.committed.values()) == [job.final.index for job in jobs]
         assert repeated(jobs, it.ledger.committed) == {}
         twice = [*it.ledger.committed, it.ledger.committed[-1]]
         assert list(repeated(jobs, twice)) == ["first write"]
@@ -232,7 +232,7 @@ def test_log_history_gives_reused_id_no_position() -> None:
         other = it.world.client().submit(first.name, payload=b"other")
         it.world.run_until(lambda: other.fate is Fate.REFUSED)
         history = of_log([first, other], it.ledger.first_index, it.ledger.committed)
-        assert list(history.committed.values()) == [first.final.index, None]  # type: ignore[union-attr]
+        assert list(history.committed.values()) == [first.final.index, None]
         final_scan(it.world)
 
 
@@ -241,7 +241,7 @@ def test_fence_history_has_claims_effects_and_refusals() -> None:
         resource = it.world.resources["ledger"]
         resource.calls.append(it.call()._replace(number=98, decision="STALE_LEADER", token=FencingToken(1, 0)))
         resource.calls.append(it.call()._replace(number=99, kind="fence"))
-        told = [(each.value.idem, str(each.out)) for each in of_fence(resource)]  # type: ignore[attr-defined]
+        told = [(each.value.idem, str(each.out)) for each in of_fence(resource)]
         assert told == [("claim in call 1", "accepted"), ("first at ledger", "accepted"), ("first at ledger", "stale")]
 
 

@@ -318,6 +318,6 @@ def test_membership_changes_violate_no_property() -> None:
         for change in (ChangeKind.ADD_LEARNER, ChangeKind.ADD_VOTER, ChangeKind.REMOVE):
             it.world.run_for(SECOND)
             question = it.world.change_members(Change(change, "n4"))
-            it.world.run_until(lambda question=question: not question.open)  # type: ignore[misc]
+            it.world.run_until(lambda question=question: not question.open)
             assert question.end is End.DONE, question
         it.submit("afterwards")

@@ -78,7 +78,7 @@ class StepProbe:
             self.looked += 1
 
         self.node.state, self.node.settled = state_of(raft), is_settled(raft)
-        raft.step = make  # type: ignore[method-assign]
+        raft.step = make
         before = self.looked
         watched(self.node, look)(event)
         return self.looked > before

@@ -60,15 +60,15 @@ def test_campaign_passes_only_with_enough_seeds_simulated_hours_and_caught_mutan
     report.add(result(nodes=5))
     enough = {"seeds_min": 10, "hours_min": 0.2, "mutants": ["half of the voters elect"]}
     report.add_trial(Trial("half of the voters elect", 3, "election safety"))
-    assert report.problems(**enough) == []  # type: ignore[arg-type]
-    assert len(report.problems(**{**enough, "seeds_min": 10_000})) == 1  # type: ignore[arg-type]
-    assert len(report.problems(**{**enough, "hours_min": 100.0})) == 1  # type: ignore[arg-type]
-    assert len(report.problems(**{**enough, "mutants": ["a node votes twice in a term"]})) == 1  # type: ignore[arg-type]
+    assert report.problems(**enough) == []
+    assert len(report.problems(**{**enough, "seeds_min": 10_000})) == 1
+    assert len(report.problems(**{**enough, "hours_min": 100.0})) == 1
+    assert len(report.problems(**{**enough, "mutants": ["a node votes twice in a term"]})) == 1
     report.add_trial(Trial("a node votes twice in a term", 100, ""))
     missed = {**enough, "mutants": ["a node votes twice in a term"]}
-    assert report.problems(**missed) == ["the mutant was not caught: a node votes twice in a term"]  # type: ignore[arg-type]
+    assert report.problems(**missed) == ["the mutant was not caught: a node votes twice in a term"]
     report.add_trial(Trial("a node votes twice in a term", 7, "election safety"))
-    assert report.problems(**missed) == []  # type: ignore[arg-type]
+    assert report.problems(**missed) == []
 
 
 def test_property_violation_fails_the_campaign() -> None:

@@ -97,10 +97,10 @@ def test_planting_needs_function_and_existing_line() -> None:
         pass
     with pytest.raises(NotPlanted, match="not a function"), planted(Configuration, "voters", ""):
         pass
-    before = Configuration.quorum.fget.__code__  # type: ignore[attr-defined]
-    with planted(Configuration.quorum.fget, "// 2 + 1", "// 3 + 1"):  # type: ignore[attr-defined]
+    before = Configuration.quorum.fget.__code__
+    with planted(Configuration.quorum.fget, "// 2 + 1", "// 3 + 1"):
         assert Configuration(("a", "b", "c", "d", "e")).quorum == 2
-    assert Configuration.quorum.fget.__code__ is before  # type: ignore[attr-defined]
+    assert Configuration.quorum.fget.__code__ is before
 
 
 def test_each_plan_override_belongs_to_a_mutant_and_takes_effect() -> None:

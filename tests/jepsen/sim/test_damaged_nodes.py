@@ -14,7 +14,7 @@ from .observers import SECOND, running_world
 def submit(world: World, *ids: str, payload: bytes = b"{}") -> None:
     for each in ids:
         job = world.client().submit(each, payload=payload)
-        world.run_until(lambda job=job: job.done)  # type: ignore[misc]
+        world.run_until(lambda job=job: job.done)
 
 
 def serve(world: World, ids: list[str]) -> None:

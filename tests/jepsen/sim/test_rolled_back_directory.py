@@ -19,7 +19,7 @@ def submit(world: World, *ids: str) -> None:
     client = world.client()
     for each in ids:
         job = client.submit(each, payload=b'{"x":1}')
-        world.run_until(lambda job=job: job.done)  # type: ignore[misc]
+        world.run_until(lambda job=job: job.done)
     world.run_for(2 * SECOND)
 
 

@@ -244,8 +244,8 @@ def test_shortest_election_timeout_limits_the_lease(own: int, theirs: int) -> No
 @pytest.mark.scenario("S49")
 def test_follower_reports_how_long_it_withholds_its_vote() -> None:
     node = SingleNode(term=1, options=Options(election_timeout=3 * SECOND))
-    assert [answer.promise for answer in node.append(1, (0, 0))] == [3 * SECOND]  # type: ignore[union-attr]
-    assert [answer.promise for answer in node.append(1, (9, 1))] == [3 * SECOND]  # type: ignore[union-attr]
+    assert [answer.promise for answer in node.append(1, (0, 0))] == [3 * SECOND]
+    assert [answer.promise for answer in node.append(1, (9, 1))] == [3 * SECOND]
     node.now += 3 * SECOND - 1
     node.receive("n3", RequestVote(2, 99, 1, False))
     assert node.raft.current_term == 1

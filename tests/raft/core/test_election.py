@@ -264,7 +264,7 @@ def test_node_whose_disk_hangs_does_not_campaign() -> None:
 def test_election_timeout_is_random_between_one_and_two_times_the_setting() -> None:
     asked: list[tuple[int, int]] = []
     node = SingleNode(term=5)
-    node.raft.between = lambda low, high: asked.append((low, high)) or high  # type: ignore[func-returns-value]
+    node.raft.between = lambda low, high: asked.append((low, high)) or high
     node.append(5, (0, 0))
     assert asked == [(SECOND, 2 * SECOND)]
     assert node.raft.deadline() == node.now + 2 * SECOND

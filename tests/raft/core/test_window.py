@@ -155,7 +155,7 @@ def test_late_append_of_evicted_entries_is_acknowledged() -> None:
     node.settle()
     writes = len(node.writes)
     answers = node.append(1, (2, 1), entries(*[1] * 5, start=3), commit=23)
-    assert [answer.match_index for answer in answers] == [7]  # type: ignore[union-attr]
+    assert [answer.match_index for answer in answers] == [7]
     assert (len(node.writes), node.raft.log.last_index) == (writes, 23)
 
 

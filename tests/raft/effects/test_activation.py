@@ -188,12 +188,12 @@ def test_commands_committed_together_with_a_reactivation_of_their_resource_are_e
         proposed = leader.loop.propose_internal
 
         def with_company(*arguments: object) -> None:
-            proposed(*arguments)  # type: ignore[arg-type]
+            proposed(*arguments)
             if not world.connection.answers and activation(leader) == "reconciling":
-                leader.loop.propose_internal = proposed  # type: ignore[method-assign]
+                leader.loop.propose_internal = proposed
                 world.submit(leader, "b", "c", "d", at_once=True)
 
-        leader.loop.propose_internal = with_company  # type: ignore[method-assign,assignment]
+        leader.loop.propose_internal = with_company
         world.until(lambda: "d" in leader.machine.commands, within_s=5.0)
         world.settle()
         assert {each.operation_id for each in spec.store.operations} == {"a", "b", "c", "d"}
@@ -214,7 +214,7 @@ def test_several_batches_failing_at_once_make_the_leader_claim_the_fence_again_o
             claims += 1
             return await claim(token, holder)
 
-        leader.resource.claim = counted  # type: ignore[method-assign,assignment]
+        leader.resource.claim = counted
         world.specs[0].store.down = True
         leader.resource.hold_before = False
         leader.resource.release()
@@ -272,7 +272,7 @@ def test_keyed_batch_is_not_lost_when_the_lease_lapses_for_a_moment() -> None:
                 return False
             return holds(now)
 
-        leader.raft.holds_lease = lapses  # type: ignore[method-assign]
+        leader.raft.holds_lease = lapses
         world.done(leader, "a", "b", lane="l")
         assert lapsed == 1
         command = leader.record("a")

@@ -34,10 +34,10 @@ ODD: dict[str, Any] = {
     "nothing": None,
     "too few": [],
     "no outcome": [b"{}"],
-    "no such status": [AttemptOutcome(17, b"", "", False)],  # type: ignore[arg-type]
-    "a text for a result": [AttemptOutcome(AttemptStatus.SUCCEEDED, "{}", "", False)],  # type: ignore[arg-type]
-    "an error for an error": [AttemptOutcome(AttemptStatus.FAILED, b"", ValueError(), False)],  # type: ignore[arg-type]
-    "seconds for a pause": [AttemptOutcome(AttemptStatus.RETRY, b"", "later", False, 1.5)],  # type: ignore[arg-type]
+    "no such status": [AttemptOutcome(17, b"", "", False)],
+    "a text for a result": [AttemptOutcome(AttemptStatus.SUCCEEDED, "{}", "", False)],
+    "an error for an error": [AttemptOutcome(AttemptStatus.FAILED, b"", ValueError(), False)],
+    "seconds for a pause": [AttemptOutcome(AttemptStatus.RETRY, b"", "later", False, 1.5)],
     "a pause for ever": [AttemptOutcome(AttemptStatus.RETRY, b"", "later", False, 1 << 70)],
 }
 
@@ -49,11 +49,11 @@ def test_malformed_outcome_leaves_command_in_doubt_and_node_running(odd: str) ->
         execute = leader.resource.execute
 
         async def once(token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> Any:
-            leader.resource.execute = execute  # type: ignore[method-assign]
+            leader.resource.execute = execute
             await execute(token, holder, attempts)
             return ODD[odd]
 
-        leader.resource.execute = once  # type: ignore[method-assign]
+        leader.resource.execute = once
         world.submit(leader, "a", wait=Wait.COMMITTED)
         world.until(lambda: leader.record("a").state is CommandState.IN_DOUBT)
         world.done(leader, "b")
@@ -69,7 +69,7 @@ def test_oversized_result_is_dropped_and_command_succeeds() -> None:
         assert (answer.state, answer.result) == ("succeeded", b"null")
 
 
-@pytest.mark.parametrize("odd", [None, False, Answered("applied"), Answered(Found.APPLIED, "{}")])  # type: ignore[arg-type]
+@pytest.mark.parametrize("odd", [None, False, Answered("applied"), Answered(Found.APPLIED, "{}")])
 def test_malformed_query_result_leaves_command_in_doubt_and_node_running(odd: Any) -> None:
     with World(ResourceSpec(guarantee=Guarantee.NAKED, queryable=True)) as world:
         leader = world.active_leader()
@@ -79,7 +79,7 @@ def test_malformed_query_result_leaves_command_in_doubt_and_node_running(odd: An
             asked.append(attempt)
             return odd
 
-        leader.resource.query = query  # type: ignore[attr-defined]
+        leader.resource.query = query
         leader.resource.executes_fail = ConnectionError("no answer")
         world.submit(leader, "a", wait=Wait.COMMITTED)
         world.until(lambda: asked)

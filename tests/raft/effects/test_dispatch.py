@@ -99,9 +99,9 @@ def test_unfenced_effects_wait_for_the_commit_of_their_dispatch(guarantee: Guara
             for attempt in attempts:
                 command = leader.record(attempt.operation_id)
                 seen.append((attempt.operation_id, command.state, command.attempt - attempt.number))
-            return await execute(token, holder, attempts)  # type: ignore[arg-type]
+            return await execute(token, holder, attempts)
 
-        leader.resource.execute = watched  # type: ignore[method-assign,assignment]
+        leader.resource.execute = watched
         world.done(leader, "a", "b")
         assert seen == [("a", CommandState.DISPATCHED, 0), ("b", CommandState.DISPATCHED, 0)]
 
@@ -114,7 +114,7 @@ def test_queued_effect_is_not_sent_after_step_down() -> None:
         leader = world.active_leader()
         run = leader.runtime.run
         waiting: list[Callable[[], None]] = []
-        leader.runtime.run = lambda work, done: waiting.append(lambda: run(work, done))  # type: ignore[method-assign]
+        leader.runtime.run = lambda work, done: waiting.append(lambda: run(work, done))
         world.submit(leader, "a", wait=Wait.COMMITTED)
         world.until(lambda: waiting)
         leader.loop.step_down("test")
@@ -140,7 +140,7 @@ def test_command_that_keeps_losing_its_leader_is_given_up(queryable: bool) -> No
             leader = world.active_leader()
             if not round_number:
                 world.submit(leader, "killer", wait=Wait.COMMITTED)
-            world.until(lambda node=leader: node.resource.held)  # type: ignore[misc]
+            world.until(lambda node=leader: node.resource.held)
             world.settle_log()
             world.crash(leader.name)
             world.start(leader.name).resource.hold_before = True
@@ -179,7 +179,7 @@ def test_failing_command_ends_dead_without_delaying_others() -> None:
         command = leader.record("p2")
         assert (command.attempt, command.failures) == (4, 4)
         for node in world.up():
-            world.until(lambda node=node: node.record("p2").state is CommandState.DEAD)  # type: ignore[misc]
+            world.until(lambda node=node: node.record("p2").state is CommandState.DEAD)
         assert leader.effects.status()["ledger"]["dead"] == 1
         world.settle()
         world.check_equal()

@@ -26,7 +26,7 @@ def test_lost_leadership_does_not_count_as_a_failure() -> None:
             leader = world.active_leader()
             if "a" not in leader.machine.commands:
                 world.submit(leader, "a", wait=Wait.COMMITTED)
-            world.until(lambda node=leader: node.resource.held)  # type: ignore[misc]
+            world.until(lambda node=leader: node.resource.held)
             leader.loop.step_down("test")
             world.advance(0.01)
             for gate in leader.resource.held:

@@ -45,7 +45,7 @@ def test_query_resolves_doubt_if_the_resource_proves_that_the_command_was_or_was
 ) -> None:
     with World(naked(), seed=3) as world:
         for node in world.nodes.values():
-            node.resource.absence_is_final = final  # type: ignore[attr-defined]
+            node.resource.absence_is_final = final
         new = left_in_doubt(world, where)
         assert asked(world) == [(new.name, "a", 1)]
         command = new.record("a")
@@ -99,11 +99,11 @@ def test_query_that_finds_nothing_does_not_resolve_the_leaders_own_attempt() -> 
         execute = leader.resource.execute
 
         async def overdue(token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
-            leader.resource.execute = execute  # type: ignore[method-assign]
+            leader.resource.execute = execute
             world.outside.call_later(1.0, world.outside.create_task, execute(token, holder, attempts))
             raise ConnectionError("no answer")
 
-        leader.resource.execute = overdue  # type: ignore[method-assign]
+        leader.resource.execute = overdue
         world.submit(leader, "a")
         world.until(lambda: asked(world))
         world.advance(3.0)

@@ -45,7 +45,7 @@ def slow_down(node: SimNode, resource: str, slow: Callable[[Attempt], bool]) -> 
             await asyncio.sleep(SLOW_S)
         return await execute(token, holder, attempts)
 
-    gated.execute = slowly  # type: ignore[method-assign]
+    gated.execute = slowly
 
 
 def healthy_s(world: World, leader: SimNode, resource: str) -> float:

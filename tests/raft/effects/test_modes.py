@@ -47,13 +47,13 @@ class Now:
     def run(self, work: Callable[[], Awaitable[Any]], done: Callable[[Any, BaseException | None], None]) -> None:
         made = work()
         try:
-            made.send(None)  # type: ignore[attr-defined]
+            made.send(None)
         except StopIteration as ended:
             done(ended.value, None)
 
 
 def calls(resource: Any, authority: Authority | None = None) -> ModeCalls:
-    return ModeCalls({"r": resource}, Now(), lambda: authority, lambda: 7)  # type: ignore[arg-type]
+    return ModeCalls({"r": resource}, Now(), lambda: authority, lambda: 7)
 
 
 def leading() -> Authority:
@@ -77,7 +77,7 @@ def test_resource_kind_without_fence_modes_explains_why_and_suggests_an_alternat
     with pytest.raises(ModeUnsupported, match=f"is of kind {kind} and has no mode: {why[:20]}") as told:
         ask(calls(resource), mode=wanted)
     assert (told.value.code, told.value.next_step) == ("MODE_UNSUPPORTED", instead)
-    assert seen_json(Plain(kind)) is None  # type: ignore[arg-type]
+    assert seen_json(Plain(kind)) is None
 
 
 def test_resource_that_reports_no_fence_mode_is_treated_as_having_none() -> None:
@@ -85,7 +85,7 @@ def test_resource_that_reports_no_fence_mode_is_treated_as_having_none() -> None
     resource.mode_seen = None
     with pytest.raises(ModeUnsupported, match="is of kind http"):
         ask(calls(resource))
-    assert seen_json(resource) is None  # type: ignore[arg-type]
+    assert seen_json(resource) is None
 
 
 def test_only_the_leader_sets_a_resources_fence_mode_and_any_node_reads_it() -> None:

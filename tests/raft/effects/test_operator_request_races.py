@@ -140,7 +140,7 @@ def test_refusal_proves_a_command_was_never_applied_only_if_the_resource_checks_
         async def refuse(token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
             return [AttemptOutcome(AttemptStatus.RETRY, b"", "503", False) for _ in attempts]
 
-        new.resource.execute = refuse  # type: ignore[method-assign]
+        new.resource.execute = refuse
         ended = CommandState.DEAD if tells else CommandState.IN_DOUBT
         world.until(lambda: new.record("a").state is ended, within_s=10)
 
@@ -208,11 +208,11 @@ def cancelled_while_its_resource_is_asked(
     query = resource.query
 
     async def slow(attempt: Attempt) -> Answered:
-        resource.query = query  # type: ignore[method-assign]
+        resource.query = query
         await gate
         return await query(attempt)
 
-    resource.query = slow  # type: ignore[method-assign]
+    resource.query = slow
     request = world.call(leader, "command.cancel", id="a")
     world.until(lambda: resource.query == query)
     meanwhile()

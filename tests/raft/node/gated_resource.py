@@ -50,10 +50,10 @@ class GatedResource:
         self.forget_fails: BaseException | None = None
 
     name = property(lambda self: self.inner.name)
-    guarantee: Guarantee = property(lambda self: self.inner.guarantee)  # type: ignore[assignment]
-    effects: frozenset[str] = property(lambda self: self.inner.effects)  # type: ignore[assignment]
-    batch_limit: int = property(lambda self: self.inner.batch_limit)  # type: ignore[assignment]
-    concurrency: int = property(lambda self: self.inner.concurrency)  # type: ignore[assignment]
+    guarantee: Guarantee = property(lambda self: self.inner.guarantee)
+    effects: frozenset[str] = property(lambda self: self.inner.effects)
+    batch_limit: int = property(lambda self: self.inner.batch_limit)
+    concurrency: int = property(lambda self: self.inner.concurrency)
     kind = "memory"
 
     def release(self) -> None:

@@ -22,7 +22,7 @@ class Network:
         self._carry = world.carry
         self.seen: list[tuple[float, str, str, Message]] = []
         self.drops: Callable[[str, str, Message], bool] = lambda source, to, message: False
-        world.carry = self.carry  # type: ignore[method-assign]
+        world.carry = self.carry
 
     def carry(self, source: str, to: str, message: Message) -> None:
         self.seen.append((self._world.outside.time(), source, to, message))

@@ -27,7 +27,7 @@ class Witness:
         self._world = world
         self._carry = world.carry
         self.seen: dict[type[Message], int] = {}
-        world.carry = self.carry  # type: ignore[method-assign]
+        world.carry = self.carry
 
     def carry(self, source: str, to: str, message: Message) -> None:
         disk = self._world.nodes[source].durable()

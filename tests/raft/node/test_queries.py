@@ -58,7 +58,7 @@ def test_slow_queries_are_answered_in_bounded_time() -> None:
         async def never() -> Any:
             await leader.effects_thread.create_future()
 
-        leader.resources["two"].fence = never  # type: ignore[method-assign]
+        leader.resources["two"].fence = never
         world.specs[0].store.down = True
         request = world.call(leader, "resource.fences")
         world.until(lambda: request in world.connection.replies, within_s=15.0)

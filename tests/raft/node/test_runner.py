@@ -53,7 +53,7 @@ async def test_work_runs_in_order_on_one_thread_and_completes_on_the_loop() -> N
         return number
 
     for number in range(6):
-        runner.run(lambda number=number: work(number), done)  # type: ignore[misc]
+        runner.run(lambda number=number: work(number), done)
     await done.count(6)
     assert [result for result, *_ in done.heard] == [0, 1, 2, None, 4, 5]
     assert [type(error) for _, error, _ in done.heard if error] == [StorageError]
@@ -255,7 +255,7 @@ async def test_part_requested_again_during_its_read_is_read_once() -> None:
         release.wait()
         return read(snapshot, offset, length)
 
-    node.store.read = slowly  # type: ignore[method-assign]
+    node.store.read = slowly
 
     def ask(to: str, sent_at: int, offset: int = 0) -> None:
         node.keeper.read(ReadChunk(to, InstallSnapshot(1, snapshot, offset, b"", sent_at), 8, 0))

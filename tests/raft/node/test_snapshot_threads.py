@@ -106,7 +106,7 @@ class Node:
             applier=self.applier,
             runner=self.runner,
             loop=self.loop,
-            send=lambda to, message: self.sent.append(message),  # type: ignore[arg-type]
+            send=lambda to, message: self.sent.append(message),
         )
 
 

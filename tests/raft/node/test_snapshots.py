@@ -330,7 +330,7 @@ def test_two_received_snapshots_completed_in_one_loop_iteration_are_both_install
         (older, its_contents), (newer, contents) = kept(leader)
         assert follower.raft.commit_index < older.last_index
         jobs: list[tuple[Callable[[], object], Completion]] = []
-        follower.runners["snapshots"].run = lambda work, done: jobs.append((work, done))  # type: ignore[method-assign]
+        follower.runners["snapshots"].run = lambda work, done: jobs.append((work, done))
         term = leader.raft.current_term
         for label, data in ((older, its_contents), (newer, contents)):
             follower.loop.receive(leader.name, InstallSnapshot(term, label, 0, data, 1))
@@ -376,7 +376,7 @@ def test_snapshot_of_a_later_version_stops_the_node_without_changing_its_state()
         def later(contents: object) -> object:
             raise StorageFormatUnknown("node snapshot of format 2")
 
-        follower.applier.prepare = later  # type: ignore[method-assign, assignment]
+        follower.applier.prepare = later
         world.heal()
         world.until(follower.loop.failed.done)
         assert isinstance(follower.loop.failed.result(), StorageFormatUnknown)
@@ -401,8 +401,8 @@ def test_waiting_clients_are_answered_after_a_snapshot_install() -> None:
         (lost,) = world.submit(old, "alone", wait=Wait.COMMITTED, connection=waiting)
         new = world.active_leader(other_than=old.name)
         # Disable the timeouts, so that only the snapshot can end the waiting.
-        old.loop.waiters.expire = lambda now: None  # type: ignore[method-assign]
-        old.service._end_done_waiters = lambda detail: None  # type: ignore[method-assign]
+        old.loop.waiters.expire = lambda now: None
+        old.service._end_done_waiters = lambda detail: None
         for start in range(0, 60, 5):
             work(world, new, start, 5)
         world.until(lambda: new.raft.log.previous_index > old.raft.log.last_index)

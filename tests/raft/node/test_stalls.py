@@ -86,7 +86,7 @@ def test_leader_does_not_trust_its_lease_after_a_stall(isolated: bool) -> None:
     """The stall ends the leader's right to execute effects, even if no other node has taken over."""
     with World(seed=4) as world:
         leader = world.active_leader()
-        authority = leader.effects._tenure.authority  # type: ignore[union-attr]
+        authority = leader.effects._tenure.authority
         assert authority.valid()
         for name in world.voters:
             if name != leader.name:
@@ -193,7 +193,7 @@ def _log_store(world: World, node: Any) -> None:
 
 
 def _connection(world: World, node: Any) -> None:
-    world.connection.answer = _raise  # type: ignore[method-assign]
+    world.connection.answer = _raise
 
 
 def _execution(world: World, node: Any) -> None:
@@ -324,7 +324,7 @@ def test_result_callback_that_raises_during_stop_does_not_block_other_answers() 
         leader.resource.hold_before = True
         (request,) = world.submit(leader, "a")
         world.until(lambda: leader.resource.held)
-        leader.loop.waiters.abandon = _raise  # type: ignore[method-assign]
+        leader.loop.waiters.abandon = _raise
         leader.loop.stop()
         assert isinstance(leader.loop.failed.result(), Broken)
         assert leader.effects.token is None

@@ -173,7 +173,7 @@ def test_received_snapshot_supersedes_replay_and_pending_snapshot() -> None:
         again.delay("entries", 1.0)
         seen: list[object] = []
         feed = again.loop.feed
-        again.loop.feed = lambda event: (seen.append(event), feed(event))[1]  # type: ignore[method-assign, func-returns-value]
+        again.loop.feed = lambda event: (seen.append(event), feed(event))[1]
         world.until(lambda: again.applier.last_applied > 50, within_s=30.0, what="restored")
         assert again.installed == 1
         assert any(isinstance(event, SnapshotNotTaken) for event in seen)
@@ -195,7 +195,7 @@ def test_unreadable_committed_entry_stops_the_node(error: Exception) -> None:
         def read(start: int, end: int, bytes_max: int) -> None:
             raise error
 
-        again.log_store.read = read  # type: ignore[assignment, method-assign]
+        again.log_store.read = read
         world.until(again.loop.failed.done, what="the end of the node")
         failed = again.loop.failed.result()
         assert failed is error or (isinstance(error, NotFound) and isinstance(failed, AssertionError))

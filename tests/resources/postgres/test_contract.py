@@ -22,7 +22,7 @@ class TestTable(FencedContract):
         return PostgresSubject(postgres, Dedupe.TABLE)
 
     @pytest.mark.parametrize("seed", range(2))
-    async def test_random_attempts_by_random_leaders_never_change_a_successful_result(  # type: ignore[override]
+    async def test_random_attempts_by_random_leaders_never_change_a_successful_result(
         self, subject: PostgresSubject, nodes: Nodes, seed: int
     ) -> None:
         """Runs only two seeds, because the tests of the other ``dedupe`` setting already run all seeds."""

@@ -261,7 +261,7 @@ async def test_the_resource_recovers_from_server_restarts_under_load(
 
     running = asyncio.create_task(load())
     for count in (30, 90):
-        await eventually_async(lambda count=count: reached(count), within_s=30, what=f"{count} are done")  # type: ignore[misc]
+        await eventually_async(lambda count=count: reached(count), within_s=30, what=f"{count} are done")
         await asyncio.to_thread(restartable.end, number)
         await restartable.start()
     restarted.set()

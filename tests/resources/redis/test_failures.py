@@ -108,7 +108,7 @@ async def test_kills_under_load_lose_nothing_and_repeat_nothing(own_server: Redi
 
     running = asyncio.create_task(load())
     for count in (50, 150):
-        await eventually_async(lambda count=count: reached(count), within_s=30, what=f"{count} are done")  # type: ignore[misc]
+        await eventually_async(lambda count=count: reached(count), within_s=30, what=f"{count} are done")
         await asyncio.to_thread(own_server.end)
         await own_server.start()
     restarted.set()

@@ -339,7 +339,7 @@ def test_state_digest_includes_application_digest() -> None:
 
 
 class Unannotated:
-    def apply(self, index, term, command):  # type: ignore[no-untyped-def]
+    def apply(self, index, term, command):
         return command
 
     def snapshot(self) -> Iterable[bytes]:
@@ -366,7 +366,7 @@ def test_unresolvable_annotations_are_refused() -> None:
         pass
 
     class Local(Counters):
-        def apply(self, index: int, term: int, command: Here) -> int:  # type: ignore[override]
+        def apply(self, index: int, term: int, command: Here) -> int:
             return 0
 
     with pytest.raises(ConfigurationError, match=r"Local\.apply cannot be read"):

@@ -78,7 +78,7 @@ class Plain:
     def __init__(self) -> None:
         self.commands: list[Any] = []
 
-    def apply(self, index, term, command):  # type: ignore[no-untyped-def]
+    def apply(self, index, term, command):
         self.commands.append(command)
         return {"count": len(self.commands)}
 
@@ -128,9 +128,9 @@ async def test_invalid_command_is_not_sent(tmp_path: Path) -> None:
     async with counting(tmp_path) as cluster:
         node = cluster.nodes[await cluster.leader()]
         before = node.status.commit_index
-        for wrong in ({"name": "a"}, Add("a", "one"), None):  # type: ignore[arg-type]
+        for wrong in ({"name": "a"}, Add("a", "one"), None):
             with pytest.raises(CommandInvalid, match="does not fit"):
-                await node.propose(wrong)  # type: ignore[arg-type]
+                await node.propose(wrong)
         with pytest.raises(CommandInvalid, match="limit"):
             await node.propose(Add("a" * (1 << 20), 1))
         with pytest.raises(CommandInvalid, match="operation id is empty"):
@@ -345,7 +345,7 @@ async def test_close_fails_pending_calls_with_correct_outcome(tmp_path: Path, ha
             again = await cluster.nodes[survivor].propose(Add("a", 1), id=f"{number}")
             if not isinstance(answer, BaseException):
                 assert (again.index, again.replayed) == (answer.index, True)
-            elif answer.outcome != "unknown":  # type: ignore[attr-defined]
+            elif answer.outcome != "unknown":
                 assert again.index not in applied, "it was said to be certainly not applied"
         assert await cluster.nodes[survivor].read(lambda: cluster.machines[survivor].values) == {"a": 200}
 

@@ -74,7 +74,7 @@ def everything(seen: list[Any]) -> tuple[Outbox, dict[str, Any]]:
 
     @outbox.effect("odd", resource="any", payload=str)
     async def odd(context: EffectContext, payload: str) -> int:
-        return payload if payload != "object" else object()  # type: ignore[return-value]
+        return payload if payload != "object" else object()
 
     @outbox.effect("once", resource="any", payload=str, retry=Retry(max_attempts=1), timeout=0.05)
     async def once(context: EffectContext, payload: str) -> None:
@@ -128,7 +128,7 @@ async def test_typed_payloads_and_results_keep_their_types(tmp_path: Path) -> No
         ("row", {"name": "a", "count": "1"}, "Expected `int`, got `str`"),
         ("order", {"items": []}, "it is a dict"),
         ("order", Order([Item(float("nan"))]), "JSON"),
-        ("order", Order([Item("free")]), "Expected `float`"),  # type: ignore[arg-type]
+        ("order", Order([Item("free")]), "Expected `float`"),
         ("nothing", 1.5, "it is a float"),
         ("nothing", None, "it is a NoneType"),
     ],
@@ -229,7 +229,7 @@ async def test_errors_report_the_outcome(tmp_path: Path) -> None:
         # A payload that cannot be decoded may come from another version of the program. Its command is therefore
         # retried instead of failed.
         node = cluster.nodes["n1"]._running
-        await node.submissions.submit(Command("old", "mail", "send", "", b'{"to":5}'), 1, None)  # type: ignore[arg-type]
+        await node.submissions.submit(Command("old", "mail", "send", "", b'{"to":5}'), 1, None)
         machine = node.server.machine
 
         async def retried() -> bool:
@@ -271,7 +271,7 @@ async def test_handlers_run_on_the_chosen_loop(tmp_path: Path, elsewhere: asynci
             assert (await (await outbox.submit(send, Mail("a", 1))).result()).text == "a 1"
             assert post.threads == {thread}
     with pytest.raises(ConfigurationError, match="handlers_on='thread'"):
-        Outbox(handlers_on="thread")  # type: ignore[arg-type]
+        Outbox(handlers_on="thread")
 
 
 async def test_blocking_handler_does_not_stall_node(tmp_path: Path, elsewhere: asyncio.AbstractEventLoop) -> None:
@@ -375,7 +375,7 @@ def test_invalid_definitions_are_refused() -> None:
     with pytest.raises(ConfigurationError, match="defined twice"):
         outbox.declare("send", resource="mail", payload=Mail)
     with pytest.raises(ConfigurationError, match="cannot be represented in JSON"):
-        outbox.declare("other", resource="mail", payload=Mail | Sent)  # type: ignore[arg-type]
+        outbox.declare("other", resource="mail", payload=Mail | Sent)
 
 
 def test_claim_hook_needs_fenced_handler_resource() -> None:

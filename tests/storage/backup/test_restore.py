@@ -164,7 +164,7 @@ def test_restored_nodes_differ_only_in_node_and_instance_id() -> None:
                 incarnation=2,
                 read_state=lambda contents: b"".join(contents),
                 disk=disk,
-                entropy=lambda size, salt=salt: salt * size,  # type: ignore[misc]
+                entropy=lambda size, salt=salt: salt * size,
             )
         )
     one, two = made

@@ -72,11 +72,11 @@ def test_a_replay_keeps_what_was_written_in_order() -> None:
         ([write(hard_state=(2, "n1")), write(hard_state=(2, "n2"))], "the vote of term 2 changes from 'n1' to 'n2'"),
         ([write(hard_state=(2, "n1")), write(hard_state=(2, ""))], "the vote of term 2 changes from 'n1' to ''"),
         ([write(hard_state=(-1, ""))], "a malformed"),
-        ([write(hard_state=(1, b"n1"))], "a vote that is not a string"),  # type: ignore[arg-type]
-        ([write([Entry(1, 1, 2, 3, "text")])], "a malformed entry"),  # type: ignore[arg-type]
-        ([write([Entry(1, 1.0, 2, 3, b"")])], "a malformed entry"),  # type: ignore[arg-type]
-        ([write([(1, 1)])], "a malformed"),  # type: ignore[list-item]
-        ([write([7])], "a malformed"),  # type: ignore[list-item]
+        ([write(hard_state=(1, b"n1"))], "a vote that is not a string"),
+        ([write([Entry(1, 1, 2, 3, "text")])], "a malformed entry"),
+        ([write([Entry(1, 1.0, 2, 3, b"")])], "a malformed entry"),
+        ([write([(1, 1)])], "a malformed"),
+        ([write([7])], "a malformed"),
         ([(1, 2)], "a malformed"),
         ([(1, None, 0, [], 0, None)], "a malformed"),
         ([(1, None, 0, [], 0, None, 0, 0)], "a malformed"),

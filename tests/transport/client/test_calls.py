@@ -219,7 +219,7 @@ async def test_submit_many_yields_answers_while_it_still_reads_an_async_iterable
             for number in range(5):
                 yield command(f"op-{number}")
                 # Produce the next command only after this one's answer has been yielded.
-                await answered.until(lambda number=number: len(taken) > number)  # type: ignore[misc]
+                await answered.until(lambda number=number: len(taken) > number)
 
         async for c, _ in client.submit_many(source()):
             taken.append(c.operation_id)
@@ -272,7 +272,7 @@ async def test_leaving_early_cancels_pending_commands() -> None:
         async for found, _ in stream:
             assert found.operation_id == "op-0"
             break
-        await stream.aclose()  # type: ignore[attr-defined]
+        await stream.aclose()
         assert not [request for request in client._engines.current()._table.values() if not request.future.done()]
 
 

@@ -38,7 +38,7 @@ LOST = answering(AnswerStatus.RETRY, "LEADERSHIP_LOST")
 @pytest.mark.parametrize("script", [BUSY, LOST, UNKNOWN])
 async def test_retry_uses_same_id(script: object) -> None:
     async with FakeNode() as node, client_of(node.address) as client:
-        node.once = [script, script]  # type: ignore[list-item]
+        node.once = [script, script]
         answer = await client.submit(command())
         assert answer.status == AnswerStatus.DONE
         assert {request.data for request in node.submissions} == {encode(command())}
@@ -55,11 +55,11 @@ async def test_retry_uses_same_id(script: object) -> None:
     ],
 )
 async def test_timeout_error_reports_known_outcome(script: object, error: type[Exception], outcome: Outcome) -> None:
-    async with FakeNode(script=script) as node, client_of(node.address, timeout_s=0.4) as client:  # type: ignore[arg-type]
+    async with FakeNode(script=script) as node, client_of(node.address, timeout_s=0.4) as client:
         with pytest.raises(error) as caught:
             await client.submit(command())
-        assert caught.value.outcome is outcome  # type: ignore[attr-defined]
-        assert caught.value.tried  # type: ignore[attr-defined]
+        assert caught.value.outcome is outcome
+        assert caught.value.tried
 
 
 async def test_the_outcome_stays_unknown_if_a_later_try_is_refused() -> None:
@@ -158,7 +158,7 @@ async def test_a_proposal_whose_reply_is_lost_is_unknown_and_not_repeated() -> N
 @pytest.mark.parametrize(("script", "tries"), [(BUSY, 2), (LOST, 2)])
 async def test_a_proposal_that_was_certainly_not_appended_is_tried_again(script: object, tries: int) -> None:
     async with FakeNode() as node, client_of(node.address) as client:
-        node.once = [script]  # type: ignore[list-item]
+        node.once = [script]
         assert (await client.propose(b"p")).status == AnswerStatus.DONE
         assert node.proposals == [b"p"] * tries
 

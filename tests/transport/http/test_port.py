@@ -45,7 +45,7 @@ async def echo(request: HttpRequest) -> HttpAnswer:
 
 @asynccontextmanager
 async def serving(**settings: int) -> AsyncIterator[HttpPort]:
-    server = HttpPort("127.0.0.1:0", buffered(echo), **settings)  # type: ignore[arg-type]
+    server = HttpPort("127.0.0.1:0", buffered(echo), **settings)
     await server.start()
     try:
         yield server

@@ -39,7 +39,7 @@ async def test_one_message_object_can_be_sent_to_several_peers(cluster: Cluster)
         cluster.transport("n1").send(peer, message)
     for peer in ("n2", "n3"):
         handler = cluster.handlers[peer]
-        await cluster.until(lambda handler=handler: handler.received, "the message")  # type: ignore[misc]
+        await cluster.until(lambda handler=handler: handler.received, "the message")
         assert handler.received == [("n1", message)]
     assert cluster.handlers["n1"].received == []
 
@@ -59,9 +59,9 @@ async def test_messages_flow_in_both_directions_between_all_pairs_of_nodes(clust
             if source != to:
                 cluster.transport(source).send(to, PreVote(int(source[1:]), 0, 0, int(to[1:])))
     for name, handler in cluster.handlers.items():
-        await cluster.until(lambda handler=handler: len(handler.received) == 2, "two messages")  # type: ignore[misc]
+        await cluster.until(lambda handler=handler: len(handler.received) == 2, "two messages")
         assert {source for source, _ in handler.received} == set(names) - {name}
-        assert all(message.round == int(name[1:]) for _, message in handler.received)  # type: ignore[union-attr]
+        assert all(message.round == int(name[1:]) for _, message in handler.received)
 
 
 async def test_cut_link_drops_messages_and_notifies_both_ends(cluster: Cluster) -> None:

@@ -99,7 +99,7 @@ def test_each_refusal_has_its_own_code(changed: dict[str, object], kind: type[Ha
     meet(known, n2(1, "aaaa"))
     for dialled in (False, True):
         with pytest.raises(HandshakeRefused) as caught:
-            meet(known, n2(2, "bbbb")._replace(**changed), dialled=dialled)  # type: ignore[arg-type]
+            meet(known, n2(2, "bbbb")._replace(**changed), dialled=dialled)
         assert type(caught.value) is kind
         assert caught.value.next_step
 

@@ -154,7 +154,7 @@ async def test_queued_messages_arrive_in_order() -> None:
         proxy.read_again()
         handler = cluster.handlers["n2"]
         await handler.changes.until(lambda: len(handler.received) == sent)
-        assert [message.prev_log_index for _, message in handler.received] == list(range(1, sent + 1))  # type: ignore[union-attr]
+        assert [message.prev_log_index for _, message in handler.received] == list(range(1, sent + 1))
         assert n1.links()["n2"].dropped == 0
 
 

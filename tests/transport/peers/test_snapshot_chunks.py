@@ -76,7 +76,7 @@ async def test_no_heartbeat_waits_for_more_than_one_chunk_however_slow_the_reade
         assert check_delays(slow, chunks_when_sent) > CHUNKS, "the reader was not slow"
         # The sender may hold one chunk in transit, one queued chunk, and some small messages.
         assert highest < 2 * CHUNK_BYTES + 256 * 1024
-        assert [message.sent_at for _, message in other.received] == list(range(len(chunks_when_sent)))  # type: ignore[union-attr]
+        assert [message.sent_at for _, message in other.received] == list(range(len(chunks_when_sent)))
         dropped = n1.links()["n2"].dropped
         assert dropped == 0 if polite else dropped > CHUNKS
         assert cluster.handlers["n1"].unreachable_peers == []
