@@ -72,7 +72,7 @@ class Block(Request[Empty]):
 def block(self, request, reply):
     time.sleep(request.seconds)
     while planted("loop"):
-        time.sleep(0.02)
+        time.sleep(0.02)  # This is the fault: the loop stays blocked until the test removes the file.
     reply(Empty(), None)
 NodeQueries.block = block
 """

@@ -4,17 +4,9 @@ from __future__ import annotations
 
 from fencepost.raft.core.entry import EntryKind
 from fencepost.raft.core.events import Accepted
-from fencepost.raft.core.options import MILLISECOND, Options
 
 from .cluster import Cluster
-
-TIMEOUT = 150 * MILLISECOND
-QUICK = Options(
-    election_timeout=TIMEOUT,
-    heartbeat_interval=40 * MILLISECOND,
-    stall_bound=TIMEOUT,
-    commit_notice_delay=5 * MILLISECOND,
-)
+from .settling import QUICK, TIMEOUT
 
 
 def cluster(*names: str, seed: int = 1) -> Cluster:

@@ -18,7 +18,8 @@ from fencepost.raft.core.messages import (
 )
 from fencepost.raft.core.options import MILLISECOND, SECOND
 
-from .scenarios_helpers import QUICK, TIMEOUT, cluster, log_of, write_to
+from .scenarios_helpers import cluster, log_of, write_to
+from .settling import QUICK, TIMEOUT
 from .single_node import FIVE, SingleNode, entries, entry
 
 # -- pre-votes from a lagging node -----------------------------------------------------------------

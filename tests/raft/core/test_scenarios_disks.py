@@ -13,7 +13,8 @@ from fencepost.raft.core.messages import (
 )
 from fencepost.raft.core.options import MILLISECOND, SECOND
 
-from .scenarios_helpers import TIMEOUT, cluster, log_of, write_to
+from .scenarios_helpers import cluster, log_of, write_to
+from .settling import TIMEOUT
 from .single_node import SingleNode, entries
 
 # -- writes before messages ------------------------------------------------------------------------

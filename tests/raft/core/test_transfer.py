@@ -8,19 +8,11 @@ from fencepost.raft.core.configuration import Change, ChangeKind, Configuration
 from fencepost.raft.core.entry import EntryKind
 from fencepost.raft.core.events import Accepted, Propose, Refused, Role, TransferBegun, TransferEnded
 from fencepost.raft.core.messages import Message, PreVote, RequestVote, RequestVoteResponse, TimeoutNow
-from fencepost.raft.core.options import MILLISECOND, SECOND, Options
+from fencepost.raft.core.options import MILLISECOND, SECOND
 
 from .cluster import Cluster
+from .settling import QUICK, TIMEOUT
 from .single_node import FIVE, THREE, SingleNode, entries
-
-TIMEOUT = 150 * MILLISECOND
-QUICK = Options(
-    election_timeout=TIMEOUT,
-    heartbeat_interval=40 * MILLISECOND,
-    stall_bound=TIMEOUT,
-    commit_notice_delay=5 * MILLISECOND,
-    transfer_timeout=TIMEOUT,
-)
 
 
 def leader(configuration: Configuration | None = None, *, match: int = 1) -> SingleNode:

@@ -17,13 +17,13 @@ import pytest
 from fencepost.raft.core.errors import Outcome, ResourceUnavailable, StaleLeader
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.ports import AttemptStatus, Fence, Guarantee
-from fencepost.resources.common.audit import check_ledger
 from fencepost.resources.postgres.adapter import PostgresBounds, PostgresEffect, PostgresResource
 
 from ...servers.postgres import PostgresServer, postgres, postgres_server
 from ...servers.program import running
 from ...servers.relay import relay_to
-from ...waiting import eventually, eventually_async
+from ...waiting import eventually
+from ..restarts import check_restarts_under_load
 from ..server_subjects import MS, PostgresSubject
 from ..subjects import attempt, token
 from .child import SCHEMA, SQL, attempt_at
@@ -238,38 +238,12 @@ async def test_the_resource_recovers_from_server_restarts_under_load(
     subject = PostgresSubject(restartable)
     resource = subject.node()
     await resource.open()
-    await resource.claim(token(1), "n1")
-    done: list[int] = []
-    troubles: list[ResourceUnavailable] = []
-    restarted = asyncio.Event()
 
-    async def load() -> None:
-        while len(done) < 200 or not restarted.is_set():
-            index = len(done) + 1
-            while True:
-                try:
-                    (outcome,) = await resource.execute(token(1), "n1", [attempt(f"a{index}", index, lane="k")])
-                    break
-                except ResourceUnavailable as error:
-                    troubles.append(error)
-                    await asyncio.sleep(0)
-            assert outcome.status is AttemptStatus.SUCCEEDED
-            done.append(index)
-
-    async def reached(count: int) -> bool:
-        return len(done) >= count
-
-    running = asyncio.create_task(load())
-    for count in (30, 90):
-        await eventually_async(lambda count=count: reached(count), within_s=30, what=f"{count} are done")
+    async def restart() -> None:
         await asyncio.to_thread(restartable.end, number)
         await restartable.start()
-    restarted.set()
-    await running
-    await resource.close()
-    assert troubles, "the server was away, and nobody noticed"
-    assert subject.world() == [f"a{index}" for index in done]
-    assert check_ledger(subject.ledger()) == []
+
+    await check_restarts_under_load(subject, resource, restart, after=(30, 90), commands=200)
 
 
 async def test_a_restored_database_must_be_claimed_before_use(postgres: PostgresServer) -> None:

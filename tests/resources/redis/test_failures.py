@@ -8,11 +8,10 @@ import signal
 import pytest
 
 from fencepost.raft.core.errors import Outcome, ResourceUnavailable
-from fencepost.resources.common.audit import check_ledger
 
 from ...servers.redis import RedisServer, redis, redis_server
 from ...servers.relay import relay_to
-from ...waiting import eventually_async
+from ..restarts import check_restarts_under_load
 from ..server_subjects import RedisSubject
 from ..subjects import attempt, token
 from .adapter_helpers import SUCCEEDED, own_server
@@ -85,35 +84,9 @@ async def test_a_frozen_server_times_out_and_is_used_again_when_it_wakes(
 async def test_kills_under_load_lose_nothing_and_repeat_nothing(own_server: RedisServer) -> None:
     subject = RedisSubject(own_server)
     resource = subject.node()
-    await resource.claim(token(1), "n1")
-    done: list[int] = []
-    troubles: list[ResourceUnavailable] = []
-    restarted = asyncio.Event()
 
-    async def load() -> None:
-        while len(done) < 300 or not restarted.is_set():
-            index = len(done) + 1
-            while True:
-                try:
-                    (outcome,) = await resource.execute(token(1), "n1", [attempt(f"a{index}", index, lane="k")])
-                    break
-                except ResourceUnavailable as error:
-                    troubles.append(error)
-                    await asyncio.sleep(0)
-            assert outcome.status is SUCCEEDED
-            done.append(index)
-
-    async def reached(count: int) -> bool:
-        return len(done) >= count
-
-    running = asyncio.create_task(load())
-    for count in (50, 150):
-        await eventually_async(lambda count=count: reached(count), within_s=30, what=f"{count} are done")
+    async def restart() -> None:
         await asyncio.to_thread(own_server.end)
         await own_server.start()
-    restarted.set()
-    await running
-    await resource.close()
-    assert troubles, "the server was away, and nobody noticed"
-    assert subject.world() == [f"a{index}" for index in done]
-    assert check_ledger(subject.ledger()) == []
+
+    await check_restarts_under_load(subject, resource, restart, after=(50, 150), commands=300)
