@@ -1,4 +1,4 @@
-"""The state machine follows the outbox rules. The mutants in ``by_tests/outbox.py`` must break them here."""
+"""The state machine follows the outbox rules."""
 
 from __future__ import annotations
 

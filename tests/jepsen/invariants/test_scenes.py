@@ -1,7 +1,4 @@
-"""Scenes in which no property is violated.
-
-The mutants in jepsen/proof/mutants/by_tests/properties.py each make one of them violate a particular property.
-"""
+"""Scenes in which no property is violated."""
 
 from __future__ import annotations
 

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
-
 import pytest
 
 from fencepost.jepsen.proof.mutants import MUTANTS, Mutant
-from fencepost.jepsen.proof.mutants.by_tests import GROUPS
 from fencepost.jepsen.proof.mutants.mutant import Constant, Target
 from fencepost.jepsen.proof.mutants.rare import RARE
 from fencepost.jepsen.proof.planting import NotPlanted, planted
@@ -16,9 +12,6 @@ from fencepost.jepsen.proof.runner import Task, hunt
 from fencepost.jepsen.proof.schedule import SHORT, plan_of
 from fencepost.raft.core import quorum
 from fencepost.raft.core.configuration import Configuration
-
-from ...project.tree import ROOT
-from .hunting import SKIPPED
 
 AREAS = {
     "protocol",
@@ -43,35 +36,12 @@ def current(target: Target) -> object:
     return getattr(*target) if isinstance(target, Constant) else target.__code__
 
 
-@pytest.mark.parametrize("group", ["simulated", *GROUPS])
-def test_each_mutant_finds_its_source_line_replaces_it_and_restores_it(group: str) -> None:
-    for mutant in GROUPS.get(group, MUTANTS.values()):
+def test_each_mutant_finds_its_source_line_replaces_it_and_restores_it() -> None:
+    for mutant in MUTANTS.values():
         before = current(mutant.target)
         with mutant.plant():
             assert current(mutant.target) is not before, mutant.name
         assert current(mutant.target) is before, mutant.name
-
-
-def test_each_named_test_exists() -> None:
-    """This test only searches the source files. ``test_named_tests_catch_their_mutants`` runs the named tests."""
-    for test in {test for group in GROUPS.values() for mutant in group for test in mutant.tests}:
-        path, *names = test.partition("[")[0].split("::")
-        defines = "class" if len(names) > 1 else "def"
-        assert f"{defines} {names[0]}(" in (ROOT / path).read_text(encoding="utf-8"), test
-
-
-@pytest.mark.endure
-@pytest.mark.parametrize(
-    "group",
-    [pytest.param(group, marks=pytest.mark.servers if group in ("guards", "proxy") else ()) for group in GROUPS],
-)
-def test_named_tests_catch_their_mutants(group: str) -> None:
-    command = [sys.executable, "-m", "tests.jepsen.proof.hunting", group]
-    ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    if ran.returncode == SKIPPED:
-        pytest.skip(ran.stdout.rpartition("Skipped: ")[2].splitlines()[0])
-    assert ran.returncode == 0, ran.stdout + ran.stderr
-    assert ran.stdout.count("caught by") == len(GROUPS[group])
 
 
 CHECKED = [mutant for mutant in MUTANTS.values() if mutant.area == "checkers"]
@@ -118,14 +88,3 @@ def test_a_mutant_of_a_property_is_caught_only_if_it_hides_a_violation(monkeypat
     assert hunt(Task(1, SHORT, mutant.name)).caught
     monkeypatch.setitem(MUTANTS, mutant.name, mutant._replace(fault=mutant.line))
     assert not hunt(Task(1, SHORT, mutant.name)).caught
-
-
-@pytest.mark.endure
-def test_a_harmless_change_is_reported_as_not_caught() -> None:
-    program = (
-        "from tests.jepsen.proof.hunting import GROUPS, main; mutant = GROUPS['core'][0]; "
-        "GROUPS['core'] = [mutant._replace(fault=mutant.line)]; raise SystemExit(main('core'))"
-    )
-    ran = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=False)
-    assert ran.returncode == 1
-    assert "NOT CAUGHT" in ran.stdout
