@@ -26,7 +26,7 @@ from .state_digest import command_hash_sum, other_hash_sum, sum_of
 FORMAT_VERSION = 5
 """Version 2 added ``Head.hash_sum``. Version 3 added retention and the command fields after ``rows``.
 Version 4 added the archive and compact commands. Version 5 added the chunk of :class:`Additions`."""
-_VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5}
+_VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5, 4: 5}
 """The version that is written at each feature level."""
 COMMANDS_PER_CHUNK = 256
 CHUNK_BYTES = 1 << 20

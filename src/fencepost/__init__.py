@@ -17,7 +17,7 @@ if os.path.isfile(os.path.join(os.path.dirname(__file__), "raft")):
         "run `git config core.symlinks true` and `git checkout -- src`, or clone it again with links enabled"
     )
 
-__version__ = "0.3.0"
+__version__ = "0.4.0.dev0"
 
 if TYPE_CHECKING:
     from .raft.api.commands import CommandDecision, CommandDetail, CommandSummary, FollowUpLink, Transition

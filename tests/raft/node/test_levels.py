@@ -61,7 +61,7 @@ def test_new_cluster_records_its_feature_level_in_its_first_log_entry(initial_le
     with make() as world:
         leader = world.leader()
         assert leader.applier.cluster.state.level_index == 1
-        assert world.reply(leader, "status")["feature_level"] == 3
+        assert world.reply(leader, "status")["feature_level"] == 4
         assert levels(world) == {node.directory.level for node in world.up()} == {3}
 
 
@@ -125,7 +125,7 @@ def test_feature_level_rises_only_on_request_if_the_cluster_had_a_member_of_an_o
         leader = world.lead("n4")
         world.reply(leader, "cluster.upgrade", dry_run=True)
         assert levels(world) == {1}
-        assert world.reply(leader, "cluster.upgrade") == {"previous_level": 1, "feature_level": 3}
+        assert world.reply(leader, "cluster.upgrade") == {"previous_level": 1, "feature_level": 4}
         assert levels(world) == {3}
 
 
@@ -166,7 +166,7 @@ def test_a_level_that_arrives_in_a_snapshot_is_recorded_at_once():
         assert node.directory.level == 1
         add(world, leader, "n4", learner=True)
         world.settle_log()
-        assert (node.directory.level, node.levels.known.level) == (3, 3)
+        assert (node.directory.level, node.levels.known.level) == (4, 4)
 
 
 def test_old_node_cannot_be_added_after_the_level_was_raised(announced):
@@ -175,7 +175,7 @@ def test_old_node_cannot_be_added_after_the_level_was_raised(announced):
         leader = world.leader()
         old = world.join("n4")
         world.advance(0.2)
-        assert "needs fencepost 0.3.0" in world.error(leader, "member.add", node="n4", address="n4:1").message
+        assert "needs fencepost 0.4.0" in world.error(leader, "member.add", node="n4", address="n4:1").message
         assert (old.raft.log.last_index, leader.raft.configuration.learners) == (0, ())
 
 
