@@ -10,9 +10,9 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from importlib import metadata
-from typing import Any, Protocol
+from typing import Protocol
 
-from ..raft.api.status import Check, ConfigurationStatus
+from ..raft.api.status import Check, ConfigurationStatus, Disk, Peer, ResourceStatus, RetentionWanted, Timing, Tls
 from ..raft.core.configuration import Configuration
 from ..raft.core.entry import EntryKind
 from ..raft.core.errors import AcknowledgedLost
@@ -117,7 +117,7 @@ class Ports:
     """Wraps the log store. By default the store is used directly, and writes on its own thread."""
     while_loading: Callable[[], AbstractContextManager[None]] = nullcontext
     """A context manager that is entered, on any thread, while the log or a snapshot is loaded."""
-    tls_status: Callable[[], dict[str, Any]] = dict
+    tls_status: Callable[[], Tls] = Tls
     configuration_status: Callable[[], ConfigurationStatus] = ConfigurationStatus
     configuration_checks: Callable[[], dict[str, Check]] = dict
     """Returns additional checks that must pass for the node to be ready."""
@@ -315,17 +315,15 @@ class WiredNode:
         queries = NodeQueries(
             loop=loop,
             machine=self.machine,
-            identity={
-                **identity,
-                "supported_level": SUPPORTED_LEVEL,
-                "boot": self.identity.boot,
-                "retention_wanted": self.settings.retention._asdict(),
-                "timing": {"heartbeat_ns": options.heartbeat_interval, "election_timeout_ns": options.election_timeout},
-            },
-            reloadable=lambda: {
-                "definitions_digest": self.settings.definitions_digest,
-                "configuration": ports.configuration_status(),
-            },
+            node_id=self.identity.node_id,
+            cluster_id=self.identity.cluster_id,
+            incarnation=self.identity.incarnation,
+            version=VERSION,
+            boot=self.identity.boot,
+            retention_wanted=RetentionWanted(*self.settings.retention),
+            timing=Timing(options.heartbeat_interval, options.election_timeout),
+            definitions_digest=lambda: self.settings.definitions_digest,
+            configuration=ports.configuration_status,
             links=self._links,
             resources=effects.status,
             readiness=self.readiness,
@@ -383,11 +381,13 @@ class WiredNode:
             **{node: sighting.address for node, sighting in self.transport.sightings().items()},
         }
 
-    def _links(self) -> dict[str, dict[str, Any]]:
-        shown = ("connected", "client_address", "dropped", "queued_bytes", "last_error")
-        return {peer: {name: getattr(link, name) for name in shown} for peer, link in self.transport.links().items()}
+    def _links(self) -> dict[str, Peer]:
+        return {
+            peer: Peer(link.connected, link.client_address, link.dropped, link.queued_bytes, link.last_error)
+            for peer, link in self.transport.links().items()
+        }
 
-    def readiness(self, resources: Mapping[str, Mapping[str, Any]]) -> dict[str, Check]:
+    def readiness(self, resources: Mapping[str, ResourceStatus]) -> dict[str, Check]:
         """The readiness checks.
 
         ``resources`` is the result of ``effects.status()``, which most callers already have.
@@ -396,10 +396,10 @@ class WiredNode:
         checks = readiness(self.loop, resources, draining=draining, keeps_pace=self.gate.is_current(), disk_low=low)
         return checks | self._configuration_checks()
 
-    def disk_status(self) -> dict[str, Any]:
-        status = self.log_store.status()
-        shown = ("free_bytes", "low", "reserve_held", "syncs", "written_bytes")
-        return {name: getattr(status, name) for name in shown} | {"segments": status.segment - status.first_segment + 1}
+    def disk_status(self) -> Disk:
+        log = self.log_store.status()
+        segments = log.segment - log.first_segment + 1
+        return Disk(log.free_bytes, log.low, log.reserve_held, log.syncs, log.written_bytes, segments)
 
     async def drain(self) -> None:
         """Begin a planned stop: refuse new work, finish running effects, hand over leadership. Each step is bounded."""

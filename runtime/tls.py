@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
+from ..raft.api.status import Tls
 from ..transport.address import dialable, host_of, is_loopback
 from .config import NodeConfiguration
 
@@ -52,10 +53,8 @@ def plain_warnings(configuration: NodeConfiguration) -> list[str]:
     return exposure_warnings((node.peer, node.client, node.http))
 
 
-def tls_status(configuration: NodeConfiguration, tls: NodeTls | None) -> dict[str, Any]:
+def tls_status(configuration: NodeConfiguration, tls: NodeTls | None) -> Tls:
     """The field ``tls`` of a node's status."""
-    if tls is None:
-        return {"mode": "off", "warnings": plain_warnings(configuration)}
-    status = tls.status()
-    status["warnings"] += plain_warnings(configuration)
-    return {"mode": "optional" if tls.allow_plain else "required", **status}
+    status = Tls(mode="off") if tls is None else tls.status()
+    status.warnings = [*status.warnings, *plain_warnings(configuration)]
+    return status

@@ -98,7 +98,7 @@ def check_config(session: Session, path: Path, overrides: tuple[str, ...], stric
     problems += run_async(lambda: _check_directory(configuration))
     if problems:
         raise invalid(path, problems)
-    warnings += tls_status(configuration, load_tls(configuration))["warnings"]
+    warnings += tls_status(configuration, load_tls(configuration)).warnings
     for warning in warnings:
         render.warning(warning)
     body = _describe(configuration)

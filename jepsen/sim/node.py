@@ -147,7 +147,7 @@ class SimNode(WiredNode):
     @property
     def active(self) -> bool:
         """Whether this node leads and has claimed every resource."""
-        return self.leads and all(each["activation"] == "active" for each in self.effects.status().values())
+        return self.leads and all(each.activation == "active" for each in self.effects.status().values())
 
     def __repr__(self) -> str:
         return f"<{self.name} boot {self.boot} {self.raft.role.value} t{self.raft.current_term}>"

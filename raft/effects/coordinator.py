@@ -7,9 +7,12 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
+from msgspec import UNSET
+
 from ..api import resources as api
 from ..api.health import Pause
-from ..api.method import Reply, Token, serves, to_wire
+from ..api.method import Reply, Token, serves
+from ..api.status import BlockedLanes, ResourceStatus
 from ..core.backlog_limits import Limits
 from ..core.command_state import CommandState
 from ..core.configuration import Configuration
@@ -32,7 +35,7 @@ from .explanations import is_behind_scheduled, own_reason, pause_warnings
 from .late_successes import LateSuccesses
 from .limits import backlog_status
 from .measures import ResourceMeasures
-from .modes import ModeCalls, seen_json
+from .modes import ModeCalls, seen_mode
 from .policy import ActivationPolicy, DispatchPolicy, RetryPolicy
 from .proposing import NodeLoop
 from .replacements import Replacements
@@ -241,38 +244,36 @@ class EffectsCoordinator:
         """The token this node acts under, while it leads."""
         return self._tenure.authority.token if self._tenure is not None else None
 
-    def status(self) -> dict[str, dict[str, Any]]:
-        """The status of each resource as JSON values: activation state, token, counts and the last error."""
-        body: dict[str, dict[str, Any]] = {}
-        for name, resource in self._resources.items():
-            counts = self._machine.counts.get(name, {})
-            body[name] = {
-                "kind": resource.kind,
-                "guarantee": resource.guarantee.value,
-                "guarantee_reason": str(getattr(resource, "guarantee_reason", "") or ""),
-                "effects": sorted(resource.effects),
-                "activation": ActivationState.FOLLOWER.value,
-                "reloading": False,
-                "required": self._managed[name].activation_policy.required,
-                "token": None,
-                "pending": len(self._machine.pending.get(name, ())),
-                "backlog": to_wire(backlog_status(self._machine, name, self._managed[name].dispatch_policy.limits)),
-                "in_flight": 0,
-                "blocked_lanes": {"count": 0, "lanes": []},
-                "dead": counts.get(CommandState.DEAD, 0),
-                "in_doubt": counts.get(CommandState.IN_DOUBT, 0),
-                "states": {state.value: counts.get(state, 0) for state in CommandState},
-                "stale_refusals": self.stale_refusals[name],
-                "fence_mode": seen_json(resource),
-                "last_error": "",
-                "health": None,
-                "pause": to_wire(self._context.pauses().get(name)),
-            }
-            if self._tenure is not None:
-                body[name].update(self._tenure.status(name))
-                if missing := getattr(resource, "missing_effects", ()):
-                    body[name]["missing_effects"] = sorted(missing)
-        return body
+    def status(self) -> dict[str, ResourceStatus]:
+        return {name: self._status(name, resource) for name, resource in self._resources.items()}
+
+    def _status(self, name: str, resource: Resource) -> ResourceStatus:
+        counts, managed = self._machine.counts.get(name, {}), self._managed[name]
+        session, token = self._tenure.session(name) if self._tenure else None, self.token
+        missing = getattr(resource, "missing_effects", ()) if session else ()
+        return ResourceStatus(
+            kind=resource.kind,
+            guarantee=resource.guarantee.value,
+            guarantee_reason=str(getattr(resource, "guarantee_reason", "") or ""),
+            effects=sorted(resource.effects),
+            missing_effects=sorted(missing) or UNSET,
+            activation=(session.state if session else ActivationState.FOLLOWER).value,
+            reloading=session.reloading if session else False,
+            required=managed.activation_policy.required,
+            token=None if token is None else Token.of(token),
+            pending=len(self._machine.pending.get(name, ())),
+            backlog=backlog_status(self._machine, name, managed.dispatch_policy.limits),
+            in_flight=session.dispatcher.in_flight if session else 0,
+            blocked_lanes=session.dispatcher.queue.blocked_lanes() if session else BlockedLanes(0, []),
+            dead=counts.get(CommandState.DEAD, 0),
+            in_doubt=counts.get(CommandState.IN_DOUBT, 0),
+            states={state.value: counts.get(state, 0) for state in CommandState},
+            stale_refusals=self.stale_refusals[name],
+            fence_mode=seen_mode(resource),
+            last_error=session.last_error if session else "",
+            health=session.health(self.now_ns()) if session else None,
+            pause=self._context.pauses().get(name),
+        )
 
     def waiting_reason(self, command: CommandRecord) -> str:
         """Why the command waits, if the cause is its effect's definition, its not-before time or its resource.
@@ -351,10 +352,12 @@ class EffectsCoordinator:
 
         def answered(name: str, fence: Fence | None, error: BaseException | None) -> None:
             body[name] = api.Fence(
-                **{field: status[name][field] for field in ("kind", "guarantee", "activation")},
+                kind=status[name].kind,
+                guarantee=status[name].guarantee,
+                activation=status[name].activation,
                 token=None if fence is None else Token.of(fence.token),
                 holder="" if fence is None else fence.holder,
-                leader_token=status[name]["token"],
+                leader_token=status[name].token,
                 error="" if error is None else text_of(error),
             )
             if len(body) == len(status):

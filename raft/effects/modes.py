@@ -8,7 +8,6 @@ from functools import partial
 from typing import Any
 
 from msgspec import convert
-from msgspec.structs import asdict
 
 from ..api.method import Reply, Token, serves
 from ..api.resources import Mode, Release, ReleaseResource, ResourceMode, SetMode
@@ -33,12 +32,12 @@ def mode_json(report: ModeReport) -> dict[str, Any]:
     return {**fields, "mode": report.mode.value}
 
 
-def seen_json(resource: Resource) -> dict[str, Any] | None:
+def seen_mode(resource: Resource) -> Mode | None:
     """The resource's fence mode as this process last saw it; None for a resource without fence modes."""
     try:
         found = modal(resource)
         seen = None if found is None else found.mode_seen
-        return None if seen is None else asdict(convert(mode_json(seen), Mode))
+        return None if seen is None else convert(mode_json(seen), Mode)
     except Exception:
         # An error in a custom resource must not break the status. `fencepost resource mode` shows the error.
         return None

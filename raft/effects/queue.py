@@ -19,8 +19,8 @@ import heapq
 from collections import OrderedDict, deque
 from collections.abc import Collection
 from itertools import chain, islice
-from typing import Any
 
+from ..api.status import BlockedLane, BlockedLanes
 from ..core.command_state import CommandState
 from ..outbox.record import TERMINAL, CommandRecord
 
@@ -185,17 +185,17 @@ class DispatchQueue:
         """Whether any lane is blocked, including empty lanes with a dead letter."""
         return bool(self._blocked_lanes or self._dead)
 
-    def blocked_lanes(self) -> dict[str, Any]:
+    def blocked_lanes(self) -> BlockedLanes:
         """The number of blocked lanes and a sample of them, in constant time. Lanes that need an
         operator come first.
         """
         names = chain(sorted(islice(self._blocked_lanes, BLOCKED_LANES_SHOWN)), self._retrying)
-        return {
-            "count": len(self._blocked_lanes) + len(self._retrying),
-            "lanes": [self._describe(name) for name in islice(names, BLOCKED_LANES_SHOWN)],
-        }
+        return BlockedLanes(
+            count=len(self._blocked_lanes) + len(self._retrying),
+            lanes=[self._describe(name) for name in islice(names, BLOCKED_LANES_SHOWN)],
+        )
 
-    def _describe(self, name: str) -> dict[str, Any]:
+    def _describe(self, name: str) -> BlockedLane:
         lane = self._lanes[name]
         if name in self._dead:
             head, reason = next(iter(self._dead[name].values())), "dead"
@@ -208,15 +208,8 @@ class DispatchQueue:
         else:
             head = lane[0]
             reason = "expired" if head.state in (_COMMITTED, _RETRY_WAIT) else head.state.value
-        return {
-            "lane": name,
-            "reason": reason,
-            "id": head.operation_id,
-            "effect": head.effect,
-            "attempt": head.attempt,
-            "error": head.error,
-            "waiting": len(lane) - (bool(lane) and lane[0] is head),
-        }
+        waiting = len(lane) - (bool(lane) and lane[0] is head)
+        return BlockedLane(name, reason, head.operation_id, head.effect, head.attempt, head.error, waiting)
 
     # -- taking -----------------------------------------------------------------------------------
 

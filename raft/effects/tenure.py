@@ -5,11 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ..api.method import to_wire
 from ..core.command_state import CommandState
 from ..core.entry import Entry
 from ..core.level import LevelTooLow
-from ..core.token import token_json
 from ..outbox.codec import CANCEL, DISPATCH, INTERVENTIONS, REDRIVE, RESOLVE, RETRY, Election
 from ..outbox.machine import SubmitResult
 from ..outbox.record import TERMINAL, CommandRecord
@@ -317,15 +315,3 @@ class Tenure:
         self.authority.revoke()
         for session in self._sessions.values():
             session.revoke()
-
-    def status(self, name: str) -> dict[str, Any]:
-        session = self._sessions[name]
-        return {
-            "activation": session.state.value,
-            "reloading": session.reloading,
-            "token": token_json(self.token),
-            "in_flight": session.dispatcher.in_flight,
-            "blocked_lanes": session.dispatcher.queue.blocked_lanes(),
-            "last_error": session.last_error,
-            "health": to_wire(session.health(self._context.node_loop.cluster_time_ns())),
-        }

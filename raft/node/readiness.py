@@ -6,15 +6,14 @@ A node is ready if all of its checks pass, and a cluster is ready if its leader 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
 
-from ..api.status import Check, resource_check
+from ..api.status import Check, ResourceStatus, resource_check
 from ..core.events import Role
 from .loop import RaftLoop
 
 
 def readiness(
-    loop: RaftLoop, resources: Mapping[str, Mapping[str, Any]], *, draining: bool, keeps_pace: bool, disk_low: bool
+    loop: RaftLoop, resources: Mapping[str, ResourceStatus], *, draining: bool, keeps_pace: bool, disk_low: bool
 ) -> dict[str, Check]:
     """The checks by name. ``keeps_pace`` says whether the node has applied what was committed about a second ago."""
     stopping = draining or loop.stopped
@@ -29,7 +28,7 @@ def readiness(
     # balancer.
     for name, each in resources.items():
         checks[f"resource.{name}"] = resource_check(
-            each["activation"], each["last_error"], required=each["required"], leads=leads and not each["reloading"]
+            each.activation, each.last_error, required=each.required, leads=leads and not each.reloading
         )
     return checks
 

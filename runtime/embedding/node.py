@@ -412,7 +412,7 @@ class Node(Generic[C, R]):
             age_s=None if age_ns is None else age_ns / 1e9,
             voters=raft.configuration.voters,
             learners=raft.configuration.learners,
-            resources={name: str(each["activation"]) for name, each in described.items()},
+            resources={name: each.activation for name, each in described.items()},
             ready=all(check.ok for check in running.server.readiness(described).values()),
             incarnation=running.server.directory.incarnation,
             removed=running.watch.removed,

@@ -6,12 +6,12 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from functools import partial
 from itertools import accumulate
-from typing import Any
 
 from prometheus_client.core import CollectorRegistry, Metric
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 
 from ...raft.api.health import HealthState
+from ...raft.api.status import ResourceStatus, SourceStatus
 from ...raft.core.events import Role
 from ...raft.effects.activation import ActivationState
 from ...raft.measures import Seconds
@@ -104,9 +104,9 @@ def _peers(out: _Scrape, node: WiredNode) -> None:
         behind.add(node.raft.log.last_index - progress.match_index, peer=peer)
     tls = node.tls_status()
     expiry = out.gauge("certificate_expiry_timestamp_seconds", "When the node's certificate or an authority expires.")
-    if "expires_s" in tls:
-        expiry.add(tls["expires_s"], certificate="node")
-        expiry.add(tls["authority_expires_s"], certificate="authority")
+    if tls.expires_s:
+        expiry.add(tls.expires_s, certificate="node")
+        expiry.add(tls.authority_expires_s, certificate="authority")
     clocks = node.loop.cluster_time.status()
     skew = out.gauge("clock_skew_seconds", "How far a node's clock is ahead of the majority's.")
     for peer, seconds in clocks.skew_s.items():
@@ -116,12 +116,12 @@ def _peers(out: _Scrape, node: WiredNode) -> None:
 
 def _disk(out: _Scrape, node: WiredNode) -> None:
     disk = node.disk_status()
-    out.gauge("disk_free_bytes", "Free space on the log's disk at the last check.").add(disk["free_bytes"])
-    out.gauge("disk_low", "1 while free space is below storage.low_space.").add(disk["low"])
-    out.gauge("disk_reserve_held", "1 while the reserve file exists.").add(disk["reserve_held"])
-    out.gauge("log_segments", "Segment files in the log.").add(disk["segments"])
-    out.counter("log_syncs", "Log records made durable.").add(disk["syncs"])
-    out.counter("log_written_bytes", "Bytes written to the log.").add(disk["written_bytes"])
+    out.gauge("disk_free_bytes", "Free space on the log's disk at the last check.").add(disk.free_bytes)
+    out.gauge("disk_low", "1 while free space is below storage.low_space.").add(disk.low)
+    out.gauge("disk_reserve_held", "1 while the reserve file exists.").add(disk.reserve_held)
+    out.gauge("log_segments", "Segment files in the log.").add(disk.segments)
+    out.counter("log_syncs", "Log records made durable.").add(disk.syncs)
+    out.counter("log_written_bytes", "Bytes written to the log.").add(disk.written_bytes)
 
 
 def _elections(out: _Scrape, node: WiredNode) -> None:
@@ -200,16 +200,16 @@ def _commands(out: _Scrape, node: WiredNode) -> None:
         oldest.add(age_ns / 1e9, resource=resource)
 
 
-def _health(out: _Scrape, subject: str, statuses: Mapping[str, Mapping[str, Any]]) -> None:
+def _health(out: _Scrape, subject: str, statuses: Mapping[str, ResourceStatus | SourceStatus]) -> None:
     states = out.gauge(f"{subject}_health", f"On the leader: 1 for the {subject}'s health.")
     stale = out.gauge(f"{subject}_health_stale", "On the leader: 1 if no call has confirmed the health for a minute.")
     errors = out.gauge(f"{subject}_error_ratio", "On the leader: the share of errors in the last minute.")
     for name, status in statuses.items():
-        if health := status["health"]:
+        if health := status.health:
             for state in HealthState:
-                states.add(health["state"] == state.value, state=state.value, **{subject: name})
-            stale.add(health["stale"], **{subject: name})
-            errors.add(health["error_rate"], **{subject: name})
+                states.add(health.state is state, state=state.value, **{subject: name})
+            stale.add(health.stale, **{subject: name})
+            errors.add(health.error_rate, **{subject: name})
 
 
 def _resources(out: _Scrape, node: WiredNode) -> None:
@@ -228,38 +228,39 @@ def _resources(out: _Scrape, node: WiredNode) -> None:
     statuses = node.effects.status()
     _health(out, "resource", statuses)
     for name, status in statuses.items():
-        paused.add(status["pause"] is not None, resource=name)
-        used.add(status["backlog"]["used"], resource=name)
-        size.add(status["backlog"]["payload_bytes"] + status["backlog"]["scheduled_bytes"], resource=name)
+        paused.add(status.pause is not None, resource=name)
+        if backlog := status.backlog:
+            used.add(backlog.used, resource=name)
+            size.add(backlog.payload_bytes + backlog.scheduled_bytes, resource=name)
         full.add(node.service.admission.refused[name], resource=name)
         for state in ActivationState:
-            activation.add(status["activation"] == state.value, resource=name, state=state.value)
-        guarantee.add(1, resource=name, kind=str(status["kind"]), guarantee=str(status["guarantee"]))
-        if (report := status["fence_mode"]) is not None:
+            activation.add(status.activation == state.value, resource=name, state=state.value)
+        guarantee.add(1, resource=name, kind=status.kind, guarantee=status.guarantee)
+        if (report := status.fence_mode) is not None:
             for mode in FenceMode:
-                modes.add(report["mode"] == mode.value, resource=name, mode=mode.value)
-            unfenced.add(report["unfenced"], resource=name)
-            would_reject.add(report["would_reject"], resource=name)
-        blocked.add(status["blocked_lanes"]["count"], resource=name)
-        in_flight.add(status["in_flight"], resource=name)
+                modes.add(report.mode == mode.value, resource=name, mode=mode.value)
+            unfenced.add(report.unfenced, resource=name)
+            would_reject.add(report.would_reject, resource=name)
+        if status.blocked_lanes:
+            blocked.add(status.blocked_lanes.count, resource=name)
+        in_flight.add(status.in_flight, resource=name)
 
 
 def _sources(out: _Scrape, node: WiredNode) -> None:
-    families = {
-        "relayed": out.counter("source_relayed", "Rows that this node has committed to the log."),
-        "backlog": out.gauge("source_backlog_rows", "Rows in the outbox table, as the leader last counted."),
-        "oldest_s": out.gauge("source_oldest_seconds", "Age of the oldest row in the outbox table."),
-        "refused": out.gauge("source_refused_rows", "Rows in the outbox table that have an error."),
-    }
+    relayed = out.counter("source_relayed", "Rows that this node has committed to the log.")
+    backlog = out.gauge("source_backlog_rows", "Rows in the outbox table, as the leader last counted.")
+    oldest = out.gauge("source_oldest_seconds", "Age of the oldest row in the outbox table.")
+    refused = out.gauge("source_refused_rows", "Rows in the outbox table that have an error.")
     up = out.gauge("source_up", "On the leader: 1 while it can relay the source.")
     statuses = node.sources.status()
     _health(out, "source", statuses)
     for name, status in statuses.items():
-        if status["state"] != "follower":
-            up.add(status["state"] == "active", source=name)
-        for key, family in families.items():
-            if status[key] is not None:
-                family.add(status[key], source=name)
+        if status.state != "follower":
+            up.add(status.state == "active", source=name)
+        relayed.add(status.relayed, source=name)
+        for family, value in ((backlog, status.backlog), (oldest, status.oldest_s), (refused, status.refused)):
+            if value is not None:
+                family.add(value, source=name)
 
 
 def _effects(out: _Scrape, node: WiredNode) -> None:

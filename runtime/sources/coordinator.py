@@ -7,9 +7,9 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from ...raft.api.method import to_wire
+from ...raft.api.status import RefusedRow, SourceStatus
 from ...raft.effects.coordinator import EffectsCoordinator
 from ...raft.effects.resource_session import ASSESS_NS
 from ...raft.effects.runtime import ThreadRuntime
@@ -75,7 +75,7 @@ class SourceCoordinator(LoopObserver):
         if replacements.count != self._replacements_seen:
             self._replacements_seen = replacements.count
             resources = self._effects.status()
-            effects = {qualified(name, effect) for name, each in resources.items() for effect in each["effects"]}
+            effects = {qualified(name, effect) for name, each in resources.items() for effect in each.effects or ()}
             # Restart the relays, which then retry the rows that were refused for an unknown effect.
             if effects != self._known_effects:
                 self._known_effects = effects
@@ -118,21 +118,23 @@ class SourceCoordinator(LoopObserver):
         self._health[name] = SourceHealth(name, relay.progress, self._effects.now_ns())
         self.runtime.run(partial(_run, relay, self._stops[name]), _ended)
 
-    def status(self) -> dict[str, dict[str, Any]]:
-        body = {}
-        for name, source in self.sources.items():
-            progress = self._progress.get(name) or Progress("follower" if self._effects.token is None else "waiting")
-            survey, health = progress.survey, self._health.get(name)
-            body[name] = {
-                "kind": source.kind,
-                "state": progress.state,
-                **{field: getattr(survey, field, None) for field in ("backlog", "oldest_s", "refused")},
-                "refused_rows": [refused_row(*row) for row in survey.refused_rows] if survey else [],
-                "relayed": self._relayed_before[name] + progress.relayed,
-                "last_error": progress.last_error,
-                "health": to_wire(health.reading(self._effects.now_ns())) if health else None,
-            }
-        return body
+    def status(self) -> dict[str, SourceStatus]:
+        return {name: self._status(name, source) for name, source in self.sources.items()}
+
+    def _status(self, name: str, source: Source) -> SourceStatus:
+        progress = self._progress.get(name) or Progress("follower" if self._effects.token is None else "waiting")
+        survey, health = progress.survey, self._health.get(name)
+        return SourceStatus(
+            kind=source.kind,
+            state=progress.state,
+            backlog=survey.backlog if survey else None,
+            oldest_s=survey.oldest_s if survey else None,
+            refused=survey.refused if survey else None,
+            refused_rows=[refused_row(*row) for row in survey.refused_rows] if survey else [],
+            relayed=self._relayed_before[name] + progress.relayed,
+            last_error=progress.last_error,
+            health=health.reading(self._effects.now_ns()) if health else None,
+        )
 
     async def close(self) -> None:
         if self._runtime is not None:
@@ -151,6 +153,5 @@ def _ended(result: None, error: BaseException | None) -> None:
         _LOG.error("relay_failed", exc_info=error)
 
 
-def refused_row(row_id: int, *texts: object) -> dict[str, Any]:
-    valid = (str(text).encode("utf-8", "backslashreplace").decode() for text in texts)
-    return {"id": row_id, **dict(zip(("operation_id", "resource", "lane", "error"), valid, strict=True))}
+def refused_row(row_id: int, *texts: object) -> RefusedRow:
+    return RefusedRow(row_id, *(str(text).encode("utf-8", "backslashreplace").decode() for text in texts))

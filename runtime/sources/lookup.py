@@ -65,11 +65,11 @@ async def _search(name: str, source: Source, operation_id: str, found: WaitingRo
 def _explained(source: str, rows: Sequence[Sequence[Any]]) -> WaitingRow:
     row, ahead = refused_row(*rows[0]), refused_row(*rows[-1])
     if rows[0][-1] is not None:
-        why, remedy = f"it was refused: {row['error']!r}", REFUSED_REMEDY
+        why, remedy = f"it was refused: {row.error!r}", REFUSED_REMEDY
     elif len(rows) > 1:
-        behind = f"row {ahead['id']} ({ahead['operation_id']!r}) in lane {row['lane']!r}"
-        why, remedy = f"it is behind {behind}, which was refused: {ahead['error']!r}", REFUSED_REMEDY
+        behind = f"row {ahead.id} ({ahead.operation_id!r}) in lane {row.lane!r}"
+        why, remedy = f"it is behind {behind}, which was refused: {ahead.error!r}", REFUSED_REMEDY
     else:
         why = "rows wait while the source fails, or while their resource or lane has many unfinished commands"
         remedy = "fencepost status"
-    return WaitingRow(source, row["id"], row["resource"], row["lane"], why, remedy)
+    return WaitingRow(source, row.id, row.resource, row.lane, why, remedy)

@@ -157,7 +157,7 @@ class Cluster:
 
         def claimed() -> bool:
             resources = node.effects.status().values()
-            return node.effects.acting and all(r["activation"] == "active" or r["last_error"] for r in resources)
+            return node.effects.acting and all(r.activation == "active" or r.last_error for r in resources)
 
         self.until(claimed, "the leader has claimed its resources")
         if others:

@@ -15,7 +15,7 @@ def test_a_failing_resource_is_shown_and_the_node_stays_ready(fresh: Cluster) ->
     to = ("--endpoints", fresh.endpoints)
     assert "health: bank ok, ledger ok, mail ok" in run("status", *to).stdout
     fresh.add("retry-wait", "a1", "b1")
-    fresh.until(lambda: fresh.nodes["n1"].effects.status()["mail"]["health"]["state"] == "failing", "mail fails")
+    fresh.until(lambda: fresh.nodes["n1"].effects.status()["mail"].health.state == "failing", "mail fails")
     error = fresh.get("b1")["error"]
     for words in (("status",), ("resource", "list")):
         shown = run(*words, *to).stdout

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from fencepost.jepsen.cluster.local import free_peer_addresses
+from fencepost.raft.api.method import to_wire
 from fencepost.raft.outbox.codec import Command
 from fencepost.resources.common.audit import check_ledger
 from fencepost.runtime.config import NodeConfiguration
@@ -49,7 +50,7 @@ async def submit_all(configuration: NodeConfiguration) -> dict[str, Any]:
                 assert (len(ledger.operations), check_ledger(ledger)) == (100, [])
 
             async def active() -> dict[str, Any] | None:
-                status: dict[str, Any] = node.effects.status()["ledger"]
+                status: dict[str, Any] = to_wire(node.effects.status()["ledger"])
                 return status if status["activation"] == "active" else None
 
             return await eventually_async(active, within_s=5, what="the resource is active")

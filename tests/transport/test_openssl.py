@@ -85,5 +85,5 @@ def test_an_intermediate_that_expires_first_is_warned_about(issue):
     issue("ca", AUTHORITY + "03 -days 5", by="root")
     files = issue("n1", f"{P384} {NODE} -days 90")._replace(ca="root.crt")
     expected = "the authority 'ca' expires in 5.0 days; replace it"
-    assert expected in NodeTls("n1", files).status()["warnings"]
+    assert expected in NodeTls("n1", files).status().warnings
     assert expected in Credentials(**files._asdict()).expiry_warnings()

@@ -180,15 +180,15 @@ def test_a_node_does_not_start_with_unusable_certificate_files(pki, foreign):
 
 async def test_half_replaced_files_leave_the_previous_certificate_in_use(pki):
     tls = pki.node()
-    before = tls.status()["serial"]
+    before = tls.status().serial
     cert, key = Authority.open(pki.folder).issue("n1", ["peer"], ["127.0.0.1"]).items()
     replace_files(dict([cert]))
     await tls.reload()
-    assert tls.status()["serial"] == before
-    assert "mismatch" in tls.status()["warnings"][0]
+    assert tls.status().serial == before
+    assert "mismatch" in tls.status().warnings[0]
     replace_files(dict([key]))
     await tls.reload()
-    assert (tls.status()["serial"], tls.status()["warnings"]) == (describe(cert[0])["serial"], [])
+    assert (tls.status().serial, tls.status().warnings) == (describe(cert[0])["serial"], [])
 
 
 async def test_two_authorities_are_trusted_until_the_old_one_is_removed(pki):
@@ -212,15 +212,15 @@ async def test_two_authorities_are_trusted_until_the_old_one_is_removed(pki):
 async def test_expiry_warns_thirty_days_ahead_and_ends_connections(pki):
     day = 334
     tls = pki.node(now_s=lambda: time.time() + day * DAY_S)
-    assert tls.status()["warnings"] == []
+    assert tls.status().warnings == []
     async with TlsNode(tls) as node:
         link = await greet(node.address, pki.client(days=335))
         day = 336
-        assert tls.status()["warnings"] == ["its certificate expires in 29.0 days; fencepost cert renew n1"]
+        assert tls.status().warnings == ["its certificate expires in 29.0 days; fencepost cert renew n1"]
         tls.recheck()
         await until(link.over.done, "disconnected")
     day = 3640
-    assert "authority" in tls.status()["warnings"][1]
+    assert "authority" in tls.status().warnings[1]
 
 
 async def test_strict_verification_passes_and_tls_1_2_needs_the_setting(pki, stack):

@@ -6,9 +6,10 @@ import asyncio
 import ssl
 import time
 from collections.abc import Callable, Collection
-from typing import Any, NamedTuple
+from typing import NamedTuple
 from weakref import WeakSet
 
+from ...raft.api.status import Tls
 from ...raft.core.errors import TlsFailed, TransportError
 from ...raft.logs import get_logger
 from ...raft.principal import PEER, Certificate
@@ -209,16 +210,17 @@ class NodeTls:
                 loaded.valid_hosts[host] = False
         return loaded.valid_hosts[host]
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> Tls:
         own, authorities = self._loaded.certificate, self._loaded.authorities
         warnings = self._expiry_warnings() + self._host_warnings()
         if self._reload_error:
             warnings.append(f"still uses its previous certificates: {self._reload_error}")
-        return {
-            "serial": own.serial,
-            "expires_s": own.expires_s,
-            "authorities": [each.name for each in authorities],
-            "authority_expires_s": min(each.expires_s for each in authorities or [own]),
-            "plain_connections": len(self.plain),
-            "warnings": warnings,
-        }
+        return Tls(
+            mode="optional" if self.allow_plain else "required",
+            serial=own.serial,
+            expires_s=own.expires_s,
+            authorities=[each.name for each in authorities],
+            authority_expires_s=min(each.expires_s for each in authorities or [own]),
+            plain_connections=len(self.plain),
+            warnings=warnings,
+        )

@@ -9,6 +9,7 @@ import msgspec
 
 from ...api.cluster import Upgrade, UpgradeCluster
 from ...api.method import TIMEOUT_S, Reply, serves
+from ...api.status import Peer
 from ...core.entry import Entry, EntryKind, Snapshot
 from ...core.errors import LeadershipLost, NotLeader, OutcomeUnknown
 from ...core.events import Refused
@@ -46,7 +47,7 @@ class FeatureLevels(LoopObserver):
         initial_level: int,
         created: bool,
         record: Callable[[int], None],
-        links: Callable[[], Mapping[str, Mapping[str, Any]]],
+        links: Callable[[], Mapping[str, Peer]],
         leader_address: Callable[[str], str],
     ) -> None:
         """``created`` says whether this process created the data directory.
@@ -134,7 +135,7 @@ class FeatureLevels(LoopObserver):
         links, found = self._links(), ["a membership change is in progress"] if self._members_changing() else []
         for member in self._others():
             peer = self.known.peers.get(member)
-            if peer is None or not links.get(member, {}).get("connected"):
+            if peer is None or member not in links or not links[member].connected:
                 found.append(f"{member} is not connected")
             elif peer.supported < SUPPORTED_LEVEL:
                 found.append(f"{member} supports only level {peer.supported}")

@@ -27,6 +27,7 @@ from ...core.command_state import CommandState
 from ...core.configuration import Configuration
 from ...core.errors import NotFound, NotLeader
 from ...core.events import Role
+from ...core.level import SUPPORTED_LEVEL
 from ...core.progress import Progress, ProgressState
 from ...core.token import FencingToken
 from ...outbox.follow_ups import find_command, follow_ups_of, origin_of
@@ -46,20 +47,22 @@ LIST_SCAN_MAX = 50_000
 
 @dataclass(kw_only=True)
 class NodeQueries:
-    """``status``, ``command.get``, ``command.list``, ``member.list`` and ``events``.
-
-    Other parts of the node report their status as dicts, in the shapes that ``raft/api/status.py`` defines.
-    """
+    """``status``, ``command.get``, ``command.list``, ``member.list`` and ``events``."""
 
     loop: RaftLoop
     machine: OutboxMachine
-    identity: dict[str, Any]
-    """Copied into every status."""
-    reloadable: Callable[[], dict[str, Any]]
-    """Returns the status fields that can change when the configuration is reloaded."""
-    links: Callable[[], dict[str, dict[str, Any]]]
-    resources: Callable[[], dict[str, Any]]
-    readiness: Callable[[dict[str, Any]], dict[str, api.Check]]
+    node_id: str
+    cluster_id: str
+    incarnation: int
+    version: str
+    boot: int
+    retention_wanted: api.RetentionWanted
+    timing: api.Timing
+    definitions_digest: Callable[[], str]
+    configuration: Callable[[], api.ConfigurationStatus]
+    links: Callable[[], dict[str, api.Peer]]
+    resources: Callable[[], dict[str, api.ResourceStatus]]
+    readiness: Callable[[dict[str, api.ResourceStatus]], dict[str, api.Check]]
     """Returns the readiness checks, given the resources' statuses as ``resources`` returns them."""
     waiting_reason: Callable[[CommandRecord], str]
     explanation: Callable[[CommandRecord], str]
@@ -68,11 +71,11 @@ class NodeQueries:
     leader_address: Callable[[str], str]
     addresses: Callable[[], Mapping[str, str]]
     """Peer addresses by node id."""
-    tls: Callable[[], Any] = dict
-    disk: Callable[[], Any]
+    tls: Callable[[], api.Tls]
+    disk: Callable[[], api.Disk]
     happened: Callable[[int], list[Any]]
     """Returns this node's local events that follow the given event number."""
-    sources: Callable[[], dict[str, Any]] = dict
+    sources: Callable[[], dict[str, api.SourceStatus]]
 
     def __post_init__(self) -> None:
         self._started_at = self.loop.now()
@@ -80,7 +83,7 @@ class NodeQueries:
     @serves(api.GetStatus)
     def status(self, request: api.GetStatus) -> api.Status:
         raft = self.loop.raft
-        peers = {node: api.Peer(**link) for node, link in self.links().items()}
+        peers = self.links()
         resources = self.resources()
         for node, progress in raft.progress.items():
             if peer := peers.get(node):
@@ -88,8 +91,16 @@ class NodeQueries:
                 peer.snapshot = _snapshot_progress(progress)
         election = self.machine.elections[-1] if self.machine.elections else None
         return api.Status(
-            **self.identity,
-            **self.reloadable(),
+            node_id=self.node_id,
+            cluster_id=self.cluster_id,
+            incarnation=self.incarnation,
+            version=self.version,
+            supported_level=SUPPORTED_LEVEL,
+            boot=self.boot,
+            definitions_digest=self.definitions_digest(),
+            configuration=self.configuration(),
+            retention_wanted=self.retention_wanted,
+            timing=self.timing,
             role=raft.role.value,
             term=raft.current_term,
             leader=raft.leader,
@@ -143,7 +154,7 @@ class NodeQueries:
                     part=_part(configuration, node),
                     leader=node == raft.leader,
                     address=addresses.get(node, ""),
-                    connected=None if own else bool(links.get(node, {}).get("connected")),
+                    connected=None if own else node in links and links[node].connected,
                     match_index=raft.durable_index if own else progress.match_index if progress else None,
                     behind=raft.log.last_index - progress.match_index if progress else None,
                     last_contact_s=(raft.now - progress.contact_at) / 1e9 if progress and progress.heard else None,
@@ -151,7 +162,7 @@ class NodeQueries:
             )
         return MemberList(
             members=members,
-            incarnation=self.identity["incarnation"],
+            incarnation=self.incarnation,
             configuration=Membership.of(configuration),
             configuration_index=raft.configuration_index,
             committed=raft.configuration_index <= raft.commit_index,
@@ -200,13 +211,13 @@ class NodeQueries:
             # "Not found" may make the caller resubmit under a new id, so that answer must be certain. A follower, an
             # isolated leader or a leader that has not caught up may simply not know the command yet.
             raise NotLeader(
-                f"no command {operation_id!r} is applied on node {self.identity['node_id']}, "
+                f"no command {operation_id!r} is applied on node {self.node_id}, "
                 "which is not the leader or is still catching up",
                 next_step="retry, or try another node",
             )
         if command is None:
             raise NotFound(
-                f"no command {operation_id!r} is applied on node {self.identity['node_id']}",
+                f"no command {operation_id!r} is applied on node {self.node_id}",
                 next_step="fencepost command list",
             )
         return CommandDetail(
@@ -258,7 +269,7 @@ class NodeQueries:
 
     def _may_have_been_applied(self, command: CommandRecord) -> bool:
         term = self.loop.raft.current_term
-        start = incarnation_start(self.machine, self.identity["incarnation"], term, self.loop.cluster_time_ns())
+        start = incarnation_start(self.machine, self.incarnation, term, self.loop.cluster_time_ns())
         return may_have_been_applied(self.machine, command, start, term, startable=self.startable(command))
 
     @serves(ListCommands)

@@ -6,4 +6,4 @@ from ..node.world import SimNode
 
 
 def activation(node: SimNode, resource: str = "ledger") -> str:
-    return str(node.effects.status()[resource]["activation"])
+    return str(node.effects.status()[resource].activation)

@@ -130,7 +130,7 @@ def test_one_unreachable_resource_leaves_the_others_active() -> None:
         world.advance(3.0)
         assert activation(leader, "down") == "fencing"
         status = leader.effects.status()["down"]
-        assert "is down" in status["last_error"]
+        assert "is down" in status.last_error
         body = world.call(leader, "command.get", id="b")
         world.advance(0.01)
         assert "fencing: resource 'down' is down" in world.connection.replies[body]["waiting_reason"]
@@ -155,7 +155,7 @@ def test_an_activation_that_raises_leaves_the_others_active() -> None:
         world.done(leader, "a", resource="good")
         world.advance(5.0)
         assert activation(leader, "bad") == "fencing"
-        assert leader.effects.status()["bad"]["last_error"] == "handler module has a bug"
+        assert leader.effects.status()["bad"].last_error == "handler module has a bug"
         assert world.logged("resource not active")[-1]["code"] == "ZeroDivisionError"
         assert leader.raft.current_term == 1
 
@@ -277,7 +277,7 @@ def test_keyed_batch_is_not_lost_when_the_lease_lapses_for_a_moment() -> None:
         assert lapsed == 1
         command = leader.record("a")
         assert (command.attempt, command.failures) == (2, 0)
-        assert leader.effects.status()["ledger"]["in_flight"] == 0
+        assert leader.effects.status()["ledger"].in_flight == 0
         world.check_store()
 
 

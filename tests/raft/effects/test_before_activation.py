@@ -41,7 +41,7 @@ def test_hook_runs_once_per_term_and_is_told_the_previous_leader():
         world.submit(second, "b", resource="r")
         world.advance(3)
         assert (activation(second, "r"), second.record("b").attempt) == ("fencing", 0)
-        assert "before_activation" in second.effects.status()["r"]["last_error"]
+        assert "before_activation" in second.effects.status()["r"].last_error
         hanging.clear()
         world.done(second, "b", resource="r")
         assert calls == [(first.name, ""), (first.name, ""), (second.name, first.name)]

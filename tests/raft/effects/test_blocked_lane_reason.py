@@ -11,6 +11,6 @@ def test_reason_changes_from_retrying_to_in_doubt():
         "a", "ledger", "credit", "k", b"", b"", 1, 1, 0, CommandState.RETRY_WAIT, error="503", next_try_ns=9
     )
     queue.offer(head)
-    assert queue.blocked_lanes()["lanes"][0]["reason"] == "retrying"
+    assert queue.blocked_lanes().lanes[0].reason == "retrying"
     head.state = CommandState.IN_DOUBT
-    assert queue.blocked_lanes()["lanes"][0]["reason"] == "in-doubt"
+    assert queue.blocked_lanes().lanes[0].reason == "in-doubt"

@@ -82,7 +82,7 @@ def test_naked_command_is_never_repeated_automatically(where: str) -> None:
         world.advance(3.0)
         assert new.record("a").state is CommandState.IN_DOUBT
         assert new.resource.batches == [["other"]]
-        assert new.effects.status()["ledger"]["in_doubt"] == 2
+        assert new.effects.status()["ledger"].in_doubt == 2
 
 
 @pytest.mark.scenario("S50")
@@ -180,7 +180,7 @@ def test_failing_command_ends_dead_without_delaying_others() -> None:
         assert (command.attempt, command.failures) == (4, 4)
         for node in world.up():
             world.until(lambda node=node: node.record("p2").state is CommandState.DEAD)
-        assert leader.effects.status()["ledger"]["dead"] == 1
+        assert leader.effects.status()["ledger"].dead == 1
         world.settle()
         world.check_equal()
 
@@ -365,7 +365,7 @@ def test_lane_runs_in_order_across_batches_and_leaves_queue_empty() -> None:
         assert executed(world) == names
         world.done(leader, "next", lane="k")
         world.settle()
-        assert leader.effects.status()["ledger"]["in_flight"] == 0
+        assert leader.effects.status()["ledger"].in_flight == 0
         tenure = leader.effects._tenure
         assert tenure is not None
         queue = tenure._sessions["ledger"].dispatcher.queue

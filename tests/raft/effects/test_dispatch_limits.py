@@ -95,7 +95,7 @@ def test_concurrent_calls_reach_but_never_exceed_their_limit() -> None:
         assert leader.resource.running_max == 3
         world.settle()
         world.check_store()
-        assert leader.effects.status()["ledger"]["in_flight"] == 0
+        assert leader.effects.status()["ledger"].in_flight == 0
 
 
 @pytest.mark.scenario("S53")
@@ -141,7 +141,7 @@ def test_large_results_are_split_over_several_entries() -> None:
         world.settle()
         world.check_equal()
         world.check_store()
-        assert leader.effects.status()["ledger"]["in_flight"] == 0
+        assert leader.effects.status()["ledger"].in_flight == 0
 
 
 def test_batches_are_filled_up_to_their_limit() -> None:
@@ -185,7 +185,7 @@ def test_failed_calls_to_a_resource_with_concurrent_calls_leave_no_lane_blocked(
         world.settle(within_s=30.0)
         assert Counter(executed(world)) == Counter({f"c{number}": 1 for number in range(60)})
         world.check_store()
-        assert leader.effects.status()["ledger"]["in_flight"] == 0
+        assert leader.effects.status()["ledger"].in_flight == 0
 
 
 @pytest.mark.parametrize("guarantee", list(Guarantee))
@@ -208,7 +208,7 @@ def test_outage_with_several_running_batches_loses_no_command(guarantee: Guarant
         world.specs[0].store.down = False
         world.settle()
         assert Counter(executed(world)) == Counter([*names, "during"])
-        assert leader.effects.status()["ledger"]["in_flight"] == 0
+        assert leader.effects.status()["ledger"].in_flight == 0
         tenure = leader.effects._tenure
         assert tenure is not None
         assert not tenure._sessions["ledger"].dispatcher.queue._lanes
@@ -221,11 +221,11 @@ def test_guarantee_change_during_dispatch_neither_repeats_nor_loses_batch(first:
     with World(ResourceSpec(guarantee=first), seed=31) as world:
         leader = world.active_leader()
         (request,) = world.submit(leader, "a")
-        world.until(lambda: leader.effects.status()["ledger"]["in_flight"] == 1)
+        world.until(lambda: leader.effects.status()["ledger"].in_flight == 1)
         assert leader.record("a").state is CommandState.COMMITTED, "its dispatch is applied already"
         leader.resource.inner.guarantee = second
         assert world.answer(request).status == AnswerStatus.DONE
         world.done(leader, "b")
         world.settle()
         assert leader.resource.batches == [["a"], ["b"]]
-        assert leader.effects.status()["ledger"]["in_flight"] == 0
+        assert leader.effects.status()["ledger"].in_flight == 0

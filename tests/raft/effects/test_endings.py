@@ -31,8 +31,8 @@ def busy(attempt):
 
 
 def blocked(leader):
-    found = leader.effects.status()["ledger"]["blocked_lanes"]
-    return found["count"], [(each["id"], each["reason"], each["waiting"]) for each in found["lanes"]]
+    found = leader.effects.status()["ledger"].blocked_lanes
+    return found.count, [(each.id, each.reason, each.waiting) for each in found.lanes]
 
 
 @pytest.mark.parametrize("error", [RecursionError("deep"), Unprintable(), ValueError("\udc80")], ids=type)
@@ -146,7 +146,7 @@ def test_malformed_fence_returned_by_a_resource_is_reported_as_that_resources_er
             node.resource.claim = node.resource.fence = malformed
         leader = world.leader()
         assert "returned True" in world.reply(leader, "resource.fences")["resources"]["ledger"]["error"]
-        assert "returned True" in leader.effects.status()["ledger"]["last_error"]
+        assert "returned True" in leader.effects.status()["ledger"].last_error
 
 
 def test_a_deposed_leader_revokes_its_token_at_the_resource():

@@ -12,7 +12,7 @@ from fencepost.raft.api.resources import SetMode
 from fencepost.raft.core.errors import CommandInvalid, FencepostError, ModeUnsupported, NotFound, NotLeader
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.effects.authority import Authority
-from fencepost.raft.effects.modes import ModeCalls, seen_json
+from fencepost.raft.effects.modes import ModeCalls, seen_mode
 from fencepost.raft.ports import OFF, FenceMode, ModeReport
 from fencepost.resources.file.adapter import FileResource
 from fencepost.resources.http.adapter import HttpResource
@@ -77,7 +77,7 @@ def test_resource_kind_without_fence_modes_explains_why_and_suggests_an_alternat
     with pytest.raises(ModeUnsupported, match=f"is of kind {kind} and has no mode: {why[:20]}") as told:
         ask(calls(resource), mode=wanted)
     assert (told.value.code, told.value.next_step) == ("MODE_UNSUPPORTED", instead)
-    assert seen_json(Plain(kind)) is None
+    assert seen_mode(Plain(kind)) is None
 
 
 def test_resource_that_reports_no_fence_mode_is_treated_as_having_none() -> None:
@@ -85,7 +85,7 @@ def test_resource_that_reports_no_fence_mode_is_treated_as_having_none() -> None
     resource.mode_seen = None
     with pytest.raises(ModeUnsupported, match="is of kind http"):
         ask(calls(resource))
-    assert seen_json(resource) is None
+    assert seen_mode(resource) is None
 
 
 def test_only_the_leader_sets_a_resources_fence_mode_and_any_node_reads_it() -> None:
@@ -115,4 +115,4 @@ def test_invalid_fence_mode_report_from_a_resource_does_not_break_the_status() -
     resource = Modal("sqlite")
     for report in ("junk", resource.mode_seen._replace(unfenced=None)):
         resource.mode_seen = report
-        assert seen_json(resource) is None
+        assert seen_mode(resource) is None

@@ -59,8 +59,8 @@ def test_unreachable_optional_resource_never_causes_a_step_down() -> None:
         assert leader.leads
         assert leader.raft.current_term == 1
         assert world.logged("required_resource_unreachable") == []
-        assert leader.effects.status()["down"]["required"] is False
-        assert leader.effects.status()["up"]["required"] is True
+        assert leader.effects.status()["down"].required is False
+        assert leader.effects.status()["up"].required is True
 
 
 def test_stopping_node_refuses_new_commands_and_answers_replays() -> None:

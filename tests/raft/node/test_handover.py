@@ -102,7 +102,7 @@ def test_running_effects_are_recorded_before_the_transfer() -> None:
         call = world.call(old, "cluster.transfer_leader")
         world.advance(0.1)
         assert old.leads
-        assert old.effects.status()["ledger"]["activation"] == "draining"
+        assert old.effects.status()["ledger"].activation == "draining"
         waiting = world.submit(old, "d", wait=Wait.COMMITTED)
         world.answer(waiting[0])
         old.resource.hold_before = False
@@ -159,7 +159,7 @@ def test_leader_keeps_serving_if_the_target_never_campaigns(guarantee: Guarantee
         sink = _Heard()
         old.loop.transfer_leadership("", sink)
         world.until(lambda: old.raft.transfer is not None and old.raft.transfer.told_at)
-        assert old.effects.status()["ledger"]["activation"] == "draining"
+        assert old.effects.status()["ledger"].activation == "draining"
         (refused,) = world.submit(old, "now")
         assert world.answer(refused).code == "BUSY"
         old.resource.hold_before = False
@@ -171,12 +171,8 @@ def test_leader_keeps_serving_if_the_target_never_campaigns(guarantee: Guarantee
         assert old.leads
         assert [world.answer(request, within_s=1.0).status for request in running] == [AnswerStatus.DONE] * 2
         world.done(old, "now", "later")
-        assert old.effects.status()["ledger"] == {
-            **old.effects.status()["ledger"],
-            "activation": "active",
-            "in_flight": 0,
-            "pending": 0,
-        }
+        status = old.effects.status()["ledger"]
+        assert (status.activation, status.in_flight, status.pending) == ("active", 0, 0)
         assert len(world.specs[0].store.operations) == 4
         if guarantee is Guarantee.FENCED:
             world.check_store()
@@ -246,7 +242,7 @@ def test_activation_during_a_transfer_is_not_lost() -> None:
         old = world.active_leader()
         world.specs[0].store.down = True
         waiting = world.submit(old, "a")
-        world.until(lambda: old.effects.status()["ledger"]["activation"] == "fencing")
+        world.until(lambda: old.effects.status()["ledger"].activation == "fencing")
         world.settle_log()
         network = Network(world)
         network.drops = lambda source, to, message: isinstance(message, TimeoutNow)
@@ -255,7 +251,7 @@ def test_activation_during_a_transfer_is_not_lost() -> None:
         world.specs[0].store.down = False
         world.until(lambda: old.raft.transfer is None)
         assert world.answer(waiting[0]).status == AnswerStatus.DONE
-        assert old.effects.status()["ledger"]["activation"] == "active"
+        assert old.effects.status()["ledger"].activation == "active"
 
 
 def test_step_down_reports_the_next_leader() -> None:
@@ -327,7 +323,7 @@ def test_node_elected_while_it_drains_starts_no_effect() -> None:
         world.until(drain.done)
         leader.loop.step_down("for the test")
         world.until(lambda: not leader.leads)
-        world.until(lambda: leader.leads and leader.effects.status()["ledger"]["activation"] == "draining")
+        world.until(lambda: leader.leads and leader.effects.status()["ledger"].activation == "draining")
         (request,) = world.submit(leader, "a", wait=Wait.COMMITTED)
         world.answer(request)
         world.advance(1.0)

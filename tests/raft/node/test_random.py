@@ -89,5 +89,5 @@ def test_invariants_hold_under_random_faults_and_admin_calls(seed):
         assert retries.retries
         for node in world.up():
             status = node.effects.status()["ledger"]
-            assert (status["in_flight"], status["pending"], node.effects._drains) == (0, 0, 0)
+            assert (status.in_flight, status.pending, node.effects._drains) == (0, 0, 0)
             assert not node.service._answers

@@ -29,7 +29,7 @@ def test_leader_with_hanging_disk_is_replaced_and_executes_nothing() -> None:
         new = world.active_leader(other_than=old.name, within_s=5 * ELECTION_S)
         world.done(new, "after")
         assert not old.leads
-        assert old.effects.status()["ledger"]["activation"] == "follower"
+        assert old.effects.status()["ledger"].activation == "follower"
         sent = len(old.resource.batches)
         answers = [world.answer(request, within_s=5 * ELECTION_S) for request in waiting]
         # The commands reached the followers and may be committed. The old leader cannot apply them while its disk
@@ -315,7 +315,7 @@ def test_stopped_node_accepts_no_events() -> None:
         leader.loop.stop()
         world.advance(3.0)
         assert not leader.loop._inbox
-        assert leader.effects.status()["ledger"]["activation"] == ActivationState.FOLLOWER
+        assert leader.effects.status()["ledger"].activation == ActivationState.FOLLOWER
 
 
 def test_result_callback_that_raises_during_stop_does_not_block_other_answers() -> None:

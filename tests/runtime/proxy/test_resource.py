@@ -6,6 +6,7 @@ import json
 from typing import Any
 
 import pytest
+from msgspec.structs import asdict
 
 from fencepost.raft.core.errors import (
     ModeRefused,
@@ -15,7 +16,7 @@ from fencepost.raft.core.errors import (
     WrongCluster,
 )
 from fencepost.raft.core.token import FencingToken
-from fencepost.raft.effects.modes import modal, mode_json, seen_json
+from fencepost.raft.effects.modes import modal, mode_json, seen_mode
 from fencepost.raft.ports import AttemptOutcome, AttemptStatus, Fence, FenceMode, Guarantee
 from fencepost.resources.http.adapter import HttpEffect, HttpResource
 
@@ -110,7 +111,7 @@ async def test_resource_reports_proxy_mode_and_where_to_change_it(proxy: Proxy, 
         seen = resource.mode_seen
         assert seen is not None
         assert (seen.mode, seen.unfenced) == (FenceMode.OBSERVE, 1)
-        assert seen_json(resource) == mode_json(seen)
+        assert asdict(seen_mode(resource)) == mode_json(seen)
         await proxy.post("low", term=1)
         report = await resource.mode()
         assert (report.unfenced, report.would_reject, report.guarded) == (1, 2, [])
