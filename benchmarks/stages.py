@@ -105,8 +105,8 @@ def commit_through_log(
     meter.measure("leader: check submissions", lambda: [decode_submission(request.data) for request in requests])
     first = raft.log.last_index + 1
     proposals = [(int(EntryKind.OUTBOX), item) for item in data]
-    effects = meter.measure("leader: core step, two sends", lambda: raft.step(Propose(1, 1, proposals)))
-    append = meter.measure("leader: encode AppendEntries", lambda: encode_message(effects.sends[0].message))
+    actions = meter.measure("leader: core step, two sends", lambda: raft.step(Propose(1, 1, proposals)))
+    append = meter.measure("leader: encode AppendEntries", lambda: encode_message(actions.sends[0].message))
     body = append[HEADER_BYTES:]
     meter.measure("follower: decode AppendEntries", lambda: decode_body(FrameType.APPEND_ENTRIES, body))
     meter.measure("leader: core steps that commit", lambda: commit(raft))

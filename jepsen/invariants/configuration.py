@@ -8,7 +8,7 @@ from itertools import pairwise
 
 from ...raft.core.configuration import Configuration
 from ...raft.core.entry import Snapshot
-from ...raft.core.events import Effects, Event, Persist
+from ...raft.core.events import Actions, Event, Persist
 from ...raft.core.invariants import Summary
 from .observed import ObservedNode
 from .property import Property
@@ -22,9 +22,9 @@ class ConfigurationInForce(Property):
             self._check_follows(node, one, other, index)
         self.configured(node)
 
-    def special(self, node: ObservedNode, before: Summary, event: Event, effects: Effects) -> None:
-        if effects.take_snapshot is not None:
-            self._check_label(node, effects.take_snapshot)
+    def special(self, node: ObservedNode, before: Summary, event: Event, actions: Actions) -> None:
+        if actions.take_snapshot is not None:
+            self._check_label(node, actions.take_snapshot)
 
     def wrote(self, node: ObservedNode, write: Persist, before: Summary) -> None:
         known = node.asked.configurations

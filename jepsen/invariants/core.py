@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ...raft.core.events import Effects, Event, Tick
+from ...raft.core.events import Actions, Event, Tick
 from ...raft.core.invariants import Summary, check, check_step
 from .observed import ObservedNode
 from .property import Property
@@ -15,9 +15,9 @@ class Core(Property):
 
     name = "core"
 
-    def stepped(self, node: ObservedNode, before: Summary, event: Event, effects: Effects) -> None:
+    def stepped(self, node: ObservedNode, before: Summary, event: Event, actions: Actions) -> None:
         try:
-            check_step(before, node.raft, event, effects)
+            check_step(before, node.raft, event, actions)
             check(node.raft)
             if type(event) is Tick and not node.raft.failed and node.raft.deadline() <= node.raft.now:
                 raise AssertionError("a tick did not advance the deadline, which is a busy loop")

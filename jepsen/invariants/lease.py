@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from copy import copy
 
-from ...raft.core.events import Campaign, Effects, Event, Role
+from ...raft.core.events import Actions, Campaign, Event, Role
 from ...raft.core.invariants import Summary
 from ...raft.core.messages import Message, TimeoutNow
 from ...raft.core.read_index import lease_allows_reads
@@ -39,7 +39,7 @@ class Lease(Property):
     def disk_changed(self, node: ObservedNode, fate: DiskFate) -> None:
         self._exempt()
 
-    def special(self, node: ObservedNode, before: Summary, event: Event, effects: Effects) -> None:
+    def special(self, node: ObservedNode, before: Summary, event: Event, actions: Actions) -> None:
         if type(event) is Campaign:
             self._exempt()
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from ...raft.core.entry import Entry, Snapshot
-from ...raft.core.events import Effects, Event, Persist
+from ...raft.core.events import Actions, Event, Persist
 from ...raft.core.invariants import Summary
 from .image import LogImage
 from .ledger import Ledger
@@ -26,7 +26,7 @@ class Monotone(Property):
 
     # -- over events --------------------------------------------------------------------------------
 
-    def stepped(self, node: ObservedNode, before: Summary, event: Event, effects: Effects) -> None:
+    def stepped(self, node: ObservedNode, before: Summary, event: Event, actions: Actions) -> None:
         raft = node.raft
         self._see_vote(node, raft.current_term, raft.voted_for)
         if raft.commit_index < before.commit_index:

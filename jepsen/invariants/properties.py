@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from ...raft.core.entry import Entry
-from ...raft.core.events import Durable, Effects, Event, Propose, Receive, Role, Tick
+from ...raft.core.events import Actions, Durable, Event, Propose, Receive, Role, Tick
 from ...raft.core.invariants import Summary
 from ...raft.core.messages import AppendEntries, AppendEntriesResponse, ClockQuery, ClockReading, Message, StateDigest
 from ...raft.core.token import FencingToken
@@ -201,11 +201,11 @@ class Properties(Observer):
 
     # -- steps --------------------------------------------------------------------------------------
 
-    def _check_step(self, node: ObservedNode, event: Event, effects: Effects) -> None:
+    def _check_step(self, node: ObservedNode, event: Event, actions: Actions) -> None:
         """Check a step that may have changed the core."""
         self.steps_fully_checked += 1
         try:
-            self._judge(node, event, effects)
+            self._judge(node, event, actions)
         except Exception as error:
             # Report the error to the world. An error raised here would stop the node, but not always the run.
             self.world.hooks.failed(error)
@@ -214,7 +214,7 @@ class Properties(Observer):
         node.remember(state_of(raft))
         node.settled = is_settled(raft) and node.restoring is None
 
-    def _judge(self, node: ObservedNode, event: Event, effects: Effects) -> None:
+    def _judge(self, node: ObservedNode, event: Event, actions: Actions) -> None:
         raft, before = node.raft, node.before()
         if node.restoring is not None:
             snapshot, node.restoring = node.restoring, None
@@ -222,19 +222,19 @@ class Properties(Observer):
             node.applied = snapshot.last_index
         if type(event) is Receive:
             note_contact(node, event)
-        for write in effects.persist:
+        for write in actions.persist:
             node.asked.take(write)
             node.pending.append(write)
         if raft.commit_index > before.commit_index:
             self._committed(node, before)
-        for write in effects.persist:
+        for write in actions.persist:
             self._notify("wrote", node, write, before)
         if raft.snapshot is not node.disk.snapshot:
             # The core learns of a snapshot only once it is durable.
             node.asked.snapshot = node.disk.snapshot = raft.snapshot
-        self._notify("stepped", node, before, event, effects)
-        if type(event) not in _ROUTINE or effects.reads or effects.take_snapshot is not None:
-            self._notify("special", node, before, event, effects)
+        self._notify("stepped", node, before, event, actions)
+        if type(event) not in _ROUTINE or actions.reads or actions.take_snapshot is not None:
+            self._notify("special", node, before, event, actions)
         if raft.configuration is not node.in_force or node.asked.configurations[-1] is not node.newest:
             node.in_force, node.newest = raft.configuration, node.asked.configurations[-1]
             node.renews_until = 0
@@ -243,8 +243,8 @@ class Properties(Observer):
             self._notify("changed_role", node, before)
         if raft.role is Role.LEADER and (before.role is not Role.LEADER or before.current_term != raft.current_term):
             self._elected(node)
-        if effects.restore is not None:
-            node.restoring = effects.restore
+        if actions.restore is not None:
+            node.restoring = actions.restore
 
     def _committed(self, node: ObservedNode, before: Summary) -> None:
         ledger, raft = self.ledger, node.raft

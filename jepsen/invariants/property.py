@@ -7,7 +7,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from ...raft.core.entry import Entry, Snapshot
-from ...raft.core.events import Effects, Event, Persist
+from ...raft.core.events import Actions, Event, Persist
 from ...raft.core.invariants import Summary
 from ...raft.core.messages import Message
 from ...raft.core.token import FencingToken
@@ -67,12 +67,12 @@ class Property:
 
     def ended(self, node: ObservedNode, why: str) -> None: ...
 
-    def stepped(self, node: ObservedNode, before: Summary, event: Event, effects: Effects) -> None:
+    def stepped(self, node: ObservedNode, before: Summary, event: Event, actions: Actions) -> None:
         """Called after the Raft core has handled an event. Not called if the step changed no state and sent only
         routine messages, such as heartbeats.
         """
 
-    def special(self, node: ObservedNode, before: Summary, event: Event, effects: Effects) -> None:
+    def special(self, node: ObservedNode, before: Summary, event: Event, actions: Actions) -> None:
         """Like ``stepped``, but called only if the event is of a rare type or produced a read result or snapshot
         request.
         """
@@ -114,7 +114,7 @@ class Property:
     # -- resources and clients ----------------------------------------------------------------------
 
     def leaving(self, node: ObservedNode, resource: str, token: FencingToken) -> None:
-        """A node is sending effects to a resource."""
+        """A node is sending actions to a resource."""
 
     def called(self, call: ResourceCall, resource: OutsideResource) -> None: ...
 

@@ -4,7 +4,7 @@ write (thesis section 6.4).
 
 from __future__ import annotations
 
-from ...raft.core.events import Effects, Event, Read, ReadReady, Role
+from ...raft.core.events import Actions, Event, Read, ReadReady, Role
 from ...raft.core.invariants import Summary
 from ...raft.ports import Answer
 from ..sim.jobs import Invocation, Kind, Reply
@@ -30,13 +30,13 @@ class Reads(Property):
         """The commit index when each request was sent, by request id."""
         self.heard = 0
 
-    def special(self, node: ObservedNode, before: Summary, event: Event, effects: Effects) -> None:
+    def special(self, node: ObservedNode, before: Summary, event: Event, actions: Actions) -> None:
         if type(event) is Read:
             # Record the commit index from before this step, which is when the read arrived.
             newest_term = max(self.ledger.leaderships, default=0)
             for request_id in event.request_ids:
                 self._asked[node.name, node.boot, request_id] = (self.ledger.last_index, event.lease, newest_term)
-        for answer in effects.reads:
+        for answer in actions.reads:
             asked = self._asked.pop((node.name, node.boot, answer.request_id), None)
             if asked is None:
                 raise self.broken(f"{node} answers read {answer.request_id}, which was not asked for or is answered")

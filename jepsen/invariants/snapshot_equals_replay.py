@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ...raft.core.entry import Snapshot
-from ...raft.core.events import Effects, Event, SnapshotReceived, SnapshotTaken
+from ...raft.core.events import Actions, Event, SnapshotReceived, SnapshotTaken
 from ...raft.core.invariants import Summary
 from .ledger import Ledger
 from .observed import ObservedNode
@@ -32,10 +32,10 @@ class SnapshotEqualsReplay(Property):
             raise self.broken(f"{node} has restored a snapshot of {snapshot.last_index} and stands at {applied}")
         self._compare(node, applied, "has restored")
 
-    def special(self, node: ObservedNode, before: Summary, event: Event, effects: Effects) -> None:
-        label = effects.take_snapshot
+    def special(self, node: ObservedNode, before: Summary, event: Event, actions: Actions) -> None:
+        label = actions.take_snapshot
         # A follower may have postponed applying some entries. It applies them before it takes the snapshot.
-        if label and label.last_index != max(effects.apply_to, node.applied, node.node.loop.executor.postponed):
+        if label and label.last_index != max(actions.apply_to, node.applied, node.node.loop.executor.postponed):
             raise self.broken(f"{node} takes a snapshot of {label.last_index}, and its state is that of {node.applied}")
         if isinstance(event, SnapshotTaken | SnapshotReceived):
             self._check_label(node, event.snapshot)

@@ -10,14 +10,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from ...raft.core.events import Effects, Event, Receive, Role, Tick
+from ...raft.core.events import Actions, Event, Receive, Role, Tick
 from ...raft.core.messages import AppendEntries, AppendEntriesResponse, InstallSnapshotResponse
 from .observed import ObservedNode
 
 if TYPE_CHECKING:
     from ..sim.node import SimRaft
 
-FullCheck = Callable[[ObservedNode, Event, Effects], None]
+FullCheck = Callable[[ObservedNode, Event, Actions], None]
 
 
 def state_of(raft: SimRaft) -> tuple[object, ...]:
@@ -60,7 +60,7 @@ def is_settled(raft: SimRaft) -> bool:
     )
 
 
-def watched(node: ObservedNode, full_check: FullCheck) -> Callable[[Event], Effects]:
+def watched(node: ObservedNode, full_check: FullCheck) -> Callable[[Event], Actions]:
     """Wrap ``node.raft.step`` so that every step is checked. Steps that change no state and send only routine messages
     get a cheap check. All other steps are passed to ``full_check``.
     """
@@ -69,26 +69,26 @@ def watched(node: ObservedNode, full_check: FullCheck) -> Callable[[Event], Effe
     entries = log._entries
     leader = Role.LEADER
 
-    def checked_step(event: Event) -> Effects:
-        effects = step(event)
+    def checked_step(event: Event) -> Actions:
+        actions = step(event)
         kind = type(event)
         if (
             node.settled
             and entries
             and state_of(raft) == node.state
             and (kind is Receive or (kind is Tick and raft.deadline() > raft.now))
-            and effects.proposed is None
-            and effects.transfer is None
-            and not (effects.reads or effects.chunks or raft.pending_reads or raft.departing)
+            and actions.proposed is None
+            and actions.transfer is None
+            and not (actions.reads or actions.chunks or raft.pending_reads or raft.departing)
         ):
             if raft.role is leader:
-                if _leader_is_idle(raft, effects):
+                if _leader_is_idle(raft, actions):
                     if kind is Receive:
                         note_contact(node, event)  # type: ignore[arg-type]  # kind is the event's type.
                         node.quorum_contact = raft.quorum_contact
-                    return effects
+                    return actions
             elif not raft.progress and not raft.uncommitted:
-                for _, message, after in effects.sends:
+                for _, message, after in actions.sends:
                     if (
                         type(message) is not AppendEntriesResponse
                         or after
@@ -98,14 +98,14 @@ def watched(node: ObservedNode, full_check: FullCheck) -> Callable[[Event], Effe
                     ):
                         break
                 else:
-                    return effects
-        full_check(node, event, effects)
-        return effects
+                    return actions
+        full_check(node, event, actions)
+        return actions
 
     return checked_step
 
 
-def _leader_is_idle(raft: SimRaft, effects: Effects) -> bool:
+def _leader_is_idle(raft: SimRaft, actions: Actions) -> bool:
     """Whether follower progress is valid and idle, and heartbeats match the leader's state."""
     log = raft.log
     last_index = log.last_index
@@ -117,7 +117,7 @@ def _leader_is_idle(raft: SimRaft, effects: Effects) -> bool:
             or not progress.match_index < progress.next_index <= last_index + 1
         ):
             return False
-    sends = effects.sends
+    sends = actions.sends
     if sends:
         if raft.now - raft.quorum_contact >= raft.options.election_timeout:
             return False

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ...raft.core.entry import Entry, Snapshot
-from ...raft.core.events import Accepted, ChangeConfiguration, Effects, EntriesRead, Event, Persist, Role
+from ...raft.core.events import Accepted, Actions, ChangeConfiguration, EntriesRead, Event, Persist, Role
 from ...raft.core.invariants import Summary
 from ...raft.core.messages import AppendEntries
 from ...raft.core.token import FencingToken
@@ -48,12 +48,12 @@ class Tally(Property):
         """Callbacks for when a leader next appends a joint configuration."""
         self._claimed: dict[str, FencingToken] = {}
 
-    def special(self, node: ObservedNode, before: Summary, event: Event, effects: Effects) -> None:
-        if effects.take_snapshot is not None:
+    def special(self, node: ObservedNode, before: Summary, event: Event, actions: Actions) -> None:
+        if actions.take_snapshot is not None:
             self.happened["observed.snapshot"] += 1
-        if type(event) is EntriesRead and any(isinstance(send.message, AppendEntries) for send in effects.sends):
+        if type(event) is EntriesRead and any(isinstance(send.message, AppendEntries) for send in actions.sends):
             self.happened["observed.read-back"] += 1
-        if type(event) is ChangeConfiguration and isinstance(effects.proposed, Accepted) and self._parted(node):
+        if type(event) is ChangeConfiguration and isinstance(actions.proposed, Accepted) and self._parted(node):
             self.membership_partition = True
 
     def wrote(self, node: ObservedNode, write: Persist, before: Summary) -> None:

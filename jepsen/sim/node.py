@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
 from ...raft.core.entry import Entry
-from ...raft.core.events import Effects, Event, Role
+from ...raft.core.events import Actions, Event, Role
 from ...raft.core.invariants import summarize
 from ...raft.core.step import Raft
 from ...raft.node.apply.machines import Applier
@@ -167,25 +167,25 @@ class SimRaft(Raft):
         self._record = world.trace.step
         self._checks = world.hooks.on_step
 
-    def step(self, event: Event) -> Effects:
+    def step(self, event: Event) -> Actions:
         world = self._world
-        effects: Effects | None = None
+        actions: Actions | None = None
         try:
             if self._checks:
                 before = summarize(self)
             try:
-                effects = _step(self, event)
+                actions = _step(self, event)
             finally:
-                self._record(world.agenda.now_ns, self._number, self, event, effects)
+                self._record(world.agenda.now_ns, self._number, self, event, actions)
             for check in self._checks:
-                check(self._node, before, event, effects)
-            if effects.role_changes:
-                world.roles_changed(self._node, effects.role_changes)
+                check(self._node, before, event, actions)
+            if actions.role_changes:
+                world.roles_changed(self._node, actions.role_changes)
         except Exception as error:
             if self._checks:  # A failed check must end the run, not just this node.
                 world.fail(error)
             raise
-        return effects
+        return actions
 
 
 class SimApplier(Applier):

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ...raft.core.entry import Entry
-from ...raft.core.events import Effects, Event, RoleChange
+from ...raft.core.events import Actions, Event, RoleChange
 from ...raft.core.invariants import Summary
 from ...raft.core.messages import Message
 from ...raft.core.token import FencingToken
@@ -27,8 +27,8 @@ class Observer:
     def node_ended(self, node: SimNode, why: str) -> None:
         """A process was killed, lost power or exited."""
 
-    def on_step(self, node: SimNode, before: Summary, event: Event, effects: Effects) -> None:
-        """The core has handled an event. Its outputs (``effects``), such as writes and messages, are not carried out
+    def on_step(self, node: SimNode, before: Summary, event: Event, actions: Actions) -> None:
+        """The core has handled an event. Its ``actions``, such as writes and messages, are not carried out
         yet.
         """
 
@@ -70,7 +70,7 @@ class Hooks:
         self.failed = failed
         self.node_started: list[Callable[[SimNode], None]] = []
         self.node_ended: list[Callable[[SimNode, str], None]] = []
-        self.on_step: list[Callable[[SimNode, Summary, Event, Effects], None]] = []
+        self.on_step: list[Callable[[SimNode, Summary, Event, Actions], None]] = []
         self.on_role: list[Callable[[SimNode, RoleChange], None]] = []
         self.on_sent: list[Callable[[str, str, Message], None]] = []
         self.on_delivered: list[Callable[[str, str, Message], None]] = []

@@ -15,7 +15,7 @@ from array import array
 from collections import deque
 from typing import get_args
 
-from ...raft.core.events import Effects, Event
+from ...raft.core.events import Actions, Event
 from ...raft.core.state import RaftState
 
 LINES = 200
@@ -27,7 +27,7 @@ _KINDS: dict[type, int] = {kind: number for number, kind in enumerate(get_args(E
 
 class Trace:
     def __init__(self) -> None:
-        self._lines: deque[tuple[int, str, tuple[object, ...], Effects | None]] = deque(maxlen=LINES)
+        self._lines: deque[tuple[int, str, tuple[object, ...], Actions | None]] = deque(maxlen=LINES)
         self._keep = self._lines.append
         self._numbers: list[int] = []
         self._hash = hashlib.blake2b(digest_size=16)
@@ -48,20 +48,20 @@ class Trace:
         self._flush()
         return self._hash.hexdigest()
 
-    def step(self, now_ns: int, number: int, raft: RaftState, event: Event, effects: Effects | None) -> None:
-        """Record a step of node ``number``'s Raft core. ``effects`` holds the step's outputs, or is None if the step
+    def step(self, now_ns: int, number: int, raft: RaftState, event: Event, actions: Actions | None) -> None:
+        """Record a step of node ``number``'s Raft core. ``actions`` holds the step's outputs, or is None if the step
         raised.
         """
         self.mix(now_ns, number, _KINDS[type(event)], raft.current_term, raft.commit_index)
         state = ""
         # Most steps are heartbeats, which leave the state unchanged, so their trace lines omit the state.
-        if effects is None or effects.persist or effects.apply_to or effects.role_changes:
+        if actions is None or actions.persist or actions.apply_to or actions.role_changes:
             state = (
                 f"{raft.role.value} t{raft.current_term} vote {raft.voted_for or '-'} "
                 f"log {raft.log.last_index}:{raft.log.last_term} "
                 f"durable {raft.durable_index} commit {raft.commit_index}"
             )
-        self._keep((now_ns, raft.node_id, (state.ljust(68), event), effects))
+        self._keep((now_ns, raft.node_id, (state.ljust(68), event), actions))
 
     def tell(self, now_ns: int, name: str, *what: object) -> None:
         """Add a line to the trace, without including it in the run's hash."""
@@ -76,18 +76,18 @@ class Trace:
     def story(self) -> str:
         """The last events, oldest first."""
         lines: list[str] = []
-        for now_ns, name, words, effects in self._lines:
+        for now_ns, name, words, actions in self._lines:
             lines.append(f"{now_ns / 1e6:13.6f}  {name:4} {' '.join(map(str, words))}")
-            if effects is not None:
-                lines += [f"{'':20}-> {what}" for what in _describe(effects)]
+            if actions is not None:
+                lines += [f"{'':20}-> {what}" for what in _describe(actions)]
         return "\n".join(lines)
 
 
-def _describe(effects: Effects) -> list[object]:
+def _describe(actions: Actions) -> list[object]:
     """The non-empty outputs of a core step, in the order in which the node carries them out."""
-    items: list[object] = [*effects.persist, *effects.sends]
-    for name in effects.__slots__:
-        value = getattr(effects, name)
+    items: list[object] = [*actions.persist, *actions.sends]
+    for name in actions.__slots__:
+        value = getattr(actions, name)
         if name in ("persist", "sends") or not value:
             continue
         items.append(f"{name}: {value}")

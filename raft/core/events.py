@@ -1,4 +1,4 @@
-"""The core's inputs (events) and outputs (:class:`Effects`, which are unrelated to the effects of commands).
+"""The core's inputs (events) and outputs (:class:`Actions`).
 
 Every event carries ``now``, the node's monotonic clock in nanoseconds. Every outgoing message names the write it must
 wait for, so durability does not depend on call order.
@@ -106,7 +106,7 @@ class StorageFailed(NamedTuple):
 
 
 class ChangeConfiguration(NamedTuple):
-    """Change the members of the cluster (thesis chapter 4). Answered in ``Effects.proposed``.
+    """Change the members of the cluster (thesis chapter 4). Answered in ``Actions.proposed``.
 
     An empty list of changes means: leave the joint configuration.
     """
@@ -121,7 +121,7 @@ class ChangeConfiguration(NamedTuple):
 
 class TransferLeadership(NamedTuple):
     """Transfer leadership to ``target``, or to the most up-to-date voter if ``target`` is empty (thesis section
-    3.10). Answered in ``Effects.transfer``."""
+    3.10). Answered in ``Actions.transfer``."""
 
     now: int
     target: str = ""
@@ -130,7 +130,7 @@ class TransferLeadership(NamedTuple):
 class Read(NamedTuple):
     """Ask for the index at which linearizable reads may be answered (thesis section 6.4).
 
-    The caller chooses unique ``request_ids``. Each is answered at most once in ``Effects.reads``. An answer may never
+    The caller chooses unique ``request_ids``. Each is answered at most once in ``Actions.reads``. An answer may never
     come, so the caller needs its own deadline.
     """
 
@@ -141,7 +141,7 @@ class Read(NamedTuple):
 
 
 class SnapshotTaken(NamedTuple):
-    """The snapshot requested by ``Effects.take_snapshot`` is durable."""
+    """The snapshot requested by ``Actions.take_snapshot`` is durable."""
 
     now: int
     snapshot: Snapshot
@@ -171,14 +171,14 @@ class CompactLog(NamedTuple):
 
 
 class ChunkUnavailable(NamedTuple):
-    """A chunk from ``Effects.chunks`` could not be read. The transfer restarts with the newest snapshot."""
+    """A chunk from ``Actions.chunks`` could not be read. The transfer restarts with the newest snapshot."""
 
     now: int
     to: str
 
 
 class EntriesRead(NamedTuple):
-    """The result of ``Effects.read_entries``: entries from ``start`` on, or none if they were compacted."""
+    """The result of ``Actions.read_entries``: entries from ``start`` on, or none if they were compacted."""
 
     now: int
     to: str
@@ -234,7 +234,7 @@ Event = (
 )
 
 
-# -- effects --------------------------------------------------------------------------------------
+# -- actions --------------------------------------------------------------------------------------
 
 
 class Persist(NamedTuple):
@@ -373,7 +373,7 @@ class RoleChange(NamedTuple):
 
 
 @dataclass(slots=True)
-class Effects:
+class Actions:
     """What one step asks its caller to do.
 
     The caller queues ``persist``, sends the messages, then applies entries up to ``apply_to``. Entries that are in

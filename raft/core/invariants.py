@@ -12,9 +12,9 @@ from .configuration import Configuration, decode_configuration
 from .entry import EntryKind
 from .events import (
     Accepted,
+    Actions,
     ChangeConfiguration,
     Durable,
-    Effects,
     Event,
     Persist,
     Propose,
@@ -188,33 +188,33 @@ def _check_leader(state: RaftState) -> None:
 # -- what may change ------------------------------------------------------------------------------
 
 
-def check_step(before: Summary, state: RaftState, event: Event, effects: Effects) -> None:
+def check_step(before: Summary, state: RaftState, event: Event, actions: Actions) -> None:
     """Raises AssertionError naming the rule that the step from ``before`` to ``state`` breaks."""
     if before.failed:
-        if effects.persist or effects.sends or effects.apply_to or effects.role_changes:
+        if actions.persist or actions.sends or actions.apply_to or actions.role_changes:
             raise AssertionError("spoke after its storage had failed")
-        if isinstance(effects.proposed, Accepted):
+        if isinstance(actions.proposed, Accepted):
             raise AssertionError("took a proposal after its storage had failed")
-    if (effects.proposed is not None) is not isinstance(event, Propose | ChangeConfiguration):
-        raise AssertionError(f"{event} was answered with {effects.proposed}")
+    if (actions.proposed is not None) is not isinstance(event, Propose | ChangeConfiguration):
+        raise AssertionError(f"{event} was answered with {actions.proposed}")
     if before.failed:
         return
-    _check_term_and_vote(before, state, effects)
-    _check_log(before, state, effects)
+    _check_term_and_vote(before, state, actions)
+    _check_log(before, state, actions)
     _check_commit(before, state, event)
-    if effects.apply_to and not before.apply_reported < effects.apply_to <= min(
+    if actions.apply_to and not before.apply_reported < actions.apply_to <= min(
         state.commit_index, state.durable_index
     ):
-        raise AssertionError(f"apply to {effects.apply_to} after {before.apply_reported}")
-    if state.durable_index > before.durable_index and not isinstance(event, Durable) and effects.restore is None:
+        raise AssertionError(f"apply to {actions.apply_to} after {before.apply_reported}")
+    if state.durable_index > before.durable_index and not isinstance(event, Durable) and actions.restore is None:
         raise AssertionError(f"durable to {state.durable_index} without a completed write")
-    if effects.restore is not None and effects.restore.last_index <= before.apply_reported:
-        raise AssertionError(f"state of {effects.restore.last_index} in place of {before.apply_reported}")
-    for send in effects.sends:
+    if actions.restore is not None and actions.restore.last_index <= before.apply_reported:
+        raise AssertionError(f"state of {actions.restore.last_index} in place of {before.apply_reported}")
+    for send in actions.sends:
         _check_send(before, state, send)
-    if effects.chunks and state.role is not Role.LEADER:
+    if actions.chunks and state.role is not Role.LEADER:
         raise AssertionError(f"a {state.role} sends a snapshot")
-    if effects.chunks or any(isinstance(send.message, AppendEntries) for send in effects.sends):
+    if actions.chunks or any(isinstance(send.message, AppendEntries) for send in actions.sends):
         _check_renewing(before, state, event)
 
 
@@ -232,14 +232,14 @@ def _check_renewing(before: Summary, state: RaftState, event: Event) -> None:
         raise AssertionError("renewed followers without contact with a quorum")
 
 
-def _check_term_and_vote(before: Summary, state: RaftState, effects: Effects) -> None:
+def _check_term_and_vote(before: Summary, state: RaftState, actions: Actions) -> None:
     if state.current_term < before.current_term:
         raise AssertionError(f"term went back from {before.current_term} to {state.current_term}")
     same_term = state.current_term == before.current_term
     if same_term and before.voted_for and state.voted_for != before.voted_for:
         raise AssertionError(f"vote for {before.voted_for} changed to {state.voted_for!r} in term {state.current_term}")
     if (state.current_term, state.voted_for) != (before.current_term, before.voted_for):
-        saved = [persist.hard_state for persist in effects.persist if persist.hard_state is not None]
+        saved = [persist.hard_state for persist in actions.persist if persist.hard_state is not None]
         if saved != [(state.current_term, state.voted_for)]:
             raise AssertionError(f"term {state.current_term}, vote {state.voted_for!r} saved as {saved}")
     if (
@@ -250,20 +250,20 @@ def _check_term_and_vote(before: Summary, state: RaftState, effects: Effects) ->
         raise AssertionError(f"a {before.role} of term {before.current_term} became leader of {state.current_term}")
 
 
-def _check_log(before: Summary, state: RaftState, effects: Effects) -> None:
+def _check_log(before: Summary, state: RaftState, actions: Actions) -> None:
     gone = before.commit_index < state.log.previous_index
     if not gone and state.log.term_at(before.commit_index) != before.commit_term:
         raise AssertionError(f"committed entry {before.commit_index} of term {before.commit_term} is gone")
     stays_leader = before.role is Role.LEADER and state.role is Role.LEADER
     if stays_leader and state.log.term_at(before.last_index) != before.last_term:
         raise AssertionError("a leader changed its own log: it only appends")
-    if len(effects.persist) > 1:
+    if len(actions.persist) > 1:
         raise AssertionError("more than one write in a step")
-    if not effects.persist:
+    if not actions.persist:
         if (state.log.last_index, state.log.last_term) != (before.last_index, before.last_term):
             raise AssertionError("the log changed without a write")
         return
-    _check_persist(before, state, effects.persist[0])
+    _check_persist(before, state, actions.persist[0])
 
 
 def _check_persist(before: Summary, state: RaftState, persist: Persist) -> None:

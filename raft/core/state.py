@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from .configuration import Configuration, decode_configuration
 from .entry import Entry, EntryKind, HardState, Snapshot
-from .events import Effects, Persist, Role, RoleChange, Send
+from .events import Actions, Persist, Role, RoleChange, Send
 from .log import OlderEntries, RaftLog
 from .messages import AppendEntries, Message
 from .options import Options
@@ -69,7 +69,7 @@ class RaftState:
         self.first_entry_data: Callable[[], bytes] = bytes
         """Returns the payload for the no-op at index 1. It is called if this node is elected with an empty log."""
         self.now = now
-        self.out = Effects()
+        self.out = Actions()
         self.snapshot = snapshot
         time_ns = 0 if snapshot is None else snapshot.last_time_ns
         self.log = RaftLog(entries, previous_index, previous_term, time_ns, older)

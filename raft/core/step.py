@@ -1,4 +1,4 @@
-"""``Raft.step(event) -> effects``: the whole core behind one function."""
+"""``Raft.step(event) -> actions``: the whole core behind one function."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from . import (
 from . import leader_timers as leading
 from . import responses as answers
 from .events import (
+    Actions,
     Campaign,
     ChangeConfiguration,
     ChunkStored,
     ChunkUnavailable,
     CompactLog,
     Durable,
-    Effects,
     EntriesRead,
     Event,
     PeerDown,
@@ -68,13 +68,13 @@ NEVER = 1 << 62
 class Raft(RaftState):
     """A Raft node as a function of its events, with no clock, randomness or I/O of its own."""
 
-    def step(self, event: Event) -> Effects:
+    def step(self, event: Event) -> Actions:
         """Handle one event, and return what the caller has to do as a result.
 
         Raises AssertionError on a violated invariant, and :class:`~.errors.UnknownEntry` for a configuration that this
         version cannot read. In both cases the caller must stop the node.
         """
-        self.out = Effects()
+        self.out = Actions()
         if self.failed:
             self._refuse(event)
             return self.out

@@ -27,7 +27,7 @@ class LogReader:
         """The number of disk reads made for followers so far."""
 
     def for_follower(self, wanted: ReadEntries) -> None:
-        """Execute ``Effects.read_entries``, and answer the core with :class:`EntriesRead`."""
+        """Execute ``Actions.read_entries``, and answer the core with :class:`EntriesRead`."""
         self.readings += 1
         self.read(wanted.start, wanted.end, wanted.bytes_max, partial(self._feed, wanted))
 

@@ -364,10 +364,10 @@ class RaftLoop:
         buffer, raft = self._buffer, self.raft
         step, postponed = raft.step, self.executor.postponed
         for event in inbox:
-            effects = step(event)
+            actions = step(event)
             if type(event) is Durable and event.sequence > self.executor.durable_sequence:
                 self.executor.durable_sequence = event.sequence
-            self.executor.execute(effects)
+            self.executor.execute(actions)
             if type(event) is SnapshotReceived and self.snapshots is not None:
                 self.snapshots.settled(event.snapshot)
         while self._admin_requests:
@@ -420,8 +420,8 @@ class RaftLoop:
         internal = bool(self._buffer.internal)
         batches = self._buffer.take()
         proposals = [(kind, item) for kind, data, _, _ in batches for item in data]
-        effects = self.raft.step(Propose(self._clock.monotonic_ns(), self.cluster_time_ns(), proposals, internal))
-        outcome = effects.proposed
+        actions = self.raft.step(Propose(self._clock.monotonic_ns(), self.cluster_time_ns(), proposals, internal))
+        outcome = actions.proposed
         if isinstance(outcome, Accepted):
             index = outcome.first_index
             for _, data, sink, keys in batches:
@@ -431,26 +431,26 @@ class RaftLoop:
         elif isinstance(outcome, Refused):
             for _, _, sink, keys in batches:
                 sink.refused(keys, outcome.code, outcome.leader)
-        self.executor.execute(effects)
+        self.executor.execute(actions)
 
     def _change(self, event: ChangeConfiguration, sink: ChangeSink) -> None:
-        effects = self.raft.step(event._replace(now=self.now()))
-        if isinstance(effects.proposed, Accepted):
-            self.waiters.add(ChangeWaiter(), (sink,), effects.proposed.first_index, effects.proposed.term)
+        actions = self.raft.step(event._replace(now=self.now()))
+        if isinstance(actions.proposed, Accepted):
+            self.waiters.add(ChangeWaiter(), (sink,), actions.proposed.first_index, actions.proposed.term)
         else:
-            assert effects.proposed is not None
-            sink.refused(effects.proposed)
-        self.executor.execute(effects)
+            assert actions.proposed is not None
+            sink.refused(actions.proposed)
+        self.executor.execute(actions)
 
     def _transfer(self, target: str, sink: TransferSink) -> None:
-        effects = self.raft.step(TransferLeadership(self.now(), target))
-        if isinstance(effects.transfer, TransferBegun):
+        actions = self.raft.step(TransferLeadership(self.now(), target))
+        if isinstance(actions.transfer, TransferBegun):
             # Wait beyond the transfer's deadline, because the new leader's first message may arrive after it.
-            self.transfers.begun(sink, effects.transfer.deadline + 2 * self.raft.options.election_timeout)
+            self.transfers.begun(sink, actions.transfer.deadline + 2 * self.raft.options.election_timeout)
         else:
-            assert isinstance(effects.transfer, Refused)
-            sink.refused(effects.transfer)
-        self.executor.execute(effects)
+            assert isinstance(actions.transfer, Refused)
+            sink.refused(actions.transfer)
+        self.executor.execute(actions)
 
     def _confirm_reads(self) -> None:
         for lease in (False, True):

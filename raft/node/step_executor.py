@@ -13,7 +13,7 @@ from typing import Any, Protocol
 
 from ..core.entry import Entry, Snapshot
 from ..core.errors import AcknowledgedLost
-from ..core.events import Effects, LostEntries, ReadChunk, Role, RoleChange, Send, TransferBegun, TransferEnded
+from ..core.events import Actions, LostEntries, ReadChunk, Role, RoleChange, Send, TransferBegun, TransferEnded
 from ..core.messages import Message
 from ..logs import get_logger
 from ..outbox.changes import changes_of
@@ -75,41 +75,41 @@ class StepExecutor:
         self.last_leader: tuple[str, int] | None = None
         """The previous leader, and when it was last heard from (monotonic nanoseconds)."""
 
-    def execute(self, effects: Effects) -> None:
-        for write in effects.persist:
+    def execute(self, actions: Actions) -> None:
+        for write in actions.persist:
             self._log_store.append(write)
         transport = self._host.transport
-        for send in effects.sends:
+        for send in actions.sends:
             if send.after > self.durable_sequence:
                 self._held.append(send)
             elif transport is not None:
                 transport.send(send.to, send.message)
-        for wanted in effects.read_entries:
+        for wanted in actions.read_entries:
             self._reader().for_follower(wanted)
-        if effects.store_chunks or effects.chunks:
-            self._move_chunks(effects)
-        if effects.restore is not None:
-            self._restore(effects.restore)
-        if effects.apply_to and self._may_postpone(effects):
-            self.postponed = effects.apply_to
-        elif effects.apply_to:
-            self._backlog.up_to(effects.apply_to)
-        if effects.take_snapshot is not None:
+        if actions.store_chunks or actions.chunks:
+            self._move_chunks(actions)
+        if actions.restore is not None:
+            self._restore(actions.restore)
+        if actions.apply_to and self._may_postpone(actions):
+            self.postponed = actions.apply_to
+        elif actions.apply_to:
+            self._backlog.up_to(actions.apply_to)
+        if actions.take_snapshot is not None:
             if self.postponed:  # Apply postponed entries first, because the snapshot may have to include them.
                 self.apply_postponed()
-            self._backlog.snapshot(effects.take_snapshot)
-        for lost in effects.lost_entries:
+            self._backlog.snapshot(actions.take_snapshot)
+        for lost in actions.lost_entries:
             self._reject_follower(lost)
-        if effects.role_changes or effects.reads or effects.transfer or effects.configuration:
-            self.notify(effects)
+        if actions.role_changes or actions.reads or actions.transfer or actions.configuration:
+            self.notify(actions)
 
-    def _may_postpone(self, effects: Effects) -> bool:
+    def _may_postpone(self, actions: Actions) -> bool:
         """Whether applying may wait for the next turn.
 
         A follower postpones applying while it writes new entries. The leader is waiting for that write, and applying
         would slow it down by holding the GIL that the writer thread needs.
         """
-        return bool(effects.persist) and effects.take_snapshot is None and self._raft.role is Role.FOLLOWER
+        return bool(actions.persist) and actions.take_snapshot is None and self._raft.role is Role.FOLLOWER
 
     def apply_postponed(self) -> None:
         index, self.postponed = self.postponed, 0
@@ -137,10 +137,10 @@ class StepExecutor:
         assert self._host.snapshots is not None, "this node has no snapshot store"
         return self._host.snapshots
 
-    def _move_chunks(self, effects: Effects) -> None:
-        for part in effects.store_chunks:
+    def _move_chunks(self, actions: Actions) -> None:
+        for part in actions.store_chunks:
             self._keeper().store(part)
-        for chunk in effects.chunks:
+        for chunk in actions.chunks:
             if chunk.after > self.durable_sequence:
                 self._held.append(chunk)
             else:
@@ -174,10 +174,10 @@ class StepExecutor:
                 observer.commands_changed(changes)
         self.reads.applied(entries[-1].index)
 
-    def notify(self, effects: Effects) -> None:
-        for change in effects.role_changes:
+    def notify(self, actions: Actions) -> None:
+        for change in actions.role_changes:
             self._role_changed(change)
-        transfer = effects.transfer
+        transfer = actions.transfer
         if isinstance(transfer, TransferBegun):
             _LOG.info("transfer_begun", target=transfer.target)
             for observer in self.observers:
@@ -187,11 +187,11 @@ class StepExecutor:
             self.transfers.ended(transfer)
             for observer in self.observers:
                 observer.transfer_ended(transfer)
-        if effects.configuration is not None:
+        if actions.configuration is not None:
             for observer in self.observers:
-                observer.configuration_changed(effects.configuration)
-        if effects.reads:
-            self.reads.answered(effects.reads, self._applier.last_applied)
+                observer.configuration_changed(actions.configuration)
+        if actions.reads:
+            self.reads.answered(actions.reads, self._applier.last_applied)
 
     def _reject_follower(self, lost: LostEntries) -> None:
         """Disconnect a follower that lost acknowledged entries: its votes and acknowledgements cannot be trusted."""

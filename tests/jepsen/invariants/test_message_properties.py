@@ -12,7 +12,7 @@ from fencepost.jepsen.invariants.lease import Lease
 from fencepost.jepsen.invariants.reads import Reads
 from fencepost.jepsen.invariants.snapshot_equals_replay import SnapshotEqualsReplay
 from fencepost.raft.core.entry import Snapshot
-from fencepost.raft.core.events import Campaign, Effects, Read, ReadReady, Tick
+from fencepost.raft.core.events import Actions, Campaign, Read, ReadReady, Tick
 from fencepost.raft.core.messages import (
     AppendEntries,
     AppendEntriesResponse,
@@ -112,7 +112,7 @@ def test_lease_check_allows_documented_exceptions(what: str) -> None:
             case "restart":
                 own.started(it.followers[1])
             case "campaign":
-                own.special(it.follower, it.before(), Campaign(0), Effects())
+                own.special(it.follower, it.before(), Campaign(0), Actions())
             case "transfer":
                 it.properties.on_sent(it.leader.name, it.follower.name, TimeoutNow(1))
             case "lost disk":
@@ -132,11 +132,11 @@ def test_dropped_read_or_read_confirmed_by_a_deposed_leader_is_found() -> None:
     with scene() as it:
         reads = it.of(Reads)
         it.ledger.leaderships[9] = it.ledger.leaderships[it.term]
-        reads.special(it.leader, it.before(), Read(0, [77], False), Effects())
+        reads.special(it.leader, it.before(), Read(0, [77], False), Actions())
         with it.breaks(Reads, "are unanswered"):
             reads.changed_role(it.leader, it.before())
         with it.breaks(Reads, "after term 9 had a leader"):
-            reads.special(it.leader, it.before(), Tick(0), Effects(reads=[ReadReady(77, 99)]))
+            reads.special(it.leader, it.before(), Tick(0), Actions(reads=[ReadReady(77, 99)]))
 
 
 def test_a_snapshot_has_the_time_of_its_last_entry() -> None:
@@ -148,4 +148,4 @@ def test_a_tick_that_leaves_the_timer_overdue_is_reported_as_a_busy_loop() -> No
     with scene() as it:
         it.follower.raft.now = it.follower.raft.deadline()
         with it.breaks(Core, "busy loop"):
-            it.of(Core).stepped(it.follower, it.before(it.follower), Tick(0), Effects())
+            it.of(Core).stepped(it.follower, it.before(it.follower), Tick(0), Actions())

@@ -16,7 +16,7 @@ from fencepost.jepsen.invariants.monotone import Monotone
 from fencepost.jepsen.invariants.property import Property
 from fencepost.jepsen.invariants.state_machine_safety import StateMachineSafety
 from fencepost.raft.core.entry import HardState, Snapshot
-from fencepost.raft.core.events import Effects, Tick
+from fencepost.raft.core.events import Actions, Tick
 
 from .scene import SECOND, persist, scene
 
@@ -26,7 +26,7 @@ def test_core_invariant_failure_is_reported() -> None:
         before = it.before()
         it.leader.raft.uncommitted_bytes += 1
         with it.breaks(Core, f"{it.leader.name} in term 1: bytes not yet committed are miscounted"):
-            it.of(Core).stepped(it.leader, before, Tick(0), Effects())
+            it.of(Core).stepped(it.leader, before, Tick(0), Actions())
         it.leader.raft.uncommitted_bytes -= 1
 
 
@@ -229,7 +229,7 @@ def test_term_vote_and_indexes_never_go_back(what: str, says: str) -> None:
     with scene() as it:
         own, raft = it.of(Monotone), it.leader.raft
         before = it.before()
-        own.stepped(it.leader, before, Tick(0), Effects())
+        own.stepped(it.leader, before, Tick(0), Actions())
         kept = raft.current_term, raft.voted_for
         match what:
             case "term":
@@ -241,7 +241,7 @@ def test_term_vote_and_indexes_never_go_back(what: str, says: str) -> None:
             case "applied":
                 before = before._replace(apply_reported=99)
         with it.breaks(Monotone, f"{it.leader}.*{says}"):
-            own.stepped(it.leader, before, Tick(0), Effects())
+            own.stepped(it.leader, before, Tick(0), Actions())
         raft.current_term, raft.voted_for = kept
 
 

@@ -19,7 +19,7 @@ from fencepost.jepsen.sim.jobs import Invocation, Reply
 from fencepost.jepsen.sim.members import End
 from fencepost.raft.core.configuration import Change, ChangeKind, Configuration, encode_configuration
 from fencepost.raft.core.entry import EntryKind, Snapshot
-from fencepost.raft.core.events import Effects, Read, ReadReady, ReadRefused, SnapshotTaken, Tick
+from fencepost.raft.core.events import Actions, Read, ReadReady, ReadRefused, SnapshotTaken, Tick
 from fencepost.raft.core.options import Options
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.ports import Answer, AnswerStatus, Wait
@@ -69,7 +69,7 @@ def test_configuration_in_force_is_the_newest_in_the_log() -> None:
         with it.breaks(
             ConfigurationInForce, f"takes a snapshot of {entry.index} with .* from index 0, and there it is .*n7"
         ):
-            own.special(it.leader, it.before(), Tick(0), Effects(take_snapshot=label))
+            own.special(it.leader, it.before(), Tick(0), Actions(take_snapshot=label))
 
 
 JOINT = Configuration(("n1", "n2", "n4"), outgoing=("n1", "n2", "n3"))
@@ -122,9 +122,9 @@ def test_restored_snapshot_must_equal_the_state_from_replaying_the_committed_log
         with it.breaks(SnapshotEqualsReplay, f"{node} has started from a snapshot of index"):
             own.started(node)
         with it.breaks(SnapshotEqualsReplay, f"{it.leader} has .* and elsewhere the snapshot of {snapshot.last_index}"):
-            own.special(it.leader, it.before(), SnapshotTaken(0, snapshot._replace(checksum=1)), Effects())
+            own.special(it.leader, it.before(), SnapshotTaken(0, snapshot._replace(checksum=1)), Actions())
         with it.breaks(SnapshotEqualsReplay, f"takes a snapshot of 2, and its state is that of {node.applied}"):
-            own.special(node, it.before(), Tick(0), Effects(take_snapshot=at_end._replace(last_index=2)))
+            own.special(node, it.before(), Tick(0), Actions(take_snapshot=at_end._replace(last_index=2)))
 
 
 def test_installed_snapshot_is_checked() -> None:
@@ -179,16 +179,16 @@ def test_reference_state_machine_gives_the_state_at_earlier_indexes() -> None:
 def test_read_index_covers_earlier_commits() -> None:
     with scene() as it:
         own, last, node = it.of(Reads), it.ledger.last_index, it.follower
-        own.special(node, it.before(), Read(0, [7, 8, 9]), Effects(reads=[ReadReady(7, last)]))
-        own.special(node, it.before(), Tick(0), Effects(reads=[ReadRefused(8, "NOT_LEADER", "")]))
+        own.special(node, it.before(), Read(0, [7, 8, 9]), Actions(reads=[ReadReady(7, last)]))
+        own.special(node, it.before(), Tick(0), Actions(reads=[ReadRefused(8, "NOT_LEADER", "")]))
         with it.breaks(
             Reads, f"{node}, term 1, lets read 9 be answered at index {last - 1}, confirmed by a quorum; {last}"
         ):
-            own.special(node, it.before(), Tick(0), Effects(reads=[ReadReady(9, last - 1)]))
+            own.special(node, it.before(), Tick(0), Actions(reads=[ReadReady(9, last - 1)]))
         with it.breaks(Reads, "answers read 9, which was not asked for or is answered"):
-            own.special(node, it.before(), Tick(0), Effects(reads=[ReadReady(9, last)]))
+            own.special(node, it.before(), Tick(0), Actions(reads=[ReadReady(9, last)]))
         with it.breaks(Reads, "from its lease"):
-            own.special(node, it.before(), Read(0, [10], True), Effects(reads=[ReadReady(10, 0)]))
+            own.special(node, it.before(), Read(0, [10], True), Actions(reads=[ReadReady(10, 0)]))
 
 
 def test_read_answered_from_old_state_is_found() -> None:

@@ -14,7 +14,7 @@ from fencepost.jepsen.sim.load import Load, LoadSettings
 from fencepost.jepsen.sim.observer import Observer
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import HardState, Snapshot
-from fencepost.raft.core.events import Effects, Event, ReadChunk, ReadReady, Receive, Refused, Send, Tick, TransferEnded
+from fencepost.raft.core.events import Actions, Event, ReadChunk, ReadReady, Receive, Refused, Send, Tick, TransferEnded
 from fencepost.raft.core.invariants import Summary, check, check_step, summarize
 from fencepost.raft.core.messages import AppendEntries, AppendEntriesResponse, InstallSnapshot, PreVote
 
@@ -27,9 +27,9 @@ class CheckEveryStep(Observer):
     def __init__(self) -> None:
         self.steps = 0
 
-    def on_step(self, node: Any, before: Summary, event: Event, effects: Effects) -> None:
+    def on_step(self, node: Any, before: Summary, event: Event, actions: Actions) -> None:
         self.steps += 1
-        check_step(before, node.raft, event, effects)
+        check_step(before, node.raft, event, actions)
         check(node.raft)
 
 
@@ -67,14 +67,14 @@ class StepProbe:
         self.node = node
         self.looked = 0
 
-    def step(self, event: Event, effects: Effects, change: Callable[[], None] = lambda: None) -> bool:
+    def step(self, event: Event, actions: Actions, change: Callable[[], None] = lambda: None) -> bool:
         raft = self.node.raft
 
-        def make(event: Event) -> Effects:
+        def make(event: Event) -> Actions:
             change()
-            return effects
+            return actions
 
-        def look(node: ObservedNode, event: Event, effects: Effects) -> None:
+        def look(node: ObservedNode, event: Event, actions: Actions) -> None:
             self.looked += 1
 
         self.node.state, self.node.settled = state_of(raft), is_settled(raft)
@@ -101,9 +101,9 @@ def test_only_routine_heartbeats_skip_the_full_property_check() -> None:
     with scene() as it:
         out = StepProbe(it.leader)
         last = it.leader.raft.log.last_index
-        assert not out.step(Tick(0), Effects(sends=[heartbeat(it), heartbeat(it)]))
-        assert not out.step(Tick(0), Effects())
-        assert not out.step(Receive(0, "n9", heartbeat(it).message), Effects())
+        assert not out.step(Tick(0), Actions(sends=[heartbeat(it), heartbeat(it)]))
+        assert not out.step(Tick(0), Actions())
+        assert not out.step(Receive(0, "n9", heartbeat(it).message), Actions())
         for parts in (
             {"term": 2},
             {"prev_log_index": last - 1},
@@ -111,41 +111,41 @@ def test_only_routine_heartbeats_skip_the_full_property_check() -> None:
             {"leader_commit": last + 1},
             {"after": 1},
         ):
-            assert out.step(Tick(0), Effects(sends=[heartbeat(it), heartbeat(it, **parts)])), parts
+            assert out.step(Tick(0), Actions(sends=[heartbeat(it), heartbeat(it, **parts)])), parts
         for other in (answer(it), Send("n9", PreVote(2, 1, 1, 1), 0)):
-            assert out.step(Tick(0), Effects(sends=[other]))
+            assert out.step(Tick(0), Actions(sends=[other]))
         it.leader.raft.quorum_contact -= it.world.options.election_timeout
-        assert out.step(Tick(0), Effects())  # A tick that ignores an expired timer needs the full check.
+        assert out.step(Tick(0), Actions())  # A tick that ignores an expired timer needs the full check.
         received = Receive(0, "n9", heartbeat(it).message)
-        assert not out.step(received, Effects())
-        assert out.step(received, Effects(sends=[heartbeat(it)]))
+        assert not out.step(received, Actions())
+        assert out.step(received, Actions(sends=[heartbeat(it)]))
 
 
 def test_only_routine_acknowledgements_skip_the_full_property_check() -> None:
     with scene() as it:
         out, received = StepProbe(it.follower), Receive(0, it.leader.name, heartbeat(it).message)
-        assert not out.step(received, Effects(sends=[answer(it)]))
-        assert not out.step(received, Effects(sends=[answer(it, match_index=1)]))
+        assert not out.step(received, Actions(sends=[answer(it)]))
+        assert not out.step(received, Actions(sends=[answer(it, match_index=1)]))
         for parts in (
             {"term": 2},
             {"match_index": it.follower.raft.durable_index + 1},
             {"success": False},
             {"after": 1},
         ):
-            assert out.step(received, Effects(sends=[answer(it, **parts)])), parts
-        assert out.step(received, Effects(sends=[heartbeat(it)]))
+            assert out.step(received, Actions(sends=[answer(it, **parts)])), parts
+        assert out.step(received, Actions(sends=[heartbeat(it)]))
 
 
 def test_core_outputs_other_than_routine_messages_get_the_full_property_check() -> None:
     with scene() as it:
         out = StepProbe(it.leader)
-        for effects in (
-            Effects(reads=[ReadReady(1, 1)]),
-            Effects(proposed=Refused("BUSY", "")),
-            Effects(transfer=TransferEnded("n2", "")),
-            Effects(chunks=[ReadChunk("n2", InstallSnapshot(1, SNAPSHOT, 0, b"", 0), 1, 0)]),
+        for actions in (
+            Actions(reads=[ReadReady(1, 1)]),
+            Actions(proposed=Refused("BUSY", "")),
+            Actions(transfer=TransferEnded("n2", "")),
+            Actions(chunks=[ReadChunk("n2", InstallSnapshot(1, SNAPSHOT, 0, b"", 0), 1, 0)]),
         ):
-            assert out.step(Tick(0), effects)
+            assert out.step(Tick(0), actions)
 
 
 SNAPSHOT = Snapshot(1, 1, 0, Configuration(("n1",)), 0)
@@ -191,9 +191,9 @@ def test_any_state_change_gets_full_check(role: str) -> None:
                 # noticed through ``uncommitted_bytes``.
                 continue
             kept = getattr(raft, name)
-            assert out.step(Tick(0), Effects(), set_to(raft, name, value)), name
+            assert out.step(Tick(0), Actions(), set_to(raft, name, value)), name
             setattr(raft, name, kept)
-            assert not out.step(Tick(0), Effects()), name
+            assert not out.step(Tick(0), Actions()), name
 
 
 def test_log_change_without_write_gets_full_check() -> None:
@@ -201,14 +201,14 @@ def test_log_change_without_write_gets_full_check() -> None:
         log, last = it.follower.raft.log, it.follower.raft.log.last_index
         other = it.next_entry()._replace(index=last)
         out = StepProbe(it.follower)
-        assert out.step(Tick(0), Effects(), lambda: log.append([it.next_entry()]))
-        assert out.step(Tick(0), Effects(), lambda: log.truncate_from(last + 1))
+        assert out.step(Tick(0), Actions(), lambda: log.append([it.next_entry()]))
+        assert out.step(Tick(0), Actions(), lambda: log.truncate_from(last + 1))
 
         def replace() -> None:
             log.truncate_from(last)
             log.append([other])
 
-        assert out.step(Tick(0), Effects(), replace)
+        assert out.step(Tick(0), Actions(), replace)
 
 
 @pytest.mark.parametrize(
@@ -218,15 +218,15 @@ def test_log_change_without_write_gets_full_check() -> None:
 def test_change_to_a_followers_replication_progress_gets_the_full_property_check(name: str, value: object) -> None:
     with scene() as it:
         out = StepProbe(it.leader)
-        assert not out.step(Tick(0), Effects())
-        assert out.step(Tick(0), Effects(), set_to(it.leader.raft.progress[it.follower.name], name, value))
+        assert not out.step(Tick(0), Actions())
+        assert out.step(Tick(0), Actions(), set_to(it.leader.raft.progress[it.follower.name], name, value))
 
 
 def test_unsynced_term_or_vote_gets_full_check() -> None:
     with scene() as it:
         raft = it.follower.raft
         raft.hard_state_sequence = raft.durable_sequence + 1
-        assert StepProbe(it.follower).step(Tick(0), Effects())
+        assert StepProbe(it.follower).step(Tick(0), Actions())
 
 
 def test_write_is_durable_only_after_sync() -> None:

@@ -8,7 +8,7 @@ from typing import Any
 
 from fencepost.jepsen.sim.observer import Observer
 from fencepost.jepsen.sim.world import World
-from fencepost.raft.core.events import Effects, Event, Unreachable
+from fencepost.raft.core.events import Actions, Event, Unreachable
 from fencepost.raft.core.invariants import Summary, check, check_step
 from fencepost.raft.core.messages import Message
 from fencepost.raft.core.options import MILLISECOND, SECOND
@@ -19,8 +19,8 @@ __all__ = ["MILLISECOND", "SECOND", "CoreInvariants", "Watcher", "running_world"
 class CoreInvariants(Observer):
     """Checks each core's invariants after every step."""
 
-    def on_step(self, node: Any, before: Summary, event: Event, effects: Effects) -> None:
-        check_step(before, node.raft, event, effects)
+    def on_step(self, node: Any, before: Summary, event: Event, actions: Actions) -> None:
+        check_step(before, node.raft, event, actions)
         check(node.raft)
 
 
@@ -38,7 +38,7 @@ class Watcher(Observer):
     def on_delivered(self, source: str, to: str, message: Message) -> None:
         self.delivered.append((source, to, message))
 
-    def on_step(self, node: Any, before: Summary, event: Event, effects: Effects) -> None:
+    def on_step(self, node: Any, before: Summary, event: Event, actions: Actions) -> None:
         if isinstance(event, Unreachable):
             self.unreachable.append((node.name, event.peer))
 

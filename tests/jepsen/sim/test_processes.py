@@ -11,7 +11,7 @@ from fencepost.jepsen.sim.observer import Observer
 from fencepost.jepsen.sim.resource import ResourceCall, ResourceSpec
 from fencepost.jepsen.sim.violation import Violation
 from fencepost.jepsen.sim.world import World
-from fencepost.raft.core.events import Effects, Event, Propose
+from fencepost.raft.core.events import Actions, Event, Propose
 from fencepost.raft.core.invariants import Summary
 from fencepost.raft.ports import Guarantee
 
@@ -346,7 +346,7 @@ def test_graceful_stop_transfers_leadership_and_exits() -> None:
 
 def test_bug_in_node_fails_run_with_seed_and_trace() -> None:
     class Planted(Observer):
-        def on_step(self, node: Any, before: Summary, event: Event, effects: Effects) -> None:
+        def on_step(self, node: Any, before: Summary, event: Event, actions: Actions) -> None:
             if isinstance(event, Propose) and node.boot == 1 and world.now_ns > 3 * SECOND:
                 raise ZeroDivisionError("planted")
 

@@ -45,7 +45,7 @@ class Cluster(Observer):
         self.cut, self.partition, self.heal = network.cut, network.partition, network.heal
         self.on_message = None
         self.steps = self.snapshots_taken = self.snapshots_installed = self.reads_ready = self.reads_refused = 0
-        self._fed = self._effects = None
+        self._fed = self._actions = None
         for name in voters:
             self.start(name)
         self.run_for(40 * MILLISECOND)  # Let the nodes connect.
@@ -54,13 +54,13 @@ class Cluster(Observer):
         if self.on_message is not None and type(message).__name__ not in ("ClockQuery", "ClockReading", "StateDigest"):
             self.on_message(source, to, message)
 
-    def on_step(self, node, before, event, effects):
+    def on_step(self, node, before, event, actions):
         self.steps += 1
         assert self.steps < 100_000, "a storm of events"
-        self.snapshots_taken += effects.take_snapshot is not None
-        self.snapshots_installed += effects.restore is not None
+        self.snapshots_taken += actions.take_snapshot is not None
+        self.snapshots_installed += actions.restore is not None
         if event is self._fed:
-            self._effects = effects
+            self._actions = actions
 
     @property
     def now(self):
@@ -117,10 +117,10 @@ class Cluster(Observer):
 
     def step(self, name, kind, *arguments):
         loop = self.sim.node(name).loop
-        self._fed, self._effects = kind(self.clock(name), *arguments), None
+        self._fed, self._actions = kind(self.clock(name), *arguments), None
         loop.feed(self._fed)
         self.run_for(0)
-        return self._effects
+        return self._actions
 
     def propose(self, name, *data):
         time_ns = self.sim.node(name).clock.time_ns()

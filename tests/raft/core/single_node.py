@@ -9,10 +9,10 @@ from fencepost.raft.core.configuration import Change, Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from fencepost.raft.core.events import (
     Accepted,
+    Actions,
     Campaign,
     ChangeConfiguration,
     Durable,
-    Effects,
     EntriesRead,
     Event,
     Persist,
@@ -127,26 +127,26 @@ class SingleNode:
         self.transfers: list[TransferBegun | TransferEnded | Refused] = []
         self.configurations: list[Configuration] = []
 
-    def step(self, event: Event) -> Effects:
+    def step(self, event: Event) -> Actions:
         before = summarize(self.raft)
-        effects = self.raft.step(event)
-        check_step(before, self.raft, event, effects)
+        actions = self.raft.step(event)
+        check_step(before, self.raft, event, actions)
         check(self.raft)
-        for write in effects.persist:
+        for write in actions.persist:
             self.writes.append(write)
             self.pending.append(write.sequence)
-        for send in effects.sends:
+        for send in actions.sends:
             (self.held if send.after else self.visible).append(send)
-        self.applied_to = max(self.applied_to, effects.apply_to)
-        self.chunks += effects.chunks
-        self.readings += effects.read_entries
-        self.stores += effects.store_chunks
-        self.restored += [effects.restore] if effects.restore else []
-        self.wanted += [effects.take_snapshot] if effects.take_snapshot else []
-        self.reads += effects.reads
-        self.transfers += [effects.transfer] if effects.transfer else []
-        self.configurations += [effects.configuration] if effects.configuration else []
-        return effects
+        self.applied_to = max(self.applied_to, actions.apply_to)
+        self.chunks += actions.chunks
+        self.readings += actions.read_entries
+        self.stores += actions.store_chunks
+        self.restored += [actions.restore] if actions.restore else []
+        self.wanted += [actions.take_snapshot] if actions.take_snapshot else []
+        self.reads += actions.reads
+        self.transfers += [actions.transfer] if actions.transfer else []
+        self.configurations += [actions.configuration] if actions.configuration else []
+        return actions
 
     def receive(self, source: str, message: Message) -> list[Message]:
         """Deliver ``message`` and return the messages sent at once in response."""
@@ -177,7 +177,7 @@ class SingleNode:
             self.tick()
         self.now = end
 
-    def tick(self) -> Effects:
+    def tick(self) -> Actions:
         return self.step(Tick(self.now))
 
     def campaign(self) -> None:
@@ -220,7 +220,7 @@ class SingleNode:
         self.visible.clear()
         return taken
 
-    def answer(self, reading: ReadEntries, entries: Sequence[Entry]) -> Effects:
+    def answer(self, reading: ReadEntries, entries: Sequence[Entry]) -> Actions:
         """Complete the disk read ``reading`` with ``entries``."""
         return self.step(EntriesRead(self.now, reading.to, reading.term, reading.start, list(entries)))
 

@@ -89,14 +89,14 @@ def test_leader_without_quorum_steps_down_on_any_local_event(event: Callable[[in
     node.propose(b"x")
     node.take()
     cut_off(node)
-    effects = node.step(event(node.now))
+    actions = node.step(event(node.now))
     assert node.raft.role is not Role.LEADER
-    assert effects.role_changes[0].reason == "no contact with a quorum"
+    assert actions.role_changes[0].reason == "no contact with a quorum"
     assert not renews(node)
-    assert (effects.proposed is not None) is isinstance(event(0), Propose | ChangeConfiguration)
-    for answer in (effects.proposed, effects.transfer):
+    assert (actions.proposed is not None) is isinstance(event(0), Propose | ChangeConfiguration)
+    for answer in (actions.proposed, actions.transfer):
         assert answer is None or (isinstance(answer, Refused) and answer.code == "NOT_LEADER")
-    assert all(isinstance(read, ReadRefused) for read in effects.reads)
+    assert all(isinstance(read, ReadRefused) for read in actions.reads)
 
 
 MESSAGES: dict[str, Message] = {
@@ -288,8 +288,8 @@ def test_suspended_leader_steps_down_on_any_event() -> None:
         assert node.raft.holds_lease(node.now)
         node.now += 3600 * SECOND
         assert not node.raft.holds_lease(node.now)
-        effects = node.step(event(node.now))
-        assert not any(type(read) is not ReadRefused for read in effects.reads)
+        actions = node.step(event(node.now))
+        assert not any(type(read) is not ReadRefused for read in actions.reads)
         assert node.raft.role is not Role.LEADER
 
 

@@ -11,8 +11,8 @@ from fencepost.raft.core.configuration import Configuration, encode_configuratio
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.events import (
     Accepted,
+    Actions,
     Durable,
-    Effects,
     Persist,
     ReadChunk,
     Receive,
@@ -103,26 +103,26 @@ def test_broken_state_is_detected(what: str, says: str) -> None:
         check(raft)
 
 
-def spoken(message: Message, after: int = 0) -> Effects:
-    return Effects(sends=[Send("n2", message, after)])
+def spoken(message: Message, after: int = 0) -> Actions:
+    return Actions(sends=[Send("n2", message, after)])
 
 
 @pytest.mark.parametrize(
-    ("before", "effects", "says"),
+    ("before", "actions", "says"),
     [
-        (lambda s: s._replace(current_term=4), Effects(), "term went back from 4 to 3"),
-        (lambda s: s._replace(voted_for="n3"), Effects(), "vote for n3 changed"),
-        (lambda s: s._replace(voted_for=""), Effects(), "saved as"),
-        (lambda s: s._replace(commit_index=4), Effects(), "commit index went back|is gone"),
-        (lambda s: s._replace(commit_index=2, commit_term=1), Effects(), "committed entry 2 of term 1 is gone"),
-        (lambda s: s._replace(commit_index=0, commit_term=0), Effects(), None),
-        (lambda s: s._replace(last_term=2), Effects(), "only appends"),
-        (lambda s: s._replace(role=Role.FOLLOWER, last_index=4), Effects(), "became leader|without a write"),
-        (lambda s: s._replace(durable_index=4), Effects(), "without a completed write"),
-        (lambda s: s, Effects(apply_to=4), "apply to 4"),
-        (lambda s: s, Effects(apply_to=3), "apply to 3 after 3"),
-        (lambda s: s, Effects(persist=[Persist(9, None, 3, [], 3)]), "truncation at 3|follows write"),
-        (lambda s: s, Effects(persist=[Persist(9, None, 0, [entry(9, 3)], 3)]), "where 6 belongs|follows write"),
+        (lambda s: s._replace(current_term=4), Actions(), "term went back from 4 to 3"),
+        (lambda s: s._replace(voted_for="n3"), Actions(), "vote for n3 changed"),
+        (lambda s: s._replace(voted_for=""), Actions(), "saved as"),
+        (lambda s: s._replace(commit_index=4), Actions(), "commit index went back|is gone"),
+        (lambda s: s._replace(commit_index=2, commit_term=1), Actions(), "committed entry 2 of term 1 is gone"),
+        (lambda s: s._replace(commit_index=0, commit_term=0), Actions(), None),
+        (lambda s: s._replace(last_term=2), Actions(), "only appends"),
+        (lambda s: s._replace(role=Role.FOLLOWER, last_index=4), Actions(), "became leader|without a write"),
+        (lambda s: s._replace(durable_index=4), Actions(), "without a completed write"),
+        (lambda s: s, Actions(apply_to=4), "apply to 4"),
+        (lambda s: s, Actions(apply_to=3), "apply to 3 after 3"),
+        (lambda s: s, Actions(persist=[Persist(9, None, 3, [], 3)]), "truncation at 3|follows write"),
+        (lambda s: s, Actions(persist=[Persist(9, None, 0, [entry(9, 3)], 3)]), "where 6 belongs|follows write"),
         (lambda s: s, spoken(RequestVote(3, 5, 3, False)), "a leader asked for votes"),
         (lambda s: s, spoken(PreVote(3, 5, 3, 1)), "speaks for term 3"),
         (lambda s: s, spoken(RequestVoteResponse(3, True, "")), "a vote that is 'n1'"),
@@ -131,14 +131,14 @@ def spoken(message: Message, after: int = 0) -> Effects:
         (lambda s: s._replace(failed=True), spoken(AppendEntriesResponse(3, True, 5, 0, 0, 0)), "had failed"),
     ],
 )
-def test_broken_step_is_detected(before: Callable[[Summary], Summary], effects: Effects, says: str | None) -> None:
+def test_broken_step_is_detected(before: Callable[[Summary], Summary], actions: Actions, says: str | None) -> None:
     raft = leading()
-    check_step(summarize(raft), raft, Tick(0), Effects())
+    check_step(summarize(raft), raft, Tick(0), Actions())
     if says is None:
-        check_step(before(summarize(raft)), raft, Tick(0), effects)
+        check_step(before(summarize(raft)), raft, Tick(0), actions)
         return
     with pytest.raises(AssertionError, match=says):
-        check_step(before(summarize(raft)), raft, Tick(0), effects)
+        check_step(before(summarize(raft)), raft, Tick(0), actions)
 
 
 def behind_a_snapshot() -> SingleNode:
@@ -224,27 +224,27 @@ LATER = label(9, 3)
 
 
 @pytest.mark.parametrize(
-    ("effects", "says"),
+    ("actions", "says"),
     [
-        (Effects(persist=[Persist(3, None, 0, [], 5, reset=LATER)]), "the log was dropped for"),
-        (Effects(persist=[Persist(3, None, 0, [], 5, reset=label(5, 3))]), "the log was dropped for"),
-        (Effects(persist=[Persist(3, None, 0, [], 5, compact_to=3)]), "compaction to 3, past the snapshot"),
-        (Effects(persist=[Persist(3, None, 0, [], 6)]), "wrote commit index 6, past the end 5"),
-        (Effects(persist=[Persist(3, None, 0, [], 5), Persist(4, None, 0, [], 5)]), "more than one write"),
-        (Effects(restore=label(5, 3)), "state of 5 in place of 5"),
+        (Actions(persist=[Persist(3, None, 0, [], 5, reset=LATER)]), "the log was dropped for"),
+        (Actions(persist=[Persist(3, None, 0, [], 5, reset=label(5, 3))]), "the log was dropped for"),
+        (Actions(persist=[Persist(3, None, 0, [], 5, compact_to=3)]), "compaction to 3, past the snapshot"),
+        (Actions(persist=[Persist(3, None, 0, [], 6)]), "wrote commit index 6, past the end 5"),
+        (Actions(persist=[Persist(3, None, 0, [], 5), Persist(4, None, 0, [], 5)]), "more than one write"),
+        (Actions(restore=label(5, 3)), "state of 5 in place of 5"),
         (spoken(InstallSnapshotResponse(3, 6, 0, True, 0)), "acknowledges 6, durable to 5"),
         (spoken(TimeoutNow(3)), "told n2 to campaign"),
         (spoken(AppendEntries(3, 5, 2, 5, 0, [])), "follows an entry that this log does not have"),
         (spoken(AppendEntries(3, 5, 3, 6, 0, [])), "with commit index 5 sent"),
-        (Effects(proposed=Accepted(5, 3)), "was answered with"),
+        (Actions(proposed=Accepted(5, 3)), "was answered with"),
     ],
 )
-def test_broken_snapshot_or_transfer_step_is_detected(effects: Effects, says: str) -> None:
+def test_broken_snapshot_or_transfer_step_is_detected(actions: Actions, says: str) -> None:
     raft = behind_a_snapshot().raft
     before = summarize(raft)._replace(write_sequence=2)
     raft.write_sequence = 3
     with pytest.raises(AssertionError, match=says):
-        check_step(before, raft, Tick(0), effects)
+        check_step(before, raft, Tick(0), actions)
 
 
 def test_sending_as_leader_without_role_or_quorum_is_detected() -> None:
@@ -252,30 +252,30 @@ def test_sending_as_leader_without_role_or_quorum_is_detected() -> None:
     raft = node.raft
     chunk = ReadChunk("n3", InstallSnapshot(3, label(2, 1), 0, b"", 0), 9, 0)
     heartbeat = spoken(AppendEntries(3, 5, 3, 5, 0, []))
-    check_step(summarize(raft), raft, Tick(0), Effects(chunks=[chunk]))
+    check_step(summarize(raft), raft, Tick(0), Actions(chunks=[chunk]))
     raft.now += 2 * SECOND
-    for effects in (Effects(chunks=[chunk]), heartbeat):
+    for actions in (Actions(chunks=[chunk]), heartbeat):
         with pytest.raises(AssertionError, match="without contact with a quorum"):
-            check_step(summarize(raft), raft, Tick(0), effects)
+            check_step(summarize(raft), raft, Tick(0), actions)
     before = summarize(raft)
     raft.become_follower(3, "", "test")
     with pytest.raises(AssertionError, match="without contact with a quorum"):
         check_step(before, raft, Tick(0), heartbeat)
     with pytest.raises(AssertionError, match="a follower sends a snapshot"):
-        check_step(before, raft, Tick(0), Effects(chunks=[chunk]))
+        check_step(before, raft, Tick(0), Actions(chunks=[chunk]))
 
 
 def test_follower_commit_not_justified_by_a_snapshot_or_the_leader_is_detected() -> None:
     raft = SingleNode(term=3, log=entries(1, 1, 3), commit_index=3).raft
     before = summarize(raft)._replace(commit_index=1, commit_term=1)
-    check_step(before, raft, SnapshotReceived(0, label(3, 3)), Effects())
+    check_step(before, raft, SnapshotReceived(0, label(3, 3)), Actions())
     with pytest.raises(AssertionError, match="committed 3 by a snapshot of 2"):
-        check_step(before, raft, SnapshotReceived(0, label(2, 1)), Effects())
+        check_step(before, raft, SnapshotReceived(0, label(2, 1)), Actions())
     with pytest.raises(AssertionError, match="without word from a leader"):
-        check_step(before, raft, Tick(0), Effects())
+        check_step(before, raft, Tick(0), Actions())
     word = AppendEntries(3, 2, 1, 9, 0, [])
     with pytest.raises(AssertionError, match=r"more than the message proved to match"):
-        check_step(before, raft, Receive(0, "n2", word), Effects())
+        check_step(before, raft, Receive(0, "n2", word), Actions())
 
 
 def test_commit_without_majority_or_of_an_old_term_is_detected() -> None:
@@ -283,10 +283,10 @@ def test_commit_without_majority_or_of_an_old_term_is_detected() -> None:
     before = summarize(raft)
     raft.commit_index = 4
     with pytest.raises(AssertionError, match="copies on \\['n1'\\] only"):
-        check_step(before, raft, Durable(0, 1), Effects())
+        check_step(before, raft, Durable(0, 1), Actions())
     raft.commit_index = 2
     with pytest.raises(AssertionError, match="of another term"):
-        check_step(before._replace(commit_index=1, commit_term=1), raft, Durable(0, 1), Effects())
+        check_step(before._replace(commit_index=1, commit_term=1), raft, Durable(0, 1), Actions())
 
 
 def test_violation_reports_the_seed_and_the_events() -> None:

@@ -15,8 +15,8 @@ from fencepost.jepsen.sim.loop import SimLoop
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from fencepost.raft.core.events import (
+    Actions,
     Durable,
-    Effects,
     Event,
     Persist,
     ReadChunk,
@@ -46,9 +46,9 @@ LABEL = Snapshot(7, 2, 7, MEMBERS, 0)
 class Script:
     """A fake Raft core that returns prepared outputs, one set per step."""
 
-    def __init__(self, *effects: Effects) -> None:
+    def __init__(self, *actions: Actions) -> None:
         self.apply_reported = 0
-        self.effects = list(effects)
+        self.actions = list(actions)
         self.taken: list[Event] = []
         self.node_id, self.options = "n1", OPTIONS
         self.log = RaftLog([Entry(6, 2, EntryKind.NO_OP, 6, b""), Entry(7, 2, EntryKind.NO_OP, 7, b"")], 5, 1)
@@ -57,9 +57,9 @@ class Script:
         self.last_leader_contact = 0
         self.configuration, self.peers = MEMBERS, []
 
-    def step(self, event: Event) -> Effects:
+    def step(self, event: Event) -> Actions:
         self.taken.append(event)
-        return self.effects.pop(0) if self.effects else Effects()
+        return self.actions.pop(0) if self.actions else Actions()
 
     def stale_age(self, now: int) -> None:
         return None
@@ -76,10 +76,10 @@ class Witness:
         self.agenda = Agenda()
         self.loop = SimLoop(self.agenda, SimClock(self.agenda))
 
-    def make(self, *effects: Effects) -> RaftLoop:
+    def make(self, *actions: Actions) -> RaftLoop:
         applier = Applier({})
         loop = RaftLoop(
-            raft=cast(Raft, Script(*effects)),
+            raft=cast(Raft, Script(*actions)),
             log_store=self,
             applier=applier,
             clock=self.loop.clock,
@@ -153,8 +153,8 @@ def witnessing() -> Iterator[Witness]:
             witness.loop.die()
 
 
-def everything() -> Effects:
-    return Effects(
+def everything() -> Actions:
+    return Actions(
         persist=[Persist(1, HardState(2, ""), 0, [], 0)],
         sends=[Send("n2", TimeoutNow(2), 0)],
         apply_to=7,
@@ -172,7 +172,7 @@ def everything() -> Effects:
 def test_outputs_of_a_step_are_carried_out_in_a_fixed_order() -> None:
     sink = Sink()
     with witnessing() as witness:
-        loop = witness.make(Effects(), everything())
+        loop = witness.make(Actions(), everything())
         loop.read(sink)
         witness.agenda.run_to(witness.agenda.now_ns + 1_000_000)
         assert not sink.heard
@@ -198,7 +198,7 @@ def test_outputs_of_a_step_are_carried_out_in_a_fixed_order() -> None:
 def test_messages_and_snapshot_parts_wait_for_their_write() -> None:
     chunk = ReadChunk("n3", InstallSnapshot(2, RECEIVED, 0, b"", 0), 10, 2)
     with witnessing() as witness:
-        loop = witness.make(Effects(sends=[Send("n2", TimeoutNow(2), 1), Send("n4", TimeoutNow(2), 2)], chunks=[chunk]))
+        loop = witness.make(Actions(sends=[Send("n2", TimeoutNow(2), 1), Send("n4", TimeoutNow(2), 2)], chunks=[chunk]))
         witness.turn(loop)
         assert witness.seen == []
         witness.turn(loop, Durable(0, 1))
@@ -209,16 +209,16 @@ def test_messages_and_snapshot_parts_wait_for_their_write() -> None:
 
 @pytest.mark.scenario("S19")
 @pytest.mark.parametrize(
-    ("effects", "words"),
+    ("actions", "words"),
     [
-        (Effects(take_snapshot=LABEL), "snapshot of 7 requested, but 5 is applied"),
-        (Effects(restore=RECEIVED), "restore to 5, and 5 is applied"),
-        (Effects(restore=RECEIVED._replace(last_index=4)), "restore to 4, and 5 is applied"),
+        (Actions(take_snapshot=LABEL), "snapshot of 7 requested, but 5 is applied"),
+        (Actions(restore=RECEIVED), "restore to 5, and 5 is applied"),
+        (Actions(restore=RECEIVED._replace(last_index=4)), "restore to 4, and 5 is applied"),
     ],
 )
-def test_step_inconsistent_with_the_applied_index_stops_the_node(effects: Effects, words: str) -> None:
+def test_step_inconsistent_with_the_applied_index_stops_the_node(actions: Actions, words: str) -> None:
     with witnessing() as witness:
-        loop = witness.make(effects)
+        loop = witness.make(actions)
         loop.applier.last_applied = 5
         loop.feed(Durable(0, 0))
         witness.agenda.run_to(witness.agenda.now_ns + 1_000_000)
@@ -228,7 +228,7 @@ def test_step_inconsistent_with_the_applied_index_stops_the_node(effects: Effect
 
 def test_entries_on_disk_are_not_skipped_without_a_reader() -> None:
     with witnessing() as witness:
-        loop = witness.make(Effects(apply_to=7))
+        loop = witness.make(Actions(apply_to=7))
         loop.applier.last_applied = 3
         loop.feed(Durable(0, 0))
         witness.agenda.run_to(witness.agenda.now_ns + 1_000_000)

@@ -13,11 +13,11 @@ from typing import Any
 from fencepost.raft.core.configuration import Change, ChangeKind, Configuration
 from fencepost.raft.core.entry import EntryKind, HardState, Snapshot
 from fencepost.raft.core.events import (
+    Actions,
     Campaign,
     ChangeConfiguration,
     ChunkStored,
     Durable,
-    Effects,
     Event,
     Propose,
     Receive,
@@ -240,25 +240,25 @@ class Adapter:
         self.nodes[number].now += 1
         return self.nodes[number].now
 
-    def _step(self, number: int, event: Event) -> Effects:
+    def _step(self, number: int, event: Event) -> Actions:
         node = self.nodes[number]
         before = summarize(node.raft)
-        effects = node.raft.step(event)
-        check_step(before, node.raft, event, effects)
+        actions = node.raft.step(event)
+        check_step(before, node.raft, event, actions)
         check(node.raft)
-        node.writes.extend(write.sequence for write in effects.persist)
-        node.held += effects.sends
-        node.held += [Send(chunk.to, chunk.message, chunk.after) for chunk in effects.chunks]
-        if effects.restore is not None:
-            node.applied = effects.restore.last_index
-            node.first_snapshot = effects.restore
-        if effects.apply_to:
-            self._apply(node, effects.apply_to)
+        node.writes.extend(write.sequence for write in actions.persist)
+        node.held += actions.sends
+        node.held += [Send(chunk.to, chunk.message, chunk.after) for chunk in actions.chunks]
+        if actions.restore is not None:
+            node.applied = actions.restore.last_index
+            node.first_snapshot = actions.restore
+        if actions.apply_to:
+            self._apply(node, actions.apply_to)
             self._begin_where_admitted(node)
-        for chunk in effects.store_chunks:
+        for chunk in actions.store_chunks:
             self._step(number, ChunkStored(self._now(number), chunk.snapshot, chunk.snapshot.size_bytes))
             self._step(number, SnapshotReceived(self._now(number), chunk.snapshot))
-        return effects
+        return actions
 
     def _apply(self, node: Node, index: int) -> None:
         """etcd can make a snapshot at any applied index, and sends the newest."""

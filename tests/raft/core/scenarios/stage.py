@@ -13,12 +13,12 @@ from fencepost.raft.core.configuration import Change, ChangeKind, Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from fencepost.raft.core.events import (
     Accepted,
+    Actions,
     Campaign,
     ChangeConfiguration,
     ChunkStored,
     ChunkUnavailable,
     Durable,
-    Effects,
     Event,
     Persist,
     Propose,
@@ -322,28 +322,28 @@ class Stage:
         if self.actors[to].raft is not None:
             self._step(to, Receive(self.now, source, message))
 
-    def _step(self, name: str, event: Event) -> Effects:
+    def _step(self, name: str, event: Event) -> Actions:
         actor, raft = self.actors[name], self._raft(name)
         before = summarize(raft)
-        effects = raft.step(event)
-        check_step(before, raft, event, effects)
+        actions = raft.step(event)
+        check_step(before, raft, event, actions)
         check(raft)
-        self._tell(name, effects)
-        actor.writes.extend(effects.persist)
-        actor.held += effects.sends
-        for chunk in effects.chunks:
+        self._tell(name, actions)
+        actor.writes.extend(actions.persist)
+        actor.held += actions.sends
+        for chunk in actions.chunks:
             if chunk.message.snapshot == actor.snapshot:
                 actor.held.append(Send(chunk.to, chunk.message._replace(data=b"s"), chunk.after))
             else:
                 self._step(name, ChunkUnavailable(self.now, chunk.to))
         self._release(actor)
-        for stored in effects.store_chunks:
+        for stored in actions.store_chunks:
             actor.snapshot = stored.snapshot
             self._step(name, ChunkStored(self.now, stored.snapshot, stored.snapshot.size_bytes))
             self._step(name, SnapshotReceived(self.now, stored.snapshot))
         if not actor.disk_held:
             self._write(actor)
-        return effects
+        return actions
 
     def _write(self, actor: Actor) -> None:
         while actor.writes:
@@ -358,25 +358,25 @@ class Stage:
             elif send.to in self.actors and (actor.name, send.to) not in self.cuts:
                 self.links.append((actor.name, send.to, send.message))
 
-    def _tell(self, name: str, effects: Effects) -> None:
+    def _tell(self, name: str, actions: Actions) -> None:
         told = self.happened
-        for change in effects.role_changes:
+        for change in actions.role_changes:
             told.append(f"{name} {change.role.value} t{change.term} ({change.reason})")
-        if effects.configuration is not None:
-            told.append(f"{name} configuration {_members(effects.configuration)}")
-        for write in effects.persist:
+        if actions.configuration is not None:
+            told.append(f"{name} configuration {_members(actions.configuration)}")
+        for write in actions.persist:
             if write.truncate_from:
                 told.append(f"{name} truncates from {write.truncate_from}")
             if write.reset is not None:
                 told.append(f"{name} begins anew behind {write.reset.last_index}:{write.reset.last_term}")
-        if effects.restore is not None:
-            told.append(f"{name} restores {effects.restore.last_index}:{effects.restore.last_term}")
-        if effects.apply_to:
-            told.append(f"{name} applies to {effects.apply_to}")
-        for read in effects.reads:
+        if actions.restore is not None:
+            told.append(f"{name} restores {actions.restore.last_index}:{actions.restore.last_term}")
+        if actions.apply_to:
+            told.append(f"{name} applies to {actions.apply_to}")
+        for read in actions.reads:
             outcome = f"at {read.read_index}" if isinstance(read, ReadReady) else f"refused {read.code}"
             told.append(f"{name} read {read.request_id} {outcome}")
-        match effects.transfer:
+        match actions.transfer:
             case TransferBegun(target=target):
                 told.append(f"{name} hands over to {target}")
             case TransferEnded(target=target, reason=reason):
@@ -384,8 +384,8 @@ class Stage:
             case Refused(code=code, detail=detail):
                 told.append(f"{name} refuses {code}" + (f": {detail}" if detail else ""))
 
-    def _answered(self, name: str, effects: Effects) -> None:
-        outcome = effects.proposed
+    def _answered(self, name: str, actions: Actions) -> None:
+        outcome = actions.proposed
         if isinstance(outcome, Accepted):
             self.happened.insert(0, f"{name} takes {outcome.first_index}:{outcome.term}")
         elif outcome is not None:
