@@ -43,6 +43,7 @@ from fencepost.raft.outbox.codec import Command, Dispatch, DispatchRow, Outcome,
 from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.runtime.config_file import load
 from fencepost.runtime.logs import configure_logging
+from fencepost.runtime.machines import state_machines
 from fencepost.runtime.node import Server
 from fencepost.runtime.process import settle_process, without_collections
 from fencepost.storage.directory.identity import DataDirectory
@@ -85,7 +86,7 @@ sql = "INSERT INTO entries(account, cents) VALUES (:account, :cents)"
 
 def filled(records: int, level: int = SUPPORTED_LEVEL) -> Applier:
     """A state with ``records`` commands, each of which was committed, dispatched and has succeeded."""
-    applier = Applier({EntryKind.OUTBOX: OutboxMachine(), EntryKind.EMBEDDED: PlainLog()})
+    applier = Applier(state_machines(OutboxMachine(), PlainLog()))
     applier.apply([Entry(1, 1, EntryKind.NO_OP, FIRST_NS, level_entry(level) if level > 1 else b"")])
     token = FencingToken(1, 1)
     for start in range(0, records, BATCH):

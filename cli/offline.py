@@ -16,6 +16,7 @@ from ..raft.node.apply.machines import Applier
 from ..raft.node.apply.plain_log import PlainLog
 from ..raft.outbox.machine import OutboxMachine
 from ..runtime.embedding.envelope import decode_envelope
+from ..runtime.machines import state_machines
 from ..storage.directory.formatting import SNAPSHOTS, Identity, is_directory
 from ..storage.directory.identity import read_identity
 from ..storage.disk import RealDisk
@@ -76,7 +77,7 @@ class ApplicationState:
 def machines() -> tuple[OutboxMachine, ApplicationState, Applier]:
     """Create empty state machines that can load any node's data, whether or not it embeds an application."""
     machine, application = OutboxMachine(), ApplicationState()
-    return machine, application, Applier({EntryKind.OUTBOX: machine, EntryKind.EMBEDDED: application})
+    return machine, application, Applier(state_machines(machine, application))
 
 
 def read_contents(contents: Iterable[bytes], last_index: int) -> tuple[OutboxMachine, ApplicationState]:

@@ -13,8 +13,8 @@ from importlib import metadata
 from typing import Protocol
 
 from ..raft.api.status import Check, ConfigurationStatus, Disk, Peer, ResourceStatus, RetentionWanted, Timing, Tls
+from ..raft.coordination.machine import CoordinationMachine
 from ..raft.core.configuration import Configuration
-from ..raft.core.entry import EntryKind
 from ..raft.core.errors import AcknowledgedLost
 from ..raft.core.level import SUPPORTED_LEVEL, KnownLevels
 from ..raft.core.on_end import OnEndByEffect
@@ -35,9 +35,13 @@ from ..raft.node.admin.log import LogCalls
 from ..raft.node.admin.members import MemberCalls
 from ..raft.node.admin.pauses import PauseCalls
 from ..raft.node.admin.queries import NodeQueries
+from ..raft.node.admin.router import CallRouter
 from ..raft.node.admin.transfer import TransferCalls
 from ..raft.node.apply.divergence import DivergenceWatch
 from ..raft.node.apply.machines import Applier
+from ..raft.node.budget import WorkQueue
+from ..raft.node.change_feed import ChangeFeed
+from ..raft.node.command_counts import CommandCounts
 from ..raft.node.command_log import CommandLog, Lines
 from ..raft.node.events import RecentEvents
 from ..raft.node.leases.holder_calls import HolderCalls
@@ -49,6 +53,7 @@ from ..raft.node.loop import RaftLoop
 from ..raft.node.measures import NodeMeasures
 from ..raft.node.purging import DiskPurger
 from ..raft.node.readiness import readiness
+from ..raft.node.reads import LocalReads
 from ..raft.node.runner import BlockingRunner
 from ..raft.node.service import ClientService
 from ..raft.node.snapshot_pacing import SnapshotPacer
@@ -64,6 +69,7 @@ from ..storage.snapshots.store import KEPT, FileSnapshotStore, check_log_follows
 from ..transport.peers.link import LinkStatus
 from ..transport.peers.network import Sighting
 from ..transport.wire.handshake import LocalNode
+from .machines import state_machines
 from .peer_addresses import AddressRecorder, PeerAddresses
 from .sources.coordinator import Source, SourceCoordinator
 from .sources.lookup import RowCalls
@@ -234,10 +240,10 @@ class WiredNode:
             links=self._links,
             leader_address=self.transport.client_address,
         )
-        self.leases = LeaseKeeper(loop, self.applier.coordination, directory.incarnation)
+        self.leases = LeaseKeeper(loop, self.lease_machine, directory.incarnation)
         loop.observe(self.leases)
         self.service = self._service(ports)
-        self.gate = Gate(loop, self.service)
+        self.gate = Gate(loop, self.service, self.router, self.lease_machine)
         loop.observe(self.levels)
         loop.observe(self.gate)
         loop.observe(SnapshotPacer(loop, self.machine))
@@ -249,6 +255,10 @@ class WiredNode:
             loop.observe(observer)
         self.sources = SourceCoordinator(ports.sources, directory.cluster_id, self.effects, self.service)
         loop.observe(self.sources)
+        self.command_counts = CommandCounts()
+        listeners = (self.service, self.effects, self.command_counts, log)
+        self.changes = ChangeFeed(*(each.commands_changed for each in listeners))
+        loop.observe(self.changes)
 
     def reconfigure(
         self, settings: Settings, resources: Mapping[str, Resource | None], sources: Mapping[str, Source | None]
@@ -283,8 +293,8 @@ class WiredNode:
             snapshot=0 if snapshot is None else snapshot.last_index,
             boot=directory.boot,
         )
-        self.machine = OutboxMachine()
-        self.applier = ports.applier({EntryKind.OUTBOX: self.machine, EntryKind.EMBEDDED: ports.machine})
+        self.machine, self.lease_machine = OutboxMachine(), CoordinationMachine()
+        self.applier = ports.applier(state_machines(self.machine, ports.machine, self.lease_machine))
         if snapshot is not None:
             with ports.while_loading():
                 self.applier.adopt(self.applier.prepare(self.snapshot_store.contents(snapshot)), snapshot.last_index)
@@ -362,6 +372,8 @@ class WiredNode:
             HolderCalls(self.leases, quorum),
             LogCalls(loop, reader, self.log_store.read),
         )
+        reads = LocalReads(loop, address)
+        self.router = CallRouter(reads, handlers, WorkQueue(loop))
         return ClientService(
             loop=loop,
             machine=self.machine,
@@ -369,7 +381,8 @@ class WiredNode:
             leader_address=address,
             require_level=self.levels.require,
             limits=effects.limits,
-            handlers=handlers,
+            reads=reads,
+            call=self.router.call,
         )
 
     def _addresses(self) -> dict[str, str]:

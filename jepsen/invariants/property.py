@@ -114,7 +114,7 @@ class Property:
     # -- resources and clients ----------------------------------------------------------------------
 
     def leaving(self, node: ObservedNode, resource: str, token: FencingToken) -> None:
-        """A node is sending actions to a resource."""
+        """A node is sending effects to a resource."""
 
     def called(self, call: ResourceCall, resource: OutsideResource) -> None: ...
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 import hashlib
 from typing import TYPE_CHECKING, Any
 
-from ...raft.core.entry import EntryKind
 from ...raft.node.apply.machines import Applier
 from ...raft.outbox.machine import OutboxMachine
+from ...runtime.machines import state_machines
 from ..sim.registers import Registers
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ class Replay:
     def __init__(self, registers: Registers) -> None:
         self.machine = OutboxMachine()
         self.registers = registers
-        self.applier = Applier({EntryKind.OUTBOX: self.machine, EntryKind.EMBEDDED: self.registers})
+        self.applier = Applier(state_machines(self.machine, self.registers))
 
 
 class Reference:

@@ -141,7 +141,7 @@ class Contenders:
             world.run_for(self.ttl_ns)
             waiting = [holder.name for holder in self._tasks.values() if not holder.process.dead]
             leader = world.leader()
-            if not waiting and leader is not None and not leader.applier.coordination.state.leases:
+            if not waiting and leader is not None and not leader.lease_machine.state.leases:
                 return
         violation = PropertyViolated(STARVES, f"leases remain long after healing; still waiting: {waiting}")
         raise world.violation(str(violation)) from violation

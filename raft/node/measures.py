@@ -1,23 +1,15 @@
-"""Counters of a node's elections and applied commands since it started."""
+"""Counters of a node's elections and terms as leader since it started."""
 
 from __future__ import annotations
 
-from itertools import groupby
-from operator import attrgetter
-
-from ..core.command_state import CommandState
 from ..core.events import Role, RoleChange, TransferBegun
 from ..measures import LEADERSHIP_BOUNDS_S, Seconds
-from ..outbox.changes import Changes
-from ..outbox.codec import INTERVENTIONS
 from .loop import RaftLoop
 from .observers import LoopObserver
 
-_resource_and_state = attrgetter("resource", "state")
-
 
 class NodeMeasures(LoopObserver):
-    """The source of the Raft and outbox metrics."""
+    """The source of the Raft metrics."""
 
     def __init__(self, loop: RaftLoop) -> None:
         self._loop = loop
@@ -34,12 +26,6 @@ class NodeMeasures(LoopObserver):
         elected."""
         self.unapplied_at_election = 0
         """Entries not yet applied when this node was last elected."""
-        self.submitted = 0
-        """New commands applied, counted on every node."""
-        self.ended: dict[str, dict[CommandState, int]] = {}
-        """Commands that finished or went in doubt, by resource and state. A redriven command may count twice."""
-        self.decisions: dict[tuple[str, str], int] = {}
-        """The number of commands changed by each of the :data:`INTERVENTIONS`, by resource and intervention."""
         self.transfers_begun = 0
         self._leader = ""
         self._role = Role.FOLLOWER
@@ -67,16 +53,6 @@ class NodeMeasures(LoopObserver):
         if change.leader and change.leader != self._leader:
             self._leader = change.leader
             self.leader_changes += 1
-
-    def commands_changed(self, changes: Changes) -> None:
-        self.submitted += changes.submitted
-        for kind, commands in changes.changed:
-            if kind in INTERVENTIONS:
-                key = (commands[0].resource, INTERVENTIONS[kind])
-                self.decisions[key] = self.decisions.get(key, 0) + len(commands)
-        for (resource, state), run in groupby(changes.settled, _resource_and_state):
-            ended = self.ended.setdefault(resource, {})
-            ended[state] = ended.get(state, 0) + len(list(run))
 
     def transfer_begun(self, transfer: TransferBegun) -> None:
         self.transfers_begun += 1

@@ -7,7 +7,6 @@ from typing import Any, Protocol
 from ..core.configuration import Configuration
 from ..core.entry import Entry, Snapshot
 from ..core.events import RoleChange, TransferBegun, TransferEnded
-from ..outbox.changes import Changes
 
 
 class LoopObserver(Protocol):
@@ -17,10 +16,6 @@ class LoopObserver(Protocol):
         return
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
-        return
-
-    def commands_changed(self, changes: Changes) -> None:
-        """Called after :meth:`applied` if the applied entries changed any command."""
         return
 
     def restored(self, snapshot: Snapshot) -> None:

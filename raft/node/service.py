@@ -5,7 +5,7 @@ A frame of requests becomes one batch of proposals.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from operator import itemgetter
@@ -25,7 +25,6 @@ from ..outbox.retention import is_expired
 from ..outbox.revival import may_be_revived
 from ..ports import AnswerStatus, Connection, ProposeRequest, SubmitRequest, Wait
 from .admin.calls import request_failure
-from .admin.router import CallRouter
 from .admission import Admission
 from .answers import ClientAnswers, Key, expired_error
 from .budget import WorkQueue
@@ -49,12 +48,13 @@ class ClientService(ClientAnswers):
         leader_address: Callable[[str], str],
         require_level: Callable[[str, int], None],
         limits: Callable[[str], Limits | None],
-        handlers: Iterable[object],
+        reads: LocalReads,
+        call: Callable[[Connection, int, str, dict[str, Any]], None],
     ) -> None:
         super().__init__(loop, machine, incarnation, leader_address, Admission(machine, limits))
         self._require_level = require_level
-        self.reads = LocalReads(loop, leader_address)
-        self.router = CallRouter(self.reads, handlers, WorkQueue(loop))
+        self.reads = reads
+        self._call = call
         self._frames = WorkQueue(loop)
         """The queue of incoming frames, each of which holds a batch of a client's submissions.
 
@@ -230,7 +230,7 @@ class ClientService(ClientAnswers):
         self._turn_or_flush()
 
     def call(self, connection: Connection, request_id: int, method: str, parameters: dict[str, Any]) -> None:
-        self.router.call(connection, request_id, method, parameters)
+        self._call(connection, request_id, method, parameters)
 
     def refusal(self, command: Command) -> FencepostError | None:
         """The error with which the applied state would refuse this command."""

@@ -16,7 +16,6 @@ from ..core.errors import AcknowledgedLost
 from ..core.events import Actions, LostEntries, ReadChunk, Role, RoleChange, Send, TransferBegun, TransferEnded
 from ..core.messages import Message
 from ..logs import get_logger
-from ..outbox.changes import changes_of
 from ..ports import Clock, LogStore, Transport
 from .apply.backlog import ApplyBacklog
 from .budget import Budget
@@ -169,9 +168,6 @@ class StepExecutor:
         self.waiters.applied(entries, results)
         for observer in self.observers:
             observer.applied(entries, results)
-        if any(results) and any(changes := changes_of(entries, results)):
-            for observer in self.observers:
-                observer.commands_changed(changes)
         self.reads.applied(entries[-1].index)
 
     def notify(self, actions: Actions) -> None:

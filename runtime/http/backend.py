@@ -56,7 +56,7 @@ class Backend:
         self.confirmed_reads = asyncio.Semaphore(4)
         self.batch_windows = asyncio.Semaphore(16)
         self.in_flight: dict[str, tuple[Session, Command]] = {}
-        self.watchers = Watchers(node.loop)
+        self.watchers = Watchers(node.changes)
         self.requests = 0
         self.responses: Counter[int] = Counter()
         self._crowded = False

@@ -151,7 +151,7 @@ def _elections(out: _Scrape, node: WiredNode) -> None:
 
 
 def _scopes(out: _Scrape, node: WiredNode) -> None:
-    keeper, state = node.leases, node.applier.coordination.state
+    keeper, state = node.leases, node.lease_machine.state
     out.gauge("scopes_held", "Scopes that have a holder.").add(len(state.holders))
     out.gauge("scope_waiters", "Contenders queued for a scope.").add(state.waiters)
     out.gauge("scope_watchers", "Watches waiting for a scope to change.").add(keeper.watchers.count)
@@ -162,7 +162,7 @@ def _scopes(out: _Scrape, node: WiredNode) -> None:
 
 
 def _commands(out: _Scrape, node: WiredNode) -> None:
-    machine, measures, service, retention = node.machine, node.measures, node.service, node.machine.retention
+    machine, service, retention = node.machine, node.service, node.machine.retention
 
     def label(resource: str) -> str:
         return resource if resource in node.resources else ELSEWHERE
@@ -174,15 +174,15 @@ def _commands(out: _Scrape, node: WiredNode) -> None:
         for (resource, name), total in totals.items():
             family.add(total, resource=resource, **{by: name})
 
-    out.counter("submissions", "Commands applied under a new id.").add(measures.submitted)
+    out.counter("submissions", "Commands applied under a new id.").add(node.command_counts.submitted)
     out.counter("submissions_replayed", "Repeated submissions answered from the first.").add(service.replayed)
     out.counter("submissions_reused", "Submissions refused because another command has the id.").add(service.reused)
     states = out.gauge("commands", "Commands in each state.")
     ended = out.counter("commands_ended", "Commands that ended or went in doubt; again after a redrive or resolve.")
-    for family, counts in ((states, machine.counts), (ended, measures.ended)):
+    for family, counts in ((states, machine.counts), (ended, node.command_counts.ended)):
         add_totals(family, "state", (((name, state), n) for name in counts for state, n in counts[name].items()))
     decisions = out.counter("decisions", "Commands changed by an operator request or their deadline.")
-    add_totals(decisions, "decision", measures.decisions.items())
+    add_totals(decisions, "decision", node.command_counts.decisions.items())
     out.gauge("commands_remembered", "Commands in the state, including finished ones.").add(len(machine.commands))
     out.counter("commands_forgotten", "Finished commands removed by retention.").add(machine.forgotten)
     out.gauge("done_watermark", "Every command up to this index has finished.").add(machine.done_watermark)

@@ -6,25 +6,20 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from ...raft.node.loop import RaftLoop
-from ...raft.node.observers import LoopObserver
+from ...raft.node.change_feed import ChangeFeed
 from ...raft.outbox.changes import Changes
 
 
-class Watchers(LoopObserver):
-    """Watches the entries that this node applies, starting when the first request waits. Used on the node's loop."""
+class Watchers:
+    """Watches the entries that this node applies. Used on the node's loop."""
 
-    def __init__(self, loop: RaftLoop) -> None:
-        self._loop = loop
-        self._observing = False
+    def __init__(self, changes: ChangeFeed) -> None:
+        changes.listeners.append(self.commands_changed)
         self._events: dict[str, set[asyncio.Event]] = {}
 
     @contextmanager
     def watch(self, operation_id: str) -> Iterator[asyncio.Event]:
         """An event that is set whenever the command finishes or goes in doubt."""
-        if not self._observing:
-            self._observing = True
-            self._loop.observe(self)
         event, events = asyncio.Event(), self._events.setdefault(operation_id, set())
         events.add(event)
         try:

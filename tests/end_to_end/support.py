@@ -16,7 +16,7 @@ from fencepost.jepsen.cluster.audit import audit as audit_resource
 from fencepost.jepsen.cluster.local import LocalCluster, node_command
 from fencepost.jepsen.cluster.logs import committed_entries
 from fencepost.raft.core.command_state import CommandState
-from fencepost.raft.core.entry import Entry, EntryKind
+from fencepost.raft.core.entry import Entry
 from fencepost.raft.core.errors import FencepostError
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.apply.plain_log import PlainLog
@@ -24,6 +24,7 @@ from fencepost.raft.outbox.codec import Command
 from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.ports import Answer, Wait
 from fencepost.resources.common.audit import check_ledger, read_ledger
+from fencepost.runtime.machines import state_machines
 from fencepost.storage.directory.identity import DataDirectory, read_identity
 from fencepost.storage.disk import RealDisk
 from fencepost.storage.reader import read_log
@@ -192,7 +193,7 @@ def _state(cluster: LocalCluster, node: str, committed: list[Entry]) -> OutboxMa
         if snapshot is None:
             return replay(committed)
         machine = OutboxMachine()
-        applier = Applier({EntryKind.OUTBOX: machine, EntryKind.EMBEDDED: PlainLog()})
+        applier = Applier(state_machines(machine, PlainLog()))
         applier.adopt(applier.prepare(store.contents(snapshot)), snapshot.last_index)
         rest = [entry for entry in committed if entry.index > snapshot.last_index]
         assert [entry.index for entry in rest[:1]] in ([], [snapshot.last_index + 1])

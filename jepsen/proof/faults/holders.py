@@ -62,7 +62,7 @@ def herd(stage: Stage, holder: HolderProcess, size: int) -> None:
 @kind("holder.resign", one_of("scope", *SCOPES))
 def resign(stage: Stage, leader: SimNode, scope: str) -> bool:
     stage.other_client().call("scope.resign", at=leader.name, scope=scope)
-    return scope in leader.applier.coordination.state.holders
+    return scope in leader.lease_machine.state.holders
 
 
 @kind("holder.leader-replaced", lasting(3000, 8000))

@@ -15,6 +15,7 @@ from ....raft.node.apply.machines import Applier
 from ....raft.outbox.codec import Activation, OutboxEntry, encode
 from ....raft.outbox.machine import OutboxMachine
 from ....raft.ports import Attempt
+from ....runtime.machines import state_machines
 from ....storage.directory.identity import DataDirectory
 from ....storage.log.store import FileLogStore
 from ....storage.snapshots.store import FileSnapshotStore
@@ -180,7 +181,7 @@ class Past:
 
     def _write_snapshot(self, directory: DataDirectory, disk: Disk) -> Snapshot:
         held = disk.log.up_to(disk.snapshot_at)
-        applier = Applier({EntryKind.OUTBOX: OutboxMachine(), EntryKind.EMBEDDED: self.world.application()})
+        applier = Applier(state_machines(OutboxMachine(), self.world.application()))
         applier.apply(held.entries)
         last = held.entries[-1]
         configuration = Configuration(tuple(sorted(directory.voters)))

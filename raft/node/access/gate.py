@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any
 
 from ...api.method import Method, Request, View
+from ...coordination.machine import CoordinationMachine
 from ...core.errors import CommandInvalid, FencepostError, NotLeader
 from ...core.events import Role
 from ...core.options import SECOND
@@ -27,6 +28,7 @@ from ...principal import (
     token_hash,
     token_name,
 )
+from ..admin.router import CallRouter
 from ..loop import RaftLoop
 from ..observers import LoopObserver
 from ..service import ClientService
@@ -36,9 +38,11 @@ from .audit import Audit
 class Gate(LoopObserver):
     """Checks credentials against the replicated access state. Used on the node's loop."""
 
-    def __init__(self, loop: RaftLoop, service: ClientService) -> None:
+    def __init__(self, loop: RaftLoop, service: ClientService, router: CallRouter, leases: CoordinationMachine) -> None:
         self.loop = loop
         self.service = service
+        self.router = router
+        self.leases = leases
         self.audit = Audit(loop.event_loop)
         self.refusals: Counter[str] = Counter({Unauthenticated.code: 0, PermissionDenied.code: 0})
         self.on_change: Callable[[], None] | None = None
@@ -227,7 +231,7 @@ class Authorized:
         try:
             if not self._anonymous:
                 self._gate.require_valid(self._principal)
-            request_type = self._service.router.request_type(method)
+            request_type = self._gate.router.request_type(method)
             try:
                 request = request_type.parse(parameters)
             except CommandInvalid:
@@ -240,7 +244,7 @@ class Authorized:
             connection.reply_error(request_id, error)
         else:
             request.sent_by(self._principal)
-            self._service.router.serve(connection, request_id, request)
+            self._gate.router.serve(connection, request_id, request)
 
     def _admit(
         self, connection: Connection, rule: Method, request: Request[Any] | None, parameters: dict[str, Any]
@@ -253,7 +257,7 @@ class Authorized:
         if self._anonymous and rule.by_scope:
             return connection
         if request is not None and rule.by_scope and (rule.audited or not principal.may(rule.right)):
-            scopes = list(dict.fromkeys(request.scopes(self._gate.loop.applier.coordination.state.leases)))
+            scopes = list(dict.fromkeys(request.scopes(self._gate.leases.state.leases)))
         if missing := self._missing_right(rule, scopes):
             view = None if request is None else request.view_for(principal)
             if view is None:

@@ -8,11 +8,9 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
-from ...coordination.machine import CoordinationMachine
 from ...core.contents import Contents, Volume
 from ...core.entry import Entry, EntryKind
 from ...core.errors import UnknownEntry
-from ...outbox.machine import OutboxMachine
 from ...ports import Machine
 from ..snapshot_format import decode_snapshot, encode_snapshot
 from .cluster import ClusterMachine
@@ -39,6 +37,16 @@ class PreparingMachine(Protocol):
         The machine may move its old state into ``prepared``. If ``prepared`` has a ``discard()`` method, that is then
         called on another thread to free the old state.
         """
+
+
+@runtime_checkable
+class BatchingMachine(Protocol):
+    """A machine that applies a run of entries in one call. Its ``prepare`` gets the snapshot's volumes too."""
+
+    last_applied: int
+    """Tells how far a batch got if it raised."""
+
+    def apply_batch(self, entries: list[Entry]) -> list[Any]: ...
 
 
 @runtime_checkable
@@ -90,11 +98,9 @@ class Applier:
     def __init__(self, machines: Mapping[int, Machine], *, point_entries: int = POINT_ENTRIES) -> None:
         """The state's digests are computed after every ``point_entries`` entries."""
         self.cluster = ClusterMachine()
-        self.coordination = CoordinationMachine()
         # The cluster's state comes first in a snapshot, so that a reader learns the level before anything else.
         self._all: dict[int, Machine] = {int(EntryKind.CLUSTER): self.cluster}
-        self._all[int(EntryKind.COORDINATION)] = self.coordination
-        self._all |= {int(kind): machines[kind] for kind in sorted(machines)}
+        self._all |= {int(kind): machine for kind, machine in machines.items()}
         embedded: object = machines.get(EntryKind.EMBEDDED)
         self.check_proposal = embedded.check_proposal if isinstance(embedded, CheckingMachine) else None
         self._activate()
@@ -109,6 +115,9 @@ class Applier:
         self._machines = self._at_level(self.cluster.level)
         self._apply = {kind: machine.apply for kind, machine in self._machines.items()}
         self._apply[int(EntryKind.CLUSTER)] = self._apply_cluster
+        self._batching = {
+            kind: machine for kind, machine in self._machines.items() if isinstance(machine, BatchingMachine)
+        }
         self._digesting = {
             kind: machine for kind, machine in self._machines.items() if isinstance(machine, DigestingMachine)
         }
@@ -148,8 +157,7 @@ class Applier:
     def _apply_all(self, entries: list[Entry]) -> list[Any]:
         results: list[Any] = []
         for kind, run in groupby(entries, _KIND):
-            machine = self._machines.get(kind)
-            if isinstance(machine, OutboxMachine):
+            if (machine := self._batching.get(kind)) is not None:
                 try:
                     results += machine.apply_batch(list(run))
                 finally:
@@ -210,6 +218,6 @@ class Applier:
 
 
 def _read(machine: Machine, volumes: Iterable[Volume], chunks: Iterator[bytes]) -> Any:
-    if isinstance(machine, OutboxMachine):
+    if isinstance(machine, BatchingMachine):
         chunks = Contents(volumes, chunks)
     return machine.prepare(chunks) if isinstance(machine, PreparingMachine) else list(chunks)

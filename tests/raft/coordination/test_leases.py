@@ -261,7 +261,7 @@ def test_a_lease_whose_expiry_is_proposed_is_not_renewed(world):
     node = world.leader()
     last = node.raft.log.last_index
     world.run_until(lambda: node.raft.log.last_index > last)
-    [key] = node.applier.coordination.state.leases
+    [key] = node.lease_machine.state.leases
     assert node.leases.renew(key, node.loop.now()) == ("gone", "")
 
 
@@ -311,7 +311,7 @@ def test_holder_gives_up_at_once_if_the_recovered_cluster_does_not_know_its_leas
 
 def test_lease_key_from_the_log_is_useless_to_another_client(world):
     token = str(Worker(world).leader.token)
-    [key] = world.leader().applier.coordination.state.leases
+    [key] = world.leader().lease_machine.state.leases
     assert ask(world, "lease.keep_alive", session=key[:16], leases=[(1, token)])["leases"] == [[1, "gone", "", b""]]
     ask(world, "lease.revoke", session=key[:16], leases=[1])
     with pytest.raises(LeaseLost):
@@ -338,7 +338,7 @@ def test_renewals_have_priority_over_many_new_requests(world, monkeypatch):
         host.sync_extra_ns = MOMENT
     for number in range(25):
         Worker(world, f"h{number}", ttl_s=600, settle=False)
-    state = world.leader().applier.coordination.state
+    state = world.leader().lease_machine.state
     world.run_for(2 * SECOND)
     assert 0 < state.waiters < 25
     world.run_until(lambda: state.waiters == 25)
@@ -351,7 +351,7 @@ def test_expiry_of_many_leases_is_proposed_in_small_batches(world, monkeypatch):
     ask(world, "lease.grant", session=bytes(16), leases=[(number, "s", 1000, "h", True) for number in range(7)])
     node = world.leader()
     world.run_until(lambda: node.raft.log.last_index > node.raft.commit_index + 2 or node.leases.counts["expired"] == 7)
-    assert (node.applier.coordination.state.leases, node.leases.news) == ({}, {})
+    assert (node.lease_machine.state.leases, node.leases.news) == ({}, {})
 
 
 @pytest.mark.requirement(104)

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from fencepost.jepsen.sim.registers import Registers
-from fencepost.raft.core.entry import EntryKind
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.outbox.machine import OutboxMachine
+from fencepost.runtime.machines import state_machines
 
 from .world import SimNode, World
 
@@ -22,6 +22,6 @@ def draw(world: World, node: SimNode, session: str) -> bytes:
 
 def state_of(contents: bytes, last_index: int) -> OutboxMachine:
     machine = OutboxMachine()
-    applier = Applier({EntryKind.OUTBOX: machine, EntryKind.EMBEDDED: Registers()})
+    applier = Applier(state_machines(machine, Registers()))
     applier.adopt(applier.prepare([contents]), last_index)
     return machine

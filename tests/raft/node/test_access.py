@@ -59,8 +59,8 @@ def follower(world):
 def test_every_method_is_denied_without_the_required_permission(world):
     leader = world.leader()
     nobody, reader = Caller(world, leader, "other"), Caller(world, leader, "read")
-    assert len(leader.service.router.handlers) > 30
-    for name, (request, _) in leader.service.router.handlers.items():
+    assert len(leader.router.handlers) > 30
+    for name, (request, _) in leader.router.handlers.items():
         right = request.method.right
         for parameters in ({}, {"resource": "ledger"}):
             error = (nobody if right == "read" else reader).call(name, mode="observe", owner="c", **parameters)

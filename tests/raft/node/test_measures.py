@@ -121,12 +121,12 @@ def test_finished_commands_and_operator_decisions_count_once_on_every_node() -> 
         world.until(lambda: leader.record("retry-2").state is CommandState.DEAD)
         world.settle()
         for node in world.up():
-            assert {state.value: count for state, count in node.measures.ended["ledger"].items()} == {
+            assert {state.value: count for state, count in node.command_counts.ended["ledger"].items()} == {
                 "succeeded": 1,
                 "failed": 2,  # This count includes the discarded dead letter.
                 "dead": 3,  # "retry-2" became a dead letter twice.
             }
-            assert node.measures.decisions == {("ledger", "discard"): 1, ("ledger", "redrive"): 1}
+            assert node.command_counts.decisions == {("ledger", "discard"): 1, ("ledger", "redrive"): 1}
 
 
 def test_doubt_and_its_resolution_are_counted() -> None:
@@ -140,8 +140,8 @@ def test_doubt_and_its_resolution_are_counted() -> None:
         world.until(lambda: leader.record("a").state is CommandState.IN_DOUBT)
         word: dict[str, Any] = {"as": "done", "note": "seen"}
         world.reply(leader, "command.resolve", id="a", **word)
-        assert leader.measures.ended == {"ledger": {CommandState.IN_DOUBT: 1, CommandState.SUCCEEDED: 1}}
-        assert leader.measures.decisions == {("ledger", "resolve"): 1}
+        assert leader.command_counts.ended == {"ledger": {CommandState.IN_DOUBT: 1, CommandState.SUCCEEDED: 1}}
+        assert leader.command_counts.decisions == {("ledger", "resolve"): 1}
 
 
 def test_dispatch_and_outcome_applied_together_count_as_one_finished_command() -> None:
@@ -155,7 +155,7 @@ def test_dispatch_and_outcome_applied_together_count_as_one_finished_command() -
         world.until(lambda: world.specs[0].store.effects)
         world.heal()
         world.settle()
-        assert all(node.measures.ended == {"ledger": {CommandState.SUCCEEDED: 1}} for node in world.up())
+        assert all(node.command_counts.ended == {"ledger": {CommandState.SUCCEEDED: 1}} for node in world.up())
 
 
 # -- events -------------------------------------------------------------------------------------

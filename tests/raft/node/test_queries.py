@@ -163,7 +163,7 @@ def test_query_that_raises_does_not_crash_the_node() -> None:
         def broken(*_: Any) -> Any:
             raise KeyError("bug")
 
-        handlers = leader.service.router.handlers
+        handlers = leader.router.handlers
         for method in ("status", "log.entries"):
             handlers[method] = (handlers[method][0], broken)
             request = world.call(leader, method)

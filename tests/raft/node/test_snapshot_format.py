@@ -16,6 +16,7 @@ from fencepost.raft.node.snapshot_format import decode_snapshot, encode_snapshot
 from fencepost.raft.outbox.codec import Command, encode
 from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.ports import Machine
+from fencepost.runtime.machines import state_machines
 
 
 class Embedded:
@@ -43,7 +44,7 @@ class Node:
     def __init__(self, embedded: Machine | None = None) -> None:
         self.outbox = OutboxMachine()
         self.embedded = Embedded() if embedded is None else embedded
-        self.applier = Applier({EntryKind.OUTBOX: self.outbox, EntryKind.EMBEDDED: self.embedded})
+        self.applier = Applier(state_machines(self.outbox, self.embedded))
 
     def apply(self, *names: str) -> None:
         for name in names:

@@ -19,6 +19,7 @@ from fencepost.raft.node.apply.plain_log import PlainLog
 from fencepost.raft.outbox import codec
 from fencepost.raft.outbox.invariants import check
 from fencepost.raft.outbox.machine import OutboxMachine
+from fencepost.runtime.machines import state_machines
 
 
 def read(level):
@@ -33,7 +34,7 @@ def stored(request):
 
 def empty():
     outbox = OutboxMachine()
-    return outbox, Applier({EntryKind.OUTBOX: outbox, EntryKind.EMBEDDED: PlainLog()})
+    return outbox, Applier(state_machines(outbox, PlainLog()))
 
 
 def test_a_stored_snapshot_loads(stored):

@@ -31,7 +31,7 @@ def test_commands_are_searched_and_paged_newest_first():
         leader = world.active_leader()
         for name in ("an-order-1", "refund-1", "an-order-2", "an-order-3"):
             world.submit(leader, name, wait=Wait.COMMITTED)
-        world.until(lambda: leader.measures.submitted == 4)
+        world.until(lambda: leader.command_counts.submitted == 4)
         query = {"order": "newest", "search": "order", "limit": 2}
         first = world.reply(leader, "command.list", **query)
         second = world.reply(leader, "command.list", **query, after_index=first["next_after"])
