@@ -20,9 +20,8 @@ from ..raft.core.level import SUPPORTED_LEVEL, KnownLevels
 from ..raft.core.on_end import OnEndByEffect
 from ..raft.core.options import Options
 from ..raft.core.step import Raft
-from ..raft.effects.context import Definition
 from ..raft.effects.coordinator import EffectsCoordinator
-from ..raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
+from ..raft.effects.definition import Definition
 from ..raft.effects.runtime import EffectsRuntime
 from ..raft.logs import get_logger
 from ..raft.node.access.gate import Gate
@@ -115,7 +114,7 @@ class Ports:
     runner: Callable[[str], BlockingRunner]
     """Makes a named thread for blocking work."""
     runtime: Callable[[], EffectsRuntime]
-    resources: Callable[[], Mapping[str, Resource]]
+    definitions: Callable[[], Mapping[str, Definition]]
     machine: Machine
     """The application's state machine. It may serve admin methods of its own."""
     sources: Mapping[str, Source] = field(default_factory=dict)
@@ -141,22 +140,15 @@ class Settings:
     """The address that this node advertises to its peers; empty if it only knows a wildcard."""
     client_address: str
     peers: Mapping[str, str]
-    retry_policies: Mapping[str, RetryPolicy]
-    activation_policies: Mapping[str, ActivationPolicy]
-    dispatch_policies: Mapping[str, DispatchPolicy]
     retention: Retention
-    on_end: OnEndByEffect = field(default_factory=dict)
+    foreign_on_end: OnEndByEffect = field(default_factory=dict)
+    """The follow-ups that a program declares for resources that this node lacks. Their commands can still end here."""
     segment_bytes: int
     low_bytes: int = DEFAULT_LOW_BYTES
     snapshots_kept: int = KEPT
     log_commands: Lines = Lines.SOME
     definitions_digest: str = ""
     initial_level: int = SUPPORTED_LEVEL
-
-    def definition(self, name: str, resource: Resource) -> Definition:
-        return Definition(
-            resource, self.retry_policies[name], self.dispatch_policies[name], self.activation_policies[name]
-        )
 
 
 class WiredNode:
@@ -188,7 +180,7 @@ class WiredNode:
         loop = self.loop = RaftLoop(
             raft=self.raft, log_store=self.writer, applier=self.applier, clock=self.clock, loop=ports.event_loop
         )
-        self.resources = dict(ports.resources())
+        definitions = ports.definitions()
         self.runtime = ports.runtime()
         self.effects = EffectsCoordinator(
             node_id=directory.node_id,
@@ -196,19 +188,17 @@ class WiredNode:
             incarnation=directory.incarnation,
             node_loop=loop,
             machine=self.machine,
-            resources=self.resources,
-            policies=settings.retry_policies,
-            activation_policies=settings.activation_policies,
-            dispatch_policies=settings.dispatch_policies,
             pauses=lambda: self.applier.cluster.pauses,
             retention=settings.retention,
-            on_end=settings.on_end,
+            foreign_on_end=settings.foreign_on_end,
             require_level=lambda feature, level: self.levels.require(feature, level),
             runtime=self.runtime,
             clock=self.clock,
             randomness=ports.randomness,
             loop=ports.event_loop,
         )
+        self.effects.redefine(definitions)
+        self.effects.replacements.advance(None)  # No call is running yet, so this adds every resource.
         self.transport = loop.transport = ports.transport(self.identity, loop)
         loop.turn_away = self.transport.turn_away
         self.peers = PeerAddresses(self.raft, settings.peers, self.transport.set_peers)
@@ -260,15 +250,18 @@ class WiredNode:
         self.changes = ChangeFeed(*(each.commands_changed for each in listeners))
         loop.observe(self.changes)
 
+    @property
+    def resources(self) -> dict[str, Resource]:
+        """The adapters that are in use."""
+        return self.effects.resources
+
     def reconfigure(
-        self, settings: Settings, resources: Mapping[str, Resource | None], sources: Mapping[str, Source | None]
+        self, settings: Settings, definitions: Mapping[str, Definition | None], sources: Mapping[str, Source | None]
     ) -> None:
-        """Apply a reloaded configuration. ``resources`` and ``sources`` hold only the changes; None means removed."""
+        """Apply a reload. ``definitions`` and ``sources`` hold only the changes; None means removed."""
         self.settings = settings
         self.peers.configure(settings.peers)
-        for name, resource in resources.items():
-            self.effects.redefine(name, None if resource is None else settings.definition(name, resource))
-        self.effects.define_on_end(settings.on_end)  # Must follow ``redefine``, to see which resources are draining.
+        self.effects.redefine(definitions)
         self.sources.redefine(sources)
         self.loop.wake()
 

@@ -15,7 +15,6 @@ from typing import Any
 from ..raft import values
 from ..raft.core.level import SUPPORTED_LEVEL
 from ..raft.core.options import SECOND
-from ..raft.effects.policy import RetryPolicy
 from ..raft.node.command_log import Lines
 from ..raft.settings import ADDRESS, BOOL, DURATION, NAME, PATH, PAUSE, choice, count, setting, size
 from ..resources.common.registration import ResourceSettings
@@ -249,10 +248,6 @@ SECTIONS: dict[str, type] = {
     "outbox": OutboxConfiguration,
 }
 """The sections whose keys can be overridden by flags and environment variables."""
-
-
-def retry_policy(resource: ResourceSettings) -> RetryPolicy:
-    return RetryPolicy(resource.max_attempts, resource.backoff_ns, resource.backoff_max_ns)
 
 
 def definitions_digest(configuration: NodeConfiguration, more: Mapping[str, Any] | None = None) -> str:

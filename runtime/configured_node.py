@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
 
-from ..raft.ports import Resource
 from ..raft.principal import Certificate
 from ..transport.client.api import Client
 from ..transport.tls.node import NodeTls
 from .assembly import WiredNode
 from .config import NodeConfiguration
-from .sources.coordinator import Source
 
 
 class ConfiguredNode(WiredNode, ABC):
@@ -23,9 +20,3 @@ class ConfiguredNode(WiredNode, ABC):
     @abstractmethod
     def client(self, *, token: str = "", on_behalf_of: Certificate | None = None) -> Client:
         """A client that acts as this node or on behalf of a caller. The client finds the leader through this node."""
-
-    @abstractmethod
-    def apply(
-        self, configuration: NodeConfiguration, resources: Mapping[str, Resource], sources: Mapping[str, Source]
-    ) -> None:
-        """Switch to another configuration. ``resources`` and ``sources`` are the new and changed ones."""

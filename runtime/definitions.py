@@ -7,10 +7,12 @@ import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from ..raft.core.on_end import OnEndByEffect
+from ..raft.core.backlog_limits import Limits
+from ..raft.effects.definition import Definition
+from ..raft.effects.policy import ActivationPolicy, DispatchPolicy, OnDead, RetryPolicy
 from ..raft.ports import Resource
 from ..resources.common.on_end import on_end_problems
-from ..resources.common.registration import Finding, ResourceSettings
+from ..resources.common.registration import Finding, ResourceSettings, burst_of
 from ..resources.registry import calling
 from .config import NodeConfiguration
 from .config_file import invalid
@@ -27,21 +29,49 @@ def make_resources(configuration: NodeConfiguration, environment: Mapping[str, s
     return made
 
 
-def checked_on_end(configuration: NodeConfiguration, extensions: Extensions) -> OnEndByEffect:
-    """The ``on_end`` definitions of the file and of the program. Raises :class:`ConfigurationError`."""
-    on_end, problems = _on_end(configuration, extensions)
-    if problems:
+def make_definitions(configuration: NodeConfiguration, extensions: Extensions) -> dict[str, Definition]:
+    """The definitions of the configuration's resources and the program's. Raises :class:`ConfigurationError`."""
+    adapters = make_resources(configuration, os.environ)
+    made = {name: _definition(configuration.resources[name], adapter) for name, adapter in adapters.items()}
+    made.update(extensions.resources)
+    declared = extensions.declared
+    return {name: declared[name].amend(each) if name in declared else each for name, each in made.items()}
+
+
+def _definition(settings: ResourceSettings, resource: Resource) -> Definition:
+    return Definition(
+        resource,
+        RetryPolicy(settings.max_attempts, settings.backoff_ns, settings.backoff_max_ns),
+        DispatchPolicy(
+            concurrency=settings.calls_at_once,
+            slow_start=settings.slow_start,
+            horizon_ns=settings.dispatch_horizon_ns,
+            on_dead=OnDead(settings.on_dead_name),
+            interval_ns=settings.interval_ns or 0,
+            burst=burst_of(settings.interval_ns, settings.burst),
+            limits=Limits(settings.max_pending, settings.max_pending_bytes),
+        ),
+        ActivationPolicy(settings.required, settings.activation_timeout_ns, settings.before_activation),
+        settings.on_end,
+    )
+
+
+def check_on_end(configuration: NodeConfiguration, extensions: Extensions) -> None:
+    """Check the ``on_end`` of the file and of the program together. Raises :class:`ConfigurationError`."""
+    if problems := _on_end_problems(configuration, extensions):
         raise invalid(configuration.source, problems)
-    return on_end
 
 
-def _on_end(configuration: NodeConfiguration, extensions: Extensions) -> tuple[OnEndByEffect, list[str]]:
-    configured = configuration.resources
-    on_end = {(name, effect): each for name in configured for effect, each in configured[name].on_end.items()}
-    on_end.update(extensions.on_end)
-    effects = {name: set(each.effects) for name, each in configured.items()}
-    effects |= {name: set(each.effects) for name, each in extensions.resources.items()}
-    return on_end, list(on_end_problems(on_end, effects))
+def _on_end_problems(configuration: NodeConfiguration, extensions: Extensions) -> list[str]:
+    on_end = {
+        (name, effect): target
+        for given in (configuration.resources, extensions.declared)
+        for name in given
+        for effect, target in given[name].on_end.items()
+    }
+    effects = {name: set(each.effects) for name, each in configuration.resources.items()}
+    effects |= {name: set(each.resource.effects) for name, each in extensions.resources.items()}
+    return list(on_end_problems(on_end, effects))
 
 
 def make_sources(configuration: NodeConfiguration, environment: Mapping[str, str]) -> dict[str, Source]:
@@ -67,7 +97,7 @@ class Findings:
 def check_definitions(configuration: NodeConfiguration, *, strict: bool = False) -> tuple[list[str], list[str]]:
     """Return the problems and the warnings. With ``strict``, warnings that make a resource unusable are problems."""
     found = examine(configuration)
-    return _on_end(configuration, Extensions())[1] + (found.errors if strict else found.problems), found.warnings
+    return _on_end_problems(configuration, Extensions()) + (found.errors if strict else found.problems), found.warnings
 
 
 def examine(configuration: NodeConfiguration) -> Findings:

@@ -5,14 +5,15 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable, Coroutine, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
-from ..raft.core.on_end import OnEndByEffect
-from ..raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
+from ..raft.core.on_end import OnEnd
+from ..raft.effects.definition import Definition
+from ..raft.effects.policy import RetryPolicy
 from ..raft.effects.runtime import EffectsRuntime, ThreadRuntime
 from ..raft.node.runner import BlockingRunner, ThreadRunner
-from ..raft.ports import Clock, LogStore, Machine, Randomness, Resource
+from ..raft.ports import Clock, LogStore, Machine, Randomness
 from ..storage.disk import Disk
 from ..storage.log.store import FileLogStore
 from ..transport.address import Resolver
@@ -40,20 +41,30 @@ class Platform:
     """Whether the node may use threads. If not, effects run on the node's own event loop."""
 
 
+@dataclass(frozen=True, slots=True)
+class Declared:
+    """What a program says about single effects of one resource. It takes precedence over the resource's definition."""
+
+    retry: Mapping[str, RetryPolicy]
+    on_end: Mapping[str, OnEnd]
+
+    def amend(self, definition: Definition) -> Definition:
+        retry = replace(definition.retry, by_effect=self.retry)
+        return replace(definition, retry=retry, on_end={**definition.on_end, **self.on_end})
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Extensions:
-    """A program's additions to a node. Its resources and policies are merged with the configured ones."""
+    """A program's additions to a node. Its resources are added to the configured ones."""
 
     machine: Machine | None = None
     """The state machine that applies proposals; None for the default, which keeps no state."""
-    resources: Mapping[str, Resource] = field(default_factory=dict)
-    retry_policies: Mapping[str, RetryPolicy] = field(default_factory=dict)
-    activation_policies: Mapping[str, ActivationPolicy] = field(default_factory=dict)
-    dispatch_policies: Mapping[str, DispatchPolicy] = field(default_factory=dict)
-    on_end: OnEndByEffect = field(default_factory=dict)
+    resources: Mapping[str, Definition] = field(default_factory=dict)
+    declared: Mapping[str, Declared] = field(default_factory=dict)
+    """By resource, which may be one of the program or one of the configuration."""
     runtime: Callable[[asyncio.AbstractEventLoop, Last], EffectsRuntime] = own_thread
     """Creates the runtime that executes effects, given the node's loop."""
-    definitions: Mapping[str, Any] = field(default_factory=dict)
+    described: Mapping[str, Any] = field(default_factory=dict)
     """A JSON-like description of each resource that the program adds. Nodes compare a digest of the descriptions."""
     lease_reads: bool = False
     """Whether the leader may serve reads under its lease, without a quorum round trip (``Options.lease_reads``)."""

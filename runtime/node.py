@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import replace
 from typing import Any
 
-from ..raft.core.backlog_limits import Limits
 from ..raft.core.options import SECOND, Options
-from ..raft.effects.policy import ActivationPolicy, DispatchPolicy, OnDead
 from ..raft.effects.runtime import LocalRuntime
 from ..raft.logs import get_logger
 from ..raft.node.apply.plain_log import PlainLog
@@ -19,9 +16,7 @@ from ..raft.node.command_log import Lines
 from ..raft.node.loop import RaftLoop
 from ..raft.node.system import SystemClock, SystemRandomness
 from ..raft.outbox.codec import Retention
-from ..raft.ports import Resource
 from ..raft.principal import Certificate
-from ..resources.common.registration import burst_of
 from ..storage.directory.identity import DataDirectory
 from ..transport.address import dialable
 from ..transport.client.api import Client
@@ -30,12 +25,11 @@ from ..transport.peers.network import PeerTransport
 from ..transport.tls.credentials import NodeCredentials
 from ..transport.wire.handshake import LocalNode
 from .assembly import Ports, Settings
-from .config import NodeConfiguration, definitions_digest, retry_policy
+from .config import NodeConfiguration, definitions_digest
 from .configured_node import ConfiguredNode
-from .definitions import checked_on_end, make_resources, make_sources
+from .definitions import check_on_end, make_definitions, make_sources
 from .extensions import Extensions
 from .reload import Reloader
-from .sources.coordinator import Source
 from .tls import client_hosts, load_tls, plain_warnings, tls_status
 
 _LOG = get_logger("fencepost")
@@ -60,7 +54,8 @@ class Server(ConfiguredNode):
         self.closers: list[Callable[[], Any]] = []
         """Coroutine functions that close parts attached after the start."""
         self.tls = load_tls(configuration)
-        extensions = self._extensions = extensions or Extensions()
+        extensions = extensions or Extensions()
+        check_on_end(configuration, extensions)
         settings = _settings(configuration, extensions)
         platform = self._platform = extensions.platform
         event_loop = asyncio.get_running_loop()
@@ -86,7 +81,7 @@ class Server(ConfiguredNode):
             runtime=lambda: (
                 extensions.runtime(event_loop, self._close_resources) if platform.threads else LocalRuntime(event_loop)
             ),
-            resources=lambda: {**make_resources(configuration, os.environ), **extensions.resources},
+            definitions=lambda: make_definitions(configuration, extensions),
             sources=sources,
             tls_status=lambda: tls_status(configuration, self.tls),
             configuration_status=self.reloader.status,
@@ -132,21 +127,6 @@ class Server(ConfiguredNode):
             resolver=self._platform.resolver,
             on_failure=loop.fail,
             tls=self.tls,
-        )
-
-    def apply(
-        self, configuration: NodeConfiguration, resources: Mapping[str, Resource], sources: Mapping[str, Source]
-    ) -> None:
-        before, self.configuration = self.configuration, configuration
-        # A program may override the retry policy of single effects of a configured resource.
-        policies = dict(self._extensions.retry_policies)
-        for name in resources.keys() & policies.keys():
-            policies[name] = replace(retry_policy(configuration.resources[name]), by_effect=policies[name].by_effect)
-        self._extensions = replace(self._extensions, retry_policies=policies)
-        self.reconfigure(
-            _settings(configuration, self._extensions),
-            {**dict.fromkeys(name for name in before.resources if name not in configuration.resources), **resources},
-            {**dict.fromkeys(name for name in before.sources if name not in configuration.sources), **sources},
         )
 
     def client(self, *, token: str = "", on_behalf_of: Certificate | None = None) -> Client:
@@ -245,33 +225,22 @@ def _settings(configuration: NodeConfiguration, extensions: Extensions) -> Setti
         chunk_bytes=configuration.snapshots.chunk_bytes,
         lease_reads=extensions.lease_reads,
     )
-    retry, activation, dispatch = {}, {}, {}
-    for name, each in configuration.resources.items():
-        retry[name] = retry_policy(each)
-        activation[name] = ActivationPolicy(each.required, each.activation_timeout_ns, each.before_activation)
-        dispatch[name] = DispatchPolicy(
-            concurrency=each.calls_at_once,
-            slow_start=each.slow_start,
-            horizon_ns=each.dispatch_horizon_ns,
-            on_dead=OnDead(each.on_dead_name),
-            interval_ns=each.interval_ns or 0,
-            burst=burst_of(each.interval_ns, each.burst),
-            limits=Limits(each.max_pending, each.max_pending_bytes),
-        )
     return Settings(
         options=options,
         peer_address=dialable(configuration.node.advertise or configuration.node.peer),
         client_address=configuration.node.client,
         peers=configuration.peers,
-        retry_policies={**retry, **extensions.retry_policies},
-        activation_policies={**activation, **extensions.activation_policies},
-        dispatch_policies={**dispatch, **extensions.dispatch_policies},
         retention=Retention(configuration.outbox.retention_ns, configuration.outbox.retention_count),
-        on_end=checked_on_end(configuration, extensions),
+        foreign_on_end={
+            (name, effect): on_end
+            for name, declared in extensions.declared.items()
+            if name not in configuration.resources and name not in extensions.resources
+            for effect, on_end in declared.on_end.items()
+        },
         segment_bytes=configuration.storage.segment_bytes,
         low_bytes=configuration.storage.low_bytes,
         snapshots_kept=configuration.snapshots.kept,
         initial_level=configuration.cluster.initial_level,
         log_commands=Lines(configuration.node.log_commands),
-        definitions_digest=definitions_digest(configuration, extensions.definitions),
+        definitions_digest=definitions_digest(configuration, extensions.described),
     )

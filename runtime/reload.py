@@ -9,21 +9,21 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
 from ..raft.api.method import Reply, serves
 from ..raft.api.reload import Reloaded, ReloadNode
 from ..raft.api.status import Check, ConfigurationStatus
 from ..raft.core.errors import ConfigurationError, TransportError
+from ..raft.effects.definition import Definition
 from ..raft.logs import get_logger
-from ..raft.ports import Resource
 from ..resources.common.secret_files import POLL_S, file_contents, secret_files
 from .config import NodeConfiguration, definitions_digest
 from .config_changes import applicable, only, parts_of
 from .config_file import load
 from .configured_node import ConfiguredNode
-from .definitions import Findings, checked_on_end, examine, make_resources, make_sources
+from .definitions import Findings, check_on_end, examine, make_definitions, make_sources
 from .extensions import Extensions
 from .sources.coordinator import Source
 
@@ -46,10 +46,11 @@ class Change:
     """A validated configuration change, with its new adapters already built."""
 
     configuration: NodeConfiguration
+    digest: str
     secrets: Secrets
-    resources: dict[str, Resource]
-    sources: dict[str, Source]
-    """The new and changed sources. ``resources`` likewise holds only the new and changed resources."""
+    definitions: dict[str, Definition | None]
+    sources: dict[str, Source | None]
+    """The new and changed sources, and None for each removed one. ``definitions`` holds the same for resources."""
     renewed: list[str]
     needs_restart: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
@@ -135,7 +136,7 @@ class Reloader:
                 draining=[],
                 needs_restart=change.needs_restart,
                 warnings=change.warnings,
-                definitions_digest=definitions_digest(change.configuration, self._extensions.definitions),
+                definitions_digest=change.digest,
             )
             if dry_run:
                 return result
@@ -167,13 +168,26 @@ class Reloader:
             for part, each in sorted(parts_of(wanted).items())
             if each != before.get(part) or secrets.get(part) != self._secrets.get(part)
         ]
-        checked_on_end(wanted, self._extensions)
+        check_on_end(wanted, self._extensions)
         findings = examine(only(wanted, renewed))
         if findings.errors:
             raise ConfigurationError("its definitions cannot be used", tried=findings.errors)
-        change = _make(wanted, renewed, secrets)
+        change = self._make(wanted, renewed, secrets)
         change.needs_restart, change.warnings = needs_restart, findings.warnings
         return change
+
+    def _make(self, wanted: NodeConfiguration, renewed: list[str], secrets: Secrets) -> Change:
+        running, new = self._node.configuration, only(wanted, renewed)
+        # The program's own resources stay as they are.
+        definitions = make_definitions(new, replace(self._extensions, resources={}))
+        return Change(
+            wanted,
+            definitions_digest(wanted, self._extensions.described),
+            secrets,
+            {name: None for name in running.resources if name not in wanted.resources} | definitions,
+            {name: None for name in running.sources if name not in wanted.sources} | make_sources(new, os.environ),
+            renewed,
+        )
 
     def _refusal(self, error: ConfigurationError) -> ConfigurationError:
         node, source = self._node.configuration.node.id, self._node.configuration.source
@@ -184,8 +198,10 @@ class Reloader:
         )
 
     def _apply(self, change: Change) -> None:
-        before, self._secrets = self._node.configuration, change.secrets
-        self._node.apply(change.configuration, change.resources, change.sources)
+        node, self._secrets = self._node, change.secrets
+        before, node.configuration = node.configuration, change.configuration
+        settings = replace(node.settings, peers=change.configuration.peers, definitions_digest=change.digest)
+        node.reconfigure(settings, change.definitions, change.sources)
         self.on_change(before, change.configuration)
 
     def _forget_findings(self, parts: list[str]) -> None:
@@ -237,7 +253,7 @@ class Reloader:
     async def _renew(self, part: str, contents: tuple[str, ...]) -> None:
         secrets = {**self._secrets, part: contents}
         try:
-            change = await self._blocking(lambda: _make(self._node.configuration, [part], secrets))
+            change = await self._blocking(lambda: self._make(self._node.configuration, [part], secrets))
         except ConfigurationError as error:
             text = f"{error.message}; the previous secret is still in use"
             if self._secret_errors.get(part) != text:
@@ -260,8 +276,3 @@ class Reloader:
 
 def _read_secrets(configuration: NodeConfiguration) -> Secrets:
     return {part: file_contents(each) for part, each in parts_of(configuration).items() if any(secret_files(each))}
-
-
-def _make(configuration: NodeConfiguration, renewed: list[str], secrets: Secrets) -> Change:
-    new = only(configuration, renewed)
-    return Change(configuration, secrets, make_resources(new, os.environ), make_sources(new, os.environ), renewed)

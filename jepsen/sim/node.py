@@ -11,6 +11,7 @@ from ...raft.core.entry import Entry
 from ...raft.core.events import Actions, Event, Role
 from ...raft.core.invariants import summarize
 from ...raft.core.step import Raft
+from ...raft.effects.definition import Definition
 from ...raft.node.apply.machines import Applier
 from ...raft.ports import Machine
 from ...runtime.assembly import Ports, Settings, WiredNode
@@ -82,23 +83,18 @@ class SimNode(WiredNode):
             transport=partial(SimTransport, world.network, process, directory),
             runner=lambda name: self.runners.setdefault(name, SimRunner(process.loop, process.thread(), host.sync_ns)),
             runtime=lambda: SimRuntime(process.loop, self.effects_thread),
-            resources=self._connect_resources,
+            definitions=self._definitions,
             machine=self.registers,
             log_writer=lambda store: LogWriter(store, process.thread(), host.sync_ns, on_sync=self._synced),
             core=partial(SimRaft, world, self),
             applier=partial(SimApplier, world, self),
         )
-        specs = [outside.spec for outside in world.resources.values()]
         settings = Settings(
             options=world.options,
             peer_address=peer_address(self.name),
             client_address=client_address(self.name),
             peers={name: peer_address(name) for name in world.first_members if name != self.name},
-            retry_policies={spec.name: spec.policy for spec in specs},
-            activation_policies={spec.name: spec.activation for spec in specs},
-            dispatch_policies={spec.name: spec.dispatch for spec in specs},
             retention=world.retention,
-            on_end=world.on_end,
             segment_bytes=world.disk_settings.segment_bytes,
             initial_level=world.level,
         )
@@ -113,11 +109,19 @@ class SimNode(WiredNode):
             for name, outside in self._world.resources.items()
         }
 
+    def _definitions(self) -> dict[str, Definition]:
+        definitions = {}
+        for name, client in self._connect_resources().items():
+            spec = self._world.resources[name].spec
+            on_end = {effect: each for (resource, effect), each in self._world.on_end.items() if resource == name}
+            definitions[name] = Definition(client, spec.policy, spec.dispatch, spec.activation, on_end)
+        return definitions
+
     def reload(self, name: str, *, remove: bool = False) -> None:
         """Give a resource a new adapter, as a change of its definition does, or remove it."""
         if self.up:
-            resources = {name: None if remove else self._connect_resources()[name]}
-            self.process.loop.call_soon(self.reconfigure, self.settings, resources, {})
+            changes = {name: None if remove else self._definitions()[name]}
+            self.process.loop.call_soon(self.reconfigure, self.settings, changes, {})
 
     def start(self) -> None:
         self.transport.start()

@@ -1,11 +1,10 @@
-"""The state that outlives a term of leadership: the node's ports, and each resource's policies and counters."""
+"""The state that outlives a term of leadership: the node's ports, and each resource's definition and counters."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
-from typing import NamedTuple
+from dataclasses import dataclass, field
 
 from ..api.health import Pause
 from ..core.on_end import OnEndByEffect
@@ -13,28 +12,18 @@ from ..core.token import FencingToken
 from ..outbox.codec import OutcomeRow, Retention
 from ..outbox.machine import OutboxMachine
 from ..ports import Clock, Randomness, Resource
+from .definition import Definition
 from .late_successes import LateSuccesses
 from .measures import ResourceMeasures
-from .policy import ActivationPolicy, DispatchPolicy, RetryPolicy
 from .proposing import NodeLoop
 from .runtime import EffectsRuntime
 
 
-class Definition(NamedTuple):
-    """A resource as the configuration describes it."""
-
-    resource: Resource
-    retry_policy: RetryPolicy
-    dispatch_policy: DispatchPolicy
-    activation_policy: ActivationPolicy
-
-
 @dataclass(slots=True)
 class ManagedResource:
-    resource: Resource
-    retry_policy: RetryPolicy
-    dispatch_policy: DispatchPolicy
-    activation_policy: ActivationPolicy
+    """A definition that is in force, with the state that it keeps from one term to the next."""
+
+    definition: Definition
     measures: ResourceMeasures
     executing: int = 0
     """The number of running ``execute`` calls. A hung call from an earlier term also uses up the concurrency limit."""
@@ -43,23 +32,27 @@ class ManagedResource:
     outgoing: bool = False
     """Whether a reload is replacing or removing the resource. No new attempts start meanwhile."""
 
+    @property
+    def resource(self) -> Resource:
+        return self.definition.resource
+
 
 @dataclass(slots=True, kw_only=True)
 class EffectsContext:
     node_id: str
     node_loop: NodeLoop
     machine: OutboxMachine
-    resources: dict[str, ManagedResource]
+    resources: dict[str, ManagedResource] = field(default_factory=dict)
     pauses: Callable[[], Mapping[str, Pause]]
     """Returns the pauses that operators have set, by resource."""
     retention: Retention
-    on_end: OnEndByEffect
-    """The ``on_end`` definitions in this node's configuration. A reload replaces the mapping and never mutates it."""
+    on_end: OnEndByEffect = field(default_factory=dict)
+    """The ``on_end`` of the newest definitions, also of those that wait. It is replaced, and never mutated."""
     require_level: Callable[[str, int], None]
     runtime: EffectsRuntime
     clock: Clock
     randomness: Randomness
     loop: asyncio.AbstractEventLoop
-    stale_refusals: dict[str, int]
-    late: LateSuccesses
+    stale_refusals: dict[str, int] = field(default_factory=dict)
+    late: LateSuccesses = field(default_factory=LateSuccesses)
     on_late: Callable[[str, FencingToken, list[OutcomeRow]], None]

@@ -30,13 +30,11 @@ from ..values import suggested
 from .activation import ActivationState, StageClock
 from .authority import Authority
 from .batch import checked_fence, text_of
-from .context import Definition, EffectsContext, ManagedResource
+from .context import EffectsContext
+from .definition import Definition
 from .explanations import is_behind_scheduled, own_reason, pause_warnings
-from .late_successes import LateSuccesses
 from .limits import backlog_status
-from .measures import ResourceMeasures
 from .modes import ModeCalls, seen_mode
-from .policy import ActivationPolicy, DispatchPolicy, RetryPolicy
 from .proposing import NodeLoop
 from .replacements import Replacements
 from .runtime import EffectsRuntime, GuardedRuntime
@@ -57,28 +55,20 @@ class EffectsCoordinator:
         incarnation: int,
         node_loop: NodeLoop,
         machine: OutboxMachine,
-        resources: dict[str, Resource],
-        policies: Mapping[str, RetryPolicy],
         runtime: EffectsRuntime,
         clock: Clock,
         randomness: Randomness,
         loop: asyncio.AbstractEventLoop,
-        activation_policies: Mapping[str, ActivationPolicy],
-        dispatch_policies: Mapping[str, DispatchPolicy],
         pauses: Callable[[], Mapping[str, Pause]],
         retention: Retention,
-        on_end: OnEndByEffect,
+        foreign_on_end: OnEndByEffect,
         require_level: Callable[[str, int], None],
     ) -> None:
-        """``holder`` identifies this process, also across restarts. Missing policies take their defaults.
-
-        ``resources`` is updated in place by :meth:`redefine`.
-        """
+        """``holder`` identifies this process, also across restarts. The resources come from :meth:`redefine`."""
         self.holder = holder
         self._incarnation = incarnation
         self._node_loop = node_loop
         self._machine = machine
-        self._resources = resources
         self._runtime = GuardedRuntime(runtime, node_loop.guarded)
         self._clock = clock
         self._loop = loop
@@ -92,50 +82,39 @@ class EffectsCoordinator:
         """The number of drains in progress."""
         self._when_idle: list[Callable[[], None]] = []
         self._handing_over = False
-        self.modes = ModeCalls(self._resources, self._runtime, self._authority)
-        self.measures = {name: ResourceMeasures(clock.monotonic_ns) for name in self._resources}
-        self.stale_refusals = dict.fromkeys(self._resources, 0)
-        """For each resource, how often it has refused this node's token since the node started."""
-        self._managed = {
-            name: ManagedResource(
-                resource,
-                policies[name],
-                dispatch_policies.get(name, DispatchPolicy()),
-                activation_policies.get(name, ActivationPolicy()),
-                self.measures[name],
-            )
-            for name, resource in resources.items()
-        }
         self._context = EffectsContext(
             node_id=node_id,
             node_loop=node_loop,
             machine=machine,
-            resources=self._managed,
             pauses=pauses,
             retention=retention,
-            on_end=on_end,
             require_level=require_level,
             runtime=self._runtime,
             clock=clock,
             randomness=randomness,
             loop=loop,
-            stale_refusals=self.stale_refusals,
-            late=LateSuccesses(),
             on_late=self._keep_late,
         )
-        self.replacements = Replacements(self._context, self._resources, self.measures)
+        self._managed = self._context.resources
+        self.modes = ModeCalls(self._managed, self._runtime, self._authority)
+        self.replacements = Replacements(self._context, foreign_on_end)
+        self.measures = self.replacements.measures
+        self.stale_refusals = self._context.stale_refusals
+        """For each resource, how often it has refused this node's token since the node started."""
 
-    def redefine(self, name: str, definition: Definition | None) -> None:
-        """Add or replace a resource, or remove it if ``definition`` is None. Its running calls are awaited first."""
-        self.replacements.request(name, definition)
-        self._node_loop.wake()
+    def redefine(self, changes: Mapping[str, Definition | None]) -> None:
+        """Add or replace resources, or remove those that are None, each once its running calls have ended.
 
-    def define_on_end(self, on_end: OnEndByEffect) -> None:
-        """Replace the ``on_end`` definitions. If this node leads, they apply to every command that ends from now on."""
-        self._context.on_end = on_end
+        If this node leads, the new ``on_end`` definitions apply to every command that ends from now on.
+        """
+        self.replacements.request(changes)
         if self.acting is not None:
             self.acting.record_definitions()
-            self._node_loop.wake()
+
+    @property
+    def resources(self) -> dict[str, Resource]:
+        """The adapters that are in use."""
+        return {name: managed.resource for name, managed in self._managed.items()}
 
     # -- LoopObserver -----------------------------------------------------------------------------
 
@@ -167,7 +146,8 @@ class EffectsCoordinator:
     def before_turn_ends(self, now: int) -> None:
         tenure = self._tenure
         if self.replacements.waiting:
-            self.replacements.advance(tenure)
+            for name, change in self.replacements.advance(tenure).items():
+                _LOG.info("resource_reloaded", resource=name, change=change)
         if tenure is None:
             return
         wake_ns = tenure.pump()
@@ -245,7 +225,7 @@ class EffectsCoordinator:
         return self._tenure.authority.token if self._tenure is not None else None
 
     def status(self) -> dict[str, ResourceStatus]:
-        return {name: self._status(name, resource) for name, resource in self._resources.items()}
+        return {name: self._status(name, resource) for name, resource in self.resources.items()}
 
     def _status(self, name: str, resource: Resource) -> ResourceStatus:
         counts, managed = self._machine.counts.get(name, {}), self._managed[name]
@@ -259,10 +239,10 @@ class EffectsCoordinator:
             missing_effects=sorted(missing) or UNSET,
             activation=(session.state if session else ActivationState.FOLLOWER).value,
             reloading=session.reloading if session else False,
-            required=managed.activation_policy.required,
+            required=managed.definition.activation.required,
             token=None if token is None else Token.of(token),
             pending=len(self._machine.pending.get(name, ())),
-            backlog=backlog_status(self._machine, name, managed.dispatch_policy.limits),
+            backlog=backlog_status(self._machine, name, managed.definition.dispatch.limits),
             in_flight=session.dispatcher.in_flight if session else 0,
             blocked_lanes=session.dispatcher.queue.blocked_lanes() if session else BlockedLanes(0, []),
             dead=counts.get(CommandState.DEAD, 0),
@@ -280,10 +260,10 @@ class EffectsCoordinator:
 
         Returns the empty string for any other cause.
         """
-        resource = self._resources.get(command.resource)
-        if resource is None:
+        managed = self._managed.get(command.resource)
+        if managed is None:
             return f"this node has no resource {command.resource!r}"
-        if command.effect not in resource.effects:
+        if command.effect not in managed.resource.effects:
             return f"this node's resource {command.resource!r} has no effect {command.effect!r}"
         name = command.resource
         if name in self._context.pauses():
@@ -316,21 +296,21 @@ class EffectsCoordinator:
 
     def limits(self, name: str) -> Limits | None:
         managed = self._managed.get(name)
-        return None if managed is None else managed.dispatch_policy.limits
+        return None if managed is None else managed.definition.dispatch.limits
 
     def startable(self, command: CommandRecord) -> bool:
         """False if the command's resource lacks its effect, or its lane waits for a start time in the future.
 
         A resource that this node does not define proves nothing, because an earlier leader may have defined it.
         """
-        resource = self._resources.get(command.resource)
-        if resource is not None and command.effect not in resource.effects:
+        managed = self._managed.get(command.resource)
+        if managed is not None and command.effect not in managed.resource.effects:
             return False
         pending = self._machine.pending.get(command.resource, {}).values()
         return not is_behind_scheduled(command, pending, self._node_loop.cluster_time_ns())
 
     def has_resource(self, name: str) -> bool:
-        return name in self._resources
+        return name in self._managed
 
     def pause_report(self, name: str, changed: bool) -> api.Paused:
         """The reply to a pause or resume request that has just been applied: how it affects the resource's commands."""
@@ -347,7 +327,7 @@ class EffectsCoordinator:
     def fences(self, request: api.GetFences, reply: Reply[api.Fences]) -> None:
         status = self.status()
         body: dict[str, api.Fence] = {}
-        if not self._resources:
+        if not self._managed:
             reply(api.Fences({}), None)
 
         def answered(name: str, fence: Fence | None, error: BaseException | None) -> None:
@@ -363,7 +343,7 @@ class EffectsCoordinator:
             if len(body) == len(status):
                 reply(api.Fences(dict(sorted(body.items()))), None)
 
-        for name, resource in self._resources.items():
+        for name, resource in self.resources.items():
 
             async def ask(name: str = name, resource: Resource = resource) -> Fence | None:
                 async with bounded(ANSWER_TIMEOUT_S, f"resource {name!r} when asked for its fence"):

@@ -74,8 +74,8 @@ class Dispatcher:
         self._context = context
         self._managed = managed
         self._resource = resource = managed.resource
-        self._policy = managed.retry_policy
-        self._dispatch_policy = dispatch_policy = managed.dispatch_policy
+        self._policy = managed.definition.retry
+        self._dispatch_policy = dispatch_policy = managed.definition.dispatch
         self._proposer = context.node_loop
         self._cluster_time_ns = context.node_loop.cluster_time_ns
         self._authority = authority

@@ -104,7 +104,7 @@ class InDoubtResolver:
     def _finding(self, command: CommandRecord, answer: Answered) -> Finding | None:
         if answer.found is not Found.NOT_APPLIED:
             return Finding.DONE if answer.found is Found.APPLIED else None
-        if command.lost_attempts >= self._managed.retry_policy.of(command.effect).lost_max:
+        if command.lost_attempts >= self._managed.definition.retry.of(command.effect).lost_max:
             return Finding.NOT_DONE  # The command may be crashing its leaders, so do not retry it.
         # If this leader made the last attempt, "not applied" proves nothing: that attempt may still be in flight, and
         # the fence would accept it.

@@ -15,6 +15,7 @@ from ..core.errors import CommandInvalid, ModeUnsupported, NotFound, NotLeader
 from ..logs import get_logger
 from ..ports import FenceMode, ModalResource, ModeReport, ReleasableResource, Resource
 from .authority import Authority
+from .context import ManagedResource
 from .runtime import EffectsRuntime
 
 _log = get_logger(__name__)
@@ -48,7 +49,7 @@ class ModeCalls:
 
     def __init__(
         self,
-        resources: Mapping[str, Resource],
+        resources: Mapping[str, ManagedResource],
         runtime: EffectsRuntime,
         authority: Callable[[], Authority | None],
         time_ns: Callable[[], int] = time.time_ns,
@@ -61,7 +62,7 @@ class ModeCalls:
     def _resource(self, name: str) -> Resource:
         if name not in self._resources:
             raise NotFound(f"this node has no resource {name!r}", next_step="fencepost resource fences")
-        return self._resources[name]
+        return self._resources[name].resource
 
     @serves(ReleaseResource)
     def release(self, request: ReleaseResource, reply: Reply[Release]) -> None:

@@ -1,4 +1,4 @@
-"""Adds, replaces and removes resources while the node runs. Other resources are not affected.
+"""Adds, replaces and removes resources, at the start and while the node runs. Other resources are not affected.
 
 A new leader may take over unfinished attempts because its token is higher. A replacement keeps the token, so neither
 the fence nor the activation entry separates the old adapter's attempts from the new one's. The old adapter therefore
@@ -10,12 +10,15 @@ An attempt that timed out may still reach the target afterwards. That is no diff
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import partial
 
+from ..core.on_end import OnEndByEffect
 from ..logs import get_logger
 from ..ports import Resource
 from .batch import text_of
-from .context import Definition, EffectsContext, ManagedResource
+from .context import EffectsContext, ManagedResource
+from .definition import Definition
 from .measures import ResourceMeasures
 from .tenure import Tenure
 from .timeouts import ANSWER_TIMEOUT_S, bounded
@@ -24,51 +27,58 @@ _LOG = get_logger("fencepost.effects")
 
 
 class Replacements:
-    """Replaces resources after a reload. It also updates ``resources`` and ``measures``, which other code reads."""
+    """The only code that changes the resources of an :class:`EffectsContext`."""
 
-    def __init__(
-        self, context: EffectsContext, resources: dict[str, Resource], measures: dict[str, ResourceMeasures]
-    ) -> None:
+    def __init__(self, context: EffectsContext, foreign_on_end: OnEndByEffect) -> None:
         self._context = context
-        self._resources = resources
-        self._measures = measures
+        self._foreign_on_end = foreign_on_end
+        self.measures: dict[str, ResourceMeasures] = {}
+        """The measures of every resource that this process has had. A reload does not reset them."""
         self.waiting: dict[str, Definition | None] = {}
         """The new definition of each draining resource. None removes the resource."""
         self.count = 0
         """The number of replacements that have finished."""
 
-    def request(self, name: str, definition: Definition | None) -> None:
-        if superseded := self.waiting.get(name):
-            self._close(superseded.resource)
-        self.waiting[name] = definition
-        if managed := self._context.resources.get(name):
-            managed.outgoing = True
+    def request(self, changes: Mapping[str, Definition | None]) -> None:
+        """Begin to drain the changed resources. Their new ``on_end`` does not wait for that."""
+        context = self._context
+        for name, definition in changes.items():
+            if superseded := self.waiting.get(name):
+                self._close(superseded.resource)
+            self.waiting[name] = definition
+            if managed := context.resources.get(name):
+                managed.outgoing = True
+        newest = {name: managed.definition for name, managed in context.resources.items()} | self.waiting
+        context.on_end = {**self._foreign_on_end} | {
+            (name, effect): on_end for name, each in newest.items() if each for effect, on_end in each.on_end.items()
+        }
 
-    def advance(self, tenure: Tenure | None) -> None:
-        """Replace the resources that have drained."""
+    def advance(self, tenure: Tenure | None) -> dict[str, str]:
+        """Replace the resources that have drained. Returns for each whether it was added, changed or removed."""
+        replaced = {}
         for name in list(self.waiting):
             old, session = self._context.resources.get(name), tenure.session(name) if tenure else None
             # Wait for running calls, including any that this node started in an earlier term.
             if (old and old.executing) or (session and (session.claiming or not session.dispatcher.idle)):
                 continue
-            self._replace(name, old, self.waiting.pop(name))
+            new = self.waiting.pop(name)
+            self._replace(name, old, new)
+            replaced[name] = "removed" if not new else "changed" if old else "added"
             if tenure is not None:
                 tenure.renew(name)
+        return replaced
 
     def _replace(self, name: str, old: ManagedResource | None, new: Definition | None) -> None:
         context = self._context
         if new is None:
             context.resources.pop(name, None)
-            self._resources.pop(name, None)
         else:
-            measures = self._measures.setdefault(name, ResourceMeasures(context.clock.monotonic_ns))
+            measures = self.measures.setdefault(name, ResourceMeasures(context.clock.monotonic_ns))
             context.stale_refusals.setdefault(name, 0)
-            context.resources[name] = ManagedResource(*new, measures)
-            self._resources[name] = new.resource
+            context.resources[name] = ManagedResource(new, measures)
         if old is not None:
             self._close(old.resource, successor=new.resource if new else None)
         self.count += 1
-        _LOG.info("resource_reloaded", resource=name, change="removed" if not new else "changed" if old else "added")
 
     def _close(self, resource: Resource, successor: Resource | None = None) -> None:
         """Close a replaced adapter.

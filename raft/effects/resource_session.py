@@ -72,7 +72,7 @@ class ResourceSession:
         added one by one.
         """
         self.claiming = False
-        self._before = managed.activation_policy.before
+        self._before = managed.definition.activation.before
         """The ``before_activation`` hook, or None once it has succeeded."""
         self.claim_failures = 0
         """The number of failures since the last successful effect.
@@ -88,7 +88,7 @@ class ResourceSession:
         """
         self._reloaded = False
         """The session was created by a reload, and has neither become active nor failed yet."""
-        self._backlog_watch = BacklogWatch(name, context.machine, managed.dispatch_policy.limits)
+        self._backlog_watch = BacklogWatch(name, context.machine, managed.definition.dispatch.limits)
         self._was_paused = False
         self._assess_at_ns = 0
 
@@ -99,7 +99,7 @@ class ResourceSession:
     def fill(self) -> Scan:
         """Fill the queue from the replicated state. Commands that arrive meanwhile are added by further passes."""
         self.filling, machine = True, self._context.machine
-        blocks = self._managed.dispatch_policy.on_dead is OnDead.BLOCK
+        blocks = self._managed.definition.dispatch.on_dead is OnDead.BLOCK
         for part in in_slices(machine.dead.get(self.name, {}).values() if blocks else ()):
             for command in part:
                 if command.state is CommandState.DEAD:
@@ -164,7 +164,7 @@ class ResourceSession:
         if previous is not None:
             self.dispatcher.take_over(previous.dispatcher)
             self.last_error, self._was_paused = previous.last_error, previous._was_paused
-            if self._before == previous._managed.activation_policy.before:
+            if self._before == previous._managed.definition.activation.before:
                 self._before = previous._before
 
     @property
@@ -250,7 +250,7 @@ class ResourceSession:
             return f"{name} has asked for a pause, which ends in {until}"
         if throttle.backing_off:
             return f"every call to {name} fails, so it gets one command at a time; the next in {until}"
-        if self._managed.dispatch_policy.interval_ns:
+        if self._managed.definition.dispatch.interval_ns:
             return f"it is queued behind the rate limit of {name}"
         return f"it is queued, and starts as soon as {name} has a call free"
 
@@ -266,7 +266,7 @@ class ResourceSession:
             self.retry = None
         self.claiming = True
         self.enter(ActivationState.FENCING)
-        policy = self._managed.activation_policy
+        policy = self._managed.definition.activation
         if policy.required and self.overdue is None:
             overdue = self._context.node_loop.guarded(self._overdue)
             self.overdue = self._context.loop.call_later(policy.timeout_ns / 1e9, overdue)

@@ -9,6 +9,7 @@ from typing import Any
 
 from ...raft.core.backlog_limits import Limits
 from ...raft.core.errors import ConfigurationError
+from ...raft.effects.definition import Definition
 from ...raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
 from ...raft.ports import Guarantee, Resource
 from ...raft.times import Duration, duration_ns
@@ -65,8 +66,9 @@ class Attached:
     horizon_ns: int = HORIZON_NS
     dispatch: DispatchPolicy = field(default_factory=DispatchPolicy)
 
-    def activation_policy(self) -> ActivationPolicy:
-        return ActivationPolicy(self.required, duration_ns(self.activation_timeout_s))
+    def definition(self, cluster_id: str) -> Definition:
+        activation = ActivationPolicy(self.required, duration_ns(self.activation_timeout_s))
+        return Definition(self.make(cluster_id), self.retry.policy(), self.dispatch, activation)
 
     def described(self, effects: Mapping[str, Effect[Any, Any]]) -> dict[str, Any]:
         """The resource's definition as JSON values, which nodes compare to detect mismatched configurations."""

@@ -16,7 +16,7 @@ from ...raft.api.resources import Paused
 from ...raft.core.backlog_limits import Limits
 from ...raft.core.errors import ConfigurationError, FencepostError
 from ...raft.core.on_end import OnEnd
-from ...raft.effects.policy import RetryPolicy
+from ...raft.effects.definition import Definition
 from ...raft.handlers import EffectContext
 from ...raft.logs import get_logger
 from ...raft.metadata import check_metadata
@@ -29,8 +29,8 @@ from ...resources.python.around import AroundHook
 from ...resources.python.runner import HandlerRunner
 from ...resources.sqlite.adapter import SqliteEffect, SqliteResource
 from ...transport.client.command import id_text
-from ..config import NodeConfiguration, retry_policy
-from ..extensions import Extensions
+from ..config import NodeConfiguration
+from ..extensions import Declared, Extensions
 from ..operation_ids import new_operation_id
 from .definitions import Attached, ResourceFactory, Retry, dispatch_policy, python_effect, runnable
 from .effects import Definer, Effect, result_type_of
@@ -431,45 +431,34 @@ class Outbox:
             self._submitter = self._owner_loop = None
 
     def _add_to(self, extensions: Extensions, configuration: NodeConfiguration) -> Extensions:
-        """Add the resources and their policies to a starting node. Raises :class:`ConfigurationError`."""
+        """Add the definitions to a starting node. Raises :class:`ConfigurationError`."""
         if twice := sorted(set(self._attached) & set(configuration.resources)):
             raise ConfigurationError(f"resources {twice} are defined in {configuration.source} and in the outbox")
         self._threads = extensions.platform.threads
         return replace(
             extensions,
-            resources=self._resources(configuration.cluster.id),
-            retry_policies=self._retry_policies(configuration),
-            activation_policies={name: each.activation_policy() for name, each in self._attached.items()},
-            on_end={
-                (resource, name): effect.on_end
+            resources={name: self._definition(name, configuration.cluster.id) for name in self._attached},
+            declared={
+                resource: Declared(
+                    retry={name: each.retry for name, each in effects.items() if each.retry},
+                    on_end={name: each.on_end for name, each in effects.items() if each.on_end},
+                )
                 for resource, effects in self._effects.items()
-                for name, effect in effects.items()
-                if effect.on_end is not None
             },
-            dispatch_policies={name: each.dispatch for name, each in self._attached.items()},
             runtime=self._runtime,
-            definitions=self._described(),
+            described=self._described(),
         )
 
-    def _resources(self, cluster_id: str) -> dict[str, Resource]:
-        resources = {name: attached.make(cluster_id) for name, attached in self._attached.items()}
-        for name, made in resources.items():
-            unknown = sorted(set(self._effects.get(name, ())) - made.effects)
-            if unknown or made.name != name:
-                raise ConfigurationError(
-                    f"resource {name!r} is attached as {made.name!r} and has no effects {unknown}",
-                    next_step="declare only effects that it has, and attach it under its own name",
-                )
-        return resources
-
-    def _retry_policies(self, configuration: NodeConfiguration) -> dict[str, RetryPolicy]:
-        """The policies of the configured and the attached resources, with each effect's override."""
-        policies = {name: retry_policy(each) for name, each in configuration.resources.items()}
-        policies |= {name: each.retry.policy() for name, each in self._attached.items()}
-        for name, policy in policies.items():
-            overrides = {each.name: each.retry for each in self._effects.get(name, {}).values() if each.retry}
-            policies[name] = replace(policy, by_effect=overrides)
-        return policies
+    def _definition(self, name: str, cluster_id: str) -> Definition:
+        definition = self._attached[name].definition(cluster_id)
+        made = definition.resource
+        unknown = sorted(set(self._effects.get(name, ())) - made.effects)
+        if unknown or made.name != name:
+            raise ConfigurationError(
+                f"resource {name!r} is attached as {made.name!r} and has no effects {unknown}",
+                next_step="declare only effects that it has, and attach it under its own name",
+            )
+        return definition
 
     def _described(self) -> dict[str, Any]:
         """The definitions as JSON values by resource name. Nodes compare them to detect mismatched configurations."""

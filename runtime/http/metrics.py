@@ -165,7 +165,7 @@ def _commands(out: _Scrape, node: WiredNode) -> None:
     machine, service, retention = node.machine, node.service, node.machine.retention
 
     def label(resource: str) -> str:
-        return resource if resource in node.resources else ELSEWHERE
+        return resource if node.effects.has_resource(resource) else ELSEWHERE
 
     def add_totals(family: _Family, by: str, counts: Iterable[tuple[tuple[str, object], int]]) -> None:
         totals: Counter[tuple[str, str]] = Counter()

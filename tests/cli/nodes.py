@@ -15,6 +15,7 @@ import uvloop
 from fencepost import Command, FencepostError, Guarantee, PythonEffect, PythonResource, Retryable, SyncClient, Wait
 from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.jepsen.cluster.servers import free_port
+from fencepost.raft.effects.definition import Definition
 from fencepost.raft.effects.policy import RetryPolicy
 from fencepost.raft.outbox.codec import decode_submission
 from fencepost.raft.ports import Answer, AnswerStatus
@@ -185,15 +186,13 @@ class Cluster:
             raise ConnectionResetError("no answer")
 
         effects = {handler.__name__: PythonEffect(handler) for handler in (pay, decline, crash)}
+        bank = PythonResource("bank", effects, guarantee=Guarantee.NAKED, allow_duplicates=True)
+        mail = PythonResource("mail", effects, guarantee=Guarantee.KEYED, horizon_ns=0)
         return Extensions(
             resources={
-                "bank": PythonResource("bank", effects, guarantee=Guarantee.NAKED, allow_duplicates=True),
-                "mail": PythonResource("mail", effects, guarantee=Guarantee.KEYED, horizon_ns=0),
-            },
-            retry_policies={
-                "bank": RetryPolicy(max_attempts=1),
-                "mail": RetryPolicy(backoff_ns=1000 * _DAY_NS, backoff_max_ns=1000 * _DAY_NS),
-            },
+                "bank": Definition(bank, RetryPolicy(max_attempts=1)),
+                "mail": Definition(mail, RetryPolicy(backoff_ns=1000 * _DAY_NS, backoff_max_ns=1000 * _DAY_NS)),
+            }
         )
 
     def call(self, method: str, **parameters: Any) -> Any:

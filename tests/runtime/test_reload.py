@@ -236,8 +236,9 @@ async def test_a_changed_secret_file_is_used_and_an_empty_one_is_not(alone):
         await until(lambda: alone.node.reloader.status().problems)
         assert "token is empty; the previous secret is still in use" in (await alone.status()).configuration.problems[0]
         await alone.run("2", "api")
+        adapter = alone.node.resources["api"]
         token.write_text("Bearer two")
-        await until(lambda: alone.node.effects.replacements.count)
+        await until(lambda: alone.node.resources["api"] is not adapter)
         await alone.run("3", "api")
     assert [sorted(each) for each in seen] == [
         [f"authorization: bearer {n}", "x-key: k1"] for n in ("one", "one", "two")

@@ -1,7 +1,6 @@
 """Leaders deliver a follow-up each time a command ends, across failovers, restores and configuration reloads."""
 
 import json
-from dataclasses import replace
 
 import pytest
 
@@ -64,7 +63,8 @@ def test_new_follow_up_definitions_apply_to_commands_that_end_afterwards():
     with shop(on_end={}) as world:
         leader = world.lead("n1")
         for name, on_end in (("before", {}), ("during", ON_END), ("after", {})):
-            leader.process.loop.call_soon(leader.effects.define_on_end, on_end)
+            world.on_end = on_end
+            leader.reload("ledger")
             world.done(leader, name)
         world.settle()
         assert delivered(world, leader) == [("during", "succeeded")]
@@ -72,9 +72,12 @@ def test_new_follow_up_definitions_apply_to_commands_that_end_afterwards():
 
 def test_leader_keeps_follow_up_definitions_of_a_resource_that_it_lacks():
     with shop() as world:
-        world.lead("n1").process.loop.call_soon(world.nodes["n1"].effects.define_on_end, {("gone", "x"): TARGET})
+        world.lead("n1")
+        world.nodes["n2"].reload("ledger", remove=True)
         world.advance(0.1)
-        assert world.lead("n2").machine.on_end == {("gone", "x"): TARGET, **ON_END}
+        leader = world.lead("n2")
+        world.advance(0.1)
+        assert (list(leader.resources), leader.machine.on_end) == (["shop"], ON_END)
 
 
 def test_commands_with_follow_ups_wait_for_feature_level_3_and_say_why():
@@ -115,7 +118,7 @@ def test_command_gets_its_follow_up_even_if_its_resource_is_removed_while_it_run
         ledger.hold_after = True
         world.done(leader, "a", wait=Wait.COMMITTED)
         world.until(lambda: ledger.held)
-        leader.process.loop.call_soon(leader.reconfigure, replace(leader.settings, on_end={}), {"ledger": None}, {})
+        leader.reload("ledger", remove=True)
         world.advance(0.1)
         ledger.release()
         world.settle()

@@ -12,6 +12,9 @@ from fencepost.raft.api.resources import SetMode
 from fencepost.raft.core.errors import CommandInvalid, FencepostError, ModeUnsupported, NotFound, NotLeader
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.effects.authority import Authority
+from fencepost.raft.effects.context import ManagedResource
+from fencepost.raft.effects.definition import Definition
+from fencepost.raft.effects.measures import ResourceMeasures
 from fencepost.raft.effects.modes import ModeCalls, seen_mode
 from fencepost.raft.ports import OFF, FenceMode, ModeReport
 from fencepost.resources.file.adapter import FileResource
@@ -53,7 +56,8 @@ class Now:
 
 
 def calls(resource: Any, authority: Authority | None = None) -> ModeCalls:
-    return ModeCalls({"r": resource}, Now(), lambda: authority, lambda: 7)
+    managed = ManagedResource(Definition(resource), ResourceMeasures(lambda: 0))
+    return ModeCalls({"r": managed}, Now(), lambda: authority, lambda: 7)
 
 
 def leading() -> Authority:

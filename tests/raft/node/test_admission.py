@@ -106,7 +106,9 @@ def test_backlog_is_reported_before_it_reaches_the_limit(world):
 
 def test_commands_are_refused_while_their_follow_up_resource_is_at_its_limit(world):
     leader = world.leader()
-    leader.effects.define_on_end({("other", "credit"): OnEnd("ledger", "credit", ("succeeded",))})
+    world.on_end = {("other", "credit"): OnEnd("ledger", "credit", ("succeeded",))}
+    leader.reload("other")
+    world.advance(0.1)
     assert codes(world, commands("abc"), commands("x", "other")) == ["", "", "", ""]
     world.until(lambda: len(leader.machine.pending["ledger"]) == 4)
     answer = world.answer(world.submit(leader, "y", resource="other")[0])

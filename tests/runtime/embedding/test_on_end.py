@@ -1,6 +1,7 @@
 """Follow-ups of the effects of an embedded outbox. These run on virtual time."""
 
 import asyncio
+from datetime import timedelta
 
 import pytest
 
@@ -33,6 +34,24 @@ def test_follow_up_handler_is_told_how_each_command_ended():
         ("a", "succeeded", 5, "ch_1", False),
         ("b", "failed", -5, None, True),
     ]
+
+
+def test_a_declared_follow_up_is_sent_even_if_no_node_has_the_commands_resource():
+    outbox, endings = Outbox(), asyncio.Queue()
+    outbox.handlers("shop", guarantee="keyed")
+
+    @outbox.effect("settle", resource="shop", payload=Ending)
+    async def settle(context, ending) -> None:
+        endings.put_nowait(ending)
+
+    charge = outbox.declare("charge", resource="bank", payload=int, on_end=settle)
+
+    async def main():
+        async with Cluster(1, outbox=lambda: outbox), asyncio.timeout(60):
+            await outbox.submit(charge, 5, id="a", deadline=timedelta(seconds=5))
+            return await endings.get()
+
+    assert simulate(main()).command_id == "a"
 
 
 @pytest.mark.parametrize(
