@@ -11,6 +11,7 @@ from typing import Any, Protocol
 
 from ..raft.core.errors import CommandInvalid, FencepostError, FrameInvalid
 from ..raft.ports import Answer, AnswerStatus, ProposeRequest, RequestHandler, SubmitRequest
+from ..raft.ports.clients import COMMIT_NOTICE
 from ..raft.principal import ANONYMOUS, Certificate, Principal, Unauthenticated
 from .address import dialable
 from .server import AcceptedConnection, Port
@@ -164,7 +165,7 @@ class ClientConnection(AcceptedConnection):
         """Send these answers, in one frame unless they are large. If the connection has closed, they are dropped."""
         if self.closed or not answers:
             return
-        self._unanswered -= len(answers)
+        self._unanswered -= sum([answer.status != COMMIT_NOTICE for answer in answers])
         self._unsent.append(answers)
         self._flush()
 

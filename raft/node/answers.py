@@ -23,6 +23,7 @@ from ..outbox.record import AT_REST, TERMINAL, CommandRecord
 from ..outbox.revival import may_be_revived
 from ..outbox.uncertainty import is_uncertain_dead_letter
 from ..ports import Answer, AnswerStatus, Connection, Wait
+from ..ports.clients import COMMIT_NOTICE, DONE_WITH_NOTICE
 from .admin.calls import request_failure
 from .admission import Admission
 from .loop import RaftLoop
@@ -186,8 +187,8 @@ class ClientAnswers(LoopObserver):
         if reused:
             status = int(AnswerStatus.REFUSED)
             detail = f"operation id {command.operation_id!r} belongs to another command, at index {command.index}"
-            self.queue(connection, _error_answer(request_id, command, False, status, "OPERATION_ID_REUSED", detail))
-        elif wait != _UNTIL_DONE or command.state in TERMINAL:
+            self.queue(connection, _answer_about(request_id, command, False, status, "OPERATION_ID_REUSED", detail))
+        elif wait < _UNTIL_DONE or command.state in TERMINAL:
             self._answers[connection].append(_done_answer(request_id, command, replayed))
         elif command.state is _IN_DOUBT:
             self.queue(connection, _unknown_answer(request_id, command, replayed, _doubt(command)))
@@ -196,6 +197,8 @@ class ClientAnswers(LoopObserver):
             self.queue(connection, _unknown_answer(request_id, command, replayed, "but this node is not the leader"))
         elif connection not in self._gone:
             self._done_waiters.setdefault(command.index, []).append((connection, request_id, replayed))
+            if wait == DONE_WITH_NOTICE:
+                self.queue(connection, _answer_about(request_id, command, replayed, COMMIT_NOTICE, "", ""))
 
     def _is_uncertain(self, command: CommandRecord) -> bool:
         term, now_ns = self._loop.raft.current_term, self._loop.cluster_time_ns()
@@ -239,7 +242,7 @@ def _doubt(command: CommandRecord) -> str:
     return f"and in doubt: {command.error or 'its leader was lost during the attempt'}"
 
 
-def _error_answer(
+def _answer_about(
     request_id: int, command: CommandRecord, replayed: bool, status: int, code: str, detail: str
 ) -> Answer:
     index, term, state = command.index, command.term, command.state.value
@@ -248,7 +251,7 @@ def _error_answer(
 
 def _unknown_answer(request_id: int, command: CommandRecord, replayed: bool, why: str) -> Answer:
     detail = f"committed at index {command.index}, {why}"
-    return _error_answer(request_id, command, replayed, AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", detail)
+    return _answer_about(request_id, command, replayed, AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", detail)
 
 
 def _done_answer(request_id: int, command: CommandRecord, replayed: bool) -> Answer:

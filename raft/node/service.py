@@ -31,6 +31,12 @@ from .budget import WorkQueue
 from .loop import RaftLoop
 from .reads import LocalReads
 
+LANE_READS_MAX = 256
+"""For this many commands with a lane, a frame reads the archive at once instead of leaving that to a later turn.
+
+The archive's check in memory takes a new id for a known one now and then. Put off, that command would lose its place.
+"""
+
 _UNTIL_DONE = int(Wait.DONE)
 _DEAD, _LEADER = CommandState.DEAD, Role.LEADER
 _body = itemgetter(-1)
@@ -101,6 +107,7 @@ class ClientService(ClientAnswers):
         resident, archive = self._machine.by_id.get, self._machine.archive
         entry_bytes_max = self._loop.raft.options.entry_bytes_max
         low_level, level_unknown = self._machine.level < METADATA_LEVEL, False
+        lane_reads = 0
         for request_id, wait, body in requests:
             key = (connection, request_id, wait)
             record = None
@@ -110,7 +117,9 @@ class ClientService(ClientAnswers):
                     authorize(command)
                 record = resident(command.operation_id)
                 if record is None and archive.may_hold(command.operation_id):
-                    if not may_read:
+                    if command.lane and lane_reads < LANE_READS_MAX:
+                        lane_reads += 1
+                    elif not may_read:
                         self._repeat(connection, SubmitRequest(request_id, wait, body))
                         continue
                     record = archive.get(command.operation_id)

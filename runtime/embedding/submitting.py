@@ -106,6 +106,7 @@ class Submissions:
             elsewhere=lambda left_s: self._client.submit(command, wait=wait, timeout_s=left_s),
             operation_id=command.operation_id,
             repeats=False,  # The client already retries until the deadline.
+            ordered=bool(command.lane) and wait is Wait.COMMITTED,
         )
         return await self._retry(tries, lambda answer: answer, timeout_s)
 
@@ -134,7 +135,7 @@ class Submissions:
             if self._ended is not None:
                 raise unknown or self._ended
             try:
-                if self._raft.role is Role.LEADER:
+                if self._raft.role is Role.LEADER and not tries.ordered:
                     answer = await self._here(tries, deadline)
                     if answer.status == AnswerStatus.DONE:
                         return read(answer)
@@ -172,6 +173,8 @@ class _Tries:
     operation_id: str
     repeats: bool
     """Whether to retry after an unknown outcome."""
+    ordered: bool = False
+    """Whether the command takes a place in a lane. It then always goes through the client, which keeps that order."""
 
     def unknown(self, why: str) -> OutcomeUnknown:
         if self.operation_id:

@@ -192,12 +192,18 @@ class Session:
     token: str = field(repr=False)
     certificate: Certificate | None
 
-    async def submit(self, command: Command, wait: Wait, timeout_s: float) -> Answer:
-        """Raises what :meth:`Client.submit` raises."""
+    async def submit(self, command: Command, wait: Wait, timeout_s: float, turn: asyncio.Lock | None = None) -> Answer:
+        """Raises what :meth:`Client.submit` raises.
+
+        Commands of one lane that are submitted together share a ``turn``. This node may turn a later one away at once,
+        and lose an earlier one afterwards. Taking turns hands them to the client in order, which it then keeps.
+        """
         first = _Reply()
         deadline, abandon = self.start(command, wait, timeout_s, partial(first.reply, 0))
         try:
-            return await self.settle(command, wait, deadline, await first)
+            async with turn or nullcontext():
+                answer = await first
+            return await self.settle(command, wait, deadline, answer)
         except asyncio.CancelledError:
             abandon()
             raise
@@ -231,8 +237,10 @@ class Session:
         if answer.state == CommandState.IN_DOUBT:
             raise _unknown(command, answer.detail)
         try:
+            if (left_s := deadline - loop.time()) <= 0.001:
+                raise Busy(f"it was not accepted in time: {answer.detail or answer.code}", next_step="retry")
             async with self.backend.client(self) as client:
-                return await client.submit(command, wait=wait, timeout_s=max(deadline - loop.time(), 0.001))
+                return await client.submit(command, wait=wait, timeout_s=left_s)
         except FencepostError as error:
             unknown = _unknown(command, answer.detail) if answer.status == AnswerStatus.UNKNOWN else None
             raise after_unknown(unknown, error)  # noqa: B904 - the result is ``error`` or is caused by it

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from collections import defaultdict
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from datetime import datetime
@@ -247,6 +248,7 @@ async def submit_batch(call: ApiRequest) -> StreamingResponse:
 
 async def _batch(call: ApiRequest, data: bytes, key: str | None, timeout_s: float) -> AsyncIterator[bytes]:
     stopped: FencepostError | None = None
+    turns: defaultdict[tuple[str, str], asyncio.Lock] = defaultdict(asyncio.Lock)
     command_in = partial(command_of, None, call.query.generate_id, trace_of(call))
 
     def parse(first: int, window: bytes) -> dict[int, codec.Command | CommandInvalid]:
@@ -266,7 +268,8 @@ async def _batch(call: ApiRequest, data: bytes, key: str | None, timeout_s: floa
         if skip is not None:
             return _failed_line(number, skip, id=command.operation_id)
         try:
-            answer = await call.session.submit(command, WAITS[call.query.wait], timeout_s)
+            turn = turns[command.resource, command.lane] if command.lane else None
+            answer = await call.session.submit(command, WAITS[call.query.wait], timeout_s, turn)
         except FencepostError as error:
             if error.outcome is not Outcome.REFUSED:
                 # Stop the batch: later lines could overtake this one in its lane, and each would wait for the timeout.

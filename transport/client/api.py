@@ -125,6 +125,9 @@ class Client(AdminClient):
         reuse the operation id, so the cluster deduplicates them. A command that was executed and failed does not raise:
         its answer has the ``code`` COMMAND_FAILED.
 
+        Concurrent submissions to one lane run in the order of the calls, also if some have to be retried. If one of
+        them ends without being committed or refused, those that wait behind it fail too.
+
         Raises :class:`CommandInvalid` or :class:`OperationIdReused` (refused); :class:`NoEndpoint`, :class:`NoLeader`,
         :class:`Busy` or :class:`LeadershipLost` (not executed, safe to retry); or :class:`OutcomeUnknown` (may have
         been executed: resubmit with the same id).
@@ -138,7 +141,8 @@ class Client(AdminClient):
         if trace := current_trace():
             command = with_trace(command, trace)
         limit_s = self._timeout_s if timeout_s is None else seconds(timeout_s)
-        return self._engines.current().start(int(wait), encode(command), command.operation_id, limit_s)
+        lane = (command.resource, command.lane) if command.lane else None
+        return self._engines.current().start(int(wait), encode(command), command.operation_id, limit_s, lane)
 
     def submit_many(
         self,
@@ -150,8 +154,8 @@ class Client(AdminClient):
     ) -> AsyncIterator[tuple[C, Answer | FencepostError]]:
         """Submit up to ``window`` commands at a time. Yields ``(command, answer or error)`` in completion order.
 
-        An error does not stop the other commands. ``timeout_s`` applies to each command. If you leave the loop early,
-        commands in flight may still be executed.
+        An error does not stop the loop. ``timeout_s`` applies to each command. If you leave the loop early, commands in
+        flight may still be executed.
         """
         return submit_window(lambda command: self._start(command, wait, timeout_s), commands, window=window)
 

@@ -9,6 +9,8 @@ and one periodic sweep checks deadlines and silent links. See docs/lifecycle.md:
                           a proposal cannot be deduplicated and fails with OutcomeUnknown
     late, with new leader a submission is sent to the new leader too; a proposal waits
     deadline              OutcomeUnknown if it may have been executed, otherwise the cause of the delay
+
+The submissions of a lane are sent and resent in order (lanes.py).
 """
 
 from __future__ import annotations
@@ -17,13 +19,16 @@ import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from ...raft.core.errors import FencepostError
+from ...raft.core.errors import FencepostError, Outcome
 from ...raft.metadata import METADATA_LEVEL
-from ...raft.ports import Answer, AnswerStatus
+from ...raft.outbox.record import TERMINAL
+from ...raft.ports import Answer, AnswerStatus, Wait
+from ...raft.ports.clients import COMMIT_NOTICE, DONE_WITH_NOTICE, NOTICE_LEVEL
 from ..alarm import NEVER, Alarm
 from ..backoff import jittered_s
 from ..wire.codec import Welcome, encode_propose, encode_submit
 from ..wire.handshake import check_welcome_to_client
+from .lanes import Lane, Lanes
 from .link import ClientLink, ClientOptions
 from .requests import (
     Request,
@@ -32,6 +37,7 @@ from .requests import (
     drop_trace,
     expiry_of,
     failure_of,
+    held_back,
     no_endpoint,
     refusal_of,
     too_late,
@@ -51,6 +57,7 @@ TIMEOUT_S_MAX = 1e9
 _DONE = int(AnswerStatus.DONE)
 _REFUSED = int(AnswerStatus.REFUSED)
 _UNKNOWN = int(AnswerStatus.UNKNOWN)
+_UNTIL_COMMITTED, _UNTIL_DONE = int(Wait.COMMITTED), int(Wait.DONE)
 _S = 1_000_000_000
 
 
@@ -67,6 +74,7 @@ class Engine:
         self._table: dict[int, Request] = {}
         self._waiting: list[Request] = []
         self._delayed: list[tuple[int, Request]] = []
+        self._lanes = Lanes()
         self._flush_scheduled = False
         self._wake_alarm = Alarm(self._now, self._wake)
         self._sweep_alarm = Alarm(self._now, self._sweep)
@@ -85,7 +93,9 @@ class Engine:
         self.reroutes = other.reroutes
         self._incarnation = other._incarnation
 
-    def start(self, wait: int, data: bytes, operation_id: str, timeout_s: float) -> asyncio.Future[Answer]:
+    def start(
+        self, wait: int, data: bytes, operation_id: str, timeout_s: float, lane: Lane | None = None
+    ) -> asyncio.Future[Answer]:
         """Queue a command, or a proposal if ``operation_id`` is empty. The future completes within the timeout."""
         if self.closed:
             raise closed_error()
@@ -99,7 +109,8 @@ class Engine:
         future: asyncio.Future[Answer] = loop.create_future()
         request = Request(request_id, wait, data, operation_id, not operation_id, deadline_ns, timeout_s, future)
         self._table[request_id] = request
-        self._waiting.append(request)
+        if lane is None or self._lanes.join(request, lane):
+            self._waiting.append(request)
         if not self._flush_scheduled:
             self._flush_scheduled = True
             loop.call_soon(self._flush)
@@ -127,27 +138,31 @@ class Engine:
         link = self.search.link()
         if link is None or link.full:
             return
-        if link.supported_level < METADATA_LEVEL:
-            for request in self._waiting:
-                if error := drop_trace(request, link.endpoint.address):
-                    self._fail(request, error)
         waiting, self._waiting = self._waiting, []
         submits: list[tuple[int, int, bytes]] = []
         proposals: list[tuple[int, bytes]] = []
         size = 0
-        for at, request in enumerate(waiting):
-            if request.future.done():
-                self._table.pop(request.request_id, None)
-                continue
-            if request.last_code and too_late(request, self._now()):
-                continue  # The request is not resent, and will fail at its deadline.
-            request.link = link
-            request.sweeps = 0
-            if request.proposal:
-                proposals.append((request.request_id, request.data))
-            else:
-                submits.append((request.request_id, request.wait, request.data))
-            size += len(request.data)
+        for at, first in enumerate(waiting):
+            for request in (first,) if first.lane is None else self._lanes.run(first):
+                if link.supported_level < METADATA_LEVEL and (error := drop_trace(request, link.endpoint.address)):
+                    self._fail(request, error)
+                if request.future.done():
+                    self._forget(request)
+                    continue
+                if size >= BATCH_BYTES_MAX or request.link is not None:
+                    break
+                if request.last_code and too_late(request, self._now()):
+                    break  # The request is not resent, and will fail at its deadline.
+                request.link = link
+                request.sweeps = 0
+                if request.proposal:
+                    proposals.append((request.request_id, request.data))
+                elif request.lane is None or request.wait != _UNTIL_DONE:
+                    submits.append((request.request_id, request.wait, request.data))
+                else:  # The rest of the lane waits for this command's commit only.
+                    wait = DONE_WITH_NOTICE if link.supported_level >= NOTICE_LEVEL else _UNTIL_COMMITTED
+                    submits.append((request.request_id, wait, request.data))
+                size += len(request.data)
             if size >= BATCH_BYTES_MAX:
                 # Split large batches, checking for backpressure between frames.
                 self._waiting = waiting[at + 1 :] + self._waiting
@@ -202,7 +217,7 @@ class Engine:
         request.why = why
         if request.proposal:
             self._fail(request, failure_of(request, self.endpoints.tried()))
-        else:
+        elif self._lanes.first(request) is request:
             self._waiting.append(request)
 
     def answered(self, link: ClientLink, answers: list[Answer]) -> None:
@@ -211,21 +226,39 @@ class Engine:
         first: Request | None = None
         for answer in answers:
             request = table.get(answer.request_id)
+            if answer.status == COMMIT_NOTICE:
+                link.outstanding += 1
             if request is None:
                 continue  # Another node has already answered, or the request has expired.
-            if answer.status == _DONE:
-                del table[answer.request_id]
+            if answer.status != _DONE:
+                self._not_done(link, request, answer)
+            elif link.supported_level < NOTICE_LEVEL and _lacks_outcome(request, answer):
+                self._ask_for_outcome(link, request, answer)
+            else:
+                self._forget(request)
                 first = first or request
                 if not request.future.done():
-                    request.future.set_result(answer)
-            else:
-                self._not_done(link, request, answer)
+                    request.future.set_result(
+                        answer if request.replayed is None else answer._replace(replayed=request.replayed)
+                    )
         if first is not None:
             now = self._now()
             self.search.executed_by(link.endpoint, now)
             self.reroutes.answered(link.endpoint.address, first.deadline_ns - int(first.timeout_s * _S), now)
 
+    def _ask_for_outcome(self, link: ClientLink, request: Request, answer: Answer) -> None:
+        """An older node has reported the commit in place of a notice. Send the request again, to wait for its end."""
+        if request.link is link:
+            request.replayed = answer.replayed
+            self._leave_lane(request)
+            self._maybe_executed(request, f"it is committed at index {answer.index}, and has not finished")
+            self.may_send()
+
     def _not_done(self, link: ClientLink, request: Request, answer: Answer) -> None:
+        if answer.index and request.link is link:  # The command is in the log, so nothing can overtake it any more.
+            self._leave_lane(request)
+        if answer.status == COMMIT_NOTICE:
+            return
         if answer.status == _REFUSED:
             self._fail(request, refusal_of(request, answer, link.endpoint.address))
             return
@@ -246,6 +279,8 @@ class Engine:
         if request.link is not link:
             return  # The request has since been resent to another node, so wait for that node's answer.
         request.link = None
+        if self._lanes.first(request) is not request:
+            return  # It is resent together with the first request of its lane.
         if answer.code == "NOT_LEADER" and answer.status != _UNKNOWN:
             self._waiting.append(request)
             self.may_send()
@@ -286,9 +321,9 @@ class Engine:
         next_at = self._link_check_at_ns
         for request in list(self._table.values()):
             if request.future.done():
-                self._table.pop(request.request_id, None)
+                self._forget(request)
             elif request.deadline_ns <= now:
-                self._fail(request, expiry_of(request, self.endpoints))
+                self._fail(request, expiry_of(request, self._lanes.first(request), self.endpoints))
             elif request.deadline_ns < next_at:
                 next_at = request.deadline_ns
         # While there is no leader the queue is never sent, so expired requests must be removed from it here.
@@ -315,10 +350,23 @@ class Engine:
         return future
 
     def _fail(self, request: Request, error: FencepostError) -> None:
+        """End a request with ``error``. If the caller may submit it again, the rest of its lane must not run first."""
+        behind = [] if error.outcome is Outcome.REFUSED else self._lanes.behind(request)
+        for each in [request, *behind]:
+            self._forget(each)
+            if not each.future.done():
+                each.future.set_exception(error if each is request else held_back(each, request, error))
+
+    def _forget(self, request: Request) -> None:
+        """The request may still be in the send queue. ``_flush`` skips requests whose future is done."""
         self._table.pop(request.request_id, None)
-        if not request.future.done():
-            request.future.set_exception(error)
-        # The request may still be in the send queue. ``_flush`` skips requests whose future is done.
+        if request.lane is not None:
+            self._leave_lane(request)
+
+    def _leave_lane(self, request: Request) -> None:
+        if request.lane is not None and (following := self._lanes.leave(request)):
+            self._waiting.append(following)
+            self.may_send()
 
     async def close(self) -> None:
         """Fail all requests and close all connections."""
@@ -344,3 +392,7 @@ class Engine:
         for endpoint in self.endpoints:
             if endpoint.link is not None:
                 endpoint.link.disown()
+
+
+def _lacks_outcome(request: Request, answer: Answer) -> bool:
+    return request.wait == _UNTIL_DONE and not request.proposal and not answer.code and answer.state not in TERMINAL

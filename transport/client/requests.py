@@ -26,6 +26,7 @@ from ...raft.ports import Answer
 from ...raft.values import suggested
 from ..wire.codec import ErrorBody, error_of
 from .endpoints import Endpoints
+from .lanes import Lane
 from .link import ClientLink
 from .uncertainty import after_unknown
 
@@ -54,6 +55,10 @@ class Request(Struct, eq=False):
     tries: int = 0
     last_code: str = ""
     last_detail: str = ""
+    lane: Lane | None = None
+    """The lane in which the request keeps its place. None once the command is known to be in the log."""
+    replayed: bool | None = None
+    """Whether the id was known already, if the request had to be sent again to wait for the command's outcome."""
 
 
 def too_late(request: Request, now_ns: int) -> bool:
@@ -118,22 +123,24 @@ def refusal_of(request: Request, answer: Answer, address: str) -> FencepostError
     return after_unknown(failure_of(request, tried) if request.uncertain else None, refusal)
 
 
-def expiry_of(request: Request, endpoints: Endpoints) -> FencepostError:
-    """The error for a request that timed out."""
+def expiry_of(request: Request, first: Request, endpoints: Endpoints) -> FencepostError:
+    """The error for a request that timed out. ``first`` is the first request of its lane, or the request itself."""
     tried = endpoints.tried()
     if request.uncertain or request.link is not None:
         return failure_of(request, tried)
     within = f"within {request.timeout_s:g} s"
     if not endpoints.any_up:
         return no_endpoint(within, endpoints)
-    if request.last_code == "BUSY":
-        why = f" ({request.last_detail})" if request.last_detail else ""
+    if first.link is not None:
+        return Busy(f"not sent {within}: {first.operation_id} is before it in its lane, and is not committed yet")
+    if first.last_code == "BUSY":
+        why = f" ({first.last_detail})" if first.last_detail else ""
         return Busy(
             f"the cluster was too busy to accept it {within}{why}, so nothing was committed; safe to retry",
             tried=tried,
             next_step="fencepost explain BUSY" if why else "send fewer requests at once, or allow more time",
         )
-    kind: type[ClientError] = LeadershipLost if request.last_code == "LEADERSHIP_LOST" else NoLeader
+    kind: type[ClientError] = LeadershipLost if first.last_code == "LEADERSHIP_LOST" else NoLeader
     return (
         endpoints.overload()
         or endpoints.credentials_refusal()
@@ -143,6 +150,17 @@ def expiry_of(request: Request, endpoints: Endpoints) -> FencepostError:
             next_step="fencepost status",
         )
     )
+
+
+def held_back(request: Request, earlier: Request, error: FencepostError) -> FencepostError:
+    """The error for a request that would overtake an ``earlier`` one of its lane, which has failed with ``error``."""
+    why = f"{earlier.operation_id} is before it in its lane"
+    if request.uncertain or request.link is not None:
+        request.why = request.why or f"it was sent, and {why} and ended with {error.code}"
+        return failure_of(request, error.tried)
+    if error.outcome is Outcome.UNKNOWN:
+        return Busy(f"not sent, because {why} and has an unknown outcome", next_step="submit both again, in order")
+    return type(error)(f"{error.message} ({why})", tried=error.tried, next_step=error.next_step, outcome=error.outcome)
 
 
 def closing_of(request: Request, tried: Sequence[str]) -> FencepostError:

@@ -59,3 +59,14 @@ async def test_a_rate_limit_holds_commands_back(tmp_path: Path) -> None:
 def test_an_invalid_rate_is_refused(limit: dict) -> None:
     with pytest.raises(ConfigurationError, match="resource 'bank'"):
         Outbox().handlers("bank", guarantee="keyed", **limit)
+
+
+async def test_a_lane_keeps_its_order_at_the_backlog_limit(tmp_path: Path) -> None:
+    outbox, executed = Outbox(), []
+    outbox.handlers("bank", guarantee="keyed", max_pending=8)
+    pay = outbox.effect("pay", resource="bank", payload=int)(lambda context, cents: executed.append(cents))
+    async with counting(tmp_path, outbox=lambda: outbox) as cluster:
+        await cluster.leader()
+        for handle in [await outbox.submit(pay, cents, lane="alice") for cents in range(30)]:
+            await handle.result()
+    assert executed == list(range(30))

@@ -1,0 +1,99 @@
+"""A lane reaches the log in the order of submission, whatever the client has to retry."""
+
+import asyncio
+import random
+
+import pytest
+from msgspec.structs import replace
+
+from fencepost import Busy, Command, CommandInvalid, OutcomeUnknown, Wait
+from fencepost.raft.outbox.codec import decode_submission
+from fencepost.raft.ports import Answer, AnswerStatus
+from fencepost.transport import listener
+from fencepost.transport.wire import handshake
+
+from ..world import FakeNode, answer, answering, done, silent
+from .submit_helpers import BUSY, client_of
+
+
+def step(name, lane="alice"):
+    return Command(str(name), "ledger", "credit", lane)
+
+
+def committed(node, connection, request):
+    index, replayed = node.ledger.execute(decode_submission(request.data))
+    return Answer(request.request_id, AnswerStatus.DONE, index, 9, replayed, "committed", b"", "", "")
+
+
+class Moody(FakeNode):
+    """Takes a part of each frame, and turns away or loses the rest."""
+
+    def __init__(self, seed):
+        super().__init__()
+        self.random = random.Random(seed)
+
+    def submit(self, connection, requests):
+        status, code = self.random.choice(
+            [(AnswerStatus.RETRY, "BUSY"), (AnswerStatus.RETRY, "LEADERSHIP_LOST"), (AnswerStatus.UNKNOWN, "UNKNOWN")]
+        )
+        taken = self.random.randint(len(requests) // 3, len(requests))
+        connection.answer([answer(each, status, code) for each in requests[taken:]])
+        super().submit(connection, requests[:taken])
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_lanes_keep_their_order_through_retries(seed):
+    commands = [step(number, "abc"[number % 3]) for number in range(90)]
+    async with Moody(seed) as node, client_of(node.address) as client:
+        results = [result async for _, result in client.submit_many(commands, window=40)]
+    assert all(isinstance(result, Answer) for result in results)
+    for lane in range(3):
+        assert [int(each) for each in node.ledger.effects if int(each) % 3 == lane] == list(range(lane, 90, 3))
+
+
+async def test_a_lane_travels_in_one_frame_and_does_not_hold_up_others():
+    async with FakeNode() as node, client_of(node.address) as client:
+        node.once = [silent, silent]
+        first = asyncio.gather(client.submit(step("a")), client.submit(step("b")), return_exceptions=True)
+        await node.changes.until(lambda: node.frames)
+        held = asyncio.ensure_future(client.submit(step("c")))
+        await asyncio.create_task(client.submit(step("other", "bob")))
+        assert ([len(frame) for frame in node.frames], node.ledger.effects) == ([2, 1], ["a", "b", "other"])
+        first.cancel()
+        await held
+        await asyncio.gather(first, return_exceptions=True)
+
+
+@pytest.mark.parametrize(("script", "error"), [(BUSY, Busy), (silent, OutcomeUnknown)])
+async def test_commands_behind_one_that_timed_out_are_not_executed(script, error):
+    def only_first(node, connection, request):
+        return (script if decode_submission(request.data).operation_id == "a" else BUSY)(node, connection, request)
+
+    async with FakeNode(script=only_first) as node, client_of(node.address) as client:
+        await client.call("status", {})
+        first = asyncio.ensure_future(client.submit(step("a"), timeout_s=0.2))
+        await node.changes.until(lambda: node.frames)
+        with pytest.raises(Busy, match="a is before it in its lane"):
+            await client.submit(step("b"))
+        assert isinstance(first.exception(), error)
+        node.script = done
+        assert (await client.submit(step("a"))).state == "succeeded"
+
+
+async def test_a_refused_command_lets_its_lane_go_on():
+    async with FakeNode() as node, client_of(node.address) as client:
+        node.once = [answering(AnswerStatus.REFUSED, "COMMAND_INVALID"), BUSY]
+        results = await asyncio.gather(client.submit(step("a")), client.submit(step("b")), return_exceptions=True)
+    assert (type(results[0]), node.ledger.effects) == (CommandInvalid, ["b"])
+
+
+async def test_an_older_node_is_asked_for_the_commit_and_then_for_the_outcome(monkeypatch):
+    def older(node):
+        return replace(handshake.welcome_to_client(node), supported_level=3)
+
+    monkeypatch.setattr(listener, "welcome_to_client", older)
+    async with FakeNode() as node, client_of(node.address) as client:
+        node.once = [committed]
+        result = await client.submit(step("a"))
+    assert (result.state, result.replayed) == ("succeeded", False)
+    assert [each.wait for each in node.submissions] == [Wait.COMMITTED, Wait.DONE]
