@@ -128,7 +128,7 @@ MUTANTS = (
     _mutant(
         "a command is reported as done before it has finished",
         ClientAnswers._answer_submission,
-        "elif wait != _UNTIL_DONE or command.state in TERMINAL:",
+        "elif wait < _UNTIL_DONE or command.state in TERMINAL:",
         "elif True:",
     ),
 )

@@ -61,6 +61,7 @@ def test_an_invalid_rate_is_refused(limit: dict) -> None:
         Outbox().handlers("bank", guarantee="keyed", **limit)
 
 
+@pytest.mark.endure
 async def test_a_lane_keeps_its_order_at_the_backlog_limit(tmp_path: Path) -> None:
     outbox, executed = Outbox(), []
     outbox.handlers("bank", guarantee="keyed", max_pending=8)
