@@ -19,8 +19,8 @@ from ..ports import (
     Found,
     Guarantee,
     Resource,
+    capabilities,
     is_queryable,
-    refusal_is_definite,
 )
 from .batch import checked_answer, is_definite, text_of
 from .timeouts import ANSWER_TIMEOUT_S, ASK_TIMEOUT_S, bounded
@@ -48,7 +48,7 @@ async def diagnose(resource: Resource, attempts: Sequence[Attempt], error: BaseE
                 found, result = checked_answer(resource.name, await resource.query(attempts[0]))
             if found is Found.APPLIED:
                 return AttemptOutcome(AttemptStatus.SUCCEEDED, result, "", True)
-            if found is Found.NOT_APPLIED and resource.absence_is_final and refusal_is_definite(resource):
+            if found is Found.NOT_APPLIED and resource.absence_is_final and capabilities(resource).refusal_is_definite:
                 return AttemptOutcome(AttemptStatus.RETRY, b"", text_of(error), False)
     return None
 

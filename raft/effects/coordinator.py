@@ -25,7 +25,7 @@ from ..outbox.changes import Changes
 from ..outbox.codec import OutcomeRow, Retention
 from ..outbox.machine import OutboxMachine
 from ..outbox.record import CommandRecord
-from ..ports import Clock, Fence, Randomness, Resource
+from ..ports import Clock, Fence, Randomness, Resource, capabilities
 from ..values import suggested
 from .activation import ActivationState, StageClock
 from .authority import Authority
@@ -230,11 +230,11 @@ class EffectsCoordinator:
     def _status(self, name: str, resource: Resource) -> ResourceStatus:
         counts, managed = self._machine.counts.get(name, {}), self._managed[name]
         session, token = self._tenure.session(name) if self._tenure else None, self.token
-        missing = getattr(resource, "missing_effects", ()) if session else ()
+        missing = capabilities(resource).missing_effects if session else ()
         return ResourceStatus(
             kind=resource.kind,
             guarantee=resource.guarantee.value,
-            guarantee_reason=str(getattr(resource, "guarantee_reason", "") or ""),
+            guarantee_reason=str(capabilities(resource).guarantee_reason or ""),
             effects=sorted(resource.effects),
             missing_effects=sorted(missing) or UNSET,
             activation=(session.state if session else ActivationState.FOLLOWER).value,

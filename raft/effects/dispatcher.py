@@ -27,7 +27,7 @@ from ..outbox.codec import Dispatch, DispatchRow, Outcome, OutcomeRow
 from ..outbox.operator_requests import waits_for_its_dispatch
 from ..outbox.record import TERMINAL, CommandRecord
 from ..outbox.transitions import AttemptVerdict
-from ..ports import AttemptOutcome, AttemptStatus, Guarantee, dedupes_by_position, refusal_is_definite
+from ..ports import AttemptOutcome, AttemptStatus, Guarantee, capabilities
 from ..tracing import has_opentelemetry
 from .authority import Authority
 from .batch import Batch, attempt_of, checked, in_parts, is_definite, storable, text_of
@@ -100,7 +100,7 @@ class Dispatcher:
         self._busy_until_ns = 0
         self._paced_until_ns = 0
         self._suspects = Suspects()
-        horizons = (dispatch_policy.horizon_ns, getattr(resource, "retry_horizon_ns", 0))
+        horizons = (dispatch_policy.horizon_ns, capabilities(resource).retry_horizon_ns)
         self.retry_horizon_ns: int = min(filter(None, horizons), default=0)
         self.throttle = Throttle(dispatch_policy, self._cluster_time_ns())
         self.health = HealthTracker(resource.name, self._cluster_time_ns())
@@ -136,7 +136,7 @@ class Dispatcher:
         """Called when this node stops leading. Asks the resource to cancel the calls still running under its token."""
         self.suspend()
         self._outcomes.abandon()
-        revoke = getattr(self._resource, "revoke", None)
+        revoke = capabilities(self._resource).revoke
         if revoke is not None:
             self._context.runtime.run(partial(revoke, self._authority.token), self._revoked)
 
@@ -222,7 +222,7 @@ class Dispatcher:
         # that deduplicates by lane position, it decides whether a redrive is safe. For a command from an earlier term,
         # it decides when to give up in case the command is crashing leaders.
         term = self._authority.token.term
-        return not dedupes_by_position(self._resource) and all(each.term == term for each in commands)
+        return not capabilities(self._resource).dedupes_by_position and all(each.term == term for each in commands)
 
     def _start(self, commands: list[CommandRecord]) -> Batch:
         attempts = [
@@ -338,7 +338,7 @@ class Dispatcher:
         if self.throttle.ended(batch.commands, batch.outcomes, now):
             self._batch_max = self._dispatch_policy.slow_start
         if text := self.health.record(batch.commands, batch.outcomes, now):
-            remedy = getattr(error, "next_step", "") or getattr(self._resource, "remedy", lambda _: "")(text)
+            remedy = getattr(error, "next_step", "") or capabilities(self._resource).remedy(text)
             if remedy:
                 self.health.note_error(text, storable(str(remedy)), now)
 
@@ -370,7 +370,7 @@ class Dispatcher:
             self.late(batch)
             return
         now = self._cluster_time_ns()
-        refusal_tells = refusal_is_definite(self._resource) and not batch.raised
+        refusal_tells = capabilities(self._resource).refusal_is_definite and not batch.raised
         rows = [
             new_tuple(OutcomeRow, (command.index, attempt.number, _SUCCESS, outcome.result, "", 0))
             if outcome.status == _SUCCEEDED

@@ -13,7 +13,7 @@ from ..api.method import Reply, Token, serves
 from ..api.resources import Mode, Release, ReleaseResource, ResourceMode, SetMode
 from ..core.errors import CommandInvalid, ModeUnsupported, NotFound, NotLeader
 from ..logs import get_logger
-from ..ports import FenceMode, ModalResource, ModeReport, ReleasableResource, Resource
+from ..ports import FenceMode, ModalResource, ModeReport, ReleasableResource, Resource, capabilities
 from .authority import Authority
 from .context import ManagedResource
 from .runtime import EffectsRuntime
@@ -74,7 +74,7 @@ class ModeCalls:
         resource = self._resource(name)
         found = modal(resource)
         if found is None:
-            why, fix = getattr(resource, "no_modes", ("it gives no reason", "fencepost explain MODE_UNSUPPORTED"))
+            why, fix = capabilities(resource).no_modes
             raise ModeUnsupported(f"resource {name!r} is of kind {resource.kind} and has no mode: {why}", next_step=fix)
         authority = self._authority()
         if wanted and wanted not in (FenceMode.OBSERVE.value, FenceMode.ENFORCE.value):

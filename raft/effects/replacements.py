@@ -15,7 +15,7 @@ from functools import partial
 
 from ..core.on_end import OnEndByEffect
 from ..logs import get_logger
-from ..ports import Resource
+from ..ports import Resource, capabilities
 from .batch import text_of
 from .context import EffectsContext, ManagedResource
 from .definition import Definition
@@ -87,8 +87,8 @@ class Replacements:
         """
 
         async def close() -> None:
-            if type(successor) is type(resource) and (take_over := getattr(successor, "take_over", None)):
-                take_over(resource)
+            if successor is not None and type(successor) is type(resource):
+                capabilities(successor).take_over(resource)
             async with bounded(ANSWER_TIMEOUT_S, f"resource {resource.name!r} when it was closed"):
                 await resource.close()
 

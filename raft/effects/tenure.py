@@ -11,7 +11,7 @@ from ..core.level import LevelTooLow
 from ..outbox.codec import CANCEL, DISPATCH, INTERVENTIONS, REDRIVE, RESOLVE, RETRY, Election
 from ..outbox.machine import SubmitResult
 from ..outbox.record import TERMINAL, CommandRecord
-from ..ports import Answered, dedupes_by_position
+from ..ports import Answered, capabilities
 from .activation import ActivationState, StageClock
 from .authority import Authority
 from .context import EffectsContext
@@ -231,7 +231,7 @@ class Tenure:
 
     def dedupes_by_place(self, name: str) -> bool:
         """Whether the resource recognises a repeated command only by its lane position."""
-        return name in self._sessions and dedupes_by_position(self._sessions[name].resource)
+        return name in self._sessions and capabilities(self._sessions[name].resource).dedupes_by_position
 
     def claim_again(self, name: str) -> None:
         """Claim a resource's fence again, for example after it was restored from a backup."""

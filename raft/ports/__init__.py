@@ -5,6 +5,7 @@ Each has one conformance suite in ``tests/``, run against both the fake and the 
 
 from .clients import Answer, AnswerStatus, Connection, ProposeRequest, RequestHandler, SubmitRequest, Wait
 from .node import Clock, ErasableLog, Erasure, LogStore, Machine, PeerHandler, Randomness, SnapshotStore, Transport
+from .optional_members import Capabilities, capabilities
 from .resources import (
     OFF,
     Answered,
@@ -25,10 +26,8 @@ from .resources import (
     ReleasableResource,
     Resource,
     StoredFence,
-    dedupes_by_position,
     is_prunable,
     is_queryable,
-    refusal_is_definite,
 )
 
 __all__ = [
@@ -40,6 +39,7 @@ __all__ = [
     "AttemptOutcome",
     "AttemptStatus",
     "AttemptWithMetadata",
+    "Capabilities",
     "Clock",
     "Connection",
     "ErasableLog",
@@ -67,8 +67,7 @@ __all__ = [
     "SubmitRequest",
     "Transport",
     "Wait",
-    "dedupes_by_position",
+    "capabilities",
     "is_prunable",
     "is_queryable",
-    "refusal_is_definite",
 ]

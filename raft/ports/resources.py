@@ -186,14 +186,6 @@ class Resource(Protocol):
         refusal_tells = property(lambda self: False, doc="The older name of ``refusal_is_definite``.")
 
 
-def dedupes_by_position(resource: Resource) -> bool:
-    return getattr(resource, "dedupes_by_position", getattr(resource, "dedupes_by_place", False))
-
-
-def refusal_is_definite(resource: Resource) -> bool:
-    return getattr(resource, "refusal_is_definite", getattr(resource, "refusal_tells", False))
-
-
 @runtime_checkable
 class QueryableResource(Resource, Protocol):
     """A resource that can report whether a command was applied."""

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, ClassVar, TypeVar
 
 from ...raft.core.token import FencingToken
-from ...raft.ports import Attempt, AttemptOutcome, Fence, Guarantee, StoredFence
+from ...raft.ports import Attempt, AttemptOutcome, Capabilities, Fence, Guarantee, StoredFence
 from .claim import Claim
 from .errors import misconfigured, unavailable
 from .ledger import check_fence
@@ -21,10 +21,8 @@ def fence_of(stored: StoredFence | None) -> Fence | None:
     return None if stored is None else Fence(stored.token, stored.holder)
 
 
-class Adapter(ABC):
+class Adapter(Capabilities, ABC):
     kind: ClassVar[str]
-    dedupes_by_position = False
-    refusal_is_definite: bool
     batch_limit = concurrency = 1
 
     def __init__(self, name: str, effects: Iterable[str], cluster_id: str) -> None:
@@ -55,11 +53,9 @@ class Adapter(ABC):
 class LocalFenceAdapter(Adapter):
     """The base class for a target that stores no fence. Tokens are compared in this process only.
 
-    Each call carries one attempt, so a slow attempt delays only its lane.
+    Each call carries one attempt, so a slow attempt delays only its lane. A refusal does not prove that the command was
+    never applied, because the target may not look for earlier attempts.
     """
-
-    # A refusal does not prove that the command was never applied: the target may not look for earlier attempts.
-    refusal_is_definite = False
 
     def __init__(self, name: str, effects: Iterable[str], cluster_id: str, concurrency: int) -> None:
         super().__init__(name, effects, cluster_id)
@@ -110,12 +106,8 @@ class LedgerAdapter(Adapter):
     async def _read_fence(self) -> StoredFence | None: ...
 
     @property
-    def guarantee_reason(self) -> str:
-        """Why the target may lose the fence or an acknowledged write; empty if it cannot."""
-        return ""
-
-    @property
     def guarantee(self) -> Guarantee:
+        """Fenced, unless ``guarantee_reason`` says why the target may lose the fence or an acknowledged write."""
         return Guarantee.KEYED if self.guarantee_reason else Guarantee.FENCED
 
     @property

@@ -57,7 +57,6 @@ class NatsResource(LocalFenceAdapter):
         concurrency: int,
     ) -> None:
         super().__init__(name, templates, cluster_id, concurrency)
-        self.guarantee_reason = ""
         self._stream = stream
         self._templates = templates
         self._pool = pool

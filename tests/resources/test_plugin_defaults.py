@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from fencepost import Guarantee, plugin
-from fencepost.raft.ports import dedupes_by_position, refusal_is_definite
+from fencepost.raft.ports import capabilities
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -25,8 +25,19 @@ def test_a_server_plugin_that_lists_no_url_schemes_accepts_any_scheme():
 
 
 @pytest.mark.parametrize(
-    ("flag", "earlier_name"), [(dedupes_by_position, "dedupes_by_place"), (refusal_is_definite, "refusal_tells")]
+    ("flag", "earlier_name"), [("dedupes_by_position", "dedupes_by_place"), ("refusal_is_definite", "refusal_tells")]
 )
 def test_a_plugins_flag_is_false_unless_it_is_set_under_its_current_or_earlier_name(flag, earlier_name):
-    assert flag(SimpleNamespace()) is False
-    assert flag(SimpleNamespace(**{flag.__name__: True})) is flag(SimpleNamespace(**{earlier_name: True})) is True
+    def read(**members):
+        return getattr(capabilities(SimpleNamespace(**members)), flag)
+
+    assert read() is read(**{flag: False, earlier_name: True}) is False
+    assert read(**{flag: True}) is read(**{earlier_name: True}) is True
+
+
+def test_a_plugins_optional_members_are_read_each_time_and_have_defaults():
+    resource = SimpleNamespace(remedy=str.upper)
+    found = capabilities(resource)
+    assert (found.remedy("retry"), found.guarantee_reason, found.revoke) == ("RETRY", "", None)
+    resource.guarantee_reason = "it has replicas"
+    assert found.guarantee_reason == "it has replicas"
