@@ -18,14 +18,23 @@ from ..raft.core.errors import UnknownEntry
 from ..raft.core.token import token_json
 from ..raft.node.apply.cluster import decode_change
 from ..raft.outbox.codec import (
+    Activation,
+    Cancel,
     Command,
     Definitions,
+    Discard,
     Dispatch,
     Election,
+    Enqueue,
+    Expiry,
     Outcome,
     OutcomeRow,
+    Redrive,
     Resolve,
     Retention,
+    Retry,
+    Tick,
+    Uncertain,
     decode,
 )
 from ..raft.outbox.transitions import AttemptVerdict, Finding
@@ -33,6 +42,30 @@ from ..raft.values import json_or_text
 from .output import retention_text, token_text
 
 KINDS = {int(kind): kind.name.lower().replace("_", "-") for kind in EntryKind}
+TYPES: dict[type, str] = {
+    Command: "command",
+    Dispatch: "dispatch",
+    Outcome: "outcome",
+    Activation: "activation",
+    Election: "election",
+    Cancel: "cancel",
+    Redrive: "redrive",
+    Resolve: "resolve",
+    Discard: "discard",
+    Expiry: "expiry",
+    Tick: "tick",
+    Retention: "retention",
+    Uncertain: "uncertain",
+    Definitions: "definitions",
+    Enqueue: "enqueue",
+    Retry: "retry",
+    coordination.Grant: "lease.grant",
+    coordination.Revoke: "lease.revoke",
+    coordination.Expire: "lease.expire",
+    coordination.Resign: "lease.resign",
+    coordination.Checkpoint: "lease.checkpoint",
+}
+"""The ``type`` in the output, for each class of record and its subclasses. Scripts rely on these names."""
 
 
 def entry_json(entry: Entry) -> dict[str, Any]:
@@ -66,11 +99,15 @@ def _content(entry: Entry) -> dict[str, Any]:
     return {"type": "unknown", "unknown": f"entries of kind {entry.kind} need a newer version"}
 
 
+def _type_of(record: object) -> str:
+    return next(name for kind, name in TYPES.items() if isinstance(record, kind))
+
+
 def _lease(change: coordination.Change) -> dict[str, Any]:
     body = asdict(change) | {"key": change.key.hex()}
     if "data" in body:
         body["checkpoint_bytes"] = len(body.pop("data"))
-    return {"type": f"lease.{type(change).__name__.lower()}", **body}
+    return {"type": _type_of(change), **body}
 
 
 def _outbox(data: bytes) -> dict[str, Any]:
@@ -94,7 +131,7 @@ def _outbox(data: bytes) -> dict[str, Any]:
         case Resolve():
             finding, result = _name(Finding, record.finding), json_or_text(record.result)
             body |= {"finding": finding, "attempt": record.attempt or None, "result": result}
-    return {"type": type(record).__name__.lower(), **body}
+    return {"type": _type_of(record), **body}
 
 
 def _outcome(row: OutcomeRow) -> dict[str, Any]:

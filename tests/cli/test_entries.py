@@ -33,6 +33,7 @@ from fencepost.raft.outbox.codec import (
     Tick,
     Uncertain,
     encode,
+    with_metadata,
 )
 from fencepost.raft.outbox.transitions import AttemptVerdict, Finding
 
@@ -72,3 +73,10 @@ def test_an_entry_has_a_summary_and_a_full_form(entry: OutboxEntry, line: str) -
     content = json.loads(json.dumps(row["content"]))
     assert content.pop("type") == line.partition(" ")[0].rstrip(":") or isinstance(entry, Expiry | Uncertain)
     assert len(content) == len(entry)
+
+
+def test_a_command_with_metadata_has_the_type_of_any_other_command() -> None:
+    command = with_metadata(Command("a", "ledger", "credit", "", b"{}"), {"tenant": "t1"})
+    row = entry_json(Entry(7, 3, int(EntryKind.OUTBOX), 1, encode(command)))
+    assert (row["content"]["type"], row["content"]["metadata"]) == ("command", {"tenant": "t1"})
+    assert summary(row) == "command a: ledger credit"
