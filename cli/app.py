@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 import click
 
 from ..raft.core.errors import FencepostError, NoEndpoint, NoLeader, Outcome
+from ..raft.forks import handle_signal
 from ..raft.settings import did_you_mean
 from ..transport.client.settings import FORMATS, ClientSettings, resolve
 from .output import Renderer, drop_stdout
@@ -209,12 +210,19 @@ class FencepostCommand(_Documented):
             raise
 
 
-def subcommand(name: str | None = None, **attributes: Any) -> Callable[[Callable[..., Any]], click.Command]:
-    """Declare a subcommand. Its function takes the session first, may be async, and may return an exit code."""
+def subcommand(
+    name: str | None = None, *, handles_hangup: bool = False, **attributes: Any
+) -> Callable[[Callable[..., Any]], click.Command]:
+    """Declare a subcommand. Its function takes the session first, may be async, and may return an exit code.
+
+    With ``handles_hangup``, SIGHUP stays blocked until the function installs its handler with ``handle_signal``.
+    """
 
     def declare(function: Callable[..., Any]) -> click.Command:
         @functools.wraps(function)
         def invoke(**arguments: Any) -> Any:
+            if not handles_hangup:
+                signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGHUP])
             call = functools.partial(function, current_session(), **arguments)
             return run_async(call) if inspect.iscoroutinefunction(function) else call()
 
@@ -381,7 +389,7 @@ async def _until_signal(make: Callable[[], Coroutine[Any, Any, T]]) -> T:
 
     numbers = (signal.SIGINT, signal.SIGTERM) if threading.current_thread() is threading.main_thread() else ()
     for number in numbers:
-        loop.add_signal_handler(number, on_signal, int(number))
+        handle_signal(number, functools.partial(on_signal, int(number)))
     try:
         return await task
     except asyncio.CancelledError:

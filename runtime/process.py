@@ -15,6 +15,7 @@ from typing import Any
 
 from ..raft.core.errors import FencepostError
 from ..raft.effects.runtime import ThreadRuntime
+from ..raft.forks import handle_signal
 from ..transport.descriptors import provide_descriptors
 from .config import NodeConfiguration
 from .extensions import Extensions
@@ -35,7 +36,7 @@ async def run_node(
     loop = asyncio.get_running_loop()
     node: Server
     # Install the SIGHUP handler before log recovery, which may be slow. The handler cannot run until ``node`` is set.
-    loop.add_signal_handler(signal.SIGHUP, lambda: node.reloader.request())
+    handle_signal(signal.SIGHUP, lambda: node.reloader.request())
     _provide_descriptors(configuration)
     # Run effects on the same type of event loop as the node's, because loop overhead dominates the cost of a call.
     extensions = Extensions(runtime=lambda loop, last: ThreadRuntime(loop, last=last, new_loop=type(loop)))
@@ -43,7 +44,7 @@ async def run_node(
     node.reloader.on_change = _reconfigure_process
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop.set)
+        handle_signal(number, stop.set)
     systemd = Notifier(os.environ)
     try:
         # Tune the garbage collector before serving, because that takes a second with a million commands in memory.

@@ -18,6 +18,7 @@ from errno import EIO
 from pathlib import Path
 from typing import Protocol
 
+from ..raft.forks import withhold
 from ..raft.fsync import fdatasync, fsync
 
 Buffer = bytes | memoryview
@@ -132,16 +133,18 @@ class RealFile:
 
 
 class RealLock:
-    __slots__ = ("_descriptor",)
-
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
+        withhold(self)
+
+    def fileno(self) -> int:
+        return self._descriptor
 
     def release(self) -> None:
         # Keep the file. Otherwise one process could lock the unlinked file while another locks a new one.
         if self._descriptor >= 0:
-            os.close(self._descriptor)
-            self._descriptor = -1
+            descriptor, self._descriptor = self._descriptor, -1
+            os.close(descriptor)
 
 
 class RealDisk:

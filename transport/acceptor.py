@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import Any
 
 from ..raft.core.errors import Busy, ConfigurationError, FencepostError, Outcome
+from ..raft.forks import withhold
 from .address import Resolver, ThreadResolver, describe_failure, format_address, parse_address
 from .descriptors import ceiling, open_files_limit
 from .ratelimit import RateLimitedLog
@@ -91,6 +92,7 @@ class Acceptor:
             next_step = "stop the program that uses the address, or choose another one in the configuration"
             raise ConfigurationError(message, tried=tried, next_step=next_step) from error
         for listening in self.sockets:
+            withhold(listening)
             listening.setblocking(False)
             self._watch(listening)
 
@@ -137,6 +139,7 @@ class Acceptor:
                 loop.remove_reader(listening.fileno())
                 loop.call_later(_PAUSE_S, self._watch, listening)
                 return
+            withhold(accepted)
             accepted.setblocking(False)
             if accepted.fileno() >= ceiling(self.kind):
                 self._refuse(accepted)

@@ -51,6 +51,11 @@ class FramedConnection(asyncio.Protocol):
         self._stuck_sweeps = 0
         self._stuck_at = 0
 
+    def fileno(self) -> int:
+        """The socket's descriptor; -1 if there is none."""
+        socket = None if self._transport is None else self._transport.get_extra_info("socket")
+        return -1 if socket is None else int(socket.fileno())
+
     def opened(self) -> None:
         """The connection is open; nothing has been sent or received."""
 

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from ..raft.core.errors import FencepostError, FrameInvalid, TransportError
+from ..raft.forks import withhold
 from .address import Resolver, format_address, parse_address
 from .connection import FramedConnection
 from .tls.credentials import Credentials
@@ -86,6 +87,7 @@ async def dial(
 
 async def _connect(connection: C, layer: ClientLayer | None, credentials: Credentials, host: str, port: int) -> C:
     connection.hello = credentials._introduce(connection.hello, format_address(host, port), encrypted=layer is not None)
+    withhold(connection)
     transport, _ = await asyncio.get_running_loop().create_connection(lambda: layer or connection, host, port)
     try:
         await connection.ready

@@ -15,6 +15,7 @@ import click
 
 from ...raft.core.errors import ConfigurationError, FencepostError
 from ...raft.core.level import SUPPORTED_LEVEL
+from ...raft.forks import handle_signal
 from ...raft.settings import parse_address
 from ...runtime.cluster_files import CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET, client_address, node_tables
 from ...runtime.config import SECTIONS, NodeConfiguration
@@ -132,7 +133,7 @@ class DevNode:
     async def _watch_definitions(self, configuration: NodeConfiguration, payload: str) -> None:
         """Print how to use the node, then reload it whenever the definitions change."""
         # A real node reloads on SIGHUP, but a development node should stop when its terminal closes.
-        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, signal.raise_signal, signal.SIGTERM)
+        handle_signal(signal.SIGHUP, lambda: signal.raise_signal(signal.SIGTERM))
         self._announce(configuration, payload)
         previous = self._loaded
         while True:

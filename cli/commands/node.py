@@ -33,6 +33,7 @@ _overrides = click.option(
         "fencepost node start --config n1.toml --set raft.election_timeout=2s",
     ),
     help="Run one node until SIGINT or SIGTERM. Logs go to stderr: pretty on a terminal, JSON lines otherwise.",
+    handles_hangup=True,
 )
 @click.option(
     "--config",

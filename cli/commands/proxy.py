@@ -16,6 +16,7 @@ from ..app import PATH, Session, subcommand
     help="Run a proxy in front of an HTTP API that cannot compare tokens. It compares the token, recognises the "
     "operation id and records the request in one durable step, then sends it; a repeat gets the first "
     "answer. Runs until SIGINT or SIGTERM. Run one process per API, and let nothing bypass it.",
+    handles_hangup=True,
 )
 @click.option(
     "--config",

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Protocol
 
 from ..core.errors import ResourceUnavailable
+from ..loop_thread import LoopThread
 
 CLOSE_TIMEOUT_S = 2.0
 
@@ -67,21 +67,10 @@ class ThreadRuntime:
     ) -> None:
         self._node_loop = node_loop
         self._last = last
-        self._loop = new_loop()
+        self._thread = LoopThread("fencepost-effects", new_loop=new_loop)
+        self._loop = self._thread.start()
         self._tasks: set[asyncio.Task[None]] = set()
         self._closed = False
-        self._thread = threading.Thread(target=self._main, name="fencepost-effects", daemon=True)
-        self._thread.start()
-
-    def _main(self) -> None:
-        asyncio.set_event_loop(self._loop)
-        while True:
-            # asyncio lets these two exceptions escape from the loop if any task raises them, such as a handler. Only
-            # that task has failed, so keep the loop running.
-            with suppress(SystemExit, KeyboardInterrupt):
-                self._loop.run_forever()
-                break
-        self._loop.close()
 
     def run(self, work: Callable[[], Coroutine[Any, Any, Any]], done: Completion) -> None:
         if self._closed:
@@ -108,11 +97,11 @@ class ThreadRuntime:
             while self._tasks and asyncio.get_running_loop().time() < deadline:  # noqa: ASYNC110 - another loop's
                 await asyncio.sleep(0.01)
             if self._last is not None:
-                ending = asyncio.run_coroutine_threadsafe(self._last(), self._loop)
+                ending = self._thread.submit(self._last())
                 with suppress(TimeoutError):  # A handler is blocking the loop. The thread is a daemon.
                     async with asyncio.timeout(CLOSE_TIMEOUT_S):
                         await asyncio.wrap_future(ending)
-            self._loop.call_soon_threadsafe(self._loop.stop)
+            self._thread.stop()
 
 
 class LocalRuntime:

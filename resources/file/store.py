@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import io
 import json
 import os
 import secrets
@@ -18,6 +19,7 @@ from urllib.parse import quote, unquote
 
 from ...raft.core.errors import FenceError, Outcome, ResourceUnavailable
 from ...raft.core.token import FencingToken
+from ...raft.forks import withhold
 from ..common.errors import unavailable
 from ..common.ledger import StoredFence, check_fence
 from .calls import Calls
@@ -278,10 +280,9 @@ class FileStore:
                 f"another process is using token {epoch.token} of {epoch.holder}",
                 "end the other process of this node",
             ) from error
-        try:
+        with io.FileIO(descriptor) as lock:
+            withhold(lock)
             yield
-        finally:
-            os.close(descriptor)
 
     def _clean_up(self, epoch: Epoch, state: State) -> None:
         """Delete files that deposed leaders staged and never committed.

@@ -7,6 +7,7 @@ import signal
 import time
 from collections.abc import Mapping
 
+from ...raft.forks import handle_signal
 from ...raft.logs import get_logger
 from ...resources.common.http_client import HttpClient
 from ...resources.common.http_secrets import origin
@@ -27,8 +28,8 @@ async def run_proxy(settings: ProxySettings, environment: Mapping[str, str]) -> 
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop.set)
-    loop.add_signal_handler(signal.SIGHUP, lambda: _LOG.warning("reload_unsupported", next_step="restart the proxy"))
+        handle_signal(number, stop.set)
+    handle_signal(signal.SIGHUP, lambda: _LOG.warning("reload_unsupported", next_step="restart the proxy"))
     store = ProxyStore(
         settings.fence,
         resource=settings.resource,

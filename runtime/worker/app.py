@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextvars
-import threading
 from collections.abc import Callable, Iterable
 from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from ...raft.core.errors import ConfigurationError
+from ...raft.forks import PerProcess
+from ...raft.loop_thread import LoopThread
 from ...resources.service.protocol import CALL_BYTES_MAX
 from ...transport.http.messages import HttpAnswer
 from ..embedding.outbox import Outbox
@@ -43,9 +43,8 @@ class Worker:
         secrets = WorkerSecrets(secret, secret_file)
         if not secrets.current() and not allow_unsigned:
             raise ConfigurationError("a worker that other machines may reach needs a secret", next_step=HOW_TO_SET)
-        self._calls = CallHandler(outbox, secrets)
-        self._lock = threading.Lock()
-        self._background: tuple[asyncio.AbstractEventLoop, threading.Thread] | None = None
+        self._calls = PerProcess(lambda: CallHandler(outbox, secrets))
+        self._background = PerProcess(lambda: LoopThread("worker-loop"))
 
     def asgi(self) -> ASGIApp:
         """An app to serve, or to mount in FastAPI or Starlette. Async handlers run on the server's event loop."""
@@ -65,7 +64,7 @@ class Worker:
             def header(name: str) -> str:
                 return str(headers.get(name.lower().encode(), b""), "latin-1")
 
-            answer = await self._calls.answer(scope["method"], header, bytes(body))
+            answer = await self._calls.get().answer(scope["method"], header, bytes(body))
             await answer(scope, receive, send)
 
         return app
@@ -106,34 +105,16 @@ class Worker:
 
     def close(self) -> None:
         """Release the worker's threads once its server has stopped. A process that exits need not call it."""
-        self._calls.close()
-        with self._lock:
-            background, self._background = self._background, None
-        if background is not None:
-            loop, thread = background
-            loop.call_soon_threadsafe(loop.stop)
-            thread.join()
-            loop.close()
+        self._calls.get().close()
+        if background := self._background.pop():
+            background.stop()
+            background.join()
 
     def _answer_blocking(self, environ: dict[str, Any], body: bytes) -> HttpAnswer:
         def header(name: str) -> str:
             return str(environ.get(f"HTTP_{name.upper().replace('-', '_')}", ""))
 
-        with self._lock:
-            if self._background is None:  # Started on demand, because a thread does not survive a server's fork.
-                loop = asyncio.new_event_loop()
-                self._background = loop, threading.Thread(target=_run, args=[loop], name="worker-loop", daemon=True)
-                self._background[1].start()
-            loop = self._background[0]
-        work = self._calls.answer(environ["REQUEST_METHOD"], header, body)
+        work = self._calls.get().answer(environ["REQUEST_METHOD"], header, body)
         # Run in an empty context. In the request's context, Django would send an async handler's queries to this
         # thread, which is blocked waiting for the handler.
-        return contextvars.Context().run(lambda: asyncio.run_coroutine_threadsafe(work, loop)).result()
-
-
-def _run(loop: asyncio.AbstractEventLoop) -> None:
-    while True:
-        try:
-            return loop.run_forever()
-        except (SystemExit, KeyboardInterrupt):
-            continue  # A task started by a handler raised this, and asyncio let it escape. Keep the loop running.
+        return contextvars.Context().run(self._background.get().submit, work).result()

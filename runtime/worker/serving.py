@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import importlib
 import os
 import signal
@@ -10,12 +9,13 @@ import socket
 import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from functools import reduce
+from functools import partial, reduce
 from ipaddress import ip_address
 
 import uvicorn
 
 from ...raft.core.errors import ConfigurationError
+from ...raft.forks import handle_signal, withhold
 from ...raft.logs import get_logger
 from ...transport.descriptors import provide_descriptors
 from ..embedding.outbox import Outbox
@@ -73,6 +73,7 @@ async def run_worker(outbox: Outbox, listen: str) -> int:
         listening = socket.create_server(address, family=family)
     except (OSError, UnicodeError) as error:
         raise ConfigurationError(f"cannot listen on {listen}: {error}", next_step="choose another --listen") from error
+    withhold(listening)
     listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Accepted sockets inherit the option.
     config = uvicorn.Config(
         worker.asgi(),
@@ -92,7 +93,7 @@ async def run_worker(outbox: Outbox, listen: str) -> int:
         server.should_exit = True
 
     for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, stop, number)
+        handle_signal(number, partial(stop, number))
     with listening, closing(worker):
         _LOG.info("worker_started", listen=listen, resources=sorted(outbox._guarantees()))
         await server.serve([listening])

@@ -21,8 +21,8 @@ import fencepost.runtime.proxy.serving
 from fencepost import Command
 from fencepost.cli.app import FencepostCommand, FencepostGroup
 from fencepost.cli.explanations import EXPLANATIONS
-from fencepost.cli.main import fencepost as root
 from fencepost.cli.output import Renderer
+from fencepost.cli.root import fencepost as root
 from fencepost.jepsen.crashes.real import live_on
 from fencepost.raft.core.errors import FencepostError
 from fencepost.runtime.config import NodeConfiguration
@@ -397,7 +397,7 @@ def test_completion_uses_the_flags_and_is_silent_without_a_cluster(shop: Cluster
 
 def test_a_cli_command_imports_only_the_modules_that_it_needs() -> None:
     script = (
-        "import sys; from fencepost.cli.main import fencepost; "
+        "import sys; from fencepost.cli.root import fencepost; "
         "fencepost.main(['completion', 'fish'], standalone_mode=False); "
         "heavy = ('rich', 'uvloop', 'fencepost.transport.client.api', 'fencepost.storage'); "
         "print([name for name in heavy if name in sys.modules])"
@@ -422,7 +422,7 @@ def test_submit_starts_without_the_slow_imports(shop: Cluster) -> None:
 
 def test_showing_help_does_not_import_the_jepsen_package() -> None:
     script = (
-        "import sys; from fencepost.cli.main import fencepost; "
+        "import sys; from fencepost.cli.root import fencepost; "
         "[fencepost.main([*words.split(), '--help'], standalone_mode=False) for words in sys.argv[1:]]; "
         "print([name for name in sys.modules if name.startswith('fencepost.jepsen')])"
     )

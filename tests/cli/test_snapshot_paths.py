@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from fencepost.cli.commands import snapshot
-from fencepost.cli.main import fencepost
+from fencepost.cli.root import fencepost
 from fencepost.runtime.certificates import replace_files
 
 from .directories import COMMITTED, make_directory

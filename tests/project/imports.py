@@ -50,6 +50,7 @@ def imports_of(source: str, module: str, *, is_package: bool) -> Iterator[Import
 COMPONENTS = (
     *("raft.core", "raft.outbox", "raft.node", "raft.effects", "raft.ports", "raft.measures"),
     *("raft.values", "raft.fsync", "raft.logs", "raft.handlers", "raft.coordination", "raft.principal", "raft.api"),
+    *("raft.forks", "raft.loop_thread"),
     *("raft.times", "raft.metadata", "raft.tracing", "raft.settings"),
     *("storage", "transport", "resources", "runtime", "cli", "jepsen"),
 )
@@ -65,6 +66,8 @@ MAY_IMPORT: dict[str, frozenset[str]] = {
     "raft.measures": frozenset(),
     "raft.values": frozenset(),
     "raft.fsync": frozenset(),
+    "raft.forks": frozenset(),
+    "raft.loop_thread": frozenset(),
     "raft.logs": frozenset(),
     "raft.outbox": frozenset({"raft.core"}),
     "raft.coordination": frozenset({"raft.core"}),
@@ -140,7 +143,15 @@ def _complaint_inside(found: Import, component: str) -> str | None:
         return None if theirs in (ours, "common", "") else f"only the registry may load the kind {theirs}"
     if target == component or (target in ("raft.values", "raft.metadata") and component != "raft.core"):
         return None
-    if target in ("raft.fsync", "raft.logs", "raft.settings", "raft.times", "raft.tracing") and component not in (
+    if target in (
+        "raft.forks",
+        "raft.loop_thread",
+        "raft.fsync",
+        "raft.logs",
+        "raft.settings",
+        "raft.times",
+        "raft.tracing",
+    ) and component not in (
         "raft.core",
         "raft.outbox",
         "raft.values",

@@ -15,7 +15,7 @@ import msgspec
 
 from fencepost.cli.app import FencepostCommand, _remember
 from fencepost.cli.explanations import EXPLANATIONS, describe
-from fencepost.cli.main import fencepost as root
+from fencepost.cli.root import fencepost as root
 from fencepost.raft import api
 from fencepost.raft.settings import Setting, format_duration, format_size, settings_of
 from fencepost.resources.common.on_end import OnEndSettings

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from fencepost.cli.main import fencepost as root
+from fencepost.cli.root import fencepost as root
 from fencepost.transport.wire.codec import Ping
 
 from . import facts, python_reference, reference, state_diagram

@@ -391,7 +391,7 @@ class Engine:
         self.closed = True
         for endpoint in self.endpoints:
             if endpoint.link is not None:
-                endpoint.link.disown()
+                endpoint.link.closed = True
 
 
 def _lacks_outcome(request: Request, answer: Answer) -> bool:

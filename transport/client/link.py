@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import socket
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, NamedTuple, Protocol
 
 from ...raft.core.errors import Busy, CommandInvalid, FrameInvalid, HandshakeRefused, TransportError
@@ -116,19 +113,6 @@ class ClientLink(OutgoingConnection):
         self.outstanding += 1
         self.write(frame)
         return future
-
-    def disown(self) -> None:
-        """Call in a forked child, to give up the parent's connection without disturbing it.
-
-        Closing the transport would unregister the socket from the poller that both processes share, and keeping it
-        would let this process read the parent's answers. So the descriptor is pointed at an idle socket.
-        """
-        if self.closed or self._transport is None:
-            return
-        self.closed = True
-        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as idle:
-            idle.setblocking(False)
-            os.dup2(idle.fileno(), self._transport.get_extra_info("socket").fileno(), inheritable=False)
 
     def drained(self) -> None:
         self._owner.may_send()

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import weakref
 from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 
+from ...raft.forks import PerProcess
 from .engine import Engine
 from .requests import closed_error
+
+_ByLoop = dict[asyncio.AbstractEventLoop, tuple[Engine, AsyncGenerator[None, None]]]
 
 
 class Engines:
@@ -21,27 +22,25 @@ class Engines:
     def __init__(self, make: Callable[[], Engine]) -> None:
         self._make = make
         self._closed = False
-        # The key includes the process id, because some servers fork from C code and skip Python's fork hooks.
-        self._engines: dict[tuple[int, asyncio.AbstractEventLoop], tuple[Engine, AsyncGenerator[None, None]]] = {}
+        self._engines: PerProcess[_ByLoop] = PerProcess(dict, _disown)
         self.latest = make()
         """The newest engine, whose endpoints the next engine copies. The first engine is only a template."""
-        _ALL.add(self)
 
     def current(self) -> Engine:
         """The engine of the running loop. Raises :class:`TransportError` after :meth:`close`."""
         if self._closed:
             raise closed_error()
-        key = (os.getpid(), asyncio.get_running_loop())
-        entry = self._engines.get(key)
+        engines, running = self._engines.get(), asyncio.get_running_loop()
+        entry = engines.get(running)
         if entry is not None:
             return entry[0]
-        for pid, loop in self._engines.copy():
+        for loop in engines.copy():
             if loop.is_closed():
-                self._engines.pop((pid, loop), None)
+                engines.pop(loop, None)
         engine = self._make()
         engine.learn_from(self.latest)
         self.latest = engine
-        self._engines[key] = (engine, _close_with_loop(engine))
+        engines[running] = (engine, _close_with_loop(engine))
         return engine
 
     async def close(self) -> None:
@@ -49,20 +48,17 @@ class Engines:
         if self._closed:
             return
         self._closed = True
-        for (pid, loop), (engine, guard) in self._engines.copy().items():
-            if pid != os.getpid():
-                continue
+        for loop, (engine, guard) in self._engines.get().copy().items():
             if loop is asyncio.get_running_loop():
                 await guard.aclose()
             else:
                 with suppress(RuntimeError):  # That engine's event loop is already closed.
                     loop.call_soon_threadsafe(engine.abort)
 
-    def after_fork(self) -> None:
-        inherited, self._engines = self._engines, {}
-        _INHERITED.append(inherited)
-        for engine, _ in inherited.values():
-            engine.disown()
+
+def _disown(engines: _ByLoop) -> None:
+    for engine, _ in engines.values():
+        engine.disown()
 
 
 def _close_with_loop(engine: Engine) -> AsyncGenerator[None, None]:
@@ -81,17 +77,3 @@ def _close_with_loop(engine: Engine) -> AsyncGenerator[None, None]:
     with suppress(StopIteration):  # This is raised when the generator reaches its yield.
         guard.asend(None).send(None)
     return guard
-
-
-def _after_fork() -> None:
-    for engines in _ALL:
-        engines.after_fork()
-
-
-_ALL: weakref.WeakSet[Engines] = weakref.WeakSet()
-_INHERITED: list[object] = []
-"""Objects inherited from the parent process in a fork, kept here so that they are never freed.
-
-Freeing the parent's event loop would unregister its sockets from the poller that both processes share.
-"""
-os.register_at_fork(after_in_child=_after_fork)

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import os
 import queue
-import threading
 import weakref
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import Future
@@ -16,6 +14,8 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from ...raft.api.commands import CommandSummary
 from ...raft.core.errors import FencepostError
+from ...raft.forks import PerProcess
+from ...raft.loop_thread import LoopStopped, LoopThread
 from ...raft.ports import Answer, Wait
 from ...raft.times import Duration
 from ..tls.credentials import Credentials
@@ -78,8 +78,9 @@ class SyncClient:
             unreachable_after_s=unreachable_after_s,
             credentials=credentials,
         )
-        self._workers: dict[int, _Worker] = {}
-        weakref.finalize(self, _stop, self._workers)
+        last = functools.partial(_finish, self._client)
+        threads = self._threads = PerProcess(lambda: LoopThread("fencepost-client", last=last))
+        weakref.finalize(self, lambda: threads.get().stop())
 
     def __enter__(self) -> Self:
         return self
@@ -89,10 +90,9 @@ class SyncClient:
 
     def close(self) -> None:
         """Close this process's connections and thread. Requests already sent raise :class:`OutcomeUnknown`."""
-        worker = self._worker()
-        worker.stop()
-        if worker.is_alive():
-            worker.join()
+        thread = self._threads.get()
+        thread.stop()
+        thread.join()
 
     @property
     def endpoints(self) -> list[str]:
@@ -133,7 +133,7 @@ class SyncClient:
     ) -> AbstractContextManager[SyncLeader]:
         """As :meth:`Client.lead`, except that losing the lease cannot interrupt the body: see :class:`SyncLeader`."""
         campaign = self._client.lead(scope, ttl_s=ttl_s, margin_s=margin_s, holder=holder, timeout_s=timeout_s)
-        return lead_blocking(campaign, lambda work: self._worker().submit(work))
+        return lead_blocking(campaign, self._start)
 
     def submit_many(
         self,
@@ -155,7 +155,7 @@ class SyncClient:
 
         try:
             for command in commands:
-                future = self._worker().submit(self._client.submit(command, wait=wait, timeout_s=timeout_s))
+                future = self._start(self._client.submit(command, wait=wait, timeout_s=timeout_s))
                 pending[future] = command
                 future.add_done_callback(ended.put)
                 yield from drain(max(window, 1) - 1)
@@ -169,63 +169,20 @@ class SyncClient:
                 future.cancel()
 
     def _wait_for(self, work: Coroutine[Any, Any, T]) -> T:
-        future = self._worker().submit(work)
+        future = self._start(work)
         try:
             return future.result()
         finally:
             future.cancel()  # After KeyboardInterrupt, stop retrying.
 
-    def _worker(self) -> _Worker:
-        pid = os.getpid()
-        # setdefault is atomic, so no lock is needed. A fork could leave a lock held forever.
-        return self._workers.get(pid) or self._workers.setdefault(pid, _Worker(self._client))
+    def _start(self, work: Coroutine[Any, Any, T]) -> Future[T]:
+        try:
+            return self._threads.get().submit(work)
+        except LoopStopped:
+            raise closed_error() from None
 
 
-def _stop(workers: dict[int, _Worker]) -> None:
-    if worker := workers.get(os.getpid()):
-        worker.stop()
-
-
-class _Worker(threading.Thread):
-    """The thread that runs a process's event loop. The first request starts the thread."""
-
-    def __init__(self, client: Client) -> None:
-        super().__init__(name="fencepost-client", daemon=True)
-        self._client = client
-        self._lock = threading.Lock()
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._closed = False
-
-    def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
-        with self._lock:
-            if self._closed:
-                work.close()
-                raise closed_error()
-            if self._loop is None:
-                # Use asyncio's own loop even if the program chose another, since other loops have native state that a
-                # fork breaks.
-                self._loop = asyncio.SelectorEventLoop()
-                try:
-                    self.start()
-                except RuntimeError:  # Out of threads; the next request tries again.
-                    self._loop.close()
-                    self._loop = None
-                    raise
-            return asyncio.run_coroutine_threadsafe(work, self._loop)
-
-    def stop(self) -> None:
-        with self._lock:
-            if self._loop is not None and not self._closed:
-                self._loop.call_soon_threadsafe(self._loop.stop)
-            self._closed = True
-
-    def run(self) -> None:
-        assert self._loop is not None
-        self._loop.run_forever()
-        self._loop.run_until_complete(self._finish())
-        self._loop.close()
-
-    async def _finish(self) -> None:
-        await self._client.close()
-        # Closing has failed every request. Wait until the errors have reached the calling threads.
-        await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()}, return_exceptions=True)
+async def _finish(client: Client) -> None:
+    await client.close()
+    # Closing has failed every request. Wait until the errors have reached the calling threads.
+    await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()}, return_exceptions=True)
