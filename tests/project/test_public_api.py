@@ -25,12 +25,9 @@ def test_every_public_name_is_there_and_documented(name: str) -> None:
 
 
 def test_type_checkers_see_the_same_names_as_are_exported() -> None:
-    tree = ast.parse(Path(fencepost.__file__).read_text(encoding="utf-8"))
-    guarded = [node for node in tree.body if isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING"]
-    imports = [node for block in guarded for node in block.body if isinstance(node, ast.ImportFrom)]
-    names = {alias.name for node in imports if node.level for alias in node.names if not alias.asname}
-    names |= {node.name for block in guarded for node in block.body if isinstance(node, ast.ClassDef)}
-    assert set(fencepost.__all__) - {"__version__"} == names
+    source = Path(fencepost.__file__).with_name("_names.py").read_text(encoding="utf-8")
+    imports = ast.parse(source).body[1:]
+    assert set(fencepost.__all__) - {"__version__"} == {alias.asname for node in imports for alias in node.names}
 
 
 def test_an_unknown_name_is_an_attribute_error() -> None:

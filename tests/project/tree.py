@@ -11,7 +11,7 @@ PACKAGE = ROOT / "src" / "fencepost"
 FOLDERS = ("raft", "storage", "transport", "resources", "runtime", "cli", "jepsen")
 """The real folders behind the links in src/fencepost."""
 
-PUBLIC_MODULES = ("__init__.py", "testing.py", "plugin.py", "guards.py", "__main__.py")
+PUBLIC_MODULES = ("__init__.py", "_names.py", "testing.py", "plugin.py", "guards.py", "__main__.py")
 """The public modules, which are real files in src/fencepost."""
 
 BUILD_FILES = ("pyproject.toml", "setup.py", "README.md", "LICENSE")
