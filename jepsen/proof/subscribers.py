@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from ...raft.core.errors import FencepostError, NotFound
 from ...raft.core.options import SECOND
-from ...runtime.embedding.connection import LocalConnection
+from ...runtime.connection import LocalConnection
 from ...runtime.embedding.following import follow
 from ...runtime.embedding.watch import Watch
 from ..invariants.property import PropertyViolated

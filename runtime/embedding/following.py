@@ -10,7 +10,7 @@ from ...raft.api.log import GetEntries
 from ...raft.core.entry import Entry, EntryKind
 from ...raft.core.errors import NotFound
 from ...raft.node.loop import RaftLoop
-from .connection import LocalConnection
+from ..connection import LocalConnection
 from .envelope import decode_envelope
 from .machine import EmbeddedMachine
 from .values import LogEntry

@@ -6,9 +6,9 @@ import asyncio
 
 from ...raft.core.errors import FencepostError, TransportError
 from ..config import NodeConfiguration
+from ..connection import LocalConnection
 from ..extensions import Extensions
 from ..node import Server
-from .connection import LocalConnection
 from .machine import EmbeddedMachine
 from .submitting import Submissions
 from .watch import Watch

@@ -29,9 +29,9 @@ from ...raft.ports import Answer, AnswerStatus, Wait
 from ...transport.client.api import Client
 from ...transport.client.command import id_text
 from ...transport.client.uncertainty import after_unknown
+from ..connection import LocalConnection
 from ..node import Server
 from .codec import Codec
-from .connection import LocalConnection
 from .envelope import Status, decode_result
 from .loops import OwnerLoop, on_owner_loop
 from .values import Applied

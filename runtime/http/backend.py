@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, cast
 
-from ...raft.api.method import TIMEOUT_S, Consistency, Query, R, Request, to_wire
+from ...raft.api.method import TIMEOUT_S, Consistency, Query, R, Request
 from ...raft.core.command_state import CommandState
 from ...raft.core.errors import (
     Busy,
@@ -26,12 +26,13 @@ from ...raft.core.errors import (
     TransportError,
 )
 from ...raft.outbox.codec import Command, encode
-from ...raft.ports import Answer, AnswerStatus, RequestHandler, SubmitRequest, Wait
+from ...raft.ports import Answer, AnswerStatus, RequestHandler, Wait
 from ...raft.principal import Certificate, Principal
 from ...transport.client.api import Client
 from ...transport.client.uncertainty import after_unknown
 from ...transport.wire.codec import ErrorBody, error_of
 from ..configured_node import ConfiguredNode
+from ..connection import LocalConnection
 from .pacing import Pacer
 from .watching import Watchers
 
@@ -117,28 +118,15 @@ class Backend:
             await self._clients.popitem()[1].close()
 
 
-class _Reply(asyncio.Future[Any]):
-    """The ``ports.Connection`` of a single call."""
-
-    def answer(self, answers: list[Answer]) -> None:
-        raise NotImplementedError
-
-    def reply(self, request_id: int, body: Any) -> None:
-        if not self.done():
-            self.set_result(body)
-
-    def reply_error(self, request_id: int, error: FencepostError) -> None:
-        if not self.done():
-            self.set_exception(error)
-
-
 class _Frame:
-    """A batch of one caller's submissions, from any number of HTTP connections. Implements ``ports.Connection``."""
+    """A batch of one caller's submissions, from any number of HTTP connections, with one deadline."""
 
     def __init__(self, session: Session, wait: Wait, timeout_s: float) -> None:
         node = session.backend.node
-        self._handler, self._loop = session.handler, node.loop.event_loop
-        self.requests: list[SubmitRequest] = []
+        self._loop = node.loop.event_loop
+        self._connection = LocalConnection(session.handler, self._loop)
+        self._wait = wait
+        self.commands: list[bytes] = []
         self.waiting: dict[int, Callable[[Answer | str], None]] = {}
         self.deadline = self._loop.time() + timeout_s
         self._late = f"it was not {wait.name.lower()} within {timeout_s:g} s"
@@ -148,37 +136,35 @@ class _Frame:
     def send(self) -> None:
         self._timer = self._loop.call_at(self.deadline, self._give_up, self._late)
         self._unwatch = self._watch(partial(self._give_up, "the credential was revoked meanwhile"))
-        self._handler.submit(self, self.requests)
+        for number, data in enumerate(self.commands):
+            self._connection.submit(data, self._wait).add_done_callback(partial(self._answered, number))
+        self._connection.flush()
         self._sent = True
-        self._deliver(())
+        self._end_if_done()
+
+    def _answered(self, number: int, answer: asyncio.Future[Answer]) -> None:
+        if answer.exception() is None:  # Otherwise this frame has closed the connection, because nobody waits.
+            self._deliver(number, answer.result())
 
     def abandon(self, number: int, why: str = "the client has disconnected") -> None:
         self._abandoned = True
-        self._deliver([(number, why)])
-
-    def answer(self, answers: list[Answer]) -> None:
-        # Deliver later: this runs inside the Raft loop, where an exception would stop the node.
-        self._loop.call_soon(self._deliver, [(each.request_id, each) for each in answers])
+        self._deliver(number, why)
 
     def _give_up(self, why: str) -> None:
         for number in list(self.waiting):
             self.abandon(number, why)
 
-    def _deliver(self, answers: Sequence[tuple[int, Answer | str]]) -> None:
-        for number, answer in answers:
-            if answered := self.waiting.pop(number, None):
-                answered(answer)
+    def _deliver(self, number: int, answer: Answer | str) -> None:
+        if answered := self.waiting.pop(number, None):
+            answered(answer)
+        self._end_if_done()
+
+    def _end_if_done(self) -> None:
         if self._sent and not self.waiting:
             self._timer.cancel()
             self._unwatch()
             if self._abandoned:
-                self._handler.closed(self)
-
-    def reply(self, request_id: int, body: Any) -> None:
-        raise NotImplementedError
-
-    def reply_error(self, request_id: int, error: FencepostError) -> None:
-        raise NotImplementedError
+                self._connection.close(TransportError("nobody waits for the answer"))
 
 
 @dataclass(slots=True)
@@ -198,8 +184,8 @@ class Session:
         Commands of one lane that are submitted together share a ``turn``. This node may turn a later one away at once,
         and lose an earlier one afterwards. Taking turns hands them to the client in order, which it then keeps.
         """
-        first = _Reply()
-        deadline, abandon = self.start(command, wait, timeout_s, partial(first.reply, 0))
+        first: asyncio.Future[Answer | str] = asyncio.Future()
+        deadline, abandon = self.start(command, wait, timeout_s, partial(_set_unless_cancelled, first))
         try:
             async with turn or nullcontext():
                 answer = await first
@@ -220,8 +206,8 @@ class Session:
             if not frames:
                 self.backend.send_soon()
             frame = frames[key] = _Frame(self, wait, timeout_s)
-        number = len(frame.requests)
-        frame.requests.append(SubmitRequest(number, wait, encode(command)))
+        number = len(frame.commands)
+        frame.commands.append(encode(command))
         frame.waiting[number] = answered
         return frame.deadline, partial(frame.abandon, number)
 
@@ -247,9 +233,7 @@ class Session:
 
     def _here(self, request: Request[Any]) -> asyncio.Future[Any]:
         self.backend.require_running()
-        reply = _Reply()
-        self.handler.call(reply, 0, request.method.name, to_wire(request))
-        return reply
+        return LocalConnection(self.handler, self.backend.node.loop.event_loop).call(request)
 
     async def ask(self, request: Request[R]) -> R:
         """This node's reply, or the leader's if this node cannot give one."""
@@ -300,6 +284,11 @@ class Session:
 
         async with self.backend.client(self) as client:
             return own, dict(zip(peers, await asyncio.gather(*map(ask, peers)), strict=True))
+
+
+def _set_unless_cancelled(future: asyncio.Future[Answer | str], answer: Answer | str) -> None:
+    if not future.done():
+        future.set_result(answer)
 
 
 def _unknown(command: Command, why: str) -> OutcomeUnknown:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from ...raft.core.errors import FencepostError, OperationIdReused
 from ...raft.node.service import ClientService
 from ...raft.outbox.codec import Command
 from ...raft.outbox.record import CommandRecord
-from ...raft.ports import Answer, AnswerStatus, SubmitRequest, Wait
+from ...raft.ports import AnswerStatus, Wait
+from ..connection import LocalConnection
 from .table import Row
 
 
@@ -52,8 +53,8 @@ class BatchSubmitter:
         outcome = Outcome([], [], set())
         blocked: set[tuple[str, str]] = set()
         by_id: dict[str, Command] = {}
-        requests = []
-        for number, (row, submission) in enumerate(batch):
+        accepted: list[tuple[Row, bytes]] = []
+        for row, submission in batch:
             if blocked and (row.resource, row.lane) in blocked:
                 continue
             if isinstance(submission, Submission) and self._service.is_archived(submission.command.operation_id):
@@ -66,7 +67,7 @@ class BatchSubmitter:
             if isinstance(submission, Submission) and not (error := self._service.refusal(submission.command)):
                 # Compare only the first five fields: a repeat with other times or metadata is still the same command.
                 if by_id.setdefault(row.operation_id, submission.command)[:5] == submission.command[:5]:
-                    requests.append(SubmitRequest(number, Wait.COMMITTED, submission.data))
+                    accepted.append((row, submission.data))
                 else:
                     error = OperationIdReused(f"operation id {row.operation_id!r} belongs to an earlier row")
             if error is not None:
@@ -75,20 +76,18 @@ class BatchSubmitter:
                     blocked.add((row.resource, row.lane))
         if not self._leading():
             return None
-        if requests:
-            connection = _Answers(len(requests))
-            self._service.submit(connection, requests)
-            await connection.complete.wait()
-            for answer in connection.answers:
-                row = batch[answer.request_id][0]
-                if answer.status == AnswerStatus.DONE:
-                    outcome.committed.append((row, answer.index))
-                elif answer.status == AnswerStatus.REFUSED:
-                    outcome.refused.append((row, _stored(answer.code, answer.detail)))
-                elif answer.code == "BUSY":
-                    outcome.busy.add(row.resource)
-                else:
-                    return None
+        connection = LocalConnection(self._service, asyncio.get_running_loop())
+        sent = [(row, connection.submit(data, Wait.COMMITTED)) for row, data in accepted]
+        connection.flush()  # At once, while the checks above still hold.
+        for row, answer in [(row, await answer) for row, answer in sent]:
+            if answer.status == AnswerStatus.DONE:
+                outcome.committed.append((row, answer.index))
+            elif answer.status == AnswerStatus.REFUSED:
+                outcome.refused.append((row, _stored(answer.code, answer.detail)))
+            elif answer.code == "BUSY":
+                outcome.busy.add(row.resource)
+            else:
+                return None
         return outcome
 
     async def pending(self, resource: str) -> list[CommandRecord]:
@@ -101,21 +100,3 @@ class BatchSubmitter:
 def _stored(code: str, message: str) -> str:
     """Format an error for the table as ASCII, which a database of any encoding can hold."""
     return f"{code}: {message[:1000]}".replace("\0", r"\x00").encode("ascii", "backslashreplace").decode()
-
-
-class _Answers:
-    """A ``raft.ports.Connection`` for one batch of submissions."""
-
-    def __init__(self, expected: int) -> None:
-        self._expected = expected
-        self.answers: list[Answer] = []
-        self.complete = asyncio.Event()
-
-    def answer(self, answers: list[Answer]) -> None:
-        self.answers += answers
-        if len(self.answers) >= self._expected:
-            self.complete.set()
-
-    def reply(self, request_id: int, body: Any) -> None: ...
-
-    def reply_error(self, request_id: int, error: FencepostError) -> None: ...

@@ -1,23 +1,27 @@
-"""An in-process client connection to the embedded node."""
+"""The connection through which code in the node's own process sends requests to the node."""
 
 from __future__ import annotations
 
 import asyncio
 from typing import Any, TypeVar
 
-from ...raft.api.method import Request, to_wire
-from ...raft.core.errors import FencepostError
-from ...raft.node.service import ClientService
-from ...raft.ports import Answer, ProposeRequest, SubmitRequest
+from ..raft.api.method import Request, to_wire
+from ..raft.core.errors import FencepostError
+from ..raft.node.service import ClientService
+from ..raft.ports import Answer, ProposeRequest, RequestHandler, SubmitRequest
 
 R = TypeVar("R")
 
 
 class LocalConnection:
-    """A ``raft.ports.Connection`` that returns a future for each request."""
+    """A ``raft.ports.Connection`` that returns a future for each request. Used on the node's loop.
 
-    def __init__(self, service: ClientService, loop: asyncio.AbstractEventLoop) -> None:
-        self._service = service
+    ``handler`` is the node's service, which checks no rights, or the gate's handler for one caller. Proposals and
+    submissions are sent together in the next iteration of the event loop, or by an earlier :meth:`flush`.
+    """
+
+    def __init__(self, handler: RequestHandler, loop: asyncio.AbstractEventLoop) -> None:
+        self._handler = handler
         self._loop = loop
         self._last_id = 0
         self._waiting: dict[int, asyncio.Future[Any]] = {}
@@ -39,24 +43,30 @@ class LocalConnection:
             self._flush_soon()
         return future
 
-    async def ask(self, request: Request[R]) -> R:
+    def call(self, request: Request[Any]) -> asyncio.Future[Any]:
+        """Send an admin request at once. The future's result is the reply in its wire form."""
         request_id, future = self._begin()
         if self._ended is None:
-            self._service.call(self, request_id, request.method.name, to_wire(request))
-        return request.parse_reply(await future)
+            self._handler.call(self, request_id, request.method.name, to_wire(request))
+        return future
+
+    async def ask(self, request: Request[R]) -> R:
+        return request.parse_reply(await self.call(request))
 
     def _flush_soon(self) -> None:
-        """Schedule a flush, so that all requests made in one event loop iteration form one batch."""
         if len(self._proposals) + len(self._submissions) == 1:
-            self._loop.call_soon(self._flush)
+            self._loop.call_soon(self.flush)
 
-    def _flush(self) -> None:
+    def flush(self) -> None:
         proposals, self._proposals = self._proposals, []
         submissions, self._submissions = self._submissions, []
         if self._ended is None and proposals:
-            self._service.propose(self, proposals, checked=True)
+            if isinstance(self._handler, ClientService):  # The node's own program has encoded these proposals.
+                self._handler.propose(self, proposals, checked=True)
+            else:
+                self._handler.propose(self, proposals)
         if self._ended is None and submissions:
-            self._service.submit(self, submissions)
+            self._handler.submit(self, submissions)
 
     def _begin(self) -> tuple[int, asyncio.Future[Any]]:
         self._last_id += 1
@@ -94,4 +104,4 @@ class LocalConnection:
             self._ended = error
             for request_id in list(self._waiting):
                 self._end(request_id, None, error)
-            self._service.closed(self)
+            self._handler.closed(self)
