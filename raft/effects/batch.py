@@ -27,6 +27,7 @@ RESULT_BYTES_MAX = 1 << 20
 
 ERROR_CHARACTERS_MAX = 1000
 
+ANSWERED = (AttemptStatus.SUCCEEDED, AttemptStatus.FAILED)
 _STATUSES = frozenset(AttemptStatus)
 _LOG = get_logger("fencepost.effects")
 
@@ -132,6 +133,11 @@ def checked_fence(resource: str, fence: Any) -> Fence | None:
         return Fence(FencingToken(*map(int, fence.token)), storable(str(fence.holder)))
     except (AttributeError, TypeError, ValueError) as error:
         raise TypeError(f"resource {resource!r} returned {fence!r:.200} for its fence") from error
+
+
+def is_transient_failure(outcome: AttemptOutcome) -> bool:
+    """Whether the outcome suggests trouble at the target. A rejection does not, because the target has answered."""
+    return outcome.status not in ANSWERED and bool(outcome.error)
 
 
 def is_definite(error: BaseException) -> bool:

@@ -31,15 +31,16 @@ from ..ports import AttemptOutcome, AttemptStatus, Guarantee, capabilities
 from ..tracing import has_opentelemetry
 from .authority import Authority
 from .batch import Batch, attempt_of, checked, in_parts, is_definite, storable, text_of
-from .blame import OUTAGES, Suspects, diagnose
+from .blame import OUTAGES, diagnose
+from .breaker import Breakers
 from .context import EffectsContext, ManagedResource
 from .health import HealthTracker
 from .policy import OnDead, age_ns, judge
 from .proposing import propose
 from .queue import DispatchQueue
+from .rate_limit import RateLimit
 from .shared_entries import SharedEntries
 from .spans import execute_with_spans
-from .throttle import Throttle
 
 BUSY_NS = 50_000_000
 """A resource counts as busy for this long after a successful batch.
@@ -99,10 +100,10 @@ class Dispatcher:
         self._batch_max = dispatch_policy.slow_start
         self._busy_until_ns = 0
         self._paced_until_ns = 0
-        self._suspects = Suspects()
         horizons = (dispatch_policy.horizon_ns, capabilities(resource).retry_horizon_ns)
         self.retry_horizon_ns: int = min(filter(None, horizons), default=0)
-        self.throttle = Throttle(dispatch_policy, self._cluster_time_ns())
+        self.rate = RateLimit(dispatch_policy, self._cluster_time_ns())
+        self.breakers = Breakers(self._policy)
         self.health = HealthTracker(resource.name, self._cluster_time_ns())
         self._batches: set[Batch] = set()
         """The batches that have started and whose outcomes are not yet applied."""
@@ -145,11 +146,12 @@ class Dispatcher:
             _LOG.warning("effects_not_cancelled", resource=self._resource.name, error=text_of(error))
 
     def take_over(self, previous: Dispatcher) -> None:
-        """After a reload, keep the previous dispatcher's health, throttle and pending cancellations, but
-        not its queue.
-        """
-        self._held, self.health, self.throttle = previous._held, previous.health, previous.throttle
-        self.throttle.reconfigure(self._dispatch_policy, self._cluster_time_ns())
+        """After a reload, keep what the previous dispatcher has learned about the target, but not its queue."""
+        self._held, self.health = previous._held, previous.health
+        self.rate, self.breakers = previous.rate, previous.breakers
+        self.rate.reconfigure(self._dispatch_policy)
+        self.breakers.policy = self._policy
+        self.breakers.probe_soon(end_holds=False)  # The reload may have fixed a failure, but not a ``Retry-After``.
 
     def resume(self) -> None:
         self._suspended = False
@@ -180,30 +182,21 @@ class Dispatcher:
             due_ns = cluster_now + self._paced_until_ns - now
             return min(due_ns, queue.next_wake_ns() or due_ns)
         others = self._managed.executing - self._executing
-        due_ns = 0
-        while queue.has_ready and self._running + others < self._concurrency():
+        due_ns, concurrency = 0, self._concurrency()
+        while (queue.has_ready or queue.side_lines) and self._running + others < concurrency:
             if not self._authority.valid():
                 break
-            allowed = self.throttle.allowance(cluster_now, self._running)
-            # The throttle allows no call now. If it waits for a time, wake up then. Otherwise it limits concurrent
-            # calls, and this method runs again when a call ends.
-            if not allowed:
-                if (ready_ns := self.throttle.ready_at_ns()) > cluster_now:
-                    due_ns = min(ready_ns, queue.next_wake_ns() or ready_ns)
+            limit = self.rate.allowance(min(self._batch_max, self._resource.batch_limit), cluster_now)
+            commands = self.breakers.take(queue, limit, concurrency, cluster_now) if limit else []
+            if not commands:
+                due_ns = self.breakers.due_ns(queue, concurrency, cluster_now) if limit else self.rate.ready_at_ns()
                 break
-            if self.throttle.backing_off:
-                queue.prefer_untried(newest=self.throttle.probes % 2 == 1)
-            commands = queue.take(min(self._batch_max, self._resource.batch_limit, allowed), self._suspects.isolated)
-            if commands:  # Empty if everything that was ready has finished meanwhile.
-                self.throttle.started(len(commands), cluster_now)
-                batch = self._start(commands)
-                self._paced_until_ns = now + PACE_NS if batch.deferred else 0
-            elif queue.has_ready:
-                # ``take`` gave up after skipping too many outdated items. Continue in the next turn of the loop.
-                due_ns = cluster_now
-                break
+            self.rate.started(len(commands), cluster_now)
+            batch = self._start(commands)
+            self._paced_until_ns = now + PACE_NS if batch.deferred else 0
         self._dispatches.flush()
-        return due_ns or queue.next_wake_ns()
+        wake_ns = queue.next_wake_ns()
+        return min(due_ns, wake_ns) if due_ns and wake_ns else due_ns or wake_ns
 
     def _concurrency(self) -> int:
         most = self._dispatch_policy.concurrency
@@ -324,7 +317,6 @@ class Dispatcher:
             outcomes = [self._outcome_of(batch, error)] * len(batch.attempts)
         assert outcomes is not None
         batch.outcomes = outcomes
-        self._suspects.answered(batch.attempts, outcomes)
         self._managed.measures.judged(outcomes)
         if called:
             self._observe(batch, error)
@@ -335,8 +327,7 @@ class Dispatcher:
 
     def _observe(self, batch: Batch, error: BaseException | None) -> None:
         now = self._cluster_time_ns()
-        if self.throttle.ended(batch.commands, batch.outcomes, now):
-            self._batch_max = self._dispatch_policy.slow_start
+        self.breakers.ended(batch.commands, batch.outcomes, now, naked=self._resource.guarantee is Guarantee.NAKED)
         if text := self.health.record(batch.commands, batch.outcomes, now):
             remedy = getattr(error, "next_step", "") or capabilities(self._resource).remedy(text)
             if remedy:
@@ -346,7 +337,8 @@ class Dispatcher:
         """What an exception from ``execute`` means for each attempt of the batch."""
         guarantee, text = self._resource.guarantee, text_of(error)
         _LOG.warning("effect batch failed", resource=self._resource.name, error=text, commands=len(batch.attempts))
-        blamed, outage = self._suspects.raised(batch.attempts, error), isinstance(error, OUTAGES)
+        outage = isinstance(error, OUTAGES)
+        blamed = not isinstance(error, FenceError) and self.breakers.blames(batch.commands, outage=outage)
         batch.crashed = not outage
         if is_definite(error):
             status = AttemptStatus.RETRY if blamed else AttemptStatus.NOT_ATTEMPTED
@@ -485,7 +477,7 @@ class Dispatcher:
                 and command.token == self._authority.token
                 for command, attempt in zip(batch.commands, batch.attempts, strict=True)
             )
-            if live and (self.paused or not self.throttle.may_send(len(batch.commands), self._cluster_time_ns())):
+            if live and (self.paused or not self.rate.may_send(len(batch.commands), self._cluster_time_ns())):
                 self._give_back(batch, "")
             elif live:
                 self._execute(batch)
@@ -497,7 +489,7 @@ class Dispatcher:
         self._batches.discard(batch)
         for callback in batch.afterwards:
             callback()
-        if self._held or self._refused or self._suspects:
+        if self._held or self._refused:
             self._forget([command for command in batch.commands if command.state in TERMINAL])
         self.queue.release(batch.commands, lanes_released=batch.released)
 
@@ -505,7 +497,6 @@ class Dispatcher:
         for command in ended:
             self._held.discard(command.index)
             self._refused.discard(command.index)
-            self._suspects.forget(command.operation_id)
 
     def _dispatch_lost(self, batch: Batch) -> None:
         # A batch that did not wait for its dispatch entry is already executing, and ends when the resource answers.

@@ -12,7 +12,7 @@ from ..logs import get_logger
 from ..outbox.record import CommandRecord
 from ..ports import AttemptOutcome, AttemptStatus
 from ..values import suggested
-from .throttle import is_transient_failure
+from .batch import is_transient_failure
 
 _LOG = get_logger("fencepost.effects")
 

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from ..backoff import backoff
 from ..core.backlog_limits import Limits
 from ..core.command_state import CommandState
 from ..outbox.codec import OutcomeRow
@@ -50,8 +51,7 @@ class RetryPolicy:
         return f"the horizon of {horizon_ns / 1e9:g} s has passed" if passed else ""
 
     def pause_ns(self, failures: int, randomness: Randomness) -> int:
-        ceiling = min(self.backoff_ns << min(failures, 40), self.backoff_max_ns)
-        return randomness.between(0, ceiling)
+        return randomness.between(0, backoff(self.backoff_ns, self.backoff_max_ns, failures))
 
 
 class OnDead(StrEnum):

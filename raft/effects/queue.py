@@ -8,17 +8,17 @@ rules must always hold:
 - A command is never handed out twice for one attempt, or its effect would run twice.
 
 The second rule needs care, because deadlines and operators change commands while they are queued or in a batch, and may
-offer them again. This is harmless because the ready queue holds each item at most once, and because a command that was
-taken cannot be queued until its batch releases it. Items that have become outdated are not searched for, but skipped
-when they reach the front.
+offer them again. This is harmless because a command that was taken can be neither queued nor taken again until its
+batch releases it. Items that have become outdated are not searched for, but skipped when they reach the front.
 """
 
 from __future__ import annotations
 
 import heapq
 from collections import OrderedDict, deque
-from collections.abc import Collection
+from collections.abc import Callable
 from itertools import chain, islice
+from typing import NamedTuple
 
 from ..api.status import BlockedLane, BlockedLanes
 from ..core.command_state import CommandState
@@ -29,11 +29,20 @@ _RETRY_WAIT = CommandState.RETRY_WAIT
 _DEAD = CommandState.DEAD
 
 BLOCKED_LANES_SHOWN = 10
-PROBE_SEARCH_MAX = 1000
 BATCH_BYTES_MAX = 16 << 20
 """The most payload bytes in one batch. Payloads are hashed and archived on the node's loop, which must not stall."""
 EXAMINED_MAX = 2000
 """The most queue items that one call examines, so that the loop does not stall when many become due at once."""
+
+
+class SideLine(NamedTuple):
+    """Names a group of ready commands that a circuit breaker treats alike."""
+
+    effect: str
+    attempts: int
+    """0 for commands that have not failed, and -1 for the command that an operator has retried."""
+    failed_after_ns: int | None
+    """The time of the effect's last answer, if its breaker is open and the commands have failed since then."""
 
 
 class DispatchQueue:
@@ -50,9 +59,11 @@ class DispatchQueue:
         self._now_ns = 0
         """The latest cluster time passed to :meth:`wake`."""
         self._ready: OrderedDict[CommandRecord | str, None] = OrderedDict()
-        """What can start now, in order: commands that have no lane, and the names of lanes whose first command is
-        ready.
+        """The main line. It holds what can start now, in order: commands that have no lane, and the names of lanes
+        whose first command is ready.
         """
+        self.side_lines: dict[SideLine, OrderedDict[CommandRecord | str, None]] = {}
+        """The items that :meth:`take` has moved out of the main line. The line that was served last comes last."""
         self._taken: set[CommandRecord] = set()
         """The commands that :meth:`take` has returned and that have not been passed to :meth:`release` yet."""
         self._lanes: dict[str, deque[CommandRecord]] = {}
@@ -61,7 +72,6 @@ class DispatchQueue:
         """A heap of (due time, lane position, tie-breaker, command or lane). Each item is checked again when it is due.
         """
         self._waited = 0
-        self._next_probe: CommandRecord | str | None = None
         self.may_collect = 0
         """How many more commands the dispatcher may wait for in order to fill the next batch.
 
@@ -168,7 +178,6 @@ class DispatchQueue:
     def retried(self, command: CommandRecord) -> None:
         """Queue a command again because an operator asked for an immediate retry. Its old heap item can stay."""
         name = command.lane
-        self._next_probe = name or command
         if not name:
             self.offer(command)
         elif name not in self._busy and name not in self._blocked_lanes and self._head(name) is command:
@@ -213,21 +222,33 @@ class DispatchQueue:
 
     # -- taking -----------------------------------------------------------------------------------
 
-    def take(self, limit: int, isolated: Collection[str] = ()) -> list[CommandRecord]:
-        """Up to ``limit`` commands to dispatch now. Their lanes are busy until released.
+    def take(
+        self,
+        limit: int,
+        line_of: Callable[[CommandRecord], SideLine | None] | None = None,
+        line: SideLine | None = None,
+        *,
+        newest: bool = False,
+    ) -> list[CommandRecord]:
+        """Up to ``limit`` commands to dispatch now, from the side line ``line`` or else from the main line. Their lanes
+        are busy until released.
 
-        A command whose id is in ``isolated`` is taken alone.
+        A command for which ``line_of`` names another side line is moved there instead.
         """
         batch: list[CommandRecord] = []
-        ready, room = self._ready, BATCH_BYTES_MAX
+        ready, room = self.side_lines.pop(line) if line else self._ready, BATCH_BYTES_MAX
         for _ in range(limit + EXAMINED_MAX):
             if not ready or len(batch) >= limit or room <= 0:
                 break
-            if isolated and self._head_id(next(iter(ready))) in isolated:
-                if batch:
-                    break
-                limit = 1
-            item, _ = ready.popitem(last=False)
+            item, _ = ready.popitem(newest)
+            if line_of:
+                head = self._head(item)
+                if head is None or head in self._taken:
+                    continue  # The item was in two lines, and has been taken from the other.
+                self._ready.pop(item, None)
+                if (other := line_of(head)) and other != line:
+                    self.side_lines.setdefault(other, OrderedDict())[item] = None
+                    continue
             if not isinstance(item, str):
                 if self._may_start(item):
                     batch.append(item)
@@ -244,12 +265,14 @@ class DispatchQueue:
             batch.append(lane.popleft())
             room -= len(batch[-1].payload)
             while lane and len(batch) < limit and lane[0].state is _COMMITTED and self._may_start(lane[0]):
-                if room <= 0 or (isolated and lane[0].operation_id in isolated):
+                if room <= 0 or (line_of and line_of(lane[0]) not in (None, line)):
                     break
                 batch.append(lane.popleft())
                 room -= len(batch[-1].payload)
         self._taken.update(batch)
-        backlog = ready or len(batch) >= limit or any(self._lanes.get(each.lane) for each in batch if each.lane)
+        if line and ready:
+            self.side_lines[line] = ready
+        backlog = ready or line or len(batch) >= limit or any(self._lanes.get(each.lane) for each in batch if each.lane)
         self.may_collect = 0 if backlog else limit
         return batch
 
@@ -257,23 +280,8 @@ class DispatchQueue:
         waiting = self._lanes.get(item) if isinstance(item, str) else (item,)
         return waiting[0] if waiting else None
 
-    def _head_id(self, item: CommandRecord | str) -> str:
-        return head.operation_id if (head := self._head(item)) else ""
-
-    def prefer_untried(self, *, newest: bool) -> None:
-        """Move a command that has not failed yet to the front of the queue, to test whether the resource has recovered.
-
-        A command that failed before might fail for its own reasons. But a command that an operator has retried goes
-        first.
-        """
-        wanted, self._next_probe = self._next_probe, None
-        if wanted is not None and wanted in self._ready:
-            self._ready.move_to_end(wanted, last=False)
-            return
-        for item in islice(reversed(self._ready) if newest else self._ready, PROBE_SEARCH_MAX):
-            if (head := self._head(item)) and not head.error:
-                self._ready.move_to_end(item, last=False)
-                return
+    def is_taken(self, command: CommandRecord) -> bool:
+        return command in self._taken
 
     def behind(self, command: CommandRecord) -> str:
         """What the command waits for in its lane; empty if nothing is ahead of it."""
@@ -340,7 +348,7 @@ class DispatchQueue:
 
     @property
     def is_empty(self) -> bool:
-        return not self._ready and not self._waiting
+        return not self._ready and not self._waiting and not self.side_lines
 
     @property
     def has_ready(self) -> bool:

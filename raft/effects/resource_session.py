@@ -9,6 +9,7 @@ from itertools import takewhile
 from typing import Any
 
 from ..api.health import Health, HealthState
+from ..backoff import backoff
 from ..core.command_state import CommandState
 from ..core.errors import DuplicateGeneration, FencepostError, StaleLeader, WrongCluster
 from ..logs import get_logger
@@ -112,8 +113,6 @@ class ResourceSession:
                 for command in part:
                     if command.lane_position <= last_place and command.state not in TERMINAL:
                         self.dispatcher.queue.offer(command)
-                    if command.error:  # This command failed under the previous leader, and that outage may not be over.
-                        self.dispatcher.throttle.start_slowly()
                 yield len(part)
             unread = _placed_after(machine.pending[self.name], last_place)
         self.filling, self.filled = False, True
@@ -189,8 +188,7 @@ class ResourceSession:
         if self._was_paused != self.dispatcher.paused:
             self._was_paused, self._assess_at_ns = self.dispatcher.paused, 0
             if not self._was_paused:
-                self.dispatcher.throttle.probe_now()
-                self.dispatcher.throttle.start_slowly()
+                self.dispatcher.breakers.probe_soon()
                 self.resolver.consider(())
         if now_ns >= self._assess_at_ns:
             self._assess(now_ns)
@@ -201,7 +199,7 @@ class ResourceSession:
     def _assess(self, now_ns: int) -> None:
         self._assess_at_ns = now_ns + ASSESS_NS
         self._backlog_watch.check()
-        throttle, waiting = self.dispatcher.throttle, bool(self._context.machine.pending.get(self.name))
+        breakers, waiting = self.dispatcher.breakers, bool(self._context.machine.pending.get(self.name))
         unreachable = bool(self.last_error) and not self._is_active()
         oldest = oldest_due(self._context.machine.pending.get(self.name, {}).values(), now_ns)
         undefined = oldest.effect if oldest and oldest.effect not in self.resource.effects else ""
@@ -211,45 +209,50 @@ class ResourceSession:
         self.dispatcher.health.update(
             now_ns,
             paused=self.dispatcher.paused,
-            failing=unreachable or (waiting and len(throttle.failing) > 1 and now_ns >= throttle.held_until_ns),
-            held=now_ns < throttle.held_until_ns or bool(undefined),
+            failing=unreachable or (waiting and breakers.is_down(now_ns)),
+            held=bool(undefined) or breakers.holds_back(self.dispatcher.queue),
             waiting=waiting,
         )
 
     def health(self, now_ns: int) -> Health:
-        health, throttle = self.dispatcher.health.reading(now_ns), self.dispatcher.throttle
+        health = self.dispatcher.health.reading(now_ns)
         if oldest := oldest_due(self._context.machine.pending.get(self.name, {}).values(), now_ns):
             health.oldest_id, health.oldest_ns = oldest.operation_id, max(oldest.submitted_ns, oldest.not_before_ns)
-            if throttle.is_holding(now_ns) and not self.dispatcher.paused:
-                health.next_try_ns = max(throttle.ready_at_ns(), now_ns)
+            if self.dispatcher.breakers.ready_at_ns(oldest, now_ns) and not self.dispatcher.paused:
+                health.next_try_ns = self._ready_at_ns(oldest, now_ns)
         return health
 
     def retry_now(self, command: CommandRecord) -> None:
         if self.filled or self.filling:
             self.dispatcher.queue.retried(command)
-        self.dispatcher.throttle.probe_now()
+        self.dispatcher.breakers.probe_soon(command)
+
+    def _ready_at_ns(self, command: CommandRecord, now_ns: int) -> int:
+        """The earliest time at which the breaker and the rate limit let the command start."""
+        return max(self.dispatcher.breakers.ready_at_ns(command, now_ns), self.dispatcher.rate.ready_at_ns(), now_ns)
 
     def earliest_try_ns(self, command: CommandRecord, now_ns: int) -> int | None:
         """The earliest time of the command's next attempt, or None if it waits for something other than time."""
         queue = self.dispatcher.queue
         if self.state is not ActivationState.ACTIVE or self.dispatcher.paused:
             return None
-        at_ns = max(due_of(command), self.dispatcher.throttle.ready_at_ns(), now_ns)
+        at_ns = max(due_of(command), self._ready_at_ns(command, now_ns))
         expired = 0 < command.deadline_ns <= at_ns
         return None if expired or not queue.startable(command) or queue.behind(command) else at_ns
 
     def queued_reason(self, command: CommandRecord, now_ns: int) -> str:
         """Why a command of this active resource is not running, and when it is tried next."""
-        name, throttle = f"resource {self.name!r}", self.dispatcher.throttle
-        until = in_words(throttle.ready_at_ns() - now_ns)
+        name, breakers = f"resource {self.name!r}", self.dispatcher.breakers
+        ready_ns = self._ready_at_ns(command, now_ns)
+        until = in_words(ready_ns - now_ns)
         if ahead := self.dispatcher.queue.behind(command):
             return f"it is behind {ahead} in lane {command.lane!r}"
-        if command.next_try_ns > max(now_ns, throttle.ready_at_ns()):
+        if command.next_try_ns > ready_ns:
             return f"its last attempt did not succeed; the next is in {in_words(command.next_try_ns - now_ns)}"
-        if now_ns < throttle.held_until_ns:
+        if breakers.is_held(command.effect, now_ns):
             return f"{name} has asked for a pause, which ends in {until}"
-        if throttle.backing_off:
-            return f"every call to {name} fails, so it gets one command at a time; the next in {until}"
+        if breakers.ready_at_ns(command, now_ns):
+            return f"every call of {command.effect!r} fails, so it gets one command at a time; the next in {until}"
         if self._managed.definition.dispatch.interval_ns:
             return f"it is queued behind the rate limit of {name}"
         return f"it is queued, and starts as soon as {name} has a call free"
@@ -342,7 +345,7 @@ class ResourceSession:
         if self.claiming or self.retry is not None:
             return  # Concurrent batches fail together, but the resource needs to be claimed again only once.
         self.claim_failures += 1
-        delay = min(CLAIM_RETRY_MIN_S * 2 ** min(self.claim_failures - 1, 10), CLAIM_RETRY_MAX_S)
+        delay = backoff(CLAIM_RETRY_MIN_S, CLAIM_RETRY_MAX_S, self.claim_failures - 1)
         code = error.code if isinstance(error, FencepostError) else type(error).__name__
         _LOG.warning("resource not active", resource=self.name, code=code, error=text_of(error), retry_s=delay)
         self.retry = self._context.loop.call_later(delay, self._context.node_loop.guarded(self.claim))

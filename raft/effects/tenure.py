@@ -203,9 +203,10 @@ class Tenure:
             session.dispatcher.hold(command)
 
     def retry_now(self, command: CommandRecord) -> bool:
-        """Let a due command skip its resource's backoff. Returns whether the resource was backing off."""
+        """Make a due command the next probe of its effect. Returns whether the effect's breaker was holding it."""
         session = self._sessions.get(command.resource)
-        if session is None or not session.dispatcher.throttle.is_holding(self._context.node_loop.cluster_time_ns()):
+        now_ns = self._context.node_loop.cluster_time_ns()
+        if session is None or not session.dispatcher.breakers.ready_at_ns(command, now_ns):
             return False
         session.retry_now(command)
         self._context.node_loop.wake()

@@ -10,9 +10,9 @@ from ....raft.effects.authority import Authority
 from ....raft.effects.deadlines import Deadlines
 from ....raft.effects.dispatcher import Dispatcher
 from ....raft.effects.queue import DispatchQueue
+from ....raft.effects.rate_limit import RateLimit
 from ....raft.effects.replacements import Replacements
 from ....raft.effects.resource_session import ResourceSession
-from ....raft.effects.throttle import Throttle
 from ....raft.node.answers import ClientAnswers
 from ....raft.node.cluster_time import ClusterTime
 from ....raft.node.loop import RaftLoop
@@ -24,7 +24,7 @@ def _mutant(name: str, function: Callable[..., Any], line: str, fault: str) -> M
     return Mutant(name, "effects", function, line, fault)
 
 
-_WITHOUT_SECOND_RATE_CHECK = ((Throttle.may_send, "return False", "pass"),)
+_WITHOUT_SECOND_RATE_CHECK = ((RateLimit.may_send, "return False", "pass"),)
 MUTANTS = (
     _mutant(
         "resources are not claimed",
@@ -75,8 +75,8 @@ MUTANTS = (
     _mutant(
         "more effects run at once than the resource takes",
         Dispatcher.pump,
-        "while queue.has_ready and self._running + others < self._concurrency():",
-        "while queue.has_ready:",
+        " and self._running + others < concurrency:",
+        ":",
     ),
     _mutant(
         "retries are timed by the wall clock",
@@ -103,12 +103,12 @@ MUTANTS = (
         "self.paused",
         "False",
     ),
-    _mutant("attempts do not count against the rate", Throttle.started, "commands * self._interval_ns", "0")._replace(
+    _mutant("attempts do not count against the rate", RateLimit.started, "commands * self._interval_ns", "0")._replace(
         also=_WITHOUT_SECOND_RATE_CHECK
     ),
     _mutant(
         "a new leader starts with a full burst",
-        Throttle.__init__,
+        RateLimit.__init__,
         "self._empty_at_ns = now_ns",
         "self._empty_at_ns = 0",
     )._replace(also=_WITHOUT_SECOND_RATE_CHECK),

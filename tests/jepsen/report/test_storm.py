@@ -10,7 +10,7 @@ import pytest
 from fencepost.jepsen.report.bars import Mark, Row, bars
 from fencepost.jepsen.report.storm import APART_S, DEAD, FAILING, FAILOVERS, LIVE, SHARES, SLOW, Storm, bounds, storm
 from fencepost.raft.core.command_state import CommandState
-from fencepost.raft.effects import throttle
+from fencepost.raft.effects.breaker import Breakers
 from fencepost.raft.outbox.record import CommandRecord
 
 from ...project.tree import ROOT
@@ -40,9 +40,9 @@ def hurried(seen: Storm) -> list[int]:
 
 
 @pytest.fixture
-def without_resource_backoff(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Disable the backoff of a whole resource, because it would hide a fault in the other limits on retries."""
-    monkeypatch.setattr(throttle.Throttle, "allowance", lambda *_: throttle.UNLIMITED)
+def without_breakers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Disable the circuit breakers, because they would hide a fault in the other limits on retries."""
+    monkeypatch.setattr(Breakers, "take", lambda self, queue, limit, *_: queue.take(limit))
 
 
 def check(seen: Storm) -> None:
@@ -61,7 +61,7 @@ def check(seen: Storm) -> None:
 @pytest.mark.scenario("S53")
 @pytest.mark.requirement(83)
 @pytest.mark.endure
-@pytest.mark.usefixtures("without_resource_backoff")
+@pytest.mark.usefixtures("without_breakers")
 def test_failovers_cause_no_retry_storm() -> None:
     seen = storm(seed=2, pending=SMALL)
     check(seen)

@@ -169,7 +169,7 @@ def test_batch_size_starts_small_again_each_time_the_resource_is_activated() -> 
         failed = [line["commands"] for line in world.logged("effect batch failed")]
         assert failed[0] == 300
         assert len(failed) > 2
-        assert set(failed[1:]) == {16}
+        assert max(failed[1:]) == failed[1] == 16
         leader.resource.executes_fail = None
         world.settle()
         assert len(world.specs[0].store.operations) == 1300
