@@ -15,7 +15,7 @@ from ..raft.core.errors import NotFound, UnknownEntry
 from ..raft.node.apply.machines import Applier
 from ..raft.node.apply.plain_log import PlainLog
 from ..raft.outbox.machine import OutboxMachine
-from ..runtime.embedding.envelope import decode_envelope
+from ..runtime.embedding.envelope import SNAPSHOT_MAGIC, decode_envelope
 from ..runtime.machines import state_machines
 from ..storage.directory.formatting import SNAPSHOTS, Identity, is_directory
 from ..storage.directory.identity import read_identity
@@ -25,9 +25,6 @@ from ..storage.reader import read_log
 from ..storage.snapshots.files import Owner, SnapshotFile
 from ..storage.snapshots.store import check_log_follows, find_newest, verified
 from .output import Column
-
-_EMBEDDED_MAGIC = b"fpm"
-"""How the snapshot of an embedded state machine starts, in every format version."""
 
 
 class SavedState(NamedTuple):
@@ -67,7 +64,7 @@ class ApplicationState:
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         chunks = list(chunks)
-        if chunks and chunks[0].startswith(_EMBEDDED_MAGIC):
+        if chunks and chunks[0].startswith(SNAPSHOT_MAGIC):
             self._chunks = chunks
             self.summary = {"size_bytes": sum(map(len, chunks))}
         else:

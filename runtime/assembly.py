@@ -65,10 +65,13 @@ from ..storage.directory.identity import DataDirectory
 from ..storage.log.recovery import Window
 from ..storage.log.store import FileLogStore
 from ..storage.snapshots.store import KEPT, FileSnapshotStore, check_log_follows
+from ..transport.peers.identities import PeerIdentities
 from ..transport.peers.link import LinkStatus
 from ..transport.peers.network import Sighting
 from ..transport.wire.handshake import LocalNode
+from .history import HistoryKeeper
 from .machines import state_machines
+from .missing_machine import NoApplication, ProposalGuard
 from .peer_addresses import AddressRecorder, PeerAddresses
 from .sources.coordinator import Source, SourceCoordinator
 from .sources.lookup import RowCalls
@@ -85,6 +88,8 @@ HAND_OVER_TIMEOUT_S = 1.5
 class PeerNetwork(Transport, Protocol):
     """What a node needs of :class:`~fencepost.transport.peers.network.PeerTransport`."""
 
+    identities: PeerIdentities
+
     def set_peers(
         self, addresses: Mapping[str, str], *, retired: Collection[str], recorded: Mapping[str, str]
     ) -> None: ...
@@ -92,6 +97,8 @@ class PeerNetwork(Transport, Protocol):
     def sightings(self) -> dict[str, Sighting]: ...
 
     def turn_away(self, peer: str, error: AcknowledgedLost) -> None: ...
+
+    def disconnect(self, why: str) -> None: ...
 
     def links(self) -> dict[str, LinkStatus]: ...
 
@@ -115,8 +122,8 @@ class Ports:
     """Makes a named thread for blocking work."""
     runtime: Callable[[], EffectsRuntime]
     definitions: Callable[[], Mapping[str, Definition]]
-    machine: Machine
-    """The application's state machine. It may serve admin methods of its own."""
+    machine: Machine | None
+    """The application's state machine, if there is one. It may serve admin methods of its own."""
     sources: Mapping[str, Source] = field(default_factory=dict)
     log_writer: Callable[[FileLogStore], LogStore] = lambda store: store
     """Wraps the log store. By default the store is used directly, and writes on its own thread."""
@@ -161,6 +168,11 @@ class WiredNode:
         self._configuration_checks = ports.configuration_checks
         directory = self.directory = ports.directory
         self._recover(ports)
+        self.writer = ports.log_writer(self.log_store)
+        loop = self.loop = RaftLoop(
+            raft=self.raft, log_store=self.writer, applier=self.applier, clock=self.clock, loop=ports.event_loop
+        )
+        self.history = HistoryKeeper(directory, loop, self._disconnect)
         # Processes that run on copies of one data directory have the same boot count. This random id tells them apart.
         process = directory.entropy(4).hex()
         known_levels = KnownLevels(directory.level)
@@ -175,10 +187,8 @@ class WiredNode:
             process,
             known_levels,
             settings.peer_address,
-        )
-        self.writer = ports.log_writer(self.log_store)
-        loop = self.loop = RaftLoop(
-            raft=self.raft, log_store=self.writer, applier=self.applier, clock=self.clock, loop=ports.event_loop
+            history=self.history.history,
+            has_machine=ports.machine is not None,
         )
         definitions = ports.definitions()
         self.runtime = ports.runtime()
@@ -225,14 +235,20 @@ class WiredNode:
             loop,
             known_levels,
             initial_level=settings.initial_level,
-            created=directory.created,
+            created=directory.boot == 1,
             record=directory.record_level,
+            founder=f"{directory.node_id}/{directory.instance_id}",
+            founded=self.history.founded,
             links=self._links,
             leader_address=self.transport.client_address,
         )
         self.leases = LeaseKeeper(loop, self.lease_machine, directory.incarnation)
         loop.observe(self.leases)
         self.service = self._service(ports)
+        guard = ProposalGuard(
+            self.raft, self.handover, self.identity.has_machine, self.transport.identities.has_machine
+        )
+        self.service.admits_proposal = guard.admits
         self.gate = Gate(loop, self.service, self.router, self.lease_machine)
         loop.observe(self.levels)
         loop.observe(self.gate)
@@ -287,7 +303,8 @@ class WiredNode:
             boot=directory.boot,
         )
         self.machine, self.lease_machine = OutboxMachine(), CoordinationMachine()
-        self.applier = ports.applier(state_machines(self.machine, ports.machine, self.lease_machine))
+        application = NoApplication() if ports.machine is None else ports.machine
+        self.applier = ports.applier(state_machines(self.machine, application, self.lease_machine))
         if snapshot is not None:
             with ports.while_loading():
                 self.applier.adopt(self.applier.prepare(self.snapshot_store.contents(snapshot)), snapshot.last_index)
@@ -327,6 +344,8 @@ class WiredNode:
             timing=Timing(options.heartbeat_interval, options.election_timeout),
             definitions_digest=lambda: self.settings.definitions_digest,
             configuration=ports.configuration_status,
+            history=self.history.status,
+            state_machine=self.identity.has_machine,
             links=self._links,
             resources=effects.status,
             readiness=self.readiness,
@@ -378,6 +397,10 @@ class WiredNode:
             call=self.router.call,
         )
 
+    def _disconnect(self, why: str) -> None:
+        self.peers.follow()
+        self.transport.disconnect(why)
+
     def _addresses(self) -> dict[str, str]:
         """Each member's peer address: the address at which it is connected, or else its recorded address."""
         return {
@@ -400,7 +423,7 @@ class WiredNode:
         """
         draining, low = self.service.draining, self.log_store.status().low
         checks = readiness(self.loop, resources, draining=draining, keeps_pace=self.gate.is_current(), disk_low=low)
-        return checks | self._configuration_checks()
+        return checks | self.history.readiness() | self._configuration_checks()
 
     def disk_status(self) -> Disk:
         log = self.log_store.status()

@@ -11,7 +11,6 @@ from typing import Any
 from ..raft.core.options import SECOND, Options
 from ..raft.effects.runtime import LocalRuntime
 from ..raft.logs import get_logger
-from ..raft.node.apply.plain_log import PlainLog
 from ..raft.node.command_log import Lines
 from ..raft.node.loop import RaftLoop
 from ..raft.node.system import SystemClock, SystemRandomness
@@ -87,7 +86,7 @@ class Server(ConfiguredNode):
             configuration_status=self.reloader.status,
             configuration_checks=self.reloader.readiness,
             handlers=(self.reloader,),
-            machine=PlainLog() if extensions.machine is None else extensions.machine,
+            machine=extensions.machine,
             while_loading=while_loading,
         )
         try:

@@ -71,12 +71,12 @@ class PeerAddresses(LoopObserver):
             _LOG.warning("member_address_unknown", reason="these members have to dial this node", nodes=unknown)
 
     def follow(self) -> None:
-        """Dial the current members and refuse the removed ones."""
+        """Dial the current members and refuse the removed ones. An excluded node dials nobody."""
         raft = self._raft
         self._departing = tuple(raft.departing)
         self._awaited_index = raft.configuration_index if raft.configuration_index > raft.commit_index else 0
         retired = frozenset(raft.committed_configuration().retired) - set(self._departing)
-        told = (self.current(), retired, dict(raft.configuration.addresses))
+        told = ({} if raft.excluded else self.current(), retired, dict(raft.configuration.addresses))
         if told != self._told:
             self._told = told
             self._set_peers(told[0], retired=retired, recorded=told[2])

@@ -32,7 +32,8 @@ from .parameters import incarnation_option
     help="Rebuild the cluster from one stopped node after a majority of the data directories is permanently lost. "
     "Its log may lack acknowledged commands, so wait instead if a lost node can come back. The cluster starts a "
     "new incarnation: old nodes are refused and must rejoin with empty directories. Choose the node with the "
-    "highest last term, then the longest log; --dry-run shows both. Asks for the cluster's id first. If "
+    "highest last term, then the longest log, among those that kept their data; --dry-run shows both. "
+    "Asks for the cluster's id first. If "
     "interrupted, run it again.",
 )
 @click.option("--unsafe", is_flag=True, help="Required: acknowledged commands may be lost.")
@@ -84,6 +85,8 @@ def recover(
         "dry_run": dry_run,
         "previous_incarnation": plan.identity.incarnation,
         "incarnation": plan.incarnation,
+        "origin": plan.identity.origin or None,
+        "excluded": plan.identity.excluded or None,
         "resumed": plan.resumed,
         "term": plan.hard_state.term,
         "commit_index": plan.commit_index,
@@ -100,6 +103,7 @@ def recover(
         "node",
         Column("dry run", lambda row: row["dry_run"] or None),
         Column("incarnation", _incarnation),
+        "origin",
         "last term",
         "last index",
         Column("committed", lambda row: f"up to {row['commit_index']}, as far as it knew"),
@@ -117,6 +121,8 @@ def consequences(plan: RecoveryPlan) -> list[str]:
         return [f"a recovery of {node} was interrupted; this one completes it"]
     others = [member for member in before.members if member != node]
     found = []
+    if excluded := plan.identity.excluded:
+        found.append(f"{node} may lack the cluster's commands, so prefer another node; it is excluded: {excluded}")
     if before.voters == (node,) and not before.outgoing:
         found.append(f"{node} is the only voter and needs nobody else: starting it is enough")
     elif not before.is_voter(node):

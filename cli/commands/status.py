@@ -102,7 +102,7 @@ def _row(endpoint: str, answer: Status | FencepostError, nodes: Sequence[Status]
             "endpoint": endpoint, "reachable": False, "node": None, "role": None, "part": None, "term": None,
             "leader": None, "commit": None, "applied": None, "snapshot_index": None, "activation": {},
             "pending": None, "error": failure_text(endpoint, answer), "resources": {}, "peers": {}, "disk": {},
-            "state_digest": None, "outbox": {}, "tls": {},
+            "state_digest": None, "outbox": {}, "tls": {}, "history": {},
         }  # fmt: skip
     return {
         "endpoint": endpoint,
@@ -126,6 +126,7 @@ def _row(endpoint: str, answer: Status | FencepostError, nodes: Sequence[Status]
         "state_digest": answer.state_digest,
         "outbox": answer.outbox,
         "tls": answer.tls,
+        "history": answer.history,
         "uptime_s": answer.uptime_s,
         "pid": answer.pid,
         "version": answer.version,

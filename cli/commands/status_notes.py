@@ -41,6 +41,8 @@ _SHARED_SETTINGS: dict[str, Callable[[Status], str]] = {
 
 
 def node_notes(status: Status) -> Iterator[str]:
+    if status.history.excluded:
+        yield "excluded: it does not vote or lead"
     yield from (f"{name}: {each.last_error}" for name, each in status.resources.items() if each.last_error)
     yield from status.configuration.problems
     if error := status.configuration.reload_error:
@@ -138,6 +140,7 @@ def warnings(answers: Answers) -> Iterator[str]:
             groups.setdefault(text(each), []).append(each.node_id)
         if len(groups) > 1:
             yield f"{what}: " + "; ".join(f"{', '.join(names)} {value}" for value, names in groups.items())
+    yield from history_warnings(nodes)
     for each in nodes:
         yield from (f"{each.node_id}: {warning}" for warning in each.tls.warnings)
         if each.disk.low:
@@ -154,6 +157,23 @@ def warnings(answers: Answers) -> Iterator[str]:
     for node in members_in(newest):
         if node in known and known[node] not in answers and all(each.node_id != node for each in nodes):
             yield f"{node} is a member, and its address {known[node]} is not among the endpoints; it did not answer"
+
+
+def history_warnings(nodes: Sequence[Status]) -> Iterator[str]:
+    excluded = {each.node_id: each.history.excluded for each in nodes if each.history.excluded}
+    found = [f"{node} is excluded: {reason}" for node, reason in excluded.items()]
+    # Both nodes of a pair report their conflict.
+    conflicts = {
+        " and ".join(sorted((each.node_id, peer))): reason
+        for each in nodes
+        for peer, reason in each.history.conflicts.items()
+        if not excluded.keys() & {each.node_id, peer}
+    }
+    found += [f"{pair} have different histories: {reason}" for pair, reason in conflicts.items()]
+    yield from (f"{text}; fencepost explain HISTORY_CONFLICT" for text in found)
+    lacking = [each.node_id for each in nodes if each.state_machine is False]
+    if lacking and any(each.state_machine for each in nodes):
+        yield f"the application's state machine is missing on {', '.join(lacking)}, which its first command will stop"
 
 
 def guarantee_warnings(status: Status) -> Iterator[str]:

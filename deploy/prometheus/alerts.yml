@@ -12,6 +12,10 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations: {summary: "Node {{ $labels.instance }} does not answer"}
+      - alert: FencepostHistoryConflict
+        expr: max by (job) (fencepost_history_conflicts > 0 or fencepost_excluded > 0)
+        labels: {severity: critical}
+        annotations: {summary: "Nodes of {{ $labels.job }} have lost their data or hold different histories"}
       - alert: FencepostPeerDisconnected
         expr: min by (job, peer) (fencepost_peer_connected) == 0
         for: 5m

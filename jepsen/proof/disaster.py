@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -32,6 +32,8 @@ class Recovery(NamedTuple):
     """The index of the last entry that survived."""
     last_term: int
     forced: bool
+    strangers: tuple[str, ...] = ()
+    """Members that were given another history by mistake. The others must refuse them."""
 
 
 class Disaster(NamedTuple):
@@ -44,7 +46,7 @@ class Disaster(NamedTuple):
     """A function that prepares the disks of the new cluster. It is called with all nodes down and all disks empty."""
 
 
-def save_backup(stage: Stage, name: str, saved: Callable[[Callable[[World], Recovery]], None]) -> None:
+def save_backup(stage: Stage, name: str, saved: Callable[[Restore], None]) -> None:
     """Download a backup from a node, as ``fencepost snapshot save`` does. If the download fails, ``saved`` is not
     called.
     """
@@ -66,7 +68,7 @@ def save_backup(stage: Stage, name: str, saved: Callable[[Callable[[World], Reco
             if not part["last"]:
                 fetch(draft, session, sequence + 1)
                 return
-            saved(partial(_restore, draft.publish(), disk))
+            saved(Restore(draft.publish(), disk))
             call("snapshot.end", lambda _: None, session=session)
 
         call("snapshot.next", received, session=session, sequence=sequence)
@@ -74,25 +76,38 @@ def save_backup(stage: Stage, name: str, saved: Callable[[Callable[[World], Reco
     call("snapshot.begin", begun)
 
 
-def _restore(file: BackupFile, disk: SimDisk, world: World) -> Recovery:
-    snapshot = file.label.snapshot
-    voters = snapshot.configuration.voters
-    configuration = restored_configuration(snapshot.configuration, {name: peer_address(name) for name in voters})
-    for name in voters:
-        host = world.hosts[name]
-        host.disk.restore(disk)
-        host.voters = voters
-        restore_directory(
-            DATA_DIRECTORY,
-            file,
-            node_id=name,
-            configuration=configuration,
-            incarnation=world.incarnation,
-            read_state=Replay(world.application()).applier.prepare,
-            disk=host.disk,
-            entropy=host.chance.randbytes,
-        )
-    return Recovery(voters, snapshot.last_index, snapshot.last_term, forced=False)
+class Restore(NamedTuple):
+    """A saved backup. Calling it restores the cluster, with the backups in ``odd`` for the nodes that it names."""
+
+    file: BackupFile
+    disk: SimDisk
+
+    @property
+    def last_index(self) -> int:
+        return self.file.label.snapshot.last_index
+
+    @property
+    def voters(self) -> tuple[str, ...]:
+        return self.file.label.snapshot.configuration.voters
+
+    def __call__(self, world: World, odd: Mapping[str, Restore] | None = None) -> Recovery:
+        snapshot, voters, odd = self.file.label.snapshot, self.voters, odd or {}
+        configuration = restored_configuration(snapshot.configuration, {name: peer_address(name) for name in voters})
+        for name in voters:
+            host, backup = world.hosts[name], odd.get(name, self)
+            host.disk.restore(backup.disk)
+            host.voters = voters
+            restore_directory(
+                DATA_DIRECTORY,
+                backup.file,
+                node_id=name,
+                configuration=configuration,
+                incarnation=world.incarnation,
+                read_state=Replay(world.application()).applier.prepare,
+                disk=host.disk,
+                entropy=host.chance.randbytes,
+            )
+        return Recovery(voters, snapshot.last_index, snapshot.last_term, forced=False, strangers=tuple(odd))
 
 
 def keep_disk(stage: Stage, name: str) -> Callable[[World], Recovery]:

@@ -84,4 +84,4 @@ class FaultChecks(Observer):
                 inward = link.to == name and link.reached is node.transport
                 other = link.to if outward else link.source
                 if link.up and (outward or inward) and other in known_by:
-                    raise PropertyViolated("strangers", f"{other} talks to {name}, whose disk was lost")
+                    raise PropertyViolated("strangers", f"{other} talks to {name}, whose history differs")

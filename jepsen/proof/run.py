@@ -108,6 +108,7 @@ class Run:
         if holders := int(plan.settings.get("holders", 0)):
             stage.contenders.start(holders)
         self._inject(plan.faults, plan.safety_ns)
+        stage.finale()
         if stage.disaster is not None:
             stage = self._recover(stage.disaster)
         stage.heal()

@@ -63,7 +63,7 @@ HOLDERS_EVERY = 16
 ON_END_EVERY = 4
 """Every fourth seed uses follow-ups, if its cluster starts empty and at a feature level that supports them."""
 HOLDER_KINDS = [name for name in KINDS if name.startswith("holder.")]
-DISASTERS = ("cluster.restore", "cluster.force")
+DISASTERS = ("cluster.restore", "cluster.force", "cluster.lose-volumes", "cluster.restore-mixed")
 EXTRAS = {
     "operator.backlog": 0.12,
     "operator.lagging-node": 0.06,
@@ -74,7 +74,7 @@ EXTRAS = {
     "clients.subscribers": 0.1,
     "clients.late-retry": 0.2,
     "cluster.upgrade": 0.7,
-    **dict.fromkeys(DISASTERS, 0.08),
+    **dict(zip(DISASTERS, (0.08, 0.08, 0.04, 0.04), strict=True)),
     "operator.retry": 0.12,
 }
 """The share of runs that get one extra fault of each of these kinds. Such a fault waits for an active leader."""

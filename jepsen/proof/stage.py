@@ -64,6 +64,8 @@ class Stage:
         world.hooks.add(self.fault_checks)
         self.subscribers: Subscribers = previous.subscribers if previous else Subscribers(world)
         self.disaster: Disaster | None = None
+        self.finale: Callable[[], None] = lambda: None
+        """A fault that runs the world by itself once the fault phase has ended. It may set ``disaster``."""
         self.others: list[Client] = previous.others if previous else []
         """Clients that faults created, each for a single job."""
         self.sleepers: list[Client] = []
@@ -407,6 +409,9 @@ class Stage:
         world.network.set(self._base)
         stage = Stage(world, self)
         stage._destroyed = set(world.names) - set(recovery.members)
+        for name in recovery.strangers:
+            stage.damaged[name] = None
+            stage.wiped[name] = tuple(other for other in recovery.members if other != name)
         stage.operator.promote(list(recovery.members))
         return stage
 

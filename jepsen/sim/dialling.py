@@ -247,7 +247,7 @@ class Dialling:
         link.dialling = False
         try:
             if isinstance(answer, FencepostError):
-                sender.told(answer)
+                sender.told(link.to, answer)
                 raise answer
             sender.welcomed(link.to, answer)
         except FencepostError as error:

@@ -17,7 +17,7 @@ from ...transport.peers.identities import PeerIdentities
 from ...transport.peers.link import LinkStatus
 from ...transport.peers.network import Sighting
 from ...transport.wire.codec import Hello, Welcome
-from ...transport.wire.handshake import LocalNode, hello_to_peer, welcome_to_peer
+from ...transport.wire.handshake import LocalNode, welcome_to_peer
 from .link import Link
 from .process import Process
 
@@ -38,7 +38,7 @@ class SimTransport:
         self._network = network
         self._carry = network.carry
         self._local = local
-        self._identities = PeerIdentities(local, directory.known_instances(), directory.remember_instance, handler.fail)
+        self.identities = PeerIdentities(local, directory.known_instances(), directory.remember_instance, handler.fail)
         self._turned_away: dict[str, AcknowledgedLost] = {}
         self._links: dict[str, Link] = {}
         self._client_addresses = {self.name: local.client_address}
@@ -54,7 +54,7 @@ class SimTransport:
     def set_peers(self, addresses: Mapping[str, str], *, retired: Collection[str], recorded: object = None) -> None:
         """Dial exactly the nodes in ``addresses``, by name, and reject connections from the nodes in ``retired``."""
         dialling = self._network.dialling
-        identities = self._identities
+        identities = self.identities
         names = [name for name in addresses if name != self.name]
         gone = [name for name in self._links if name not in names]
         identities.peers = names
@@ -89,11 +89,11 @@ class SimTransport:
     # -- handshakes ---------------------------------------------------------------------------------
 
     def hello_to(self, peer: str) -> Hello:
-        return hello_to_peer(self._local, peer)
+        return self.identities.hello_to(peer)
 
     def greeted(self, hello: Hello) -> Welcome:
         """Answer the hello of a peer that dialled this node. Raises an error if this node rejects the peer."""
-        self._identities.check_hello(hello)
+        self.identities.check_hello(hello)
         error = self._turned_away.pop(hello.node_id, None)
         if error is not None:
             raise error
@@ -102,18 +102,23 @@ class SimTransport:
 
     def welcomed(self, peer: str, welcome: Welcome) -> None:
         """Check the welcome from a peer that this node dialled. Raises an error if this node rejects the peer."""
-        self._identities.check_welcome(peer, welcome)
+        self.identities.check_welcome(peer, welcome)
         self._client_addresses[peer] = welcome.client_address
 
-    def told(self, error: FencepostError) -> None:
+    def told(self, peer: str, error: FencepostError) -> None:
         """Handle a rejection by the peer."""
+        self.identities.history.refused_by(peer, error)
         if isinstance(error, AcknowledgedLost):
             self.handler.fail(error)
 
     def turn_away(self, peer: str, error: AcknowledgedLost) -> None:
         """Close the connections to a peer, and reject its next handshake with ``error``."""
         self._turned_away[peer] = error
-        for ends in ((self.name, peer), (peer, self.name)):
-            link = self._network.links.get(ends)
-            if link is not None and link.up:
-                self._network.dialling.broke(link, error.message)
+        self.disconnect(error.message, peer)
+
+    def disconnect(self, why: str, only: str = "") -> None:
+        for peer in [only] if only else self._network.names:
+            for ends in ((self.name, peer), (peer, self.name)):
+                link = self._network.links.get(ends)
+                if link is not None and link.up:
+                    self._network.dialling.broke(link, why)

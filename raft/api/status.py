@@ -196,6 +196,18 @@ class ConfigurationStatus(Struct):
     reload_error: str = ""
 
 
+class HistoryStatus(Struct):
+    """The founding, backup or forced recovery that a node's data comes from, if it is known.
+
+    `excluded` says why the node takes no part in the cluster, and is empty if it does. `conflicts` names the members
+    whose history differs from this node's, each with the reason.
+    """
+
+    origin: str = ""
+    excluded: str = ""
+    conflicts: dict[str, str] = {}
+
+
 class Check(Struct):
     """One condition of readiness."""
 
@@ -224,6 +236,9 @@ class Status(QueryReply, kw_only=True):
     boot: int
     definitions_digest: str
     configuration: ConfigurationStatus = field(default_factory=ConfigurationStatus)
+    history: HistoryStatus = field(default_factory=HistoryStatus)
+    state_machine: bool | None = None
+    """Whether the node runs with an application's state machine."""
     retention_wanted: RetentionWanted
     timing: Timing
     role: str

@@ -18,7 +18,7 @@ def start_election(state: RaftState, *, early: bool = False) -> None:
     """
     if not early:
         state.reset_election_deadline()
-    if not state.may_be_needed or state.removed:
+    if not state.may_be_needed or state.removed or state.excluded:
         return
     if state.disk_is_stalled():
         return  # This node could not persist its own vote, so let a node with a working disk campaign.

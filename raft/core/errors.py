@@ -237,6 +237,12 @@ class InstanceChanged(HandshakeRefused):
     code = "INSTANCE_CHANGED"
 
 
+class HistoryConflict(HandshakeRefused):
+    """Two nodes come from different foundings, backups or recoveries, or one is excluded because it lost its data."""
+
+    code = "HISTORY_CONFLICT"
+
+
 class DirectoryCopied(HandshakeRefused):
     """Two processes run on copies of one data directory, or one runs on an older copy of it."""
 
@@ -248,6 +254,14 @@ class AcknowledgedLost(HandshakeRefused):
 
     code = "ACKNOWLEDGED_LOST"
     exit_code = 8
+
+
+class StateMachineMissing(FencepostError):
+    """The cluster has an application's state machine, and a node runs without it."""
+
+    code = "STATE_MACHINE_MISSING"
+    outcome = Outcome.REFUSED
+    exit_code = 2
 
 
 class ClientError(FencepostError):

@@ -114,6 +114,8 @@ class RaftState:
         """Refused votes and pre-votes by reason, for metrics only."""
         self.removed = False
         """Whether a voter has reported that this node was removed from the cluster."""
+        self.excluded = False
+        """Whether this node's data belongs to another history than the cluster's. It then never campaigns."""
         # Before a restart this node may have acknowledged a leader whose lease is still valid. So with lease reads, act
         # as if that leader had just been heard, and withhold votes for one election timeout.
         self.last_leader_contact = now if options.lease_reads else -(1 << 62)

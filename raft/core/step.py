@@ -133,7 +133,7 @@ class Raft(RaftState):
                 if self.role is not Role.LEADER and not promised:
                     election.start_election(self)
             case StepDown():
-                if self.role is not Role.FOLLOWER:
+                if self.role is not Role.FOLLOWER or self.excluded:
                     self.become_follower(self.current_term, "", event.reason)
                     # Let the others campaign first. Their timers expire within two timeouts of the last heartbeat.
                     self.election_deadline += 2 * self.options.election_timeout

@@ -72,6 +72,8 @@ class ClientService(ClientAnswers):
 
         They add nothing to the log, so new commands may go first.
         """
+        self.admits_proposal: Callable[[bytes], bool] = lambda data: True
+        """Returns False for a proposal that is for the next leader, and raises an error to refuse one."""
         self.draining = False
 
     # -- RequestHandler ---------------------------------------------------------------------------
@@ -227,11 +229,15 @@ class ClientService(ClientAnswers):
                 try:
                     if check is not None:
                         check(body)
+                    admitted = self.admits_proposal(body)
                 except Exception as failure:
                     self._refuse(connection, request_id, request_failure("propose", failure))
-                else:
+                    continue
+                if admitted:
                     keys.append((connection, request_id, _UNTIL_DONE))
                     data.append(body)
+                else:
+                    self.refused([(connection, request_id, _UNTIL_DONE)], "NOT_LEADER", "")
         if keys and self.draining:
             self.answer_all(keys, AnswerStatus.RETRY, "NOT_LEADER", "")
         elif keys:

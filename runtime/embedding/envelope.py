@@ -21,6 +21,8 @@ from ...raft.core.errors import ConfigurationError, TransportError
 FORMAT_VERSION = 1
 _HEAD = b"fpe" + bytes((FORMAT_VERSION,))
 _RESULT_HEAD = bytes((FORMAT_VERSION,))
+SNAPSHOT_MAGIC = b"fpm"
+"""How the snapshot of an application's state machine starts, in every format version."""
 
 
 class Retention(NamedTuple):

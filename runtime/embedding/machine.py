@@ -24,7 +24,7 @@ from ...raft.node.apply.plain_log import PlainLog
 from ...raft.outbox.codec import Command, check_command
 from .codec import Codec
 from .dedupe import Ids, Remembered
-from .envelope import ApplyResult, Envelope, Status, decode_envelope, encode_result
+from .envelope import SNAPSHOT_MAGIC, ApplyResult, Envelope, Status, decode_envelope, encode_result
 
 _LOG = get_logger("fencepost.embedding")
 
@@ -36,7 +36,7 @@ R_co = TypeVar("R_co", covariant=True)
 FORMAT_VERSION = 1
 RESULT_BYTES_MAX = 1 << 20
 """The size limit for a proposal's result. Larger results are dropped, because a result is stored for every id."""
-_MAGIC = b"fpm" + bytes((FORMAT_VERSION,))
+_MAGIC = SNAPSHOT_MAGIC + bytes((FORMAT_VERSION,))
 _IDS_IN_A_CHUNK = 1000
 _DIGEST = struct.Struct(">BQQQQ")
 

@@ -99,6 +99,9 @@ def _peers(out: _Scrape, node: WiredNode) -> None:
     connected = out.gauge("peer_connected", "1 while the node is connected to the peer.")
     for peer, link in node.transport.links().items():
         connected.add(link.connected, peer=peer)
+    history = node.history.status()
+    out.gauge("excluded", "1 if a member knows this node with another data directory.").add(bool(history.excluded))
+    out.gauge("history_conflicts", "Members whose history differs from this node's.").add(len(history.conflicts))
     behind = out.gauge("peer_behind_entries", "Entries that a follower lacks, according to its leader.")
     for peer, progress in node.raft.progress.items():
         behind.add(node.raft.log.last_index - progress.match_index, peer=peer)

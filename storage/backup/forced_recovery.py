@@ -9,7 +9,7 @@ Each step is durable before the next, and a rerun after a crash skips completed 
 1. Write the plan to ``recovering``, which stops nodes from starting on the directory.
 2. Append the new configuration in a new term. The core recognises that entry (see ``RaftState.recovery_index``).
 3. Forget the peers' instance ids, so that their node ids can be reused with empty directories.
-4. Write the new incarnation to ``identity``.
+4. Write the new incarnation and origin to ``identity``. This also ends an exclusion.
 5. Remove ``recovering``.
 """
 
@@ -170,7 +170,8 @@ def force_recovery(
             _append(directory, underway.entry)
             write_state(disk, root / INSTANCES, INSTANCES, {})
             voters = decode_configuration(underway.entry.data).voters
-            raised = identity._replace(incarnation=underway.incarnation, voters=voters)
+            origin = f"forced recovery of {identity.node_id}/{identity.instance_id} at index {underway.entry.index}"
+            raised = identity._replace(incarnation=underway.incarnation, voters=voters, origin=origin, excluded="")
             write_identity(disk, root / IDENTITY, raised)
         _finish(disk, root)
     finally:

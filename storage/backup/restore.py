@@ -2,6 +2,7 @@
 
 Each node is restored separately from the same file, with the same state, configuration and incarnation and its own
 instance id. The incarnation is higher than the file's, so nodes and resources refuse survivors of the old cluster.
+The directory records which backup it comes from, so nodes that were given different files refuse each other.
 
 For crash safety the identity file is renamed last, after the snapshot has been written and read back. Until then the
 directory holds ``identity.restoring``: no node starts on it, and the next restore starts over.
@@ -42,7 +43,7 @@ from ..snapshots.receiver import SnapshotReceiver
 from ..snapshots.store import verified, verify
 from ..snapshots.volumes import VolumeFiles
 from ..statefiles import TEMPORARY
-from .files import BackupFile, backup_contents, damaged
+from .files import BackupFile, BackupLabel, backup_contents, damaged
 
 _log = get_logger("fencepost.storage")
 
@@ -118,6 +119,7 @@ def restore_directory(
     try:
         _refuse_occupied(disk, root)
         identity = Identity(file.label.cluster_id, incarnation, node_id, entropy(16).hex(), configuration.voters)
+        identity = identity._replace(origin=_origin(file.label))
         snapshot = file.label.snapshot._replace(configuration=configuration)
 
         def fill() -> None:
@@ -129,6 +131,13 @@ def restore_directory(
         lock.release()
     _log.info("directory_restored", path=os.fspath(root), node=node_id, index=snapshot.last_index)
     return Restored(root, identity, snapshot)
+
+
+def _origin(label: BackupLabel) -> str:
+    """Name a backup by its last entry, so that files with the same state count as one backup."""
+    last = label.snapshot
+    entry = f"incarnation {label.incarnation}, term {last.last_term}, time {last.last_time_ns}"
+    return f"backup at index {last.last_index} ({entry})"
 
 
 def _refuse_occupied(disk: Disk, root: Path) -> None:

@@ -49,6 +49,11 @@ class Identity(NamedTuple):
     """The initial voters. Configurations in the log override them."""
     level: int = 1
     """The highest feature level that the node has applied."""
+    origin: str = ""
+    """The founding, backup or forced recovery that the log comes from; empty until it is known. Nodes compare this
+    text, so its wording is part of the format."""
+    excluded: str = ""
+    """Why the node takes no part in the cluster; empty if it does."""
 
     @property
     def owner(self) -> Owner:
@@ -57,7 +62,7 @@ class Identity(NamedTuple):
 
 def write_identity(disk: Disk, path: Path, identity: Identity) -> None:
     """Above level 1 the file has format 2, so that versions without feature levels refuse the directory."""
-    body = identity._asdict()
+    body = {name: value for name, value in identity._asdict().items() if value or name not in ("origin", "excluded")}
     if identity.level == 1:
         del body["level"]
         write_state(disk, path, IDENTITY, body)
@@ -89,6 +94,8 @@ def decode_identity(path: Path, data: bytes | None) -> Identity:
             instance_id=instance_id,
             voters=tuple(map(require_string, body["voters"])),
             level=level,
+            origin=require_string(body.get("origin", "")),
+            excluded=require_string(body.get("excluded", "")),
         )
     except (KeyError, TypeError, ValueError) as error:
         raise corrupt_file(path, f"a field is missing or has the wrong type ({error})") from error

@@ -3,7 +3,7 @@
 ::
 
     DIR/lock         locked by the operating system while the directory is open
-    DIR/identity     cluster id, incarnation, node id, instance id, voters, feature level
+    DIR/identity     cluster id, incarnation, node id, instance id, voters, feature level, origin, exclusion
     DIR/boot         how often the directory was opened
     DIR/instances    the instance id of each known peer
     DIR/log/         the log
@@ -77,12 +77,12 @@ class DataDirectory:
         reserve: Reserve,
     ) -> None:
         self.path = path
+        self.identity = identity
         self.cluster_id = identity.cluster_id
         self.incarnation = identity.incarnation
         self.node_id = identity.node_id
         self.instance_id = identity.instance_id
         self.voters = identity.voters
-        self.level = identity.level
         self.boot = boot
         """How many times the directory has been opened, including this time."""
         self.created = created
@@ -174,11 +174,21 @@ class DataDirectory:
         self.reserve.retry_if_full(lambda: write_state(self.disk, self.path / INSTANCES, INSTANCES, instances))
         self._instances = instances
 
+    @property
+    def level(self) -> int:
+        return self.identity.level
+
     def record_level(self, level: int) -> None:
         """Record the feature level, so that older versions refuse the directory. Raises StorageError."""
-        identity = Identity(self.cluster_id, self.incarnation, self.node_id, self.instance_id, self.voters, level)
+        self._rewrite(self.identity._replace(level=level))
+
+    def record_history(self, origin: str, excluded: str) -> None:
+        """Durably record these fields of the identity. Raises StorageError."""
+        self._rewrite(self.identity._replace(origin=origin, excluded=excluded))
+
+    def _rewrite(self, identity: Identity) -> None:
         self.reserve.retry_if_full(lambda: write_identity(self.disk, self.path / IDENTITY, identity))
-        self.level = level
+        self.identity = identity
 
     def close(self) -> None:
         """Release the lock. Close the log store first. Safe to call twice."""

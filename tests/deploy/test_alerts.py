@@ -11,6 +11,7 @@ from .files import DEPLOY, alerts, dashboard_queries, tool
 SERIES = {
     "NoLeader": ("holds_lease", "1x19 0", "0x20"),
     "NodeDown": ("up", "1x18 0 0", "0x20"),
+    "HistoryConflict": ("history_conflicts", "0x20", "0x19 1"),
     "PeerDisconnected": ("peer_connected", "1x18 0 0", "0x20"),
     "FollowerLagging": ("peer_behind_entries", "500x19 50000", "50000x20"),
     "LeaderFlapping": ("leader_changes_total", "9x10 10 11 12x7", "0+1x20"),
@@ -66,6 +67,7 @@ def test_each_alert_fires_only_for_the_problem_that_it_describes(tmp_path):
 
     cases = [case(cluster(name), name) for name in alerts()]
     cases += [case(cluster(None)), case([series("up", "0x20")], "NoLeader", "NodeDown")]
+    cases += [case([series("history_conflicts", "0x20"), series("excluded", "1x20")], "HistoryConflict")]
     path = tmp_path / "tests.yml"
     path.write_text(json.dumps({"rule_files": [str(DEPLOY / "prometheus/alerts.yml")], "tests": cases}))
     tool("promtool", "test", "rules", path)

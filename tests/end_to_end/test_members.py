@@ -130,7 +130,7 @@ async def test_a_wiped_node_is_refused_under_its_old_name_and_replaced_under_a_n
         cluster.start(wiped)
 
         async def refused() -> bool:
-            return any("wiped or replaced" in line["reason"] for line in logged(cluster, wiped, "peer_not_reached"))
+            return any("wiped or replaced" in line["reason"] for line in logged(cluster, wiped, "node_excluded"))
 
         await until(refused, within_s=20, what="the reason in the log of the wiped node")
         assert (await cluster.ready())["term"] == first["term"]

@@ -25,6 +25,7 @@ class Node:
         self.configuration = self.committed = configuration
         self.configuration_index = 0
         self.commit_index = 0
+        self.excluded = False
         self.departing: dict[str, int] = {}
         self.told: list[tuple[dict[str, str], frozenset[str]]] = []
         self.peers = PeerAddresses(cast(Raft, self), FILE, self.set_peers)

@@ -13,14 +13,18 @@ higher number is ever told to exit, so peers that disagree cannot stop both proc
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager
 
-from ...raft.core.errors import DirectoryCopied, HandshakeRefused, StorageError, TransportError
+from msgspec import structs
+
+from ...raft.core.errors import DirectoryCopied, FencepostError, HandshakeRefused, StorageError, TransportError
 from ...raft.core.level import LevelUnsupported, check_supported
 from ...raft.logs import get_logger
 from ..connection import FramedConnection
 from ..wire.codec import Hello, Welcome
-from ..wire.handshake import AlreadyRunning, LocalNode, check_peer_hello, check_welcome
+from ..wire.handshake import AlreadyRunning, LocalNode, check_peer_hello, check_welcome, hello_to_peer
+from ..wire.history import History
 
 _log = get_logger("fencepost.transport")
 
@@ -40,6 +44,7 @@ class PeerIdentities:
         on_failure: Callable[[BaseException], None] | None,
     ) -> None:
         self._node = node
+        self.history = node.history or History(node.node_id)
         self._known_instances = dict(known_instances)
         self._remember_instance = remember_instance
         self._on_failure = on_failure
@@ -54,22 +59,44 @@ class PeerIdentities:
         """The ids in this node's list of peers."""
         self.retired: frozenset[str] = frozenset()
         """The ids of former members."""
+        self.has_machine: dict[str, bool] = {}
+        """For each peer: whether it ran with an application's state machine at its latest handshake."""
+
+    def hello_to(self, peer: str, address: str = "", *, unexpected: bool = False) -> Hello:
+        known = self._known_instances.get(peer, "") if self.history.answers_for(peer) else ""
+        return structs.replace(hello_to_peer(self._node, peer, address, unexpected=unexpected), to_instance_id=known)
 
     def check_welcome(self, peer: str, welcome: Welcome) -> None:
         """Check a peer that this node dialled. Raises :class:`HandshakeRefused` or a storage error."""
-        check_welcome(self._node, peer, welcome, known_instances=self._known_instances)
-        self._check_process(peer, welcome.instance_id, welcome.boot, welcome.process, dialled=True)
-        self._check_level(welcome)
-        self._remember(peer, welcome.instance_id)
+        with self._checking(peer):
+            check_welcome(self._node, peer, welcome, known_instances=self._known_instances)
+            self._admit(welcome, dialled=True)
+        self.history.accepted_by(peer)
 
     def check_hello(self, hello: Hello) -> None:
         """Check a peer that dialled this node. Raises the same errors as ``check_welcome``."""
-        check_peer_hello(
-            self._node, hello, peers=self.peers, known_instances=self._known_instances, retired=self.retired
-        )
-        self._check_process(hello.node_id, hello.instance_id, hello.boot, hello.process, dialled=False)
-        self._check_level(hello)
-        self._remember(hello.node_id, hello.instance_id)
+        with self._checking(hello.node_id):
+            check_peer_hello(
+                self._node, hello, peers=self.peers, known_instances=self._known_instances, retired=self.retired
+            )
+            self._admit(hello, dialled=False)
+
+    @contextmanager
+    def _checking(self, peer: str) -> Iterator[None]:
+        self.history.check_included()
+        try:
+            yield
+        except FencepostError as error:
+            self.history.note_refusal(peer, error)
+            raise
+
+    def _admit(self, peer: Hello | Welcome, *, dialled: bool) -> None:
+        self.history.check_origin(peer.node_id, peer.origin)
+        self._check_process(peer.node_id, peer.instance_id, peer.boot, peer.process, dialled=dialled)
+        self._check_level(peer)
+        self.history.adopt_origin(peer.node_id, peer.origin)
+        self._remember(peer.node_id, peer.instance_id)
+        self.has_machine[peer.node_id] = not peer.no_machine
 
     def _check_level(self, peer: Hello | Welcome) -> None:
         try:

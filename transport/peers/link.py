@@ -24,7 +24,8 @@ from ..dialling import OutgoingConnection, dial
 from ..tls.credentials import NodeCredentials
 from ..tls.node import NodeTls
 from ..wire.codec import MESSAGE_TYPES, FrameType, Hello, Welcome, error_of
-from ..wire.handshake import LocalNode, hello_to_peer
+from ..wire.handshake import LocalNode
+from .identities import PeerIdentities
 from .send_queues import SendQueues, Wire
 
 _log = get_logger("fencepost.transport")
@@ -70,13 +71,14 @@ class LinkStatus(NamedTuple):
 
 class LinkOwner(Protocol):
     node: LocalNode
+    identities: PeerIdentities
     handler: PeerHandler
     tls: NodeTls | None
 
     def welcomed(self, peer: str, welcome: Welcome, connection: FramedConnection) -> None:
         """Check the peer. Raises :class:`HandshakeRefused`."""
 
-    def handshake_refused(self, error: FencepostError) -> None:
+    def handshake_refused(self, peer: str, error: FencepostError) -> None:
         """The peer refused this node's handshake."""
 
     def link_broke(self, peer: str) -> None:
@@ -90,7 +92,7 @@ class DialledConnection(OutgoingConnection):
     """A connection that this node opened to a peer. The peer sends on it too if it cannot dial this node."""
 
     def __init__(self, link: PeerLink, address: str) -> None:
-        hello = hello_to_peer(link.owner.node, link.peer, address, unexpected=address != link.known[-1])
+        hello = link.owner.identities.hello_to(link.peer, address, unexpected=address != link.known[-1])
         super().__init__(hello, link.limits.write_buffer_bytes)
         self._link = link
         self.queues = link.limits.queues(self)
@@ -103,7 +105,7 @@ class DialledConnection(OutgoingConnection):
             return
         self.handshake(frame_type, body, self._welcomed)
         if frame_type == FrameType.REFUSE:
-            self._link.owner.handshake_refused(error_of(body))
+            self._link.owner.handshake_refused(self._link.peer, error_of(body))
 
     def _welcomed(self, body: Welcome) -> None:
         self._link.owner.welcomed(self._link.peer, body, self)

@@ -68,7 +68,7 @@ class PeerTransport:
         self.node = node._replace(client_address=client_address, explicit=node.peer_address not in ("", listen))
         self.handler = handler
         self.tls = tls
-        self._identities = PeerIdentities(node, known_instances or {}, remember_instance, on_failure)
+        self.identities = PeerIdentities(self.node, known_instances or {}, remember_instance, on_failure)
         self._addresses: dict[str, tuple[str, ...]] = {}
         self._set_addresses(peers, {})
         self._randomness = randomness if randomness is not None else SystemRandomness()
@@ -245,7 +245,7 @@ class PeerTransport:
             return
         before = self._addresses
         self._set_addresses(addresses, recorded or {})
-        known = self._identities
+        known = self.identities
         if retired is None:
             known.retired = (known.retired | set(before)) - set(self._addresses)
         else:
@@ -283,19 +283,20 @@ class PeerTransport:
             for peer, address in addresses.items()
             if peer != self.node.node_id
         }
-        self._identities.peers = self._addresses.keys()
+        self.identities.peers = self._addresses.keys()
 
     def welcomed(self, peer: str, welcome: Welcome, connection: FramedConnection) -> None:
-        self._identities.check_welcome(peer, welcome)
-        self._identities.admitted(peer, connection)
+        self.identities.check_welcome(peer, welcome)
+        self.identities.admitted(peer, connection)
 
     def greeted(self, hello: Hello) -> None:
-        self._identities.check_hello(hello)
+        self.identities.check_hello(hello)
         error = self._turned_away.pop(hello.node_id, None)
         if error is not None:
             raise error
 
-    def handshake_refused(self, error: FencepostError) -> None:
+    def handshake_refused(self, peer: str, error: FencepostError) -> None:
+        self.identities.history.refused_by(peer, error)
         if isinstance(error, AcknowledgedLost | AlreadyRunning | LevelUnsupported) and self._on_failure is not None:
             # This node is too old, or has lost state that others rely on: it must not vote, nor acknowledge anything.
             self._on_failure(error)
@@ -305,14 +306,17 @@ class PeerTransport:
     def turn_away(self, peer: str, error: AcknowledgedLost) -> None:
         """Disconnect a peer, and refuse only its next handshake with ``error``, which makes the peer stop."""
         self._turned_away[peer] = error
-        link, arrived = self._links.get(peer), self._arrived.get(peer)
-        if link is not None and link.connection is not None:
-            link.connection.abort(error.message)
-        if arrived is not None:
-            arrived.abort(error.message)
+        self.disconnect(error.message, peer)
+
+    def disconnect(self, why: str, only: str = "") -> None:
+        """Close the connections to all peers, or to ``only`` one. The links dial again."""
+        dialled = {peer: link.connection for peer, link in self._links.items()}
+        for peer, connection in [*dialled.items(), *self._arrived.items()]:
+            if connection is not None and only in ("", peer):
+                connection.abort(why)
 
     def arrived(self, connection: PeerConnection) -> None:
-        self._identities.admitted(connection.peer, connection)
+        self.identities.admitted(connection.peer, connection)
         before = self._arrived.get(connection.peer)
         self._arrived[connection.peer] = connection
         if before is not None:

@@ -94,6 +94,12 @@ class Hello(msgspec.Struct, frozen=True):
     """The address that a peer dialled."""
     unexpected: bool = False
     """Whether ``to_address`` differs from the address that the sender has on record for the recipient."""
+    origin: str = ""
+    """The founding, backup or recovery that a peer's log comes from (history.py); empty if it does not know."""
+    no_machine: bool = False
+    """Whether a peer runs without an application's state machine. Older peers do not say."""
+    to_instance_id: str = ""
+    """The instance under which the sender knows the recipient, if both are members."""
     token: str = ""
     """A client's access token."""
     on_behalf_of: Certificate | None = None
@@ -125,6 +131,8 @@ class Welcome(msgspec.Struct, frozen=True):
     clocks: bool = False
     """Whether the sender answers ``ClockQuery``."""
     peer_address: str = ""
+    origin: str = ""
+    no_machine: bool = False
 
 
 class ErrorBody(msgspec.Struct, frozen=True):

@@ -4,7 +4,8 @@ The dialling end sends ``Hello``, the other replies ``Welcome`` or ``Refuse``, a
 nodes of another cluster, replaced disks and duplicate node ids.
 
 Nodes bootstrapped with different voters also reject each other: their majorities need not overlap, so they could elect
-two leaders. Only the initial list counts, and a node that joined has none.
+two leaders. Only the initial list counts, and a node that joined has none. :mod:`.history` has the other checks that
+keep two histories apart.
 
 An unknown node of the same cluster is admitted, because a joining or lagging node learns the membership from the log.
 Removed nodes are refused.
@@ -29,6 +30,7 @@ from ...raft.core.errors import (
 from ...raft.core.level import FIRST_VERSIONS, SUPPORTED_LEVEL, KnownLevels
 from ..address import dialable
 from .codec import Hello, Welcome
+from .history import History
 
 PEER_VERSION = 3
 """Version 2 added snapshots, leadership transfer, follower reads and replies on incoming connections. Version 3 added
@@ -77,6 +79,9 @@ class LocalNode(NamedTuple):
     """``host:port`` where peers reach this node; empty if it only knows a wildcard."""
     explicit: bool = False
     """Whether ``peer_address`` differs from the address that the node listens on."""
+    history: History | None = None
+    has_machine: bool = True
+    """Whether the node runs with an application's state machine."""
 
     @property
     def bootstrap_digest(self) -> str:
@@ -112,6 +117,8 @@ def welcome_to_peer(local: LocalNode) -> Welcome:
         peer_address=local.peer_address,
         level=level,
         level_needs=FIRST_VERSIONS[level],
+        origin="" if local.history is None else local.history.origin,
+        no_machine=not local.has_machine,
     )
 
 
@@ -156,6 +163,10 @@ def check_peer_hello(
             "data directory",
         )
     _check_instance(local, hello.node_id, hello.instance_id, known_instances, is_peer=hello.node_id in peers)
+    if local.history is not None and hello.to_instance_id not in ("", local.instance_id):
+        # Only here is the sender known to be neither removed nor wiped itself.
+        local.history.disowned_by(hello.node_id)
+        local.history.check_included()
     _check_bootstrap(local, hello.node_id, hello.bootstrap_digest)
 
 

@@ -24,8 +24,11 @@ from .calls import PendingCall, refused_as, require_leader, unknown
 _LOG = get_logger("fencepost.node")
 
 
-class _Undecided(RaiseLevel, frozen=True):
+class _FirstEntry(RaiseLevel, frozen=True, omit_defaults=True):
+    """The data of the no-op at index 1. The state machine reads only its level."""
+
     absent: tuple[str, ...] = ()
+    founder: str = ""
 
 
 class FeatureLevels(LoopObserver):
@@ -47,12 +50,15 @@ class FeatureLevels(LoopObserver):
         initial_level: int,
         created: bool,
         record: Callable[[int], None],
+        founder: str,
+        founded: Callable[[str], None],
         links: Callable[[], Mapping[str, Peer]],
         leader_address: Callable[[str], str],
     ) -> None:
-        """``created`` says whether this process created the data directory.
+        """``created`` says whether this is the first process on the data directory.
 
-        ``record(level)`` durably stores the feature level in that directory.
+        ``record(level)`` durably stores the feature level in that directory. ``founder`` names the directory in the
+        first entry, if this node writes it, and ``founded`` gets the name in the first entry that is applied.
         """
         self._loop = loop
         self._cluster = loop.applier.cluster
@@ -66,6 +72,8 @@ class FeatureLevels(LoopObserver):
         """
         self._needed = False
         self._record = record
+        self._founder = founder
+        self._founded = founded
         self._links = links
         self._leader_address = leader_address
         self._raised_in_term = 0
@@ -163,8 +171,8 @@ class FeatureLevels(LoopObserver):
     def _first_entry_data(self) -> bytes:
         level = min(self._initial_level or SUPPORTED_LEVEL, self._common_level())
         if level > 1 and not self._initial_level and (absent := self._unmet()):
-            return encode_change(_Undecided(1, FIRST_VERSIONS[1], absent))
-        return level_entry(level) if level > 1 else b""
+            return encode_change(_FirstEntry(1, FIRST_VERSIONS[1], absent, self._founder))
+        return encode_change(_FirstEntry(level, FIRST_VERSIONS[level], founder=self._founder)) if level > 1 else b""
 
     def _follow(self) -> None:
         if self.level > self.known.level:
@@ -175,7 +183,10 @@ class FeatureLevels(LoopObserver):
 
     def applied(self, entries: list[Entry], results: list[Any]) -> None:
         if entries and (first := entries[0]).index == 1 and first.kind == EntryKind.NO_OP and first.data:
-            self._absent = msgspec.json.decode(first.data, type=_Undecided).absent
+            data = msgspec.json.decode(first.data, type=_FirstEntry)
+            self._absent = data.absent
+            if data.founder:
+                self._founded(data.founder)
         self._follow()
 
     def restored(self, snapshot: Snapshot) -> None:

@@ -60,6 +60,8 @@ class NodeQueries:
     timing: api.Timing
     definitions_digest: Callable[[], str]
     configuration: Callable[[], api.ConfigurationStatus]
+    history: Callable[[], api.HistoryStatus]
+    state_machine: bool
     links: Callable[[], dict[str, api.Peer]]
     resources: Callable[[], dict[str, api.ResourceStatus]]
     readiness: Callable[[dict[str, api.ResourceStatus]], dict[str, api.Check]]
@@ -101,6 +103,8 @@ class NodeQueries:
             configuration=self.configuration(),
             retention_wanted=self.retention_wanted,
             timing=self.timing,
+            history=self.history(),
+            state_machine=self.state_machine,
             role=raft.role.value,
             term=raft.current_term,
             leader=raft.leader,

@@ -64,6 +64,8 @@ function* nodeFindings(cluster) {
     for (const problem of problems) yield [name, ": ", shorten(problem)];
     if (refusal) yield [name, " refused its last reload: ", shorten(refusal)];
     if (settings.length) yield [name, " needs a restart to apply ", code(settings.join(", ")), "."];
+    if (node.history?.excluded) yield [name, " is excluded: ", node.history.excluded];
+    for (const reason of Object.values(node.history?.conflicts ?? {})) yield [name, " has a conflict: ", reason];
     if (node.disk.low) yield [name, " is low on disk space."];
     if (node.state_digest?.differences) {
       yield ["The state of ", name, " differs from another node's: ", code("fencepost explain STATE_DIVERGED")];

@@ -254,5 +254,5 @@ def test_peers_reject_node_with_wiped_disk() -> None:
         world.start(name)
         world.run_for(10 * SECOND)
         assert world.node(name).raft.leader == ""
-        assert "instance" in world.network.link(name, world.elect().name).cause
+        assert "wiped or replaced" in world.network.link(world.elect().name, name).cause
         assert not any(link.up for link in world.network.links.values() if name in (link.source, link.to))

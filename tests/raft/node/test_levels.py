@@ -16,6 +16,7 @@ from fencepost.raft.node.apply.plain_log import PlainLog
 from fencepost.raft.node.snapshot_format import decode_snapshot, encode_snapshot
 from fencepost.runtime.assembly import Settings
 from fencepost.storage.directory.identity import DataDirectory
+from fencepost.transport.peers import identities
 
 from .members_helpers import add
 from .snapshots_helpers import SMALL, work
@@ -35,12 +36,12 @@ def initial_level(monkeypatch):
 def announced(monkeypatch):
     """Return a dict in which a test can override, by node id, the fields of a node's handshake."""
     fields = {}
-    for name in ("hello_to_peer", "welcome_to_peer"):
+    for module, name in ((identities, "hello_to_peer"), (sim_transport, "welcome_to_peer")):
 
-        def altered(local, *others, real=getattr(sim_transport, name)):  # noqa: B008
-            return structs.replace(real(local, *others), **fields.get(local.node_id, {}))
+        def altered(local, *others, real=getattr(module, name), **named):  # noqa: B008
+            return structs.replace(real(local, *others, **named), **fields.get(local.node_id, {}))
 
-        monkeypatch.setattr(sim_transport, name, altered)
+        monkeypatch.setattr(module, name, altered)
     return fields
 
 

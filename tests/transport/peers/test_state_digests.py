@@ -8,7 +8,7 @@ import pytest
 from msgspec import structs
 
 from fencepost.raft.core.messages import StateDigest, TimeoutNow
-from fencepost.transport.peers import link as peer_link
+from fencepost.transport.peers import identities
 from fencepost.transport.peers import port as peer_port
 from fencepost.transport.wire import handshake
 
@@ -27,7 +27,7 @@ def earlier(monkeypatch: pytest.MonkeyPatch) -> None:
         return structs.replace(body, state_digests=False) if node_id == "n2" else body
 
     monkeypatch.setattr(
-        peer_link, "hello_to_peer", lambda local, *args, **kwargs: said(hello(local, *args, **kwargs), local.node_id)
+        identities, "hello_to_peer", lambda local, *args, **kwargs: said(hello(local, *args, **kwargs), local.node_id)
     )
     monkeypatch.setattr(peer_port, "welcome_to_peer", lambda local: said(welcome(local), local.node_id))
 

@@ -1,0 +1,60 @@
+"""Connects a node's :class:`History` to its data directory, its Raft loop and its status."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from ..raft.api.status import Check, HistoryStatus
+from ..raft.core.errors import StorageError
+from ..raft.node.loop import RaftLoop
+from ..storage.directory.identity import DataDirectory
+from ..transport.wire.history import History
+
+
+class HistoryKeeper:
+    """Stores the node's origin, and takes an excluded node out of the cluster.
+
+    ``disconnect(reason)`` closes all connections to peers.
+    """
+
+    def __init__(self, directory: DataDirectory, loop: RaftLoop, disconnect: Callable[[str], None]) -> None:
+        self._directory = directory
+        self._loop = loop
+        self._disconnect = disconnect
+        self.history = History(
+            directory.node_id,
+            origin=directory.identity.origin,
+            excluded=directory.identity.excluded,
+            met=directory.known_instances(),
+            first_founder=directory.incarnation == 1 and bool(directory.voters),
+            configuration=lambda: loop.raft.configuration,
+            changed=self._changed,
+        )
+        loop.raft.excluded = bool(self.history.excluded)
+        self.history.log_exclusion()
+
+    def founded(self, founder: str) -> None:
+        """The log's first entry was applied, and names the data directory of the cluster's first leader."""
+        # A forced recovery keeps that entry, but begins a history of its own.
+        if self._directory.incarnation == 1:
+            self.history.founded(f"founding by {founder}")
+
+    def _changed(self, disconnect: bool) -> None:
+        history, loop = self.history, self._loop
+        try:
+            self._directory.record_history(history.origin, history.excluded)
+        except StorageError as error:
+            loop.fail(error)
+        if history.excluded:
+            loop.raft.excluded = True
+            loop.step_down("excluded")
+        if disconnect:
+            # This may run within a handshake, whose connection must first finish its reply.
+            loop.soon(lambda: self._disconnect(history.excluded or "this node's origin has changed"))
+
+    def status(self) -> HistoryStatus:
+        return HistoryStatus(self.history.origin, self.history.excluded, self.history.conflicts())
+
+    def readiness(self) -> dict[str, Check]:
+        excluded = self.history.excluded
+        return {"history": Check(False, f"excluded: {excluded}")} if excluded else {}

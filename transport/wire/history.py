@@ -1,0 +1,141 @@
+"""Keeps a cluster to one history, without I/O.
+
+Raft assumes that two logs with the same index and term hold the same entry. Nodes that were founded, restored or
+recovered separately use the same indexes and terms for other entries, so they must never exchange a message.
+
+**Origin.** Each data directory records the founding, backup or forced recovery that its log comes from, and nodes of
+different origins refuse each other. A node without an origin, because it is new or comes from an older version, takes
+that of its first peer.
+
+**Exclusion.** Refusing a wiped node is not enough, because a majority of wiped nodes would elect each other. So a node
+that a member knows under another instance excludes itself: it never votes, leads or connects again. This is stored in
+its data directory, and thus holds after that member has stopped.
+
+A node believes only a peer that it would admit itself. Otherwise a wiped or removed node, whose memory of its peers may
+be wrong, could exclude a healthy majority.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+
+from ...raft.core.configuration import Configuration
+from ...raft.core.errors import (
+    BootstrapMismatch,
+    FencepostError,
+    HistoryConflict,
+    IncarnationMismatch,
+    InstanceChanged,
+)
+from ...raft.logs import get_logger
+
+_log = get_logger("fencepost.transport")
+
+_CONFLICTS = (BootstrapMismatch, HistoryConflict, IncarnationMismatch, InstanceChanged)
+_NEXT_STEP = "fencepost explain HISTORY_CONFLICT"
+
+
+class History:
+    """One node's origin, whether it is excluded, and the peers whose history differs.
+
+    ``met`` are the peers that the data directory knows. ``first_founder`` says that it was made to found the first
+    incarnation. ``configuration`` returns the current membership. ``changed(disconnect)`` must store ``origin`` and
+    ``excluded`` durably and, with ``disconnect``, close all connections to peers.
+    """
+
+    def __init__(
+        self,
+        node_id: str,
+        *,
+        origin: str = "",
+        excluded: str = "",
+        met: Collection[str] = (),
+        first_founder: bool = False,
+        configuration: Callable[[], Configuration] = lambda: Configuration(()),
+        changed: Callable[[bool], None] = lambda disconnect: None,
+    ) -> None:
+        self._node_id = node_id
+        self.origin = origin
+        self.excluded = excluded
+        """Why this node is excluded; empty if it is not."""
+        self._accepted_by = set(met)
+        self._first_founder = first_founder
+        self._configuration = configuration
+        self._changed = changed
+        self._conflicts: dict[str, str] = {}
+
+    def conflicts(self) -> dict[str, str]:
+        """The members whose history differs from this node's, each with the reason."""
+        return {peer: self._conflicts[peer] for peer in self._configuration().members if peer in self._conflicts}
+
+    def answers_for(self, peer: str) -> bool:
+        """Whether this node may tell a peer that it is excluded. Both must be members."""
+        members = self._configuration().members
+        return peer in members and self._node_id in members
+
+    def check_included(self) -> None:
+        """Raise :class:`HistoryConflict` if this node is excluded."""
+        if self.excluded:
+            raise HistoryConflict(f"node {self._node_id} is excluded: {self.excluded}", next_step=_NEXT_STEP)
+
+    def check_origin(self, peer: str, origin: str) -> None:
+        """Raise :class:`HistoryConflict` if the peer has another origin."""
+        if origin and self.origin and origin != self.origin:
+            raise HistoryConflict(
+                f"node {peer} comes from the {origin}, but node {self._node_id} from the {self.origin}",
+                next_step=_NEXT_STEP,
+            )
+
+    def adopt_origin(self, peer: str, origin: str) -> None:
+        """Take the origin of an admitted peer if this node has none. A member takes it only from another member."""
+        members = self._configuration().members
+        if origin and not self.origin and (peer in members or not members):
+            self.origin = origin
+            self._changed(False)
+
+    def founded(self, origin: str) -> None:
+        """Take the origin that the log's first entry names. It overrides one that was taken from a peer."""
+        before, self.origin = self.origin, origin
+        if before != origin:
+            self._changed(bool(before))
+
+    def accepted_by(self, peer: str) -> None:
+        """Both ends have passed each other's checks."""
+        self._accepted_by.add(peer)
+        self._conflicts.pop(peer, None)
+
+    def note_refusal(self, peer: str, error: FencepostError) -> None:
+        """Note that either end refused a handshake."""
+        if not isinstance(error, _CONFLICTS) or self.excluded or peer not in self._configuration().members:
+            return
+        if peer not in self._conflicts:
+            _log.error("history_conflict", peer=peer, reason=error.message, code=error.code, next_step=_NEXT_STEP)
+        self._conflicts[peer] = error.message
+
+    def refused_by(self, peer: str, error: FencepostError) -> None:
+        """Handle the refusal of a peer that this node dialled.
+
+        A refusal does not name the peer's instance. If the peer has accepted this node before, it is the peer that has
+        changed, and it is not believed.
+        """
+        if peer not in self._accepted_by and self._configuration().is_voter(peer):
+            if isinstance(error, InstanceChanged):
+                self.disowned_by(peer)
+            elif isinstance(error, IncarnationMismatch) and self._first_founder:
+                # The files of a restored cluster still say how to found its first incarnation.
+                self._exclude(f"{peer} belongs to a later incarnation, which a restore or forced recovery has begun")
+        self.note_refusal(peer, error)
+
+    def disowned_by(self, peer: str) -> None:
+        """A member knows this node under another instance."""
+        self._exclude(f"{peer} knows it with another data directory, so its disk was wiped or replaced")
+
+    def _exclude(self, reason: str) -> None:
+        if not self.excluded:
+            self.excluded = reason
+            self._changed(True)
+            self.log_exclusion()
+
+    def log_exclusion(self) -> None:
+        if self.excluded:
+            _log.error("node_excluded", reason=self.excluded, code=HistoryConflict.code, next_step=_NEXT_STEP)
