@@ -385,11 +385,11 @@ async def _until_signal(make: Callable[[], Coroutine[Any, Any, T]]) -> T:
         if received:
             os._exit(128 + number)
         received.append(number)
-        task.cancel()
+        loop.call_soon_threadsafe(task.cancel)
 
     numbers = (signal.SIGINT, signal.SIGTERM) if threading.current_thread() is threading.main_thread() else ()
     for number in numbers:
-        handle_signal(number, functools.partial(on_signal, int(number)))
+        handle_signal(number, functools.partial(on_signal, int(number)), at_once=True)
     try:
         return await task
     except asyncio.CancelledError:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import fcntl
 import gzip
 import io
@@ -12,8 +13,8 @@ import sys
 import termios
 import zlib
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
-from typing import IO, Any
+from contextlib import ExitStack
+from typing import IO, Any, cast
 
 from ..raft.core.errors import CommandInvalid
 from ..raft.values import text_encoding
@@ -23,6 +24,8 @@ RECORD_CHARACTERS_MAX = 16 << 20
 """The limit for a payload file or bulk record. It exceeds the payload limit to allow for spaces and other fields."""
 TOO_LONG = f"longer than the limit of {RECORD_CHARACTERS_MAX} characters"
 
+_CHUNK_BYTES = 1 << 20
+_GZIP_FIELD_BYTES = 16
 _OTHER_FORMATS = {
     b"PK\x03\x04": "a ZIP archive or a spreadsheet",
     b"\xd0\xcf\x11\xe0": "an Excel workbook",
@@ -45,40 +48,50 @@ class _PolledInput(io.FileIO):
         return super().readinto(buffer)
 
 
-def open_source(source: str, stack: ExitStack) -> IO[bytes]:
-    """Open ``-`` or ``@FILE``. Raises :class:`UsageProblem`."""
+class _AvailableBytes:
+    """Gives the unpacker the bytes that have arrived, instead of making it wait until its buffer is full."""
+
+    def __init__(self, stream: io.BufferedReader) -> None:
+        self._stream = stream
+
+    def read(self, size: int) -> bytes:
+        """The fields of a gzip header are small, and must be read whole."""
+        return self._stream.read(size) if size <= _GZIP_FIELD_BYTES else self._stream.read1(size)
+
+
+def open_source(source: str, stack: ExitStack) -> io.BufferedReader:
+    """Open ``-`` or ``@FILE``. Raises :class:`UsageProblem`.
+
+    Opening a named pipe waits for its writer, so call this outside the event loop, where a signal can interrupt it.
+
+    The reader itself is never closed, and is never that of ``sys.stdin``. A thread that waits for input holds the
+    reader's lock, so closing it would wait for that input too.
+    """
     if source == "-":
         if sys.stdin is None:
             raise UsageProblem("standard input is closed; nothing was sent")
         try:
-            # Use a separate reader that is never closed. A thread may hold the reader's lock when the interpreter
-            # exits, and for sys.stdin that is a fatal error.
             return io.BufferedReader(_PolledInput(sys.stdin.fileno(), closefd=False))
         except (OSError, ValueError):  # sys.stdin has been replaced by an object without a file descriptor.
             return io.BufferedReader(sys.stdin.buffer)  # type: ignore[type-var]  # It only needs readinto.
     try:
-        return stack.enter_context(open(source[1:], "rb"))
+        reader = io.BufferedReader(_PolledInput(source[1:]))
     except OSError as error:
         raise UsageProblem(f"cannot read {source[1:]}: {error.strerror or error}; nothing was sent") from error
+    stack.callback(lambda: reader.raw.close())
+    return reader
 
 
-@contextmanager
-def as_text(stream: Any, *, errors: str = "strict") -> Iterator[IO[str]]:
-    """Decode a buffered stream and leave it open. A failure to read it is raised as :class:`CommandInvalid`."""
+def text_chunks(stream: Any, *, errors: str = "strict") -> Iterator[str]:
+    """Decode a buffered stream piece by piece, as it arrives. A failure to read it is raised as CommandInvalid."""
     try:
-        with ExitStack() as stack:
-            if stream.peek(2).startswith(b"\x1f\x8b"):
-                stream = stack.enter_context(gzip.GzipFile(fileobj=stream, mode="rb"))
-            head = stream.peek(8)
-            for magic, name in _OTHER_FORMATS.items():
-                if head.startswith(magic):
-                    raise CommandInvalid(f"the input is {name}; unpack or export it first")
-            text = io.TextIOWrapper(stream, text_encoding(head), errors, newline="")
-            try:
-                yield text
-            finally:
-                with suppress(ValueError):  # already closed
-                    text.detach()
+        if stream.peek(2).startswith(b"\x1f\x8b"):
+            stream = gzip.GzipFile(fileobj=cast("IO[bytes]", _AvailableBytes(stream)), mode="rb")
+        head = stream.peek(8)
+        for magic, name in _OTHER_FORMATS.items():
+            if head.startswith(magic):
+                raise CommandInvalid(f"the input is {name}; unpack or export it first")
+        yield from codecs.iterdecode(iter(lambda: stream.read1(_CHUNK_BYTES), b""), text_encoding(head), errors)
     except UnicodeDecodeError as error:
         raise CommandInvalid(f"the input is not {error.encoding.upper()} text; save it as UTF-8") from error
     except (OSError, EOFError, zlib.error) as error:
@@ -89,10 +102,12 @@ def read_payload(source: str) -> str:
     """Read the payload argument: ``-`` means stdin, ``@FILE`` means a file, and anything else is the payload itself."""
     if source != "-" and not source.startswith("@"):
         return source.removeprefix("\ufeff")
-    with ExitStack() as stack, as_text(open_source(source, stack)) as file:
-        text = file.read(RECORD_CHARACTERS_MAX + 1)
-    if len(text) > RECORD_CHARACTERS_MAX:
-        raise CommandInvalid(f"the payload is {TOO_LONG}", next_step="for a file of many commands, add --bulk")
+    text = ""
+    with ExitStack() as stack:
+        for chunk in text_chunks(open_source(source, stack)):
+            text += chunk
+            if len(text) > RECORD_CHARACTERS_MAX:
+                raise CommandInvalid(f"the payload is {TOO_LONG}", next_step="for a file of many commands, add --bulk")
     return text
 
 

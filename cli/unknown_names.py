@@ -49,6 +49,8 @@ async def warning_if_unknown(
 ) -> AsyncIterator[None]:
     """Check the resource and effect names in the background while the ``async with`` block submits.
 
+    ``cancel`` is the shell command that cancels what is submitted, and is empty if nothing is.
+
     With ``linger``, wait briefly for the check after the block ends. A submission that does not wait for execution may
     otherwise end before the warning is printed.
     """
@@ -57,7 +59,8 @@ async def warning_if_unknown(
         await asyncio.sleep(0 if linger else _PATIENCE_S)
         if problem := await _problem(client, resource, effect, None):
             session.render.warning(problem)
-            session.render.warning(f"commands wait until the name is defined; to cancel: {cancel}")
+            if cancel:
+                session.render.warning(f"commands wait until the name is defined; to cancel: {cancel}")
 
     async with session.client() as client, in_background(warn()) as task:
         yield

@@ -42,9 +42,14 @@ def withhold(owner: HasDescriptor) -> None:
     _WITHHELD.add(owner)
 
 
-def handle_signal(number: signal.Signals, callback: Callable[[], object]) -> None:
-    """Call ``callback`` on the running loop when this process gets the signal. Children get the default behaviour."""
-    asyncio.get_running_loop().add_signal_handler(number, callback)
+def handle_signal(number: signal.Signals, callback: Callable[[], object], *, at_once: bool = False) -> None:
+    """Call ``callback`` on the running loop when this process gets the signal. Children get the default behaviour.
+
+    With ``at_once``, the callback interrupts the loop instead, which may be blocked in writing to a full pipe.
+    """
+    asyncio.get_running_loop().add_signal_handler(number, (lambda: None) if at_once else callback)
+    if at_once:
+        signal.signal(number, lambda *_: callback())
     _SIGNALS[number] = signal.getsignal(number)
     # The command line blocks SIGHUP until it has a handler. One that has arrived meanwhile is delivered now.
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [number])

@@ -3,63 +3,91 @@
 from __future__ import annotations
 
 import csv
+import io
 import json
 import re
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import IO
 
 from ...raft.core.errors import CommandInvalid
 from ...raft.values import dumps, shown
-from ..input_files import RECORD_CHARACTERS_MAX, TOO_LONG, as_text
+from ..input_files import RECORD_CHARACTERS_MAX, TOO_LONG, text_chunks
 from .sums import CsvRow, without_sums
 
 Record = tuple[int, str | CommandInvalid]
 """A line number (in multi-line JSON, the element's position), with the record's JSON text or its error."""
 
 _PREAMBLE_CHARACTERS_MAX = 1 << 20
-_CHUNK = 1 << 16
-_ARRAY = re.compile(r"\s*\[\s*(\{|\]|$)")
-_INDENTED = re.compile(r'\s*\{\s*"')
+_HEADER_CHARACTERS_MAX = 1 << 16
+_ARRAY = re.compile(r"\s*\[(\s*[{\]]|[ \t]*([\r\n]|\Z))")
+_INDENTED = re.compile(r'\s*\{[ \t]*[\r\n]\s*"')
+_UNDECIDED = re.compile(r"\s*+[{[]?\s*+")
 _SEPARATORS = re.compile(r"[\s,]*")
 # This decoder only finds where a JSON element ends. The element is then parsed exactly by raft.values.
 _SCANNER = json.JSONDecoder(parse_float=str, parse_int=str)
 
 
-def records(stream: IO[bytes], id_field: str, *, allow_sums: bool = False) -> Generator[Record, None, None]:
-    """Yield the records of a stream. If the rest of the stream is unreadable, the last record carries that error."""
+def records(
+    stream: IO[bytes], id_field: str, *, other_fields: Sequence[str] = (), allow_sums: bool = False
+) -> Generator[Record, None, None]:
+    """Yield each record as soon as it is complete. If the rest is unreadable, the last record carries that error."""
     number = 0
     try:
-        with as_text(stream, errors="surrogateescape") as text:
-            for number, record in _by_format(text, id_field, allow_sums):
-                yield number, record
+        chunks = text_chunks(stream, errors="surrogateescape")
+        start = ""
+        while _UNDECIDED.fullmatch(start) and len(start) < _PREAMBLE_CHARACTERS_MAX and (more := next(chunks, "")):
+            start += more
+        chunks = chain([start], chunks)
+        found: Iterator[Record]
+        # A numeric id field such as "0" means that each line is an array, rather than the file being one array.
+        if _INDENTED.match(start) or (_ARRAY.match(start) and not id_field.split(".")[0].isdigit()):
+            found = enumerate(_elements(chunks), 1)
+        else:
+            found = _by_line(_lines(chunks), id_field, other_fields, allow_sums)
+        for number, record in found:
+            yield number, record
     except CommandInvalid as error:
         yield number + 1, error
 
 
-def _by_format(text: IO[str], id_field: str, allow_sums: bool) -> Iterator[Record]:
+def _lines(chunks: Iterator[str]) -> Iterator[str]:
+    """Yield lines with their endings. A line that is longer than a record may be comes in several pieces."""
+    rest = ""
+    for chunk in chunks:
+        if rest.endswith("\r"):  # Only the next character tells whether this is the whole ending.
+            rest, chunk = rest[:-1], "\r" + chunk
+        lines = io.StringIO(chunk, newline="").readlines()
+        unfinished = lines.pop() if lines and not chunk.endswith("\n") else ""
+        for line in lines:
+            yield rest + line
+            rest = ""
+        rest += unfinished
+        if len(rest) > RECORD_CHARACTERS_MAX and not rest.endswith("\r"):
+            yield rest
+            rest = ""
+    if rest:
+        yield rest
+
+
+def _by_line(lines: Iterator[str], id_field: str, other_fields: Sequence[str], allow_sums: bool) -> Iterator[Record]:
     """The first line that starts like JSON, or is a CSV header with the id column, decides the format."""
-    lines = iter(lambda: text.readline(RECORD_CHARACTERS_MAX + 1), "")
     head: list[str] = []
     size = 0
     for line in lines:
         head.append(line)
         if line.lstrip("\ufeff \t").startswith(("{", "[")) or len(line) > RECORD_CHARACTERS_MAX:
-            if opening := line.strip() == "{":
-                head.append(next(lines, ""))
-            start = "".join(head)
-            # A numeric id field such as "0" means that each line is an array, rather than the file being one array.
-            if _INDENTED.match(start) if opening else _ARRAY.match(start) and not id_field.split(".")[0].isdigit():
-                return enumerate(_elements(start, text), 1)
             return _json_lines(chain(head, lines))
         if (size := size + len(line)) > _PREAMBLE_CHARACTERS_MAX:
             break
         for delimiter in ",;\t|":
-            names = [
-                name.strip() for name in next(csv.reader([line[:_CHUNK]], delimiter=delimiter, skipinitialspace=True))
-            ]
+            cells = next(csv.reader([line[:_HEADER_CHARACTERS_MAX]], delimiter=delimiter, skipinitialspace=True))
+            header = [cell.strip() for cell in cells]
+            # A header that spells the id in another letter case is read with the options' spelling of all fields.
+            spelling = {} if id_field in header else {each.casefold(): each for each in (*other_fields, id_field)}
+            names = [spelling.get(name.casefold(), name) for name in header]
             if id_field in names:
-                rows = _csv_rows(head, lines, names, delimiter)
+                rows = _csv_rows(head, lines, header, names, delimiter)
                 rows = rows if allow_sums else without_sums(rows, id_field)
                 return ((number, row if isinstance(row, CommandInvalid) else dumps(row)) for number, row in rows)
     if first := next(filter(str.strip, head), "").strip():
@@ -81,9 +109,9 @@ def _json_lines(lines: Iterator[str]) -> Iterator[Record]:
             yield number, record
 
 
-def _elements(buffer: str, text: IO[str]) -> Iterator[str]:
+def _elements(chunks: Iterator[str]) -> Iterator[str]:
     """Yield the JSON text of each element of a top-level array, and of each top-level object."""
-    at, in_array = 0, False
+    buffer, at, in_array = "", 0, False
     while True:
         at = separators.end() if (separators := _SEPARATORS.match(buffer, at)) else at
         if buffer.startswith("]" if in_array else "[", at):
@@ -95,10 +123,12 @@ def _elements(buffer: str, text: IO[str]) -> Iterator[str]:
             raise CommandInvalid("the element is nested too deeply; the rest was not read") from None
         except json.JSONDecodeError as error:
             problem = f"not JSON ({error.msg}: {buffer[error.pos : error.pos + 40]!r})"
+            # No token spans lines, so more input cannot repair an error that a line break already follows.
+            final = "\n" in buffer[error.pos :]
             buffer, at = buffer[at:], 0
             if len(buffer) > RECORD_CHARACTERS_MAX:
                 raise CommandInvalid(f"the element is {problem} or {TOO_LONG}; the rest was not read") from None
-            if more := text.read(max(_CHUNK, len(buffer))):
+            if not final and (more := next(chunks, "")):
                 buffer += more
             elif buffer:
                 raise CommandInvalid(f"the element is {problem}; the rest was not read") from None
@@ -111,8 +141,13 @@ def _elements(buffer: str, text: IO[str]) -> Iterator[str]:
             at = end
 
 
-def _csv_rows(head: list[str], lines: Iterable[str], names: list[str], delimiter: str) -> Iterator[CsvRow]:
-    """Convert each CSV row to an object of strings. Guessing types would turn the postcode 01234 into a number."""
+def _csv_rows(
+    head: list[str], lines: Iterable[str], header: list[str], names: list[str], delimiter: str
+) -> Iterator[CsvRow]:
+    """Convert each CSV row to an object of strings. Guessing types would turn the postcode 01234 into a number.
+
+    ``header`` has the columns as the file spells them, and ``names`` as the objects do.
+    """
     if twice := next((name for name in names if name and names.count(name) > 1), ""):
         raise CommandInvalid(f"the CSV header has the column {shown(twice)} twice")
     for number, line in enumerate(head[:-1], 1):
@@ -133,7 +168,7 @@ def _csv_rows(head: list[str], lines: Iterable[str], names: list[str], delimiter
     try:
         for cells in reader:
             number, size = len(head) + reader.line_num, 0
-            if not any(stripped := [cell.strip("\ufeff \t") for cell in cells]) or stripped == names:
+            if not any(stripped := [cell.strip("\ufeff \t") for cell in cells]) or stripped == header:
                 continue
             if len(cells) != len(names):
                 yield number, CommandInvalid(f"the CSV row has {len(cells)} fields and the header {len(names)}")

@@ -2,6 +2,10 @@
 
 The file only saves time: resubmitting a finished command would just return its original outcome. So lines are not
 synced one by one, and a partial last line is dropped.
+
+A line is a fact about the cluster and incarnation that it names, and only there is it believed. A line of another
+cluster is ignored. A line of another incarnation, or one that an earlier release wrote without these names, is checked
+with the cluster.
 """
 
 from __future__ import annotations
@@ -11,14 +15,34 @@ import fcntl
 import json
 import os
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
+from typing import NamedTuple
 
-from ...raft.core.errors import ConfigurationError
+from ...raft.api.commands import CommandDetail
+from ...raft.core.command_state import CommandState
+from ...raft.core.errors import ConfigurationError, NotFound, OutcomeUnknown
 from ...raft.fsync import fsync
-from ...raft.outbox.codec import Command, digest
+from ...raft.outbox.codec import Command, digest, digest_fields
+from ...raft.principal import PermissionDenied
+from ...transport.client.api import Client
 
 _HEAD = {"fencepost": "bulk-journal", "version": 1}
+
+
+_Key = tuple[str, str]
+"""An operation id and the digest of its command."""
+
+
+class Unconfirmed(OutcomeUnknown):
+    """The resume file has an outcome for a command that the cluster does not know."""
+
+
+class _Owner(NamedTuple):
+    """Where commands have finished. Releases before 0.4.0 did not record it."""
+
+    cluster: str = ""
+    incarnation: int = 0
 
 
 class Journal:
@@ -28,11 +52,17 @@ class Journal:
     reports the conflict.
     """
 
-    def __init__(self, path: Path, warn: Callable[[str], None], stack: ExitStack) -> None:
+    def __init__(self, path: Path, client: Client, warn: Callable[[str], None], stack: ExitStack) -> None:
+        self._client = client
         self._warn = warn
         self._writable = True
         self._path = path
-        self._known: dict[tuple[str, str], str] = {}
+        self._fates: dict[_Owner, dict[_Key, str]] = {}
+        self._owner = _Owner()
+        self._unchecked: dict[_Key, str] = {}
+        """The fates that may have been recorded in another history than this cluster's."""
+        self._has_forgotten = True
+        """Whether the cluster may have forgotten a finished command."""
         try:
             self._fd = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o644)
             stack.callback(os.close, self._fd)
@@ -55,14 +85,58 @@ class Journal:
         except OSError as failure:
             self._stop_writing(failure)
 
+    async def bind(self) -> None:
+        """Find out which lines are about the client's cluster. Call it before any other method."""
+        self._owner = owner = _Owner(*await self._client.identity())
+        if not self._fates:
+            return
+        with suppress(PermissionDenied):
+            self._has_forgotten = (await self._client.status()).outbox.forgotten > 0
+        last = next(reversed(self._fates.get(owner, {})), None)
+        if last and not self._has_forgotten and await self._look_up(last[0]) is None:
+            self._unchecked = self._fates.pop(owner)  # The cluster was founded again under the same id.
+        for other in sorted(self._fates.keys() - {owner}):
+            if other.cluster in ("", owner.cluster):
+                self._unchecked |= self._fates[other]
+            else:
+                self._warn(f"--resume-file {self._path}: the lines from cluster {other.cluster} do not count here")
+
     def fate(self, command: Command) -> str | None:
-        """How the command ended in an earlier run, or None."""
-        return self._known.get((command.operation_id, digest(command).hex()))
+        """How the command ended in an earlier run on this cluster, or None."""
+        return self._fates.get(self._owner, {}).get(_key(command))
+
+    async def checked_fate(self, line: int, command: Command) -> str | None:
+        """The fate that the file has from elsewhere, if this cluster confirms it. None means: submit the command.
+
+        Raises :class:`Unconfirmed` if the cluster may have executed and then forgotten the command, because
+        submitting it could then execute it twice.
+        """
+        key = _key(command)
+        if (fate := self._unchecked.get(key)) is None:
+            return None
+        found = await self._look_up(command.operation_id)
+        if found is None and self._has_forgotten:
+            raise Unconfirmed(
+                f"the resume file says {fate}, but this cluster has never had the command, or has forgotten it; "
+                "check the resource, because a run without --resume-file submits it as a new command"
+            )
+        if found is None or found.state is not CommandState.SUCCEEDED or fate == "failed":
+            return None
+        if digest_fields(found.resource, found.effect, found.lane or "", found.payload.encode()).hex() != key[1]:
+            return None
+        self.record(line, command, fate)
+        return fate
+
+    async def _look_up(self, operation_id: str) -> CommandDetail | None:
+        try:
+            return await self._client.get(operation_id)
+        except NotFound:
+            return None
 
     def record(self, line: int, command: Command, fate: str) -> None:
-        key = (command.operation_id, digest(command).hex())
-        self._known[key] = fate
-        self._append({"line": line, "id": key[0], "digest": key[1], "fate": fate})
+        key = _key(command)
+        self._fates.setdefault(self._owner, {})[key] = fate
+        self._append({"line": line, "id": key[0], "digest": key[1], "fate": fate, **self._owner._asdict()})
 
     def _read(self, data: bytes) -> None:
         whole, newline, rest = data.rpartition(b"\n")
@@ -79,8 +153,9 @@ class Journal:
             for line in lines[1:]:
                 if line:
                     entry = json.loads(line)
-                    self._known[(entry["id"], entry["digest"])] = entry["fate"]
-        except (ValueError, KeyError, TypeError) as error:
+                    owner = _Owner(entry.get("cluster", ""), entry.get("incarnation", 0))
+                    self._fates.setdefault(owner, {})[entry["id"], entry["digest"]] = entry["fate"]
+        except (ValueError, KeyError, TypeError, AttributeError) as error:
             raise self._not_ours() from error
         if rest:
             os.ftruncate(self._fd, len(whole) + 1)
@@ -103,3 +178,7 @@ class Journal:
         """Stop writing for good, because a line appended after a partial one would corrupt the file."""
         self._writable = False
         self._warn(f"--resume-file {self._path}: {error.strerror}; continuing without it, and a rerun is still safe")
+
+
+def _key(command: Command) -> _Key:
+    return command.operation_id, digest(command).hex()

@@ -19,12 +19,11 @@ LINE_EVERY_S = 2.0
 
 
 def progress_display(
-    render: Renderer, summary: Summary, stream: IO[bytes], id_field: str = "id", *, line_every_s: float = LINE_EVERY_S
+    render: Renderer, summary: Summary, total: int | None, *, line_every_s: float = LINE_EVERY_S
 ) -> AbstractAsyncContextManager[object]:
     """Show the progress in ``summary`` on stderr until the ``async with`` block ends. Silent with ``-q``."""
     if render.quiet:
         return nullcontext()
-    total = _count(stream, id_field)
     if sys.stderr.isatty() and not render.machine:
         return in_background(_on_terminal(render, summary, total))
     return in_background(_as_lines(render, summary, total, line_every_s))
@@ -61,7 +60,7 @@ async def _on_terminal(render: Renderer, summary: Summary, total: int | None) ->
             progress.update(bar, completed=summary.fates.total(), description=text(summary), refresh=True)
 
 
-def _count(stream: IO[bytes], id_field: str) -> int | None:
+def count_records(stream: IO[bytes], id_field: str) -> int | None:
     """The number of records in a regular file. Returns None for a pipe, or if a record is unreadable or too large."""
     try:
         if not stat.S_ISREG(os.fstat(stream.fileno()).st_mode):

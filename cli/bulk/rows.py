@@ -40,6 +40,8 @@ class Fields:
     """Where a command's fields are found in an input record, as dotted paths. A number in a path indexes a list."""
 
     operation_id: str
+    id_prefix: str = ""
+    """Text that is put before every id."""
     lane: str = ""
     payload: str = ""
     """If this is empty, the whole line is the payload."""
@@ -61,7 +63,7 @@ def parse_row(line: int, text: str | CommandInvalid, resource: str, effect: str,
         except UnicodeEncodeError as error:
             raise CommandInvalid(f"not UTF-8 at character {error.start + 1}; save the file as UTF-8") from error
         value = parse_json(text)
-        operation_id = _name(value, fields.operation_id, "id")
+        operation_id = fields.id_prefix + _name(value, fields.operation_id, "id")
         has_lane = fields.lane and (fields.lane_required or find(value, fields.lane) not in (_MISSING, None, ""))
         lane = _name(value, fields.lane, "lane") if has_lane else ""
         payload = value if not fields.payload else find(value, fields.payload)

@@ -20,7 +20,8 @@ from ...raft.outbox.codec import Command
 from ...raft.outbox.record import TERMINAL
 from ...raft.ports import Wait
 from ..payload import ReplayingRounded
-from .journal import Journal
+from .dry_run import DryRun
+from .journal import Journal, Unconfirmed
 from .rows import Refusal, Row
 
 PROBLEMS_MAX = 1000
@@ -101,7 +102,7 @@ class BulkRun:
 
     def __init__(
         self,
-        client: ReplayingRounded,
+        client: ReplayingRounded | DryRun,
         wait: Wait,
         window: int,
         stop_on_error: bool,
@@ -117,24 +118,46 @@ class BulkRun:
         self._journal = journal
         self._on_problem = on_problem
         self._stop_line = 0
+        self._reading: asyncio.Timeout | None = None
         # For each lane, the future of its latest row. The future's result says whether the next row may be sent.
         self._lane_tail: dict[str, asyncio.Future[bool]] = {}
 
     async def run(self, rows: AsyncIterator[Row | Refusal]) -> None:
         """Submit every row. If cancelled, rows in flight are counted as unknown."""
-        room = asyncio.Semaphore(self._window)
         async with asyncio.TaskGroup() as group:
-            async for row in rows:
-                if self.summary.stopped:
+            try:
+                async with asyncio.timeout(None) as self._reading:
+                    await self._start_all(rows, group)
+            except TimeoutError:
+                pass  # The run has stopped, and does not wait for an open pipe's next line.
+            finally:
+                self._reading = None
+
+    async def _start_all(self, rows: AsyncIterator[Row | Refusal], group: asyncio.TaskGroup) -> None:
+        room = asyncio.Semaphore(self._window)
+        unbound = self._journal
+        async for row in rows:
+            if self.summary.stopped:
+                break
+            if isinstance(row, Refusal):
+                self._end(row.line, row.operation_id, Fate.REFUSED, row.error)
+                continue
+            if unbound is not None:
+                try:
+                    await unbound.bind()
+                except FencepostError as error:
+                    self._end(row.line, row.command.operation_id, Fate.NOT_SUBMITTED, error)
                     break
-                if isinstance(row, Refusal):
-                    self._end(row.line, row.operation_id, Fate.REFUSED, row.error)
-                elif self._journal is not None and (fate := self._journal.fate(row.command)):
-                    self.summary.resumed += 1
-                    self.summary.fates[Fate(fate)] += 1
-                else:
-                    await room.acquire()
-                    group.create_task(self._one(row)).add_done_callback(lambda _: room.release())
+                unbound = None
+            if self._journal is not None and (fate := self._journal.fate(row.command)):
+                self._resumed(fate)
+            else:
+                await room.acquire()
+                group.create_task(self._one(row)).add_done_callback(lambda _: room.release())
+
+    def _resumed(self, fate: str) -> None:
+        self.summary.resumed += 1
+        self.summary.fates[Fate(fate)] += 1
 
     def _stopped_before(self, line: int) -> bool:
         """Whether this line must not be sent because the run has stopped.
@@ -156,7 +179,6 @@ class BulkRun:
                 self._end(row.line, row.command.operation_id, Fate.NOT_SUBMITTED, None)
                 return
             sent = True
-            self.summary.submitted += 1
             await self._submit(row, settled)
         except asyncio.CancelledError:
             self._end(row.line, row.command.operation_id, Fate.UNKNOWN if sent else Fate.NOT_SUBMITTED, None)
@@ -173,6 +195,11 @@ class BulkRun:
         # command without a lane, one request waits for the final answer.
         first_wait = Wait.COMMITTED if command.lane else self._wait
         try:
+            if self._journal is not None and (fate := await self._journal.checked_fate(row.line, command)):
+                settled.set_result(True)
+                self._resumed(fate)
+                return
+            self.summary.submitted += 1
             answer = await self._client.submit(command, wait=first_wait)
         except FencepostError as error:
             if isinstance(error, _REFUSALS):
@@ -205,11 +232,13 @@ class BulkRun:
             self._journal.record(line, command, fate.value)
         if error is None:
             return
-        definite = isinstance(error, (*_REFUSALS, CommandFailed))
+        definite = isinstance(error, (*_REFUSALS, CommandFailed, Unconfirmed))
         if not summary.stopped and (self._stop_on_error or not definite):
             summary.stopped = f"at line {line}: {error.code}"
             self._stop_line = line if definite else 0
             summary.first_error = error if not definite else None
+            if self._reading is not None:
+                self._reading.reschedule(0)
         if len(summary.problems) < PROBLEMS_MAX:
             summary.problems.append(
                 {"line": line, "id": operation_id, "fate": fate.value, "code": error.code, "message": error.message}

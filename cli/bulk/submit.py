@@ -3,32 +3,33 @@
 from __future__ import annotations
 
 import shlex
-from contextlib import ExitStack, aclosing
+from collections.abc import AsyncIterator
+from contextlib import ExitStack, nullcontext
 from typing import Any
 
 from ...raft.core.errors import FencepostError
 from ...raft.outbox.codec import Command, check_command
 from ...raft.ports import Wait
-from ..app import Session
+from ...transport.client.api import Client
+from ..app import Session, run_async
 from ..input_files import open_source
 from ..metadata import environment_trace, metadata_option
 from ..payload import ReplayingRounded
 from ..unknown_names import warning_if_unknown
+from .dry_run import DryRun
 from .formats import records
 from .journal import Journal
-from .progress import progress_display
-from .rows import Fields, parse_row, read_ahead
+from .progress import count_records, progress_display
+from .rows import Fields, Refusal, Row, parse_row, read_ahead
 from .run import BulkRun, Fate, Summary
 
 PROBLEMS_SHOWN = 20
 
 
-async def submit_bulk(
-    session: Session, resource: str, effect: str, source: str, wait: Wait, options: dict[str, Any]
-) -> int:
-    render = session.render
+def submit_bulk(session: Session, resource: str, effect: str, source: str, wait: Wait, options: dict[str, Any]) -> int:
     fields = Fields(
         operation_id=options["id_field"],
+        id_prefix=options["id_prefix"],
         lane=options["lane_field"],
         payload=options["payload_field"],
         lane_required=options["lane_missing"] == "error",
@@ -36,8 +37,32 @@ async def submit_bulk(
         shared_metadata=metadata_option(options["metadata"]),
         trace=environment_trace(),
     )
-    # Report an invalid name once, not for every line.
-    check_command(Command("-", resource, effect, "", b""))
+    # Report an invalid name or prefix once, not for every line.
+    check_command(Command(f"{fields.id_prefix}-", resource, effect, "", b""))
+    with ExitStack() as stack:
+        # Whatever may block is done before the event loop starts, because it would keep the loop from handling signals.
+        stream = open_source(source, stack)
+        total = None if session.render.quiet else count_records(stream, fields.operation_id)
+        client, file = session.client(), None if options["dry_run"] else options["resume_file"]
+        journal = None if file is None else Journal(file, client, session.render.warning, stack)
+        others = (fields.lane, fields.payload, *fields.metadata)
+        found = records(stream, fields.operation_id, other_fields=others, allow_sums=options["allow_sums"])
+        rows = (parse_row(at, text, resource, effect, fields) async for at, text in read_ahead(found))
+        return run_async(lambda: _submit(session, client, resource, effect, rows, total, journal, wait, options))
+
+
+async def _submit(
+    session: Session,
+    client: Client,
+    resource: str,
+    effect: str,
+    rows: AsyncIterator[Row | Refusal],
+    total: int | None,
+    journal: Journal | None,
+    wait: Wait,
+    options: dict[str, Any],
+) -> int:
+    render, dry_run = session.render, options["dry_run"]
     shown = 0
     away: set[str] = set()
 
@@ -53,39 +78,34 @@ async def submit_bulk(
             name = f" {identity}" if identity else ""
             render.warning(f"line {line}{name}: {fate.value.replace('_', ' ')}: {error.code}: {error.message}")
 
-    with ExitStack() as stack:
-        stream = open_source(source, stack)
-        file = options["resume_file"]
-        journal = Journal(file, render.warning, stack) if file is not None else None
-        cancel = shlex.join(("fencepost", "command", "cancel", "--resource", resource, "--effect", effect))
-        names = warning_if_unknown(session, resource, effect, cancel, linger=wait is not Wait.DONE)
-        async with session.client() as client, names:
-            run = BulkRun(
-                ReplayingRounded(client, render.warning),
-                wait,
-                options["window"],
-                options["stop_on_error"],
-                journal,
-                on_problem,
-            )
-            try:
-                async with (
-                    progress_display(render, run.summary, stream, fields.operation_id),
-                    aclosing(
-                        read_ahead(records(stream, fields.operation_id, allow_sums=options["allow_sums"]))
-                    ) as lines,
-                ):
-                    await run.run(parse_row(at, text, resource, effect, fields) async for at, text in lines)
-            finally:
-                # An interrupted run also prints its summary.
-                if shown > PROBLEMS_SHOWN and not render.machine:
-                    render.warning(f"{shown - PROBLEMS_SHOWN} more; -o json lists them")
-                run.summary.reroutes = client.reroutes.count
-                run.summary.longest_reroute_s = client.reroutes.longest_s
-                _show_summary(session, run.summary)
-    if fields.lane and run.summary.submitted and not run.used_lanes and not run.summary.resumed:
-        render.warning(f"--lane-field: no line has {fields.lane!r}, so the commands are not ordered")
+    cancel = shlex.join(("fencepost", "command", "cancel", "--resource", resource, "--effect", effect))
+    names = warning_if_unknown(
+        session, resource, effect, "" if dry_run else cancel, linger=dry_run or wait is not Wait.DONE
+    )
+    submitter = DryRun() if dry_run else ReplayingRounded(client, render.warning)
+    run = BulkRun(submitter, wait, options["window"], options["stop_on_error"], journal, on_problem)
+    async with client, names:
+        try:
+            async with nullcontext() if dry_run else progress_display(render, run.summary, total):
+                await run.run(rows)
+        finally:
+            # An interrupted run also prints its summary.
+            if shown > PROBLEMS_SHOWN and not render.machine:
+                render.warning(f"{shown - PROBLEMS_SHOWN} more; -o json lists them")
+            run.summary.reroutes = client.reroutes.count
+            run.summary.longest_reroute_s = client.reroutes.longest_s
+            (_show_check if dry_run else _show_summary)(session, run.summary)
+    if options["lane_field"] and run.summary.submitted and not run.used_lanes and not run.summary.resumed:
+        render.warning(f"--lane-field: no line has {options['lane_field']!r}, so the commands are not ordered")
     return run.summary.exit_code
+
+
+def _show_check(session: Session, summary: Summary) -> None:
+    found = summary.as_dict()
+    counts = {"lines": found["lines"], "valid": found["done"], "repeated": found["replayed"]}
+    counts |= {"refused": found["refused"], "conflicts": found["conflicts"]}
+    body = counts | {"stopped": found["stopped"], "problems": found["problems"]}
+    session.render.show("BulkCheck", body, list(counts), footer=["this was a dry run: nothing was submitted"])
 
 
 def _show_summary(session: Session, summary: Summary) -> None:

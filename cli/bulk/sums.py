@@ -123,13 +123,12 @@ class _RowsAbove:
     def resembles_sum(self, cells: Cells) -> bool:
         """Whether the row may be a total.
 
-        An id that is nothing but a word for "sum" is enough. An id that only contains such a word needs a second sign:
-        an empty cell, the right amount, or no digits where all other ids have some. A row with no such word needs the
-        right amount and one more sign.
+        A word for "sum" is somebody's name in another language, so it needs a second sign: an empty cell, the right
+        amount, or no digits where all other ids have some. A row with no such word needs the right amount and one more
+        sign.
         """
         if self._is_labelled(cells):
-            plain = _SUM_WORDS.issuperset(_words(cells[self._id_field]))
-            return plain or self._has_gap(cells) or self._adds_up(cells, {}) or self._has_odd_id(cells)
+            return self._has_gap(cells) or self._adds_up(cells, {}) or self._has_odd_id(cells)
         if self._count < 2 or self._has_numbered_id(cells):
             return False
         return (self._numbered or self._has_gap(cells)) and self._adds_up(cells, {})
@@ -149,8 +148,11 @@ class _RowsAbove:
     def _adds_up(self, cells: Cells, since: dict[tuple[str, str], float]) -> bool:
         """Whether any field of the row equals its column's sum.
 
-        Amounts are rounded, so a cent's difference is allowed.
+        Amounts are rounded, so a cent's difference is allowed. An ordinary row that repeats the amount of the only row
+        above it is no sum.
         """
+        if self._count < 2 and not (self._has_gap(cells) or self._has_odd_id(cells)):
+            return False
         sums = ((name, point, total - since.get((name, point), 0)) for (name, point), total in self._sums.items())
         return any(
             total and math.isclose(_amount(cells[name], point), total, abs_tol=0.011) for name, point, total in sums

@@ -27,6 +27,8 @@ LOOKUP_TIMEOUT_S = 1.0
 
 _BULK_ONLY = (
     "id_field",
+    "id_prefix",
+    "dry_run",
     "lane_field",
     "payload_field",
     "metadata_field",
@@ -80,6 +82,7 @@ bulk run returns the first that applies: 5, 3 or 4, 6, 8, 2."""
 )  # fmt: skip
 @click.option("--bulk", is_flag=True, help="Many commands from JSON lines, a JSON array or CSV.")
 @click.option("--id-field", metavar="PATH", default="id", show_default=True, help="Bulk: dotted path of the id.")
+@click.option("--id-prefix", metavar="TEXT", default="", help="Bulk: put this before every id, such as refund-.")
 @click.option("--lane-field", metavar="PATH", default="", help="Bulk: dotted path of the lane. Default: no lane.")
 @click.option("--payload-field", metavar="PATH", default="", help="Bulk: the payload. Default: the whole line.")
 @click.option(
@@ -95,6 +98,7 @@ bulk run returns the first that applies: 5, 3 or 4, 6, 8, 2."""
 @click.option("--resume-file", type=PATH, metavar="FILE", help="Bulk: record and skip finished lines.")
 @click.option("--stop-on-error", is_flag=True, help="Bulk: stop at the first line that is refused or fails.")
 @click.option("--allow-sums", is_flag=True, help="Bulk: submit CSV rows that look like a spreadsheet's sum.")
+@click.option("--dry-run", is_flag=True, help="Bulk: check every line, and submit nothing.")
 def submit(session: Session, resource: str, effect: str, payload: str, bulk: bool, **options: Any) -> int | None:
     ctx = click.get_current_context()
     wait = Wait[options["wait"].upper()]
@@ -109,10 +113,11 @@ def submit(session: Session, resource: str, effect: str, payload: str, bulk: boo
     if bulk:
         if payload != "-" and not payload.startswith("@"):
             raise UsageProblem("--bulk reads a file: give @FILE, or - for stdin; nothing was sent")
-        confirm_at_terminal(session, resource, effect)
+        if not options["dry_run"]:
+            confirm_at_terminal(session, resource, effect)
         from ..bulk.submit import submit_bulk  # Imported late, so that submitting a single command starts quickly.
 
-        return run_async(lambda: submit_bulk(session, resource, effect, payload, wait, options))
+        return submit_bulk(session, resource, effect, payload, wait, options)
     operation_id = new_operation_id() if options["operation_id"] is None else options["operation_id"]
     times = time_option("--not-before", options["not_before"]) or 0, time_option("--deadline", options["deadline"]) or 0
     if ctx.get_parameter_source("payload") is click.core.ParameterSource.DEFAULT and stdin_has_input():

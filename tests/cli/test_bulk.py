@@ -14,13 +14,14 @@ from typing import Any
 
 import pytest
 
-from fencepost.cli.bulk.progress import progress_display
+from fencepost.cli.bulk.progress import count_records, progress_display
 from fencepost.cli.bulk.rows import Row
 from fencepost.cli.bulk.run import BulkRun, Fate, Summary
 from fencepost.cli.output import Renderer
 from fencepost.raft.core.errors import NoLeader
-from fencepost.raft.outbox.codec import Command
+from fencepost.raft.outbox.codec import Command, digest
 from fencepost.raft.ports import AnswerStatus, Wait
+from fencepost.raft.values import encode
 
 from .nodes import Cluster, unused_address
 from .running import PROGRAM, environment, run, start
@@ -227,6 +228,69 @@ def test_a_resume_file_records_only_final_outcomes(cluster: Cluster, tmp_path: P
     assert len(journal.read_text().splitlines()) == 3
 
 
+def resume_file_from_elsewhere(cluster, tmp_path, owner):
+    """A resume file that says "done" for two commands, of which the cluster knows the first."""
+    rows = [{"id": f"{tmp_path.name}-{name}"} for name in ("known", "lost")]
+    bulk(cluster, write(tmp_path / "rows", rows[:1]), "--resume-file", str(tmp_path / "journal"))
+    head, line = map(json.loads, (tmp_path / "journal").read_text().splitlines())
+    lost = Command(rows[1]["id"], "ledger", "credit", "", encode(rows[1]))
+    entries = [line, line | {"id": lost.operation_id, "digest": digest(lost).hex()}]
+    entries = [{key: value for key, value in (each | owner).items() if value} for each in entries]
+    write(tmp_path / "journal", [head, *entries])
+    return write(tmp_path / "rows", rows), "--resume-file", str(tmp_path / "journal")
+
+
+@pytest.mark.parametrize(
+    ("owner", "resumed"),
+    [({"cluster": "rehearsal"}, 0), ({"incarnation": 7}, 1), ({"cluster": "", "incarnation": 0}, 1), ({}, 1)],
+    ids=["cluster", "incarnation", "release", "founding"],
+)
+def test_a_resume_file_does_not_answer_for_another_history(cluster, tmp_path, owner, resumed):
+    arguments = resume_file_from_elsewhere(cluster, tmp_path, owner)
+    code, body = bulk(cluster, *arguments)
+    assert (code, body["resumed"], body["submitted"]) == (0, resumed, 2 - resumed)
+    assert cluster.get(f"{tmp_path.name}-lost")["state"] == "succeeded"
+    assert bulk(cluster, *arguments)[1]["resumed"] == 2
+
+
+def test_a_command_that_may_have_been_forgotten_is_not_submitted_again(cluster, tmp_path):
+    arguments = resume_file_from_elsewhere(cluster, tmp_path, {"incarnation": 7})
+    cluster.tap.rewrite["status"] = lambda body: body | {"outbox": body["outbox"] | {"forgotten": 1}}
+    code, body = bulk(cluster, *arguments)
+    assert (code, counts(body), body["submitted"], body["stopped"]) == (5, {"done": 1, "unknown": 1}, 0, None)
+
+
+def test_a_dry_run_checks_every_line_and_submits_nothing(cluster, tmp_path):
+    source = write(tmp_path / "rows", [{"id": "d1"}, "{", {"id": "d1"}, {"id": "d1", "v": 2}, {"id": "d2"}])
+    words = ("submit", "ledger", "credti", "--bulk", source, "--dry-run", "--resume-file", str(tmp_path / "journal"))
+    result = run(*words, "--endpoints", cluster.endpoints, "-o", "json")
+    body = json.loads(result.stdout)
+    assert [body[key] for key in ("lines", "valid", "repeated", "refused", "conflicts")] == [5, 2, 1, 2, 1]
+    assert (result.exit_code, [each["line"] for each in body["problems"]]) == (6, [2, 4])
+    assert "has no effect 'credti'" in result.stderr
+    assert (cluster.tap.submissions, (tmp_path / "journal").exists()) == ([], False)
+    offline = run(*words[:4], write(tmp_path / "rows", [{"id": 1}]), "--dry-run", "--endpoints", unused_address())
+    assert (offline.exit_code, "nothing was submitted" in offline.stdout) == (0, True)
+
+
+def test_an_id_prefix_changes_the_id_and_not_the_payload(cluster, tmp_path):
+    assert bulk(cluster, write(tmp_path / "rows", [{"id": 7}]), "--id-prefix", "refund-")[0] == 0
+    assert cluster.get("refund-7")["payload"] == '{"id":7}'
+
+
+@pytest.mark.endure
+@pytest.mark.parametrize(("line", "code"), [('{"id": "from-fifo"}', 143), ("{]", 2)], ids=["signal", "error"])
+def test_a_run_ends_while_its_named_pipe_stays_open(cluster, tmp_path, line, code):
+    os.mkfifo(pipe := tmp_path / "pipe")
+    words = ("submit", "bank", "pay", "--bulk", f"@{pipe}", "--stop-on-error", "--endpoints", cluster.endpoints)
+    with start(*words) as process, pipe.open("w") as writer:
+        print(line, file=writer, flush=True)
+        if code == 143:
+            cluster.wait_for("from-fifo", "succeeded")
+            process.terminate()
+        assert process.wait(timeout=20) == code
+
+
 def test_an_unrelated_file_is_not_used_as_a_resume_file(cluster: Cluster, tmp_path: Path) -> None:
     source = write(tmp_path / "rows", [{"id": "a"}])
     for text in ("precious\n", "precious", '{"fencepost": "bulk-journal", "version": 2}\n'):
@@ -314,7 +378,7 @@ async def test_progress_is_printed_as_plain_lines_without_a_terminal(
     (tmp_path / "rows").write_text("{}\n\n{}\n{}\n")
     summary = Summary(fates=Counter({Fate.DONE: 1, Fate.REFUSED: 1}))
     with (tmp_path / "rows").open("rb") as stream:
-        async with progress_display(Renderer(), summary, stream, line_every_s=0):
+        async with progress_display(Renderer(), summary, count_records(stream, "id"), line_every_s=0):
             for _ in range(3):
                 await asyncio.sleep(0)
         assert stream.read(2) == b"{}"  # counting the lines has not consumed the stream

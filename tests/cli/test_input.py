@@ -5,6 +5,7 @@ import io
 import json
 import subprocess
 import tracemalloc
+import zlib
 
 import pytest
 
@@ -47,6 +48,60 @@ def test_every_input_format_is_read_in_every_encoding(tmp_path, name):
         data = FORMATS[name].encode(encoding)
         assert read(tmp_path, data) == read(tmp_path, gzip.compress(data)) == ROWS
         assert read_payload(f"@{tmp_path}/input") == FORMATS[name]
+
+
+class Trickle(io.RawIOBase):
+    """A pipe that delivers a few bytes at a time and stays open."""
+
+    def __init__(self, data, size):
+        self.data, self.size = io.BytesIO(data), size
+
+    def readable(self):
+        return True
+
+    def readinto(self, buffer):
+        count = self.data.readinto(memoryview(buffer)[: self.size])
+        assert count, "the reader waits for more input"
+        return count
+
+
+def gzipped_so_far(data):
+    packer = zlib.compressobj(wbits=31)
+    return packer.compress(data) + packer.flush(zlib.Z_SYNC_FLUSH)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        '{"id": "1"}\r\n{"id": "2"}\r\n',
+        '{\n  "id": "1"\n}\n{\n  "id": "2"\n}',
+        '[{"id": "1"},{"id": "2"}',
+        '[\n  {\n    "id": "1"\n  },\n  {\n    "id": "2"\n  }',
+        "id\r\n1\r\n2\r\n",
+    ],
+)
+def test_a_record_is_read_as_soon_as_it_is_complete(text):
+    plain = text.encode()
+    for data, size in ((plain, 1), (plain, 999), (text.encode("utf-16"), 5), (gzipped_so_far(plain), 999)):
+        found = records(io.BufferedReader(Trickle(data, size)), "id")
+        assert [json.loads(next(found)[1]) for _ in range(2)] == [{"id": "1"}, {"id": "2"}]
+
+
+def test_a_malformed_element_in_an_open_pipe_is_reported_at_once():
+    ((_, problem),) = records(io.BufferedReader(Trickle(b'{\n  "id": oops\n}\n', 4)), "id")
+    assert "not JSON" in problem.message
+
+
+@pytest.mark.parametrize(
+    ("text", "row"),
+    [
+        ("ID,Account,Note\n1,a,x\nID,Account,Note\n", {"id": "1", "account": "a", "Note": "x"}),
+        ("ID,id,Account\n1,2,a\n", {"ID": "1", "id": "2", "Account": "a"}),
+    ],
+)
+def test_a_header_in_another_letter_case_is_read_as_the_options_spell_it(text, row):
+    found = records(io.BufferedReader(io.BytesIO(text.encode())), "id", other_fields=["account"])
+    assert [json.loads(each) for _, each in found] == [row]
 
 
 def test_json_lines_that_hold_arrays_are_read_line_by_line(tmp_path):

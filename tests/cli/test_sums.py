@@ -34,7 +34,7 @@ def refused_lines(text):
         ORDERS + "Heildarupphæð,,1220.25,\n",
         GERMAN + "Gesamtsumme;;1.220,25 €\n",
         GERMAN + "Alles zusammen;EUR;1 220,26\n",
-        "id\tamount\nann\t1\nbob\t2\nSous-total\t7\n",
+        "id\tamount\nann\t1\nbob\t2\nSous-total\t3\n",
         "id,who,amount\nann,A,5.00\nbob,B,(2.00)\nbalance,,3\n",
     ],
 )
@@ -50,6 +50,9 @@ def test_a_final_row_of_totals_is_refused(text):
         ORDERS + "total-3,,5,\n",
         ORDERS + "last,,5,\n",
         ORDERS + "total,Cy,5,\no-3,Di,6,\n",
+        "id,note\nanna,welcome\nben,welcome\nsuma,welcome\n",
+        "id,amount\nanna,5\nben,7\nsuma,3\n",
+        "id,amount\nanna,5\nsuma,5\nben,5\n",
         "id,amount\na,1\nb,2\nc,3\n",
         "id,amount\nShell,1\nEni,2\nTotal Energies,4\n",
         "id,amount\no-1,0\no-2,0\nlast,0\n",

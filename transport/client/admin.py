@@ -28,7 +28,7 @@ from ...raft.api.commands import (
 )
 from ...raft.api.method import TIMEOUT_MAX_S, R, Request, Timed, to_wire
 from ...raft.core.command_state import CommandState
-from ...raft.core.errors import FencepostError, OutcomeUnknown
+from ...raft.core.errors import FencepostError, NoEndpoint, OutcomeUnknown
 from ...raft.ports import Wait
 from ...raft.times import Duration, moment_ns, seconds
 from ...raft.values import suggested
@@ -36,6 +36,7 @@ from .calls import RetryingCall, call_each
 from .command import id_text
 from .listing import Listing
 from .loops import Engines
+from .search import PROBE
 
 if TYPE_CHECKING:
     from ...raft.api.members import Member, Membership
@@ -54,6 +55,24 @@ class AdminClient:
 
     def _limit_s(self, timeout_s: Duration | None) -> float:
         return self._timeout_s if timeout_s is None else seconds(timeout_s)
+
+    async def identity(self, *, timeout_s: Duration | None = None) -> tuple[str, int]:
+        """The cluster's id and incarnation, which any client may ask for.
+
+        Keep them with whatever you store about the cluster, such as a log index. After a restore or forced recovery
+        the incarnation is higher, and the log may lack commands that had finished. Raises :class:`NoLeader` or
+        :class:`NoEndpoint`.
+        """
+        engine, now = self._engines.current(), asyncio.get_running_loop().time
+        deadline = now() + self._limit_s(timeout_s)
+        while True:
+            try:
+                await RetryingCall(engine, "status", PROBE, deadline - now()).to_leader()
+                return engine.cluster_id, engine.incarnation
+            except NoEndpoint:  # Like a submission, wait for a cluster that is restarting.
+                if deadline - now() < 3 * _POLL_MAX_S:
+                    raise
+            await asyncio.sleep(_POLL_MAX_S)
 
     async def get(
         self, operation_id: str | UUID, *, wait: Wait | bool = False, timeout_s: Duration | None = None

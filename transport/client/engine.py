@@ -82,8 +82,10 @@ class Engine:
         """When the links are next checked for silence. ``_sweep`` runs earlier if a request's deadline comes first."""
         self.reroutes = Reroutes()
         self.session: Session | None = None
-        self._incarnation = 0
+        self.incarnation = 0
         """The highest cluster incarnation seen."""
+        self.cluster_id = ""
+        """The cluster of the node that was reached last."""
         self.search = LeaderSearch(addresses, self, options, self._wake_alarm)
         self.endpoints = self.search.endpoints
 
@@ -91,7 +93,7 @@ class Engine:
         """Copy what is known about the cluster from ``other``, the same client's engine on another event loop."""
         self.endpoints.learn_from(other.endpoints)
         self.reroutes = other.reroutes
-        self._incarnation = other._incarnation
+        self.incarnation = other.incarnation
 
     def start(
         self, wait: int, data: bytes, operation_id: str, timeout_s: float, lane: Lane | None = None
@@ -193,10 +195,10 @@ class Engine:
 
         If the node has a newer incarnation, disconnect from nodes with older incarnations.
         """
-        check_welcome_to_client(self.options.cluster_id, welcome, incarnation=self._incarnation)
-        link.incarnation = welcome.incarnation
-        if welcome.incarnation > self._incarnation:
-            self._incarnation = welcome.incarnation
+        check_welcome_to_client(self.options.cluster_id, welcome, incarnation=self.incarnation)
+        self.cluster_id, link.incarnation = welcome.cluster_id, welcome.incarnation
+        if welcome.incarnation > self.incarnation:
+            self.incarnation = welcome.incarnation
             for endpoint in list(self.endpoints):
                 left = endpoint.link
                 if left is not None and left.incarnation < welcome.incarnation:

@@ -101,6 +101,7 @@ class SyncClient:
 
     submit = _blocking(Client.submit)
     propose = _blocking(Client.propose)
+    identity = _blocking(Client.identity)
     get = _blocking(Client.get)
     commands = _iterating(Client.commands)
     status = _blocking(Client.status)

@@ -1,0 +1,20 @@
+"""Stands in for the cluster during ``submit --bulk --dry-run``."""
+
+from __future__ import annotations
+
+from ...raft.core.errors import OperationIdReused
+from ...raft.outbox.codec import Command, digest
+from ...raft.ports import Answer, AnswerStatus, Wait
+
+
+class DryRun:
+    """Answers as a cluster would that knows only the earlier lines of the input."""
+
+    def __init__(self) -> None:
+        self._digests: dict[str, bytes] = {}
+
+    async def submit(self, command: Command, *, wait: Wait) -> Answer:
+        repeated, own = command.operation_id in self._digests, digest(command)
+        if self._digests.setdefault(command.operation_id, own) != own:
+            raise OperationIdReused("an earlier line has the same id and another command")
+        return Answer(0, AnswerStatus.DONE, 0, 0, repeated, "succeeded", b"", "", "")
