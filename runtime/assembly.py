@@ -365,12 +365,13 @@ class WiredNode:
         self.export = BackupCalls(
             loop, reader, identity=identity, session_prefix=self.identity.process, leader_address=address
         )
+        rows = RowCalls(lambda: self.sources, lambda: require_leader(loop, address))
         quorum = Quorum(self.leases, address, lambda: self.levels.require("a scope"))
         handlers = (
             *(queries, effects, effects.modes, self.levels, self.handover, self.export, ports.machine),
             *ports.handlers,
-            CommandCalls(loop, self.machine, lambda: effects.acting, address, self.levels.require),
-            RowCalls(lambda: self.sources, lambda: require_leader(loop, address)),
+            CommandCalls(loop, self.machine, lambda: effects.acting, address, self.levels.require, rows.find),
+            rows,
             MemberCalls(loop, leader_address=address, addresses=self._addresses, levels=self.levels.known),
             CredentialCalls(self.applier.cluster, self.levels),
             PauseCalls(

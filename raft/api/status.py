@@ -104,6 +104,8 @@ class RefusedRow(Struct):
 
 
 class SourceStatus(Struct):
+    """`backlog` counts all rows of the table, including the `scheduled` ones, which are not due yet."""
+
     kind: str
     state: str
     backlog: int | None
@@ -113,6 +115,8 @@ class SourceStatus(Struct):
     relayed: int
     last_error: str
     health: Health | None = None
+    scheduled: int | None = None
+    next_due_ns: int | None = None
 
 
 class Tls(Struct, omit_defaults=True):

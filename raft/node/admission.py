@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from ..core.backlog_limits import Limits
+from ..outbox.backlog import Backlog
 from ..outbox.codec import Command
 from ..outbox.state import OutboxState
 
@@ -105,6 +106,14 @@ class Admission:
         """Release a frame's reservation when its last command is applied, refused or given up."""
         if keys and (reservation := self._reservations.pop(id(keys[-1]), None)):
             self._count(reservation, -1)
+
+    def backlog(self, name: str) -> Backlog:
+        return self._state.backlogs.get(name) or Backlog()
+
+    def scheduled_share(self, name: str) -> float:
+        """The share of its limits that the resource's scheduled commands use."""
+        limits, (commands, payload_bytes) = self._limits(name) or Limits(), self._used(name, True)
+        return max(commands / limits.commands, payload_bytes / limits.payload_bytes)
 
     def _count(self, reservation: _Reservation, sign: int) -> None:
         for pool, room in reservation.items():

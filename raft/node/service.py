@@ -20,7 +20,6 @@ from ..core.level import LevelTooLow
 from ..metadata import METADATA_LEVEL, without_trace
 from ..outbox.codec import PAYLOAD_BYTES_MAX, Command, decode_submission, encode, with_metadata
 from ..outbox.machine import OutboxMachine, SubmitResult
-from ..outbox.record import CommandRecord
 from ..outbox.retention import is_expired
 from ..outbox.revival import may_be_revived
 from ..ports import AnswerStatus, Connection, ProposeRequest, SubmitRequest, Wait
@@ -267,11 +266,5 @@ class ClientService(ClientAnswers):
         """Whether :meth:`refusal` has to read the disk."""
         return self._machine.archive.may_hold(operation_id)
 
-    def pending(self, resource: str) -> list[CommandRecord]:
-        """A resource's unfinished commands, oldest first."""
-        return list(self._machine.pending.get(resource, {}).values())
-
-    def unfinished(self, resource: str, indexes: Sequence[int]) -> list[int]:
-        """Filter the log indexes of a resource's commands, keeping those of commands that have no outcome yet."""
-        pending = self._machine.pending.get(resource, ())
-        return [index for index in indexes if index in pending]
+    def knows(self, operation_id: str) -> bool:
+        return operation_id in self._machine.commands

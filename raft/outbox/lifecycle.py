@@ -158,7 +158,7 @@ def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[A
             _COMMITTED, 0, 0, 0, None, b"", "", 0, 0, _NO_ROWS, index,
         )  # fmt: skip
         counts[_COMMITTED] += 1
-        backlog.payload_bytes += len(payload)
+        backlog.count_due(lane, 1, len(payload))
         results.append(new_tuple(SubmitResult, (command, False, False)))
         if time_ns >= due_ns:
             return
@@ -239,8 +239,8 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Co
             if command.rows is not dispatched:
                 dispatched, shared = command.rows, [*command.rows, success]
             del pending[command_index], backlog.attempted[command_index]
-            # A compact command has no not-before time, so its payload was counted in these bytes.
-            backlog.payload_bytes -= len(command.payload)
+            # A compact command has no not-before time, so it is not scheduled.
+            backlog.count_due(command.lane, -1, len(command.payload))
             command.state = _SUCCEEDED
             command.finished_ns = time_ns
             command.rows = shared

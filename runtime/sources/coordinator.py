@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Mapping
-from concurrent.futures import Future
-from functools import partial
 from typing import NamedTuple
 
 from ...raft.api.status import RefusedRow, SourceStatus
@@ -47,10 +45,7 @@ class SourceCoordinator(LoopObserver):
         self._tenure: Tenure | None = None
         self._replacements_seen = -1
         self._known_effects: set[str] = set()
-        self._stops: dict[str, Future[None]] = {}
-        """A future for each source. Cancelling the future stops that source's relay."""
-        self._progress: dict[str, Progress] = {}
-        self._health: dict[str, SourceHealth] = {}
+        self._running: dict[str, tuple[Relay, SourceHealth]] = {}
         self._assess_at_ns = 0
         self._relayed_before: Counter[str] = Counter()
 
@@ -79,26 +74,24 @@ class SourceCoordinator(LoopObserver):
             # Restart the relays, which then retry the rows that were refused for an unknown effect.
             if effects != self._known_effects:
                 self._known_effects = effects
-                for name in list(self._progress):
-                    self._stop(name)
-        if len(self._progress) < len(self.sources):
-            for name in [name for name in self.sources if name not in self._progress]:
+                self.stopped()
+        for name in self.sources:
+            if name not in self._running:
                 self._start(name, tenure)
         if now >= self._assess_at_ns:
             self._assess_at_ns = now + ASSESS_NS
-            for health in self._health.values():
+            for _, health in self._running.values():
                 health.assess(self._effects.now_ns())
 
     def stopped(self) -> None:
-        for name in list(self._progress):
+        for name in list(self._running):
             self._stop(name)
-        self._tenure = None
 
     def _stop(self, name: str) -> None:
-        if name in self._progress:
-            self._stops.pop(name).cancel()
-            del self._health[name]
-            self._relayed_before[name] += self._progress.pop(name).relayed
+        if name in self._running:
+            relay, _ = self._running.pop(name)
+            relay.stop.cancel()
+            self._relayed_before[name] += relay.progress.relayed
 
     @property
     def runtime(self) -> ThreadRuntime:
@@ -112,24 +105,26 @@ class SourceCoordinator(LoopObserver):
     def _start(self, name: str, tenure: Tenure) -> None:
         loop = asyncio.get_running_loop()
         owner = Owner(self._cluster_id, tenure.token.incarnation, tenure.token.term)
-        submitter = BatchSubmitter(self._service, tenure.authority.valid)
+        submitter = BatchSubmitter(self._service, self._effects.now_ns, tenure.authority.valid)
         relay = Relay(name, self.sources[name].connect, owner, self._known_effects, submitter, loop)
-        self._progress[name], self._stops[name] = relay.progress, Future()
-        self._health[name] = SourceHealth(name, relay.progress, self._effects.now_ns())
-        self.runtime.run(partial(_run, relay, self._stops[name]), _ended)
+        self._running[name] = relay, SourceHealth(name, relay.progress, self._effects.now_ns())
+        self.runtime.run(relay.run, _ended)
 
     def status(self) -> dict[str, SourceStatus]:
         return {name: self._status(name, source) for name, source in self.sources.items()}
 
     def _status(self, name: str, source: Source) -> SourceStatus:
-        progress = self._progress.get(name) or Progress("follower" if self._effects.token is None else "waiting")
-        survey, health = progress.survey, self._health.get(name)
+        relay, health = self._running.get(name, (None, None))
+        progress = relay.progress if relay else Progress("follower" if self._effects.token is None else "waiting")
+        survey = progress.survey
         return SourceStatus(
             kind=source.kind,
             state=progress.state,
             backlog=survey.backlog if survey else None,
-            oldest_s=survey.oldest_s if survey else None,
+            oldest_s=max(survey.oldest_s, 0.0) if survey else None,
             refused=survey.refused if survey else None,
+            scheduled=survey.scheduled if survey else None,
+            next_due_ns=round(survey.next_due_s * 1000) * 10**6 if survey and survey.next_due_s else None,
             refused_rows=[refused_row(*row) for row in survey.refused_rows] if survey else [],
             relayed=self._relayed_before[name] + progress.relayed,
             last_error=progress.last_error,
@@ -139,13 +134,6 @@ class SourceCoordinator(LoopObserver):
     async def close(self) -> None:
         if self._runtime is not None:
             await self._runtime.close()
-
-
-async def _run(relay: Relay, stop: Future[None]) -> None:
-    """Run the relay until ``stop`` is cancelled, then wait until it has closed its connections."""
-    async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(relay.run())
-        await asyncio.wrap_future(stop)
 
 
 def _ended(result: None, error: BaseException | None) -> None:

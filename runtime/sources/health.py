@@ -5,12 +5,14 @@ from __future__ import annotations
 from ...raft.api.health import Health, HealthState
 from ...raft.effects.health import HealthTracker
 from .relay import Progress
+from .table import Survey
 
 REFUSED_REMEDY = "in fencepost_outbox, correct each refused row and set its error to NULL, or delete it"
+HOLDING_REMEDY = "find out why they do not finish:  fencepost command list --state committed"
 
 
 class SourceHealth:
-    """A source is failing while its table cannot be read, and degraded while the table holds rows that were refused."""
+    """A source is failing while its table cannot be read, and degraded while it holds back due or refused rows."""
 
     def __init__(self, name: str, progress: Progress, now_ns: int) -> None:
         self._tracker = HealthTracker(name, now_ns, subject="source")
@@ -28,16 +30,23 @@ class SourceHealth:
             state = HealthState.FAILING
             if errors:
                 tracker.note_error(*progress.failure, now_ns)
-        elif survey and survey.refused_rows:
-            state, (row_id, *_, error) = HealthState.DEGRADED, survey.refused_rows[0]
-            text = f"row {row_id} was refused: {error}".encode("utf-8", "backslashreplace").decode()
-            if text != tracker.last_error:
-                tracker.note_error(text, REFUSED_REMEDY, now_ns)
+        elif trouble := survey and _trouble(survey, progress.holding):
+            state = HealthState.DEGRADED
+            if trouble[0] != tracker.last_error:
+                tracker.note_error(*trouble, now_ns)
         tracker.enter(state, now_ns)
 
     def reading(self, now_ns: int) -> Health:
         self.assess(now_ns)
         health, survey = self._tracker.reading(now_ns), self._progress.survey
-        if survey and survey.backlog:
+        if survey and survey.backlog > survey.scheduled:
             health.oldest_ns = max(now_ns - int(max(survey.oldest_s, 0) * 1e9), 1)
         return health
+
+
+def _trouble(survey: Survey, holding: str) -> tuple[str, str] | None:
+    if holding and survey.backlog > survey.scheduled + survey.refused:
+        return f"due rows wait in the table, because {holding}", HOLDING_REMEDY
+    for row_id, *_, error in survey.refused_rows:
+        return f"row {row_id} was refused: {error}".encode("utf-8", "backslashreplace").decode(), REFUSED_REMEDY
+    return None

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
 from typing import Any
 
 from ...raft.api.method import Reply, serves
@@ -32,15 +31,15 @@ class RowCalls:
         self.require_leader()
         check_command(Command(request.id, "-", "-", "", b""))
         coordinator, found = self.coordinator(), WaitingRows([], {})
-        if not coordinator.sources:
+        sources = dict(coordinator.sources)
+        if not sources:
             reply(found, None)
             return
         if self._running >= LOOKUPS_MAX:
             raise Busy("the sources are being searched already", next_step="retry")
-        searches = [partial(_search, *each, request.id, found) for each in coordinator.sources.items()]
 
         async def search_all() -> None:
-            await asyncio.gather(*(search() for search in searches))
+            await asyncio.gather(*(_search(*each, request.id, found) for each in sources.items()))
 
         def done(_: None, error: BaseException | None) -> None:
             self._running -= 1
@@ -70,6 +69,6 @@ def _explained(source: str, rows: Sequence[Sequence[Any]]) -> WaitingRow:
         behind = f"row {ahead.id} ({ahead.operation_id!r}) in lane {row.lane!r}"
         why, remedy = f"it is behind {behind}, which was refused: {ahead.error!r}", REFUSED_REMEDY
     else:
-        why = "rows wait while the source fails, or while their resource or lane has many unfinished commands"
+        why = "the source fails, its resource or lane has many unfinished commands, or it or its lane is not due yet"
         remedy = "fencepost status"
     return WaitingRow(source, row.id, row.resource, row.lane, why, remedy)

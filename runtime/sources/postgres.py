@@ -30,6 +30,7 @@ from .table import (
     BATCH_BYTES,
     BATCH_ROWS,
     CLAIM,
+    LATEST_S,
     METADATA_CHARACTERS_MAX,
     READ_OWNER,
     TEXT_BYTES_MAX,
@@ -37,7 +38,9 @@ from .table import (
     Location,
     Owner,
     Row,
+    Skipped,
     Survey,
+    count_rows,
     poll_delay_s,
     read_by_operation_id,
     read_refused,
@@ -56,8 +59,11 @@ _FIRST, _LAST = -(2**63) + 1, 2**63 - 1
 # qualify names from outside the table, which a new column of the same name would otherwise shadow.
 _NAMES = "(SELECT json_array_elements_text($1::text::json))"
 """Names are passed as a subquery because PostgreSQL hashes a subquery, but would scan an array for every row."""
+_DUE = "date_part('epoch', not_before)"
+_NEVER = "NULL::float8"
 # "id + 0" keeps the planner from choosing the primary key, here and below.
-_READY = f"""error IS NULL AND resource NOT IN {_NAMES}
+_READY = f"""(resource IN {_NAMES.replace("$1", "$2")} AND {{due}} BETWEEN $3 AND {LATEST_S}) IS NOT TRUE
+    AND error IS NULL AND resource NOT IN {_NAMES}
     AND resource || chr(10) || lane NOT IN {_NAMES}
     AND (SELECT 1 FROM fencepost_outbox r WHERE r.error IS NOT NULL AND r.lane <> ''
         AND left(r.lane, 512) = o.lane AND r.resource = o.resource AND r.id + 0 < o.id LIMIT 1) IS NULL"""
@@ -80,13 +86,13 @@ _ADDED = f""" extract(epoch FROM not_before) AS not_before, extract(epoch FROM d
 # a refused row is repaired, when the table or a partition is replaced, and when the server restarts.
 _READ = f"""
 WITH state AS MATERIALIZED (
-    SELECT pg_current_snapshot() AS now, $2::text::pg_snapshot AS before,
+    SELECT pg_current_snapshot() AS now, $4::text::pg_snapshot AS before,
         coalesce(sum({_BLOCKER_HASH}), 0)::bigint + {_FILES}
             + extract(epoch FROM pg_postmaster_start_time())::bigint AS fingerprint
     FROM fencepost_outbox WHERE error IS NOT NULL AND lane <> ''
 ), start AS (
-    SELECT CASE WHEN fingerprint = $3 AND pg_snapshot_xmax(before) <= pg_snapshot_xmax(now) THEN least(
-        $4::bigint,
+    SELECT CASE WHEN fingerprint = $5 AND pg_snapshot_xmax(before) <= pg_snapshot_xmax(now) THEN least(
+        $6::bigint,
         (SELECT min(id + 0) FROM fencepost_outbox
             WHERE transaction_id >= pg_snapshot_xmax(state.before) AND transaction_id < pg_snapshot_xmax(state.now)),
         (SELECT min(id + 0) FROM fencepost_outbox WHERE transaction_id = ANY(ARRAY(
@@ -117,21 +123,28 @@ _MARK = f"""UPDATE fencepost_outbox SET error = ($6::text[])[array_position($4::
 _RETRY_UNDEFINED = f"""UPDATE fencepost_outbox SET error = NULL WHERE id = ANY(ARRAY(
     SELECT id FROM fencepost_outbox WHERE {UNDEFINED} AND resource || chr(10) || effect IN {_NAMES}
     LIMIT 50000 FOR UPDATE SKIP LOCKED)) RETURNING 1"""
-_SURVEY = f"""SELECT count(*), greatest(extract(epoch FROM clock_timestamp() - min(created_at))::float8, 0),
-    count(error), (SELECT id FROM fencepost_outbox o WHERE {_READY} ORDER BY id LIMIT 1), {_DOUBTS}
-    FROM fencepost_outbox"""
+# "IS TRUE" makes the planner hash the names. With the statistics of an empty table it would join them in a loop.
+_FIRST_IDS = f"""SELECT {{}}, min(id + 0) FROM fencepost_outbox
+    WHERE (lane IN {_NAMES}) IS TRUE AND id NOT IN (SELECT unnest($2::bigint[])) GROUP BY 1"""
+_SURVEY = count_rows(_READY, "{due}", "date_part('epoch', created_at)", "$4::float8")
 
 
 @cache
 def _read(text: str, migrated: bool) -> str:
     texts = {name: text.format(name) for name in Row._fields}
     added_texts = "".join(f", {texts[name]}" for name in ADDED_COLUMNS if migrated)
-    return _READ.format(**texts, added=_ADDED if migrated else "", added_texts=added_texts)
+    return _READ.format(
+        **texts, due=_DUE if migrated else _NEVER, added=_ADDED if migrated else "", added_texts=added_texts
+    )
 
 
 def _json(names: Collection[str]) -> str:
     """Encode names for a query. Undecodable characters are replaced; rows that contain them are refused anyway."""
     return json.dumps(list(names), ensure_ascii=False).encode("utf-8", "replace").decode()
+
+
+def _skip(skipped: Skipped) -> tuple[str, str, float]:
+    return _json(skipped.paused), _json(skipped.deferred), skipped.horizon_ns / 1e9
 
 
 class PostgresTable:
@@ -167,16 +180,16 @@ class PostgresTable:
                 if not await session.fetch(_RETRY_UNDEFINED, _json(effects)):
                     return
 
-    async def read(self, paused: Collection[str]) -> tuple[list[Row], bool]:
+    async def read(self, skipped: Skipped) -> tuple[list[Row], bool]:
         self._notified.clear()
         read = _read(await self._connection.text_format(), self._migrated)
-        [result] = await self._connection.fetch(read, _json(paused), self._snapshot, self._fingerprint, self._next_id)
+        [result] = await self._connection.fetch(read, *_skip(skipped), self._snapshot, self._fingerprint, self._next_id)
         self._snapshot, self._fingerprint, written, owner, migrated, *doubts, more, found = result
         # The table's columns have changed. Read again, or rows could be executed before their ``not_before`` time.
         if migrated != self._migrated:
             self._migrated = migrated
             self.rewind()
-            return await self.read(paused)
+            return await self.read(skipped)
         await self._verify(*doubts)
         if written and not self._quiet_reads and self._idle is not None:
             self._idle = None
@@ -200,6 +213,11 @@ class PostgresTable:
         if restricted:
             async with self._connection.transaction() as session:
                 await check_tables(session, self._name, self._connection.place)
+
+    async def first_ids(self, lanes: Collection[str], besides: Collection[int]) -> dict[str, int]:
+        query = _FIRST_IDS.format(await self._connection.text_format()).format("(resource || chr(10) || lane)")
+        found = await self._connection.fetch(query, _json(lanes), list(besides))
+        return {row[0]: row[1] for row in await self._connection.decode(found)}
 
     def rewind(self) -> None:
         self._snapshot = None
@@ -235,12 +253,14 @@ class PostgresTable:
     def _wake(self, *_: object) -> None:
         self._notified.set()
 
-    async def survey(self, paused: Collection[str]) -> Survey:
-        [(backlog, oldest_s, refused, first, *doubts)] = await self._connection.fetch(_SURVEY, _json(paused))
+    async def survey(self, skipped: Skipped, now_ns: int) -> Survey:
+        [(migrated, *doubts)] = await self._connection.fetch(f"SELECT {_IS_MIGRATED}, {_DOUBTS}")
         await self._verify(*doubts)
+        query = _SURVEY.format(due=_DUE if migrated else _NEVER)
+        [counts] = await self._connection.fetch(query, *_skip(skipped), now_ns / 1e9)
         listing = read_refused(await self._connection.text_format())
-        shown = await self._connection.decode(await self._connection.fetch(listing)) if refused else []
-        return Survey(backlog, oldest_s, refused, first, shown)
+        shown = await self._connection.decode(await self._connection.fetch(listing)) if counts[2] else []
+        return Survey._make((*counts, shown))
 
     async def find(self, operation_id: str) -> Sequence[Sequence[Any]]:
         query = read_by_operation_id(await self._connection.text_format())

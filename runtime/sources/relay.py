@@ -7,11 +7,10 @@ interrupted, repeated, or executed by two relays.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Collection, Coroutine, Hashable
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, TypeVar
 
 from ...raft.core.errors import CommandInvalid, FencepostError, NotFound
@@ -20,14 +19,14 @@ from ...raft.outbox.codec import encode
 from .rows import command_of
 from .settings import as_source
 from .submitter import BatchSubmitter, Submission
-from .table import Owner, Row, Survey, Table, qualified
-from .window import Window
+from .table import Owner, Row, Skipped, Survey, Table, qualified
 
 T = TypeVar("T")
 _LOG = get_logger("fencepost.sources")
 
 RETRY_S = 0.5
 SURVEY_S = 1.0
+RESUME_S = 0.1
 UNDELETED_MAX = 100_000
 _GATHER_PER_ROW_S, _GATHER_MAX_S = 0.002, 0.1
 
@@ -45,6 +44,8 @@ class Progress:
     errors: int = 0
     """The number of refused rows plus the number of failed reads."""
     survey: Survey | None = None
+    holding: str = ""
+    """Why due rows are left in the table, if any are."""
 
 
 class Relay:
@@ -65,10 +66,13 @@ class Relay:
         self._effects = effects
         self._submitter = submitter
         self._node_loop = node_loop
-        self._window = Window(partial(self._on_node, submitter.pending), partial(self._on_node, submitter.unfinished))
+        self._skipped = Skipped()
+        self.stop: Future[None] = Future()
+        """Cancelling this future, on any thread, stops the relay."""
+        self._slowest_read_s = 0.0
         self._unmarked: set[str] = set()
         """Lanes with a refused row whose error could not be stored."""
-        self._undeleted: set[Hashable] = set()
+        self._undeleted: set[tuple[int, Hashable]] = set()
         """Rows that were committed to the log but could not be deleted from the table.
 
         They are never resubmitted: the cluster may have forgotten their ids, and would then execute them again.
@@ -76,7 +80,12 @@ class Relay:
         self._stranded = False
 
     async def run(self) -> None:
-        """Relay rows until cancelled."""
+        """Relay rows until stopped. The inner task is cancelled only once, so it always closes its connections."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._run())
+            await asyncio.wrap_future(self.stop)
+
+    async def _run(self) -> None:
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._survey())
@@ -93,34 +102,48 @@ class Relay:
     async def _relay(self) -> None:
         await self._table.claim(self._owner, self._effects)
         self._rewind()
-        empty_reads = 0
+        window, time = self._submitter.window, asyncio.get_running_loop().time
+        empty_reads, resumed_at = 0, time()
         while True:
-            found, more = await self.step()
+            found, more, advanced = await self.step()
             self.progress.reads += 1
             if self.progress.state != "active":
                 self.progress.state, self.progress.last_error = "active", ""
                 _LOG.info("source_active", source=self._name)
+            if window.paused or not more:  # A pause that has ended may begin again later in this pass.
+                self.progress.holding = next((reason for _, reason in window.paused.values()), "")
             empty_reads = 0 if found else empty_reads + 1
-            if await self._window.resume() or (self._stranded and not more):
-                self._rewind()
-            elif not found:
+            # Starting again means scanning the rows that stay. That must not happen so often that it burdens the
+            # database, or so early that no pass gets beyond those rows.
+            stranded = self._stranded and not more
+            rested = time() >= resumed_at + max(RESUME_S, 3 * self._slowest_read_s)
+            if rested and (advanced or not more) and (stranded or self._skipped.paused or self._skipped.deferred):
+                resumed_at, self._slowest_read_s = time(), 0
+                if await self._on_node(self._submitter.resume, stranded):
+                    self._rewind()
+                    continue
+            if not found:
                 await self._table.wait(empty_reads)
 
-    async def step(self) -> tuple[int, bool]:
-        """Relay one batch. Returns its size, and whether more rows may be ready."""
-        rows, more = await self._table.read(self._window.paused.keys() | self._unmarked)
+    async def step(self) -> tuple[int, bool, bool]:
+        """Relay one batch. Returns its size, whether more rows may be ready, and whether it took an untimed row."""
+        skipped = self._skipped = self._submitter.window.skipped
+        started = asyncio.get_running_loop().time()
+        rows, more = await self._table.read(skipped._replace(paused=[*skipped.paused, *self._unmarked]))
+        self._slowest_read_s = max(self._slowest_read_s, asyncio.get_running_loop().time() - started)
         if not rows:
-            return 0, False
-        admitted = await self._window.admit([row for row in rows if row[:2] not in self._undeleted])
-        batch = [(row, self._decode(row)) for row in admitted]
-        while (outcome := await self._on_node(self._submitter.submit, batch)) is None:  # noqa: ASYNC110 - a retry
+            return 0, False, False
+        fresh = [row for row in rows if row[:2] not in self._undeleted]
+        # Scheduled rows have stayed in the table, and no row may overtake one of them in its lane.
+        if lanes := {row.lane for row in fresh if row.lane and row.resource in skipped.deferred}:
+            first = await self._table.first_ids(lanes, [*(row.id for row in rows), *dict(self._undeleted)])
+            fresh = [row for row in fresh if row.id <= first.get(qualified(row.resource, row.lane), row.id)]
+        batch = [(row, self._decode(row)) for row in fresh]
+        while (outcome := await self._on_node(self._submitter.submit, batch, more)) is None:  # noqa: ASYNC110 - a retry
             await asyncio.sleep(RETRY_S / 5)
         self.progress.relayed += len(outcome.committed)
         self.progress.errors += len(outcome.refused)
-        for row, index in outcome.committed:
-            self._window.add(row, index)
-            self._undeleted.add(row[:2])
-        self._window.pause(outcome.busy)
+        self._undeleted.update(row[:2] for row in outcome.committed)
         if not more:
             # Wait briefly before deleting the rows. The commands can start executing meanwhile, and more rows gather
             # for the next batch, which reduces the load on the application's database.
@@ -135,7 +158,7 @@ class Relay:
         }
         for row, error in outcome.refused[:1]:
             _LOG.warning("rows_refused", source=self._name, rows=len(outcome.refused), first=row.id, error=error)
-        return len(rows), more
+        return len(rows), more, any(not row.not_before for row in outcome.committed)
 
     def _decode(self, row: Row) -> Submission | FencepostError:
         try:
@@ -153,14 +176,15 @@ class Relay:
 
     async def _survey(self) -> None:
         """Periodically count the rows, and detect ready rows that reads skipped, such as locked or edited ones."""
+        time = asyncio.get_running_loop().time
         while True:
-            started, before, survey = time.monotonic(), self.progress.survey, None
+            started, before, survey = time(), self.progress.survey, None
             with suppress(Exception):  # The relay's main loop reports outages. This task only has to survive them.
-                survey = await self._survey_table.survey(list(self._window.paused))
+                survey = await self._survey_table.survey(self._skipped, self._submitter.now_ns())
             self.progress.survey = survey
             if survey and before and survey.first_ready is not None and survey.first_ready == before.first_ready:
                 self._stranded = True
-            await asyncio.sleep(max(SURVEY_S, 10 * (time.monotonic() - started) if survey else 0))
+            await asyncio.sleep(max(SURVEY_S, 10 * (time() - started) if survey else 0))
 
     async def _on_node(self, work: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(*arguments), self._node_loop))

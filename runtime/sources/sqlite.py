@@ -24,6 +24,7 @@ from .table import (
     BATCH_BYTES,
     BATCH_ROWS,
     CLAIM,
+    LATEST_S,
     METADATA_CHARACTERS_MAX,
     OWNER_COLUMNS,
     READ_OWNER,
@@ -33,7 +34,9 @@ from .table import (
     Location,
     Owner,
     Row,
+    Skipped,
     Survey,
+    count_rows,
     decode_text,
     needs_migration,
     not_initialised,
@@ -74,7 +77,13 @@ CREATE TRIGGER IF NOT EXISTS fencepost_outbox_deleted AFTER DELETE ON fencepost_
 """
 MIGRATION = "".join(f"ALTER TABLE fencepost_outbox ADD COLUMN {name} TEXT;\n" for name in ADDED_COLUMNS)
 
-_READY = """error IS NULL AND resource NOT IN (SELECT value FROM json_each(:paused))
+# The not-before time in Unix seconds. It is NULL or in the past for formats that only :mod:`.rows` can read, so that
+# such rows are never skipped.
+_DUE = """CASE WHEN substr(not_before, 5, 1) = '-' THEN (julianday(not_before) - 2440587.5) * 86400
+    ELSE CAST(not_before AS REAL) END"""
+_READY = f"""NOT (resource IN (SELECT value FROM json_each(:deferred))
+        AND coalesce({{due}}, 0) BETWEEN :horizon AND {LATEST_S})
+    AND error IS NULL AND resource NOT IN (SELECT value FROM json_each(:paused))
     AND resource || char(10) || lane NOT IN (SELECT value FROM json_each(:paused))
     AND (lane = '' OR NOT EXISTS (SELECT 1 FROM fencepost_outbox r INDEXED BY fencepost_outbox_refused
         WHERE r.error IS NOT NULL AND r.resource = o.resource AND r.lane = o.lane AND r.id < o.id))"""
@@ -89,8 +98,18 @@ _FINGERPRINT = "SELECT edits, schema_version FROM fencepost_source, pragma_schem
 _RETRY_UNDEFINED = f"""UPDATE fencepost_outbox SET error = NULL
     WHERE error IS NOT NULL AND {UNDEFINED} AND resource || char(10) || effect IN (SELECT value FROM json_each(?))"""
 _READ_REFUSED = read_refused("{}")
-_SURVEY = f"""SELECT count(*), coalesce(max((julianday() - julianday(min(created_at))) * 86400, 0), 0), count(error),
-    (SELECT id FROM fencepost_outbox o WHERE {_READY} ORDER BY id LIMIT 1) FROM fencepost_outbox"""
+_FIRST_IDS = """SELECT resource || char(10) || lane, min(id) FROM fencepost_outbox
+    WHERE lane IN (SELECT value FROM json_each(?)) AND id NOT IN (SELECT value FROM json_each(?)) GROUP BY 1"""
+_SURVEY = count_rows(_READY, "{due}", "(julianday(created_at) - 2440587.5) * 86400", ":now")
+
+
+def _parameters(skipped: Skipped, **more: float) -> dict[str, Any]:
+    paused, deferred = json.dumps(list(skipped.paused)), json.dumps(list(skipped.deferred))
+    return {"paused": paused, "deferred": deferred, "horizon": skipped.horizon_ns / 1e9, **more}
+
+
+def _is_migrated(database: sqlite3.Connection) -> bool:
+    return len(database.execute(SQLITE_ADDED).fetchall()) == len(ADDED_COLUMNS)
 
 
 class _Connection(SqliteConnection):
@@ -110,7 +129,7 @@ class SqliteTable:
         self._thread = ThreadPoolExecutor(1, f"fencepost-source-{name}")
         self.poll_s = poll_s
         self._fingerprint: Any = None
-        self._select = _SELECT
+        self._select, self._due = _SELECT, "NULL"
         self._after = 0
         self._version_checked = False
 
@@ -158,16 +177,15 @@ class SqliteTable:
             )
         self._version_checked = True
 
-    async def read(self, paused: Collection[str]) -> tuple[list[Row], bool]:
+    async def read(self, skipped: Skipped) -> tuple[list[Row], bool]:
         def work(database: sqlite3.Connection) -> tuple[list[Row], bool]:
             self._owner.check(database.execute(READ_OWNER).fetchone())
             if (fingerprint := database.execute(_FINGERPRINT).fetchone()) != self._fingerprint:
                 self._fingerprint, self._after = fingerprint, -(2**63)
-                migrated = len(database.execute(SQLITE_ADDED).fetchall()) == len(ADDED_COLUMNS)
-                self._select = _SELECT_ADDED if migrated else _SELECT
+                self._select, self._due = (_SELECT_ADDED, _DUE) if _is_migrated(database) else (_SELECT, "NULL")
             rows, size = [], 0
-            parameters = {"paused": json.dumps(list(paused)), "after": self._after}
-            with closing(database.execute(f"{self._select} {_READ}", parameters)) as cursor:
+            query = f"{self._select} {_READ.format(due=self._due)}"
+            with closing(database.execute(query, _parameters(skipped, after=self._after))) as cursor:
                 for found in cursor:
                     rows.append(Row(found[0], hash(found), *found[1:]))
                     size += len(found[5] or "")
@@ -178,6 +196,10 @@ class SqliteTable:
             return rows, False
 
         return await self._transact(work, write=False)
+
+    async def first_ids(self, lanes: Collection[str], besides: Collection[int]) -> dict[str, int]:
+        parameters = json.dumps(list(lanes)), json.dumps(list(besides))
+        return await self._transact(lambda each: dict(each.execute(_FIRST_IDS, parameters)), write=False)
 
     def rewind(self) -> None:
         self._fingerprint = None
@@ -205,14 +227,11 @@ class SqliteTable:
     async def wait(self, empty_reads: int) -> None:
         await asyncio.sleep(poll_delay_s(empty_reads, self.poll_s))
 
-    async def survey(self, paused: Collection[str]) -> Survey:
+    async def survey(self, skipped: Skipped, now_ns: int) -> Survey:
         def work(database: sqlite3.Connection) -> Survey:
-            backlog, oldest_s, refused, first = database.execute(
-                _SURVEY, {"paused": json.dumps(list(paused))}
-            ).fetchone()
-            return Survey(
-                backlog, oldest_s, refused, first, database.execute(_READ_REFUSED).fetchall() if refused else []
-            )
+            query = _SURVEY.format(due=_DUE if _is_migrated(database) else "NULL")
+            counts = database.execute(query, _parameters(skipped, now=now_ns / 1e9)).fetchone()
+            return Survey._make((*counts, database.execute(_READ_REFUSED).fetchall() if counts[2] else []))
 
         return await self._transact(work, write=False)
 

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from ...raft.core.errors import FencepostError, OperationIdReused
 from ...raft.node.service import ClientService
 from ...raft.outbox.codec import Command
-from ...raft.outbox.record import CommandRecord
 from ...raft.ports import AnswerStatus, Wait
 from ..connection import LocalConnection
 from .table import Row
+from .window import Window
 
 
 class Submission(NamedTuple):
@@ -24,25 +25,20 @@ Batch = Sequence[tuple[Row, Submission | FencepostError]]
 
 
 class Outcome(NamedTuple):
-    """The result of submitting a batch.
+    """The result of submitting a batch. Its other rows stay in the table."""
 
-    A row that is neither committed nor refused stays in the table. Either an earlier row of its lane was refused, or
-    its resource is busy.
-    """
-
-    committed: list[tuple[Row, int]]
-    """Each committed row, with its log index."""
+    committed: list[Row]
     refused: list[tuple[Row, str]]
-    busy: set[str]
-    """The resources that can take no more commands for now."""
 
 
 class BatchSubmitter:
-    def __init__(self, service: ClientService, leading: Callable[[], bool]) -> None:
+    def __init__(self, service: ClientService, now_ns: Callable[[], int], leading: Callable[[], bool]) -> None:
+        self.window = Window(service.admission)
+        self.now_ns = now_ns
         self._service = service
         self._leading = leading
 
-    async def submit(self, batch: Batch) -> Outcome | None:
+    async def submit(self, batch: Batch, more: bool) -> Outcome | None:
         """Commit the acceptable rows. Returns None if the same batch has to be submitted again.
 
         The rows are appended to the log together and in order. A failure can therefore lose only the last rows, and
@@ -50,12 +46,13 @@ class BatchSubmitter:
         """
         if not self._leading():
             return None
-        outcome = Outcome([], [], set())
+        outcome, now_ns = Outcome([], []), self.now_ns()
+        admits = partial(self.window.admits, loads={}, now_ns=now_ns, more=more)
         blocked: set[tuple[str, str]] = set()
         by_id: dict[str, Command] = {}
         accepted: list[tuple[Row, bytes]] = []
         for row, submission in batch:
-            if blocked and (row.resource, row.lane) in blocked:
+            if blocked and row.lane and (row.resource, row.lane) in blocked:
                 continue
             if isinstance(submission, Submission) and self._service.is_archived(submission.command.operation_id):
                 # Looking up an archived id reads the disk. Yield first, so that one turn of the event loop does at most
@@ -65,36 +62,38 @@ class BatchSubmitter:
             # would already be committed.
             error = submission if isinstance(submission, FencepostError) else None
             if isinstance(submission, Submission) and not (error := self._service.refusal(submission.command)):
+                # A known command needs no room, and its row must not stay until the cluster has forgotten the id.
+                if not admits(submission.command) and not self._service.knows(row.operation_id):
+                    blocked.add((row.resource, row.lane))
                 # Compare only the first five fields: a repeat with other times or metadata is still the same command.
-                if by_id.setdefault(row.operation_id, submission.command)[:5] == submission.command[:5]:
+                elif by_id.setdefault(row.operation_id, submission.command)[:5] == submission.command[:5]:
                     accepted.append((row, submission.data))
                 else:
                     error = OperationIdReused(f"operation id {row.operation_id!r} belongs to an earlier row")
             if error is not None:
                 outcome.refused.append((row, _stored(error.code, error.message)))
-                if row.lane:
-                    blocked.add((row.resource, row.lane))
+                blocked.add((row.resource, row.lane))
         if not self._leading():
             return None
         connection = LocalConnection(self._service, asyncio.get_running_loop())
         sent = [(row, connection.submit(data, Wait.COMMITTED)) for row, data in accepted]
         connection.flush()  # At once, while the checks above still hold.
+        busy: set[tuple[str, str]] = set()
         for row, answer in [(row, await answer) for row, answer in sent]:
             if answer.status == AnswerStatus.DONE:
-                outcome.committed.append((row, answer.index))
+                outcome.committed.append(row)
             elif answer.status == AnswerStatus.REFUSED:
                 outcome.refused.append((row, _stored(answer.code, answer.detail)))
-            elif answer.code == "BUSY":
-                outcome.busy.add(row.resource)
-            else:
+            elif answer.code != "BUSY":
                 return None
+            # Admission also refuses the rest of a lane. Only the lane's first refusal says which limit is reached.
+            elif not row.lane or (row.resource, row.lane) not in busy:
+                busy.add((row.resource, row.lane))
+                self.window.hold(by_id[row.operation_id], now_ns, answer.detail)
         return outcome
 
-    async def pending(self, resource: str) -> list[CommandRecord]:
-        return self._service.pending(resource)
-
-    async def unfinished(self, resource: str, indexes: list[int]) -> list[int]:
-        return self._service.unfinished(resource, indexes)
+    async def resume(self, anyway: bool) -> bool:
+        return self.window.resume(self.now_ns(), anyway=anyway)
 
 
 def _stored(code: str, message: str) -> str:

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple, Protocol
 
 from ...raft.core.errors import ConfigurationError, NotFound, StaleLeader, WrongCluster
 from ...raft.metadata import BYTES_MAX
-from ...raft.outbox.codec import PAYLOAD_BYTES_MAX
+from ...raft.outbox.codec import PAYLOAD_BYTES_MAX, TIME_NS_MAX
 
 BATCH_ROWS = 1000
 BATCH_BYTES = 4 << 20
@@ -20,6 +20,8 @@ The limit exceeds the payload limit, because whitespace and escapes make the tex
 METADATA_CHARACTERS_MAX = 8 * BYTES_MAX
 """The longest metadata text. Queries read one more character than this, to detect text that is too long."""
 REFUSED_SHOWN = 10
+LATEST_S = TIME_NS_MAX // 10**9
+"""A row with a later time does not count as scheduled, so that it is read and refused."""
 
 ADDED_COLUMNS = ("not_before", "deadline", "metadata")
 """The columns added in 0.3.0.
@@ -90,10 +92,23 @@ class Location(NamedTuple):
     """Whether the table existed, and has now been given the added columns."""
 
 
+class Skipped(NamedTuple):
+    """The rows that a read leaves out."""
+
+    paused: Collection[str] = ()
+    """All rows of these resources and :func:`qualified` lanes."""
+    deferred: Collection[str] = ()
+    """The rows of these resources that are due after ``horizon_ns``, but not the later rows of their lanes."""
+    horizon_ns: int = 0
+
+
 class Survey(NamedTuple):
     backlog: int
     oldest_s: float
+    """The longest time that a row has been due."""
     refused: int
+    scheduled: int
+    next_due_s: float | None
     first_ready: int | None
     refused_rows: Sequence[Sequence[Any]]
 
@@ -130,6 +145,16 @@ def read_by_operation_id(text: str) -> str:
             WHERE r.error IS NOT NULL AND r.lane <> '' AND r.id < w.id) ORDER BY id DESC"""
 
 
+def count_rows(ready: str, due: str, created: str, now: str) -> str:
+    """The SQL for the numbers of a :class:`Survey`. The last three arguments are expressions for Unix seconds."""
+    # The limit keeps the database from merging the subquery, and then computing each time once for every use.
+    return f"""SELECT count(*), coalesce(max({now} - CASE WHEN due > created THEN due ELSE created END)
+            FILTER (WHERE NOT later), 0), count(error), count(*) FILTER (WHERE later), min(due) FILTER (WHERE later),
+        (SELECT id FROM fencepost_outbox o WHERE {ready} ORDER BY id LIMIT 1)
+    FROM (SELECT *, error IS NULL AND due BETWEEN {now} AND {LATEST_S} AS later FROM (
+        SELECT error, coalesce({due}, 0) AS due, {created} AS created FROM fencepost_outbox LIMIT {2**62}) a) b"""
+
+
 def needs_migration(name: str, added: Sequence[Sequence[Any]]) -> bool:
     """Whether the table lacks ``ADDED_COLUMNS``. ``added`` has one row for each of those columns that exists.
 
@@ -150,8 +175,7 @@ def not_initialised(name: str, why: object) -> ConfigurationError:
 class Table(Protocol):
     """One connection to an outbox table, for one task at a time. Failures raise a ``FencepostError``.
 
-    A row is *ready* if it has no error, no earlier row of its lane has one, and neither its resource nor the
-    :func:`qualified` name of its lane is in ``paused``.
+    A row is *ready* if it has no error, no earlier row of its lane has one, and it is not ``skipped``.
     """
 
     poll_s: float
@@ -162,12 +186,15 @@ class Table(Protocol):
     async def claim(self, owner: Owner, effects: Collection[str]) -> None:
         """Raise the fence, and clear the errors of rows that were refused because one of ``effects`` was unknown."""
 
-    async def read(self, paused: Collection[str]) -> tuple[list[Row], bool]:
+    async def read(self, skipped: Skipped) -> tuple[list[Row], bool]:
         """The next ready rows in id order, and whether there may be more.
 
-        A read may skip rows that an earlier read returned or left out as paused. It must include rows whose transaction
-        committed late, and rows of lanes whose refused row has been repaired.
+        A read may omit rows that an earlier read returned or skipped. It must include rows whose transaction committed
+        late, and rows of lanes whose refused row has been repaired.
         """
+
+    async def first_ids(self, lanes: Collection[str], besides: Collection[int]) -> dict[str, int]:
+        """Scan for the lowest id in these lanes that is not in ``besides``, by :func:`qualified` lane."""
 
     def rewind(self) -> None:
         """Make the next read start at the first row."""
@@ -178,7 +205,7 @@ class Table(Protocol):
     async def wait(self, empty_reads: int) -> None:
         """Pause until it is worth reading again, after this many consecutive empty reads."""
 
-    async def survey(self, paused: Collection[str]) -> Survey:
+    async def survey(self, skipped: Skipped, now_ns: int) -> Survey:
         """Scan the whole table to count its rows. Works without calling :meth:`claim` first."""
 
     async def find(self, operation_id: str) -> Sequence[Sequence[Any]]:

@@ -21,6 +21,7 @@ from ...api.commands import (
 )
 from ...api.method import Reply, Token, serves
 from ...api.resources import Claimed, ClaimResource
+from ...api.sources import FindRows, WaitingRows
 from ...core.command_state import CommandState
 from ...core.entry import Entry, EntryKind
 from ...core.errors import Busy, CommandInvalid, NotFound, NotLeader, OutcomeUnknown, WrongState
@@ -35,7 +36,7 @@ from ...ports import Answered, Found
 from ...values import suggested
 from ..loop import RaftLoop
 from ..waiters.proposals import ProposalSink
-from .calls import PendingCall, require_leader, unknown
+from .calls import PendingCall, contained, require_leader, unknown
 
 _FINDINGS = {"done": Finding.DONE, "failed": Finding.NOT_DONE}
 
@@ -73,9 +74,31 @@ class CommandCalls:
     """Returns this leader's executor of commands, or None until it has applied all entries of earlier terms."""
     leader_address: Callable[[str], str]
     require_level: Callable[[str, int], None]
+    find_rows: Callable[[FindRows, Reply[WaitingRows]], None]
 
     @serves(CancelCommand)
     def cancel(self, request: CancelCommand, reply: Reply[Decision]) -> None:
+        """An unknown command may still be a row in a source. The caller must then learn that it will be executed."""
+
+        def searched(found: WaitingRows | None, error: BaseException | None) -> None:
+            # The row may have reached the log during the search.
+            if request.id in self.machine.commands or (found and not found.rows and not found.errors):
+                self._cancel(request, reply)
+            else:
+                raise _not_in_log(request.id, found or WaitingRows([], {"": str(error)}))
+
+        self._leading()
+        if request.id in self.machine.commands or request.id in self.machine.follow_ups:
+            self._cancel(request, reply)
+            return
+        try:
+            self.find_rows(FindRows(request.id), contained(reply, searched))
+        except CommandInvalid:  # No row can become a command with this id.
+            self._cancel(request, reply)
+        except Busy as error:
+            searched(None, error)
+
+    def _cancel(self, request: CancelCommand, reply: Reply[Decision]) -> None:
         tenure, command, note = self._find(request)
         if command.state is CommandState.CANCELLED:
             reply(_body(command, "cancelled"), None)
@@ -271,6 +294,20 @@ def _unknown(command: CommandRecord, word: str) -> OutcomeUnknown:
 def _body(command: CommandRecord, did: str, entry_index: int | None = None) -> Decision:
     state, attempt, error = command.state, command.attempt, command.error or None
     return Decision(command.operation_id, did, did != "requested", state, attempt, error, entry_index)
+
+
+def _not_in_log(operation_id: str, found: WaitingRows) -> NotFound:
+    for row in found.rows:
+        return NotFound(
+            f"{operation_id!r} was not cancelled, because it is not in the log yet; "
+            f"it is row {row.id} of source {row.source!r}: {row.explanation}",
+            next_step=f"DELETE FROM fencepost_outbox WHERE id = {row.id}, then cancel again in case it was relayed",
+        )
+    why = "; ".join(found.errors.values())
+    return NotFound(
+        f"no command {operation_id!r} is known, but it may be a row in a source that could not be searched: {why}",
+        next_step="repeat the request",
+    )
 
 
 def _wrong(command: CommandRecord, why: str, next_step: str = "") -> WrongState:

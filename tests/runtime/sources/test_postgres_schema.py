@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from fencepost.raft.core.errors import ConfigurationError
-from fencepost.runtime.sources.table import Owner
+from fencepost.runtime.sources.table import Owner, Skipped
 
 from ...cli.running import run
 from ...servers.postgres import login_role, read_only
@@ -56,10 +56,10 @@ async def test_rows_of_an_attached_partition_are_found(shop):
     shop.execute(f"{OUTBOX} DETACH PARTITION odd")
     async with shop.table() as table:
         await table.claim(Owner("c", 1, 1), ())
-        even, _ = await table.read(())
+        even, _ = await table.read(Skipped())
         assert await table.settle(even, []) == {row.id for row in even}
         shop.execute(f"{OUTBOX} ATTACH PARTITION odd FOR VALUES WITH (MODULUS 2, REMAINDER 1)")
-        assert len((await table.read(()))[0]) == 8 - len(even) > 0
+        assert len((await table.read(Skipped()))[0]) == 8 - len(even) > 0
 
 
 async def test_a_missing_column_is_not_blamed_on_the_network(shop):

@@ -3,11 +3,13 @@
 import asyncio
 import subprocess
 import sys
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from fencepost.raft.api.commands import CancelCommand
 from fencepost.raft.api.sources import FindRows
-from fencepost.raft.core.errors import ResourceUnavailable
+from fencepost.raft.core.errors import NotFound, ResourceUnavailable
 from fencepost.raft.outbox import state
 from fencepost.raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, encode
 from fencepost.runtime.sources import window
@@ -112,13 +114,13 @@ async def test_values_are_exact_and_a_repeated_row_is_replayed(shop):
 async def test_order_survives_a_refusal_and_a_partly_committed_batch(shop, monkeypatch, busy):
     submit, outcomes = BatchSubmitter.submit, []
 
-    async def interrupted(self, batch):
+    async def interrupted(self, batch, more):
         with monkeypatch.context() as patch:
             if len(outcomes) == 1 and busy:
                 patch.setattr(self._service.admission, "admit", lambda keys, *_: dict.fromkeys(range(len(keys)), ""))
             elif len(outcomes) == 1:
                 patch.setattr(self._service, "draining", True)
-            outcomes.append(await submit(self, batch if outcomes else batch[:2]))
+            outcomes.append(await submit(self, batch if outcomes else batch[:2], more))
         if len(outcomes) == 1:
             shop.insert(6)
             return None
@@ -128,7 +130,7 @@ async def test_order_survives_a_refusal_and_a_partly_committed_batch(shop, monke
     shop.fill(5)
     async with shop.node():
         await until(lambda: 6 in shop.charged)
-    assert outcomes[1].busy == {"cards"} if busy else outcomes[1] is None
+    assert [row.id for row in outcomes[1].committed] == [1, 2] if busy else outcomes[1] is None
     assert shop.charged == [1, 2, 3, 4, 5, 6]
 
 
@@ -138,8 +140,8 @@ async def test_relay_that_lost_its_right_to_act_submits_nothing_although_its_nod
     batch = [(Row(1, 0, "late", "cards", "charge", "a", "1"), Submission(command, encode(command)))]
     async with shop.node() as node:
         await shop.status(state="active")
-        submitter = BatchSubmitter(node._started.server.service, lambda: False)
-        assert await node._owner_loop.run(submitter.submit(batch)) is None
+        submitter = BatchSubmitter(node._started.server.service, lambda: 0, lambda: False)
+        assert await node._owner_loop.run(submitter.submit(batch, False)) is None
         assert not (await shop.client.submit(command)).replayed
 
 
@@ -170,9 +172,12 @@ async def test_the_backlog_of_a_stalled_resource_stays_in_the_source_table(shop,
     shop.insert(1)
     async with shop.node(BOOKS.format(keys=shop.keys)):
         await until(lambda: shop.charged)
-        await shop.status(backlog=40, relayed=51)
+        health = (await shop.status(backlog=40, relayed=51))["health"]
+        assert health["state"] == "degraded"
+        assert health["last_error"].startswith(f"due rows wait in the table, because {'lane' if lane else 'resource'}")
         shop.execute("CREATE TABLE books(id text)")
         await until(lambda: shop.execute("SELECT count(*) FROM books").fetchone() == (90,))
+        assert (await shop.status(backlog=0))["health"]["state"] == "ok"
 
 
 @only_sqlite
@@ -182,9 +187,55 @@ async def test_rows_for_a_resource_at_its_limit_of_unfinished_commands_wait_and_
     shop.insert(1)
     async with shop.node(BOOKS.format(keys=shop.keys + "\nmax_pending = 20")):
         await until(lambda: shop.charged)
-        await shop.status(backlog=10, relayed=21, refused=0)
+        health = (await shop.status(backlog=10, relayed=21, refused=0))["health"]
+        assert (health["state"], "limit of 20 (max_pending)" in health["last_error"]) == ("degraded", True)
         shop.execute("CREATE TABLE books(id text)")
         await until(lambda: shop.execute("SELECT id FROM books").fetchall() == [(str(n),) for n in range(1, 31)])
+
+
+@pytest.mark.endure
+async def test_scheduled_rows_beyond_the_limit_hold_up_only_their_lanes_and_run_when_due(shop):
+    def book(operation_id, lane, not_before=None):
+        shop.insert("{}", resource="books", operation_id=operation_id, lane=lane, not_before=not_before)
+
+    def booked():
+        return [each for (each,) in shop.execute("SELECT id FROM books").fetchall()]
+
+    shop.execute("CREATE TABLE books(id text)")
+    for number in range(6):
+        book(f"reminder-{number}", str(number), "2099-01-01 00:00:00+00:00")
+    book("same-batch", "4")
+    book("due", "x")
+    async with shop.node(BOOKS.format(keys=shop.keys + "\nmax_pending = 4")):
+        await until(lambda: booked() == ["due"])
+        book("later-batch", "5")
+        book("soon", "y", (datetime.now(UTC) + timedelta(seconds=0.5)).isoformat())
+        book("after-soon", "y")
+        await until(lambda: len(booked()) >= 3)
+        assert booked() == ["due", "soon", "after-soon"]
+        status = await shop.status(backlog=4, scheduled=2, next_due_ns=4_070_908_800 * 10**9)
+        assert status["health"]["state"] == "ok"
+        assert "not due yet" in (await shop.client.ask(FindRows("reminder-5"))).rows[0].explanation
+        shop.execute("DELETE FROM fencepost_outbox WHERE operation_id = 'reminder-4'")
+        shop.execute("UPDATE fencepost_outbox SET not_before = NULL WHERE operation_id = 'reminder-5'")
+        book("last-4", "4")
+        book("last-5", "5")
+        await until(lambda: len(booked()) == 8)
+    assert [each for each in booked() if each in ("same-batch", "last-4")] == ["same-batch", "last-4"]
+    assert [each for each in booked() if "5" in each or "later" in each] == ["reminder-5", "later-batch", "last-5"]
+
+
+@only_sqlite
+async def test_cancel_of_a_waiting_row_says_where_it_is_and_that_it_is_not_cancelled(shop):
+    shop.insert(1, effect="chrage")
+    shop.insert(2, operation_id="renewal")
+    async with shop.node():
+        await shop.status(refused=1)
+        with pytest.raises(NotFound, match=r"was not cancelled.* row 2 of source 'shop'") as raised:
+            await shop.client.ask(CancelCommand(id="renewal"))
+        assert "DELETE FROM fencepost_outbox WHERE id = 2" in raised.value.next_step
+        with pytest.raises(NotFound, match="no command 'other' is known"):
+            await shop.client.ask(CancelCommand(id="other"))
 
 
 @pytest.mark.endure

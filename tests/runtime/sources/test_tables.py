@@ -9,7 +9,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from fencepost.raft.core.errors import StaleLeader, WrongCluster
-from fencepost.runtime.sources.table import BATCH_BYTES, BATCH_ROWS, TEXT_BYTES_MAX, Owner, qualified
+from fencepost.runtime.sources.table import BATCH_BYTES, BATCH_ROWS, TEXT_BYTES_MAX, Owner, Skipped, qualified
 
 from .support import only_postgres, only_sqlite
 
@@ -22,7 +22,7 @@ async def table(shop):
 
 
 async def payloads(table, *paused):
-    return [int(row.payload) for row in (await table.read(paused))[0]]
+    return [int(row.payload) for row in (await table.read(Skipped(paused)))[0]]
 
 
 async def test_batches_are_limited_by_rows_and_bytes(shop, table):
@@ -31,9 +31,9 @@ async def test_batches_are_limited_by_rows_and_bytes(shop, table):
     assert await payloads(table) == [BATCH_ROWS + 1]
     for size in (BATCH_BYTES // 2, BATCH_BYTES // 2, TEXT_BYTES_MAX):
         shop.insert("1" + " " * size)
-    rows, more = await table.read(())
+    rows, more = await table.read(Skipped())
     assert (len(rows), more) == (2, True)
-    assert [row.payload for row in (await table.read(()))[0]] == [None]
+    assert [row.payload for row in (await table.read(Skipped()))[0]] == [None]
 
 
 @pytest.mark.parametrize(
@@ -46,11 +46,11 @@ async def test_batches_are_limited_by_rows_and_bytes(shop, table):
 )
 async def test_new_row_does_not_overtake_the_rows_of_a_repaired_lane(shop, table, repair, expected):
     shop.insert(1)
-    [bad], _ = await table.read(())
+    [bad], _ = await table.read(Skipped())
     await table.settle([], [(bad, "bad")])
     shop.insert(2)
     shop.insert(3, lane="b")
-    [other], _ = await table.read(())
+    [other], _ = await table.read(Skipped())
     await table.settle([other], [])
     shop.execute(f"{repair} WHERE error IS NOT NULL")
     shop.insert(4)
@@ -66,9 +66,28 @@ async def test_rows_of_paused_lanes_and_resources_are_skipped_until_reading_rest
     assert await payloads(table) == [1, 2, 3]
 
 
+async def test_rows_due_after_the_horizon_are_skipped_and_counted_as_scheduled(shop, table):
+    now_s = 4_000_000_000
+    later = ["2096-10-02 07:08:20+00:00", "2096-10-02T09:08:21+02:00", *([] if shop.url else [now_s + 102])]
+    for time in later:
+        shop.insert(0, not_before=time)
+    shop.insert(1, not_before=later[0], resource="mail")
+    shop.insert(2, not_before="2096-10-02 07:07:00+00:00")
+    shop.insert(3, not_before="infinity" if shop.url else now_s * 1000)  # It must be read, to be refused.
+    shop.insert(4)
+    skipped = Skipped(deferred=["cards"], horizon_ns=(now_s + 60) * 10**9)
+    rows, _ = await table.read(skipped)
+    assert [row.payload for row in rows] == ["1", "2", "3", "4"]
+    assert await table.first_ids(["a", "b"], [1, rows[0].id]) == {qualified("cards", "a"): 2}
+    shop.execute(f"DELETE FROM fencepost_outbox WHERE id >= {rows[2].id}")
+    survey = await table.survey(skipped, (now_s + 50) * 10**9)
+    assert (survey.backlog, survey.scheduled, survey.first_ready) == (len(later) + 2, len(later) + 1, rows[0].id)
+    assert (round(survey.oldest_s), round(survey.next_due_s)) == (30, now_s + 100)
+
+
 async def test_row_changed_since_it_was_read_is_not_deleted_or_marked_failed(shop, table):
     shop.fill(2)
-    rows, _ = await table.read(())
+    rows, _ = await table.read(Skipped())
     shop.execute("UPDATE fencepost_outbox SET payload = '7' WHERE id = 1")
     shop.execute("DELETE FROM fencepost_outbox WHERE id = 2")
     shop.execute("ALTER TABLE fencepost_outbox ALTER id RESTART 2" if shop.url else "DELETE FROM sqlite_sequence")
@@ -79,7 +98,7 @@ async def test_row_changed_since_it_was_read_is_not_deleted_or_marked_failed(sho
 
 async def test_deposed_leaders_and_other_clusters_are_fenced(shop, table):
     shop.fill(2)
-    (first, second), _ = await table.read(())
+    (first, second), _ = await table.read(Skipped())
     async with shop.table() as other:
         with pytest.raises(WrongCluster):
             await other.claim(Owner("other", 9, 9), ())
@@ -87,7 +106,7 @@ async def test_deposed_leaders_and_other_clusters_are_fenced(shop, table):
         with suppress(StaleLeader):
             await table.settle([first], [(second, "bad")])
         assert shop.errors() == [None, None]
-        for late in (table.read(()), table.claim(Owner("c", 1, 1), ())):
+        for late in (table.read(Skipped()), table.claim(Owner("c", 1, 1), ())):
             with pytest.raises(StaleLeader):
                 await late
         shop.execute("DELETE FROM fencepost_source")
@@ -127,7 +146,7 @@ async def test_a_row_that_commits_late_precedes_its_successors(shop, table):
         with slow.transaction():
             shop.insert(1, on=slow)
         shop.insert(2)
-        [row], _ = await table.read(())
+        [row], _ = await table.read(Skipped())
         await table.settle([row], [])
         assert await payloads(table) == []
         shop.insert(3, on=slow)
@@ -151,7 +170,7 @@ async def test_reads_do_not_scan_a_blocked_backlog_again(shop, table):
     before = await fetched()
     for number in range(10):
         shop.insert(number, lane=str(number))
-        [row], _ = await table.read(())
+        [row], _ = await table.read(Skipped())
         await (table.settle([row], []) if number % 2 else table.settle([], [(row, "bad")]))
     assert 0 < await fetched() - before < 1000
 
@@ -166,10 +185,10 @@ async def test_writers_notify_only_an_idle_relay(shop, table, paused):
     assert not notifications
     async with asyncio.timeout(30):  # The next poll is in an hour.
         await table.wait(100)
-        await table.read(paused)
+        await table.read(Skipped(paused))
         shop.insert(2)
         await table.wait(100)
-        await table.read(paused)
+        await table.read(Skipped(paused))
         await table.wait(100)
     shop.insert(3)
     assert len(notifications) == 1

@@ -2,65 +2,98 @@
 
 import pytest
 
+from fencepost.raft.core.backlog_limits import Limits
+from fencepost.raft.core.options import SECOND
+from fencepost.raft.node.admission import Admission
+from fencepost.raft.outbox.backlog import COMMAND_BYTES
+from fencepost.raft.outbox.codec import Command
 from fencepost.raft.outbox.record import CommandRecord
-from fencepost.runtime.sources import window
-from fencepost.runtime.sources.table import Row
+from fencepost.raft.outbox.state import OutboxState
+from fencepost.runtime.sources.table import Skipped
+from fencepost.runtime.sources.window import LOOKAHEAD_NS, Window
+
+NOW = 10**18
+NEXT_WEEK = NOW + 7 * 86_400 * SECOND
 
 
-class Backlog:
-    """A fake cluster in which commands never finish if their lane starts with "stuck". All others finish at once."""
+class Cluster:
+    """Commands never finish if their lane starts with "stuck" or if they are scheduled. All others finish at once."""
 
     def __init__(self):
-        self.lanes = []
-        self.window = window.Window(self.pending, self.unfinished)
+        self.state, self.index = OutboxState(), 0
+        self.elect()
 
-    async def pending(self, resource):
-        stuck = await self.unfinished(resource, range(len(self.lanes)))
-        return [CommandRecord("", resource, "charge", self.lanes[index], b"{}", b"", index, 1, 1) for index in stuck]
+    def elect(self):
+        self.window = Window(Admission(self.state, lambda name: Limits(commands=50_000)))
 
-    async def unfinished(self, resource, indexes):
-        return [index for index in indexes if self.lanes[index].startswith("stuck")]
+    def commit(self, command):
+        if command.lane.startswith("stuck") or command.not_before_ns:
+            self.index += 1
+            times = {"not_before_ns": command.not_before_ns, "deadline_ns": command.deadline_ns}
+            self.state.place_record(CommandRecord(str(self.index), *command[1:5], b"", self.index, 1, NOW, **times))
 
-    async def relay(self, lanes, payload="{}"):
-        rows = await self.window.admit([Row(0, 0, "", "cards", "charge", lane, payload) for lane in lanes])
-        for row in rows:
-            self.window.add(row, len(self.lanes))
-            self.lanes.append(row.lane)
-        return len(rows)
+    def relay(self, lanes, payload=b"{}", more=False, **times):
+        loads, rows = {}, [Command("", "cards", "charge", lane, payload, **times) for lane in lanes]
+        admitted = [each for each in rows if self.window.admits(each, loads, NOW, more=more)]
+        for command in admitted:
+            self.commit(command)
+        return len(admitted)
+
+    def resume(self, now_ns=NOW):
+        return self.window.resume(now_ns, anyway=False)
 
 
 @pytest.fixture
-def backlog(monkeypatch):
-    monkeypatch.setattr(window, "_PATIENCE_S", 0)
-    monkeypatch.setattr(window, "_REFILL_S", 0)
-    return Backlog()
+def cluster():
+    return Cluster()
 
 
 @pytest.mark.parametrize("order", [list, sorted], ids=["interleaved", "one after another"])
-async def test_a_working_lane_may_use_its_whole_limit_of_unfinished_commands_although_others_are_stuck(backlog, order):
-    await backlog.relay(order(f"stuck {number % 15}" for number in range(22_000)))
-    assert not await backlog.window.resume()
+def test_a_working_lane_may_use_its_whole_limit_of_unfinished_commands_although_others_are_stuck(cluster, order):
+    cluster.relay(order(f"stuck {number % 15}" for number in range(22_000)))
+    assert not cluster.resume()
     for expected in (8, 128, 2000, 2000):
-        assert await backlog.relay(["working"] * 2001) == expected
-        assert await backlog.window.resume()
+        assert cluster.relay(["working"] * 2001) == expected
+        assert cluster.resume()
 
 
-async def test_resource_resumes_although_most_of_its_unfinished_commands_are_stuck(backlog):
-    weighs_100 = " " * 99 * window.COMMAND_BYTES
-    await backlog.relay([f"stuck {number}" for number in range(150)], weighs_100)
-    assert await backlog.relay([""] * 60, weighs_100) == 50
-    assert list(backlog.window.paused) == ["cards"]
-    assert await backlog.window.resume()
+def test_resource_resumes_although_most_of_its_unfinished_commands_are_stuck(cluster):
+    weighs_100 = b" " * 99 * COMMAND_BYTES
+    cluster.relay([f"stuck {number}" for number in range(150)], weighs_100)
+    assert cluster.relay([""] * 60, weighs_100) == 50
+    assert cluster.window.skipped == Skipped(["cards"], [])
+    assert cluster.resume()
 
 
-@pytest.mark.parametrize(("lanes", "limit"), [(["stuck"], 2000), ([f"stuck {n}" for n in range(25_000)], 20_000)])
-async def test_new_leader_relays_nothing_while_unfinished_commands_are_at_the_limit(backlog, lanes, limit):
-    rows = lanes * (25_000 // len(lanes))
-    assert await backlog.relay(rows) == limit
-    backlog.window = window.Window(backlog.pending, backlog.unfinished)
-    assert await backlog.relay(rows[-100:]) == 0
+@pytest.mark.parametrize(
+    "times", [{}, {"deadline_ns": NEXT_WEEK}, {"not_before_ns": NOW}], ids=["untimed", "deadline", "due"]
+)
+@pytest.mark.parametrize(("lanes", "limit"), [(1, 2000), (21_000, 20_000)])
+def test_new_leader_relays_nothing_while_unfinished_commands_are_at_the_limit(cluster, lanes, limit, times):
+    rows = [f"stuck {number % lanes}" for number in range(limit + 100)]
+    assert cluster.relay(rows, **times) == limit
+    cluster.elect()
+    assert cluster.relay(rows[-100:], **times) == 0
 
 
-async def test_a_long_lane_that_was_submitted_directly_leaves_room_for_other_lanes(backlog):
-    backlog.lanes = ["stuck"] * 30_000
-    assert await backlog.relay(["working"] * 100) == 100
+def test_a_long_lane_that_was_submitted_directly_leaves_room_for_other_lanes(cluster):
+    for _ in range(30_000):
+        cluster.commit(Command("", "cards", "charge", "stuck", b"{}"))
+    assert cluster.relay(["working"] * 100) == 100
+
+
+def test_scheduled_commands_at_their_limit_keep_out_only_distant_rows(cluster):
+    assert cluster.relay([""] * 25_000, not_before_ns=NEXT_WEEK) == 25_000
+    assert cluster.relay([""], not_before_ns=NOW + LOOKAHEAD_NS + 1) == 0
+    assert cluster.relay([""], not_before_ns=NOW + LOOKAHEAD_NS) == 1
+    assert cluster.relay(["working"] * 2000) == 2000
+    assert cluster.window.skipped == Skipped([], ["cards"], NOW + LOOKAHEAD_NS)
+    assert not cluster.resume()
+    assert cluster.resume(NOW + LOOKAHEAD_NS // 2)
+    assert cluster.window.skipped == Skipped([], [])
+
+
+def test_a_pass_takes_one_batch_of_scheduled_rows_and_the_next_pass_follows_at_once(cluster):
+    assert cluster.relay([""] * 1000, more=True, not_before_ns=NEXT_WEEK) == 1000
+    assert cluster.window.skipped.deferred == ["cards"]
+    assert cluster.resume()
