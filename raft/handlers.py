@@ -40,11 +40,29 @@ class Retryable(FencepostError):
 class Permanent(FencepostError):
     """The effect was definitely not applied and never will be. The command fails without a retry.
 
-    Raise it when the target rejects the request, as with HTTP 400 or 422.
+    Raise it when the target rejects the request, as with HTTP 400 or 422. If an earlier attempt had an unknown
+    outcome, the command goes in doubt instead, because that attempt may have been applied.
+
+    With ``final``, the command fails even then. Pass it only if the rejection is the target's answer for this
+    idempotency key, earlier attempts included. A declined card is such an answer; a gateway's 401 or 404 is not.
     """
 
     code = "EFFECT_PERMANENT"
     outcome = Outcome.REFUSED
+    final = False
+
+    def __init__(
+        self,
+        message: str,
+        *,
+        final: bool = False,
+        tried: Sequence[str] = (),
+        next_step: str = "",
+        outcome: Outcome | None = None,
+    ) -> None:
+        super().__init__(message, tried=tried, next_step=next_step, outcome=outcome)
+        if final:
+            self.final = True
 
 
 @dataclass(frozen=True, slots=True)

@@ -352,7 +352,6 @@ class WiredNode:
             sources=lambda: self.sources.status(),
             waiting_reason=effects.waiting_reason,
             explanation=effects.explanation,
-            startable=effects.startable,
             earliest_try_ns=effects.earliest_try_ns,
             leader_address=address,
             addresses=self._addresses,

@@ -39,6 +39,7 @@ from .reference import Replay
 _FREE = (CommandState.COMMITTED, CommandState.RETRY_WAIT)
 _AFTER = {
     AttemptVerdict.FAILED: (CommandState.FAILED,),
+    AttemptVerdict.REJECTED: (CommandState.FAILED,),
     AttemptVerdict.DEAD: (CommandState.DEAD,),
     AttemptVerdict.RETRY: (CommandState.RETRY_WAIT,),
     AttemptVerdict.NOT_ATTEMPTED: _FREE,
@@ -46,7 +47,13 @@ _AFTER = {
     AttemptVerdict.UNANSWERED: (CommandState.RETRY_WAIT,),
     AttemptVerdict.NO_RESPONSE: _FREE,
 }
-_COUNTED = (AttemptVerdict.FAILED, AttemptVerdict.DEAD, AttemptVerdict.RETRY, AttemptVerdict.UNANSWERED)
+_COUNTED = (
+    AttemptVerdict.FAILED,
+    AttemptVerdict.REJECTED,
+    AttemptVerdict.DEAD,
+    AttemptVerdict.RETRY,
+    AttemptVerdict.UNANSWERED,
+)
 """The verdicts that count towards the limit on failed attempts."""
 _UNSURE = (AttemptVerdict.UNANSWERED, AttemptVerdict.NO_RESPONSE)
 _AGAIN = (AttemptVerdict.RETRY, AttemptVerdict.NOT_ATTEMPTED, *_UNSURE)
@@ -67,10 +74,12 @@ class RuleState(NamedTuple):
     unwanted: bool = False
     """Cancellation was requested."""
 
-    def all_attempts_settled(self, entry: Entry, *, fenced: bool) -> bool:
+    def all_attempts_settled(self, entry: Entry, *, fenced: bool, level: int) -> bool:
         """Whether it is certain that no attempt so far has applied the command or still can. At a fenced resource, an
         outcome from the current leader is enough, because the fence stops the unanswered attempts of earlier leaders.
         """
+        if level >= 4 and not fenced:
+            return not self.maybe_applied  # Only a query or an operator clears this after a lost attempt.
         settled = fenced and self.token is not None and self.token.term == entry.term
         return not self.maybe_applied and (settled or not self.lost)
 
@@ -106,6 +115,7 @@ class OutboxRules(Property):
         made = decode(entry.data) if entry.kind == EntryKind.OUTBOX else None
         touched = {each.index: (each, command_state(each)) for each in _touched(replay, made)}
         highest = _active_token(replay, getattr(made, "resource", ""))
+        previous = replay.machine.tokens.get(getattr(made, "resource", ""))
         forgotten = replay.machine.forgotten
         revived = isinstance(made, Redrive) and any(_may_be_sent_again(each, replay) for each, _ in touched.values())
         due = {index: each.next_try_ns for index, (each, _) in touched.items()}
@@ -119,7 +129,7 @@ class OutboxRules(Property):
         elif isinstance(made, Outcome):
             self._ended(entry, made, touched, highest, replay)
         elif isinstance(made, Activation):
-            self._activated(entry, made, touched, highest, replay)
+            self._activated(entry, made, touched, previous, replay)
         elif isinstance(made, Command):
             self._submitted(entry, made, touched, replay)
         elif isinstance(made, Retry):
@@ -166,7 +176,7 @@ class OutboxRules(Property):
                 self._succeeded(entry, operation, was, row, made.token)
             else:
                 named = was.state is CommandState.DISPATCHED and (row.attempt, made.token) == (was.attempt, was.token)
-                self._failed(entry, operation, was, row, counts=current and named, fenced=_is_fenced(replay, operation))
+                self._failed(entry, operation, was, row, replay, counts=current and named)
             touched[row.index] = (operation, command_state(operation))
 
     def _succeeded(
@@ -183,18 +193,20 @@ class OutboxRules(Property):
         self._expect(entry, operation, was, then)
 
     def _failed(
-        self, entry: Entry, operation: CommandRecord, was: RuleState, row: OutcomeRow, *, counts: bool, fenced: bool
+        self, entry: Entry, operation: CommandRecord, was: RuleState, row: OutcomeRow, replay: Replay, *, counts: bool
     ) -> None:
         """Check an entry that reports a failed attempt. The state machine must record the failure only if it comes from
         the active leader and concerns the current attempt.
         """
         verdict = AttemptVerdict(row.verdict)
         was_unsure = was.maybe_applied or (counts and verdict in _UNSURE)
+        was_unsure = was_unsure and not (counts and verdict is AttemptVerdict.REJECTED)
         allowed_states: tuple[CommandState, ...] = _AFTER[verdict]
-        heard = was._replace(maybe_applied=was_unsure).all_attempts_settled(entry, fenced=fenced)
+        fenced, level = _is_fenced(replay, operation), replay.applier.cluster.level
+        heard = was._replace(maybe_applied=was_unsure).all_attempts_settled(entry, fenced=fenced, level=level)
         if was.unwanted and verdict in _AGAIN and heard:
             allowed_states = (CommandState.CANCELLED,)
-        elif was.unwanted and verdict in _AGAIN and not fenced:
+        elif was.unwanted and verdict in _AGAIN and (level >= 4 or not fenced):
             allowed_states = (CommandState.IN_DOUBT,)
         after = operation.state if counts and operation.state in allowed_states else None
         if counts and after is None:
@@ -206,18 +218,20 @@ class OutboxRules(Property):
         )
 
     def _activated(
-        self, entry: Entry, made: Activation, touched: Touched, highest: FencingToken, replay: Replay
+        self, entry: Entry, made: Activation, touched: Touched, previous: Activation | None, replay: Replay
     ) -> None:
+        highest, level = FencingToken(0, 0) if previous is None else previous.token, replay.applier.cluster.level
         current = _is_current(entry, made.token, highest)
+        # From feature level 4 the guarantee under which the attempt was made counts as well as the new one.
+        guarantees = {made.guarantee, previous.guarantee} if previous and level >= 4 else {made.guarantee}
         for operation, was in touched.values():
             left = was.state is CommandState.DISPATCHED and was.token is not None and was.token < made.token
-            # Below feature level 3, cancelling a command that may have been applied puts it in doubt, even at a fenced
-            # resource.
-            not_repeated = made.guarantee == "keyed" or (was.maybe_applied and replay.applier.cluster.level < 3)
-            doubtful = made.guarantee == "naked" or (was.unwanted and not_repeated)
+            # Below feature level 4, a fenced resource may get another attempt of a command that is to be cancelled.
+            not_repeated = level >= 4 or made.guarantee == "keyed" or (was.maybe_applied and level < 3)
+            doubtful = "naked" in guarantees or (was.unwanted and not_repeated)
             after = CommandState.IN_DOUBT if doubtful else CommandState.COMMITTED
             then = was._replace(
-                state=after, lost=was.lost + 1, maybe_applied=was.maybe_applied or made.guarantee != "fenced"
+                state=after, lost=was.lost + 1, maybe_applied=was.maybe_applied or guarantees != {"fenced"}
             )
             self._expect(entry, operation, was, then if current and left else was)
         stands = _active_token(replay, made.resource)
@@ -262,7 +276,8 @@ class OutboxRules(Property):
             elif isinstance(made, Resolve) and current and _is_open_to(made, was):
                 then = _after_resolve(made, was, over=_is_over(entry, operation))
             elif isinstance(made, Expiry) and current and was.state in _FREE and _is_over(entry, operation):
-                heard = was.all_attempts_settled(entry, fenced=_is_fenced(replay, operation))
+                fenced, level = _is_fenced(replay, operation), replay.applier.cluster.level
+                heard = was.all_attempts_settled(entry, fenced=fenced, level=level)
                 then = was._replace(state=CommandState.DEAD if heard else CommandState.IN_DOUBT)
             elif isinstance(made, Uncertain) and current and was.state in (*_FREE, CommandState.DEAD):
                 doubtful = made.in_doubt and was.state in _FREE
@@ -302,15 +317,16 @@ def _is_fenced(replay: Replay, operation: CommandRecord) -> bool:
 
 
 def _may_be_sent_again(operation: CommandRecord, replay: Replay) -> bool:
-    """Whether a failed command may be redriven. Every attempt must have been answered, and no operator may have
-    discarded the command. The failure must also not come from the resource's ledger, which would give the same answer
-    again.
+    """Whether a failed command may be redriven. No operator may have discarded it, and the failure must not come from
+    the resource's ledger, which would give the same answer again. At feature level 3, every attempt must also have been
+    answered.
     """
     if operation.state is not CommandState.FAILED or replay.applier.cluster.level < 3:
         return False
     recorded = any(each in operation.error for each in ("stored answer", "OPERATION_ID_REUSED", "LANE_SUPERSEDED"))
     discarded = operation.history[-1].note.startswith("discarded")
-    return not (operation.maybe_applied or operation.lost_attempts or recorded or discarded)
+    unanswered = replay.applier.cluster.level < 4 and (operation.maybe_applied or operation.lost_attempts)
+    return not (unanswered or recorded or discarded)
 
 
 def _is_over(entry: Entry, operation: CommandRecord) -> bool:
@@ -321,24 +337,31 @@ def _after_cancel(replay: Replay, entry: Entry, made: Cancel, operation: Command
     """The expected state after a cancel request. The command is cancelled only if it is certain that no attempt has
     applied it or still can.
     """
+    level = replay.applier.cluster.level
+    cancelled, unwanted = was._replace(state=CommandState.CANCELLED, unwanted=True), was._replace(unwanted=True)
+    doubtful = unwanted._replace(state=CommandState.IN_DOUBT)
     if was.state is CommandState.DISPATCHED:
-        return was._replace(unwanted=True)
+        return doubtful if level >= 4 and was.token != made.token else unwanted
     if was.state not in _FREE:
         return was
-    cancelled, unwanted = was._replace(state=CommandState.CANCELLED, unwanted=True), was._replace(unwanted=True)
+    if level >= 4 and made.absent:
+        return cancelled
     fenced = _is_fenced(replay, operation)
-    heard = was.all_attempts_settled(entry, fenced=fenced)
+    heard = was.all_attempts_settled(entry, fenced=fenced, level=level)
     if not fenced:
         # The product also handles a resource that used to be fenced. That case is omitted here, because a simulated
         # resource never changes its guarantee.
-        return cancelled if heard else unwanted._replace(state=CommandState.IN_DOUBT)
+        return cancelled if heard else doubtful
     timed = operation.not_before_ns > 0 or operation.deadline_ns > 0
     of_this_leader = operation.term == entry.term or (was.token is not None and was.token.term == entry.term)
     # No leader can have executed the command if none has activated the resource in the command's term or later. The
     # product makes use of that from feature level 3.
-    inactive = replay.applier.cluster.level >= 3 and _active_token(replay, operation.resource).term < operation.term
+    since = was.token.term if was.token and level >= 4 else operation.term
+    inactive = level >= 3 and _active_token(replay, operation.resource).term < since
     if heard and (timed or of_this_leader or inactive):
         return cancelled
+    if level >= 4:
+        return doubtful
     behind_the_fence = was.token is None or was.token < made.token
     return cancelled if made.absent and behind_the_fence else unwanted
 

@@ -187,7 +187,7 @@ class FakeResource:
         try:
             result = effect(attempt)
         except Permanent as error:
-            return failed(error.message)
+            return failed(error.message, final=error.final)
         except Retryable as error:
             return AttemptOutcome(AttemptStatus.RETRY, b"", error.message, False, int(error.after_s * 1e9))
         accepted = AcceptedOperation(

@@ -13,6 +13,7 @@ from ..core.token import FencingToken
 from ..logs import get_logger
 from ..outbox.codec import TIME_NS_MAX, OutcomeRow
 from ..outbox.record import CommandRecord
+from ..outbox.uncertainty import Doubt
 from ..ports import Answered, Attempt, AttemptOutcome, AttemptStatus, AttemptWithMetadata, Fence, Found
 
 OUTCOME_BYTES_MAX = 1 << 20
@@ -29,6 +30,7 @@ ERROR_CHARACTERS_MAX = 1000
 
 ANSWERED = (AttemptStatus.SUCCEEDED, AttemptStatus.FAILED)
 _STATUSES = frozenset(AttemptStatus)
+_UNANSWERED = (AttemptStatus.UNKNOWN, AttemptStatus.DOUBT)
 _LOG = get_logger("fencepost.effects")
 
 
@@ -39,6 +41,8 @@ class Batch:
     commands: list[CommandRecord]
     attempts: list[Attempt]
     outcomes: list[AttemptOutcome] = field(default_factory=list)
+    doubts: dict[int, Doubt] = field(default_factory=dict)
+    """The commands that may have been applied before this batch, by index."""
     before_commit: bool = False
     """Whether the batch is executed without waiting for its dispatch entry to commit.
 
@@ -58,6 +62,11 @@ class Batch:
     """Whether the batch's lanes were freed for their next commands before its outcomes were committed."""
     no_response: bool = False
     """Whether the resource did not answer. It is set only for resources that recognise a repeated attempt."""
+
+    def unanswered(self) -> list[int]:
+        """The indexes of the commands whose call may have been applied, and may even still arrive."""
+        pairs = zip(self.commands, self.outcomes, strict=True)
+        return [command.index for command, outcome in pairs if self.no_response or outcome.status in _UNANSWERED]
 
 
 def attempt_of(command: CommandRecord, number: int, age_ns: int = 0) -> Attempt:

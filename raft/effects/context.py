@@ -56,3 +56,8 @@ class EffectsContext:
     stale_refusals: dict[str, int] = field(default_factory=dict)
     late: LateSuccesses = field(default_factory=LateSuccesses)
     on_late: Callable[[str, FencingToken, list[OutcomeRow]], None]
+    unanswered: set[int] = field(default_factory=set)
+    """The indexes of the commands for which a call of this term got no answer.
+
+    Such a call may still arrive, and the fence would accept it. So a missing record proves nothing about them.
+    """

@@ -32,7 +32,7 @@ from .authority import Authority
 from .batch import checked_fence, text_of
 from .context import EffectsContext
 from .definition import Definition
-from .explanations import is_behind_scheduled, own_reason, pause_warnings
+from .explanations import own_reason, pause_warnings
 from .limits import backlog_status
 from .modes import ModeCalls, seen_mode
 from .proposing import NodeLoop
@@ -297,17 +297,6 @@ class EffectsCoordinator:
     def limits(self, name: str) -> Limits | None:
         managed = self._managed.get(name)
         return None if managed is None else managed.definition.dispatch.limits
-
-    def startable(self, command: CommandRecord) -> bool:
-        """False if the command's resource lacks its effect, or its lane waits for a start time in the future.
-
-        A resource that this node does not define proves nothing, because an earlier leader may have defined it.
-        """
-        managed = self._managed.get(command.resource)
-        if managed is not None and command.effect not in managed.resource.effects:
-            return False
-        pending = self._machine.pending.get(command.resource, {}).values()
-        return not is_behind_scheduled(command, pending, self._node_loop.cluster_time_ns())
 
     def has_resource(self, name: str) -> bool:
         return name in self._managed

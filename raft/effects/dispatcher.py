@@ -24,9 +24,9 @@ from ..core.entry import new_tuple
 from ..core.errors import DuplicateGeneration, FenceError, ResourceUnavailable, StaleLeader
 from ..logs import get_logger
 from ..outbox.codec import Dispatch, DispatchRow, Outcome, OutcomeRow
-from ..outbox.operator_requests import waits_for_its_dispatch
 from ..outbox.record import TERMINAL, CommandRecord
 from ..outbox.transitions import AttemptVerdict
+from ..outbox.uncertainty import Doubt, may_have_been_applied, predates_guarantee
 from ..ports import AttemptOutcome, AttemptStatus, Guarantee, capabilities
 from ..tracing import has_opentelemetry
 from .authority import Authority
@@ -35,7 +35,7 @@ from .blame import OUTAGES, diagnose
 from .breaker import Breakers
 from .context import EffectsContext, ManagedResource
 from .health import HealthTracker
-from .policy import OnDead, age_ns, judge
+from .policy import OnDead, began_ns, judge
 from .proposing import propose
 from .queue import DispatchQueue
 from .rate_limit import RateLimit
@@ -88,10 +88,6 @@ class Dispatcher:
 
         Such a command is executed only after its dispatch entry is applied, so that an earlier cancel entry can stop
         it.
-        """
-        self._refused: set[int] = set()
-        """The indexes of commands from earlier terms that the resource has definitely refused since this leader's
-        claim.
         """
         self._executing = 0
         """The number of ``execute`` calls that were started in this term and have not returned."""
@@ -205,7 +201,7 @@ class Dispatcher:
     def _may_run_before_commit(self, commands: list[CommandRecord]) -> bool:
         if self._held and any(each.index in self._held for each in commands):
             return False
-        return not any(map(waits_for_its_dispatch, commands))
+        return not any(each.waits_for_its_dispatch for each in commands)
 
     def _may_defer(self, commands: list[CommandRecord]) -> bool:
         """Whether the batch's log entries may wait for the next log write. A crash is then more likely to lose them."""
@@ -218,11 +214,14 @@ class Dispatcher:
         return not capabilities(self._resource).dedupes_by_position and all(each.term == term for each in commands)
 
     def _start(self, commands: list[CommandRecord]) -> Batch:
+        machine, term = self._context.machine, self._authority.token.term
+        # A command that was submitted in this term and never attempted is the common case, and leaves no doubt.
+        older = [each for each in commands if each.attempt or each.term != term]
+        doubts = {each.index: doubt for each in older if (doubt := may_have_been_applied(machine, each, term))}
         attempts = [
-            attempt_of(each, each.attempt + 1, self._age_ns(each) if each.lost_attempts or each.maybe_applied else 0)
-            for each in commands
+            attempt_of(each, each.attempt + 1, self._age_ns(each) if each.index in doubts else 0) for each in commands
         ]
-        batch = Batch(commands, attempts)
+        batch = Batch(commands, attempts, doubts=doubts)
         # A fenced resource checks the token and the id atomically with the effect. So the batch can safely be executed
         # before its dispatch entry commits.
         batch.before_commit = self._resource.guarantee is Guarantee.FENCED and self._may_run_before_commit(commands)
@@ -243,9 +242,12 @@ class Dispatcher:
             self._give_back(batch, "the leader had not heard a quorum when it was due")
             return
         given_up = [
-            self._why_not_repeated(each) if each.lost_attempts or each.maybe_applied else "" for each in batch.commands
+            self._why_not_repeated(each, batch.doubts[each.index]) if each.index in batch.doubts else ""
+            for each in batch.commands
         ]
-        if any(given_up):
+        # A command whose cancellation was requested is never executed. If it cannot have been applied, recording it as
+        # not attempted completes the cancellation.
+        if any(given_up) or any(each.cancel_ns for each in batch.commands):
             doubts = [AttemptOutcome(AttemptStatus.DOUBT, b"", why, False) if why else _SKIPPED for why in given_up]
             self._executed(batch, doubts, None)
             return
@@ -284,21 +286,23 @@ class Dispatcher:
         self._context.runtime.run(execute, completed)
 
     def _age_ns(self, command: CommandRecord) -> int:
-        return age_ns(command, self._latest_time_ns(command))
-
-    def _latest_time_ns(self, command: CommandRecord) -> int:
-        """The latest that the real time may be, given that clocks may disagree. Horizons are checked against it."""
+        """An upper bound on the time since the command's first attempt, given that clocks may disagree. Never 0."""
         inherited = command.term != self._authority.token.term
-        return self._cluster_time_ns() + (self._context.node_loop.time_uncertainty_ns() if inherited else 0)
+        latest_ns = self._cluster_time_ns() + (self._context.node_loop.time_uncertainty_ns() if inherited else 0)
+        return max(latest_ns - began_ns(command), 1)
 
-    def _why_not_repeated(self, command: CommandRecord) -> str:
+    def _why_not_repeated(self, command: CommandRecord, doubt: Doubt) -> str:
         """Why a command that may have been applied must not be repeated. Empty if a repeat is safe."""
+        guarantee = self._resource.guarantee
+        if command.cancel_ns:
+            return "asked to be cancelled, and an attempt may have been applied"
         if command.lost_attempts >= self._policy.of(command.effect).lost_max:
             # The leader was lost during many attempts of this command, so the command may be what crashes leaders.
             return "too many attempts were lost with their leader; it may have been applied"
-        if command.maybe_applied and self._resource.guarantee is Guarantee.NAKED:
+        if guarantee is Guarantee.NAKED:
             return "an attempt may have been applied, and the resource would not recognise a repeat"
-        if command.maybe_applied and self._dispatch_policy.is_past_horizon(command, self._latest_time_ns(command)):
+        merely_inherited = guarantee is Guarantee.FENCED and doubt is Doubt.EARLIER_LEADER
+        if not merely_inherited and 0 < self._dispatch_policy.horizon_ns < self._age_ns(command):
             return "an attempt may have been applied, and its idempotency key may have expired"
         return ""
 
@@ -320,6 +324,7 @@ class Dispatcher:
         self._managed.measures.judged(outcomes)
         if called:
             self._observe(batch, error)
+            self._context.unanswered.update(batch.unanswered())
         if isinstance(error, ResourceUnavailable | FenceError):
             self._on_trouble(error)
         self._propose_outcomes(batch)
@@ -375,8 +380,10 @@ class Dispatcher:
                 cluster_time_ns=now,
                 randomness=self._context.randomness,
                 suspended=self._suspended,
-                no_response=batch.no_response or self._may_have_unrecorded_attempt(command, outcome, refusal_tells),
-                refusal_tells=refusal_tells,
+                no_response=batch.no_response,
+                refusal_tells=refusal_tells and not predates_guarantee(self._context.machine, command),
+                doubt=batch.doubts.get(command.index, Doubt.NONE),
+                level=self._context.machine.level,
                 horizon_ns=0 if batch.crashed else self.retry_horizon_ns,
             )
             for command, attempt, outcome in zip(batch.commands, batch.attempts, batch.outcomes, strict=True)
@@ -398,21 +405,6 @@ class Dispatcher:
             # next commands in their lanes can start before the outcomes commit.
             self._release_lanes(batch)
             self._busy_until_ns = now + BUSY_NS
-
-    def _may_have_unrecorded_attempt(
-        self, command: CommandRecord, outcome: AttemptOutcome, refusal_tells: bool
-    ) -> bool:
-        """Whether an earlier leader may have applied the command without a record in the log, despite this outcome.
-
-        At a fenced resource a command is executed before its dispatch entry commits, and that entry may be lost. If the
-        resource definitely refuses the command after this leader's claim, no such attempt was applied.
-        """
-        if command.term == self._authority.token.term or self._resource.guarantee is not Guarantee.FENCED:
-            return False
-        if outcome.status == AttemptStatus.RETRY and refusal_tells:
-            self._refused.add(command.index)
-        on_record = waits_for_its_dispatch(command) and not command.lost_attempts
-        return not on_record and command.index not in self._refused
 
     def late(self, batch: Batch) -> None:
         """Keep the successes of a batch whose outcomes could not be committed."""
@@ -489,14 +481,15 @@ class Dispatcher:
         self._batches.discard(batch)
         for callback in batch.afterwards:
             callback()
-        if self._held or self._refused:
+        if self._held or self._context.unanswered:
             self._forget([command for command in batch.commands if command.state in TERMINAL])
         self.queue.release(batch.commands, lanes_released=batch.released)
 
     def _forget(self, ended: Sequence[CommandRecord]) -> None:
         for command in ended:
             self._held.discard(command.index)
-            self._refused.discard(command.index)
+            if command.state is CommandState.SUCCEEDED or not command.maybe_applied:
+                self._context.unanswered.discard(command.index)
 
     def _dispatch_lost(self, batch: Batch) -> None:
         # A batch that did not wait for its dispatch entry is already executing, and ends when the resource answers.

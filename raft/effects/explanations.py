@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from itertools import islice, takewhile
+from itertools import islice
 
 from ..core.command_state import CommandState
 from ..core.options import SECOND
@@ -34,14 +34,6 @@ def own_reason(command: CommandRecord, now_ns: int) -> str:
 
 def oldest_due(pending: Iterable[CommandRecord], now_ns: int) -> CommandRecord | None:
     return next((each for each in islice(pending, SCANNED_MAX) if each.not_before_ns <= now_ns), None)
-
-
-def is_behind_scheduled(command: CommandRecord, pending: Iterable[CommandRecord], now_ns: int) -> bool:
-    """Whether an earlier command of the same lane has a start time in the future. ``pending`` is in lane order."""
-    if not command.lane or command.attempt:
-        return False
-    ahead = takewhile(lambda each: each is not command, islice(pending, SCANNED_MAX))
-    return any(each.lane == command.lane and each.not_before_ns > now_ns for each in ahead)
 
 
 def pause_warnings(pending: Iterable[CommandRecord], horizon_ns: int, now_ns: int) -> list[str]:

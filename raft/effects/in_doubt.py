@@ -12,6 +12,7 @@ from ..logs import get_logger
 from ..outbox.codec import Resolve
 from ..outbox.record import CommandRecord
 from ..outbox.transitions import Finding
+from ..outbox.uncertainty import predates_guarantee
 from ..ports import Answered, Found, QueryableResource, is_queryable
 from .authority import Authority
 from .batch import attempt_of, checked_answer, text_of
@@ -22,12 +23,16 @@ from .timeouts import ANSWER_TIMEOUT_S, bounded
 _LOG = get_logger("fencepost.effects")
 _IN_DOUBT = CommandState.IN_DOUBT
 
+ASK_AGAIN_S = 5.0
+"""The pause before a failed query about a command that is to be cancelled is repeated."""
+
 
 @dataclass
 class InDoubtResolver:
     """Asks the resource whether commands in doubt were applied, one command at a time.
 
-    It asks only after the fence is claimed, because until then an earlier leader's attempt could still arrive.
+    It asks only after the fence is claimed, because until then an earlier leader's attempt could still arrive. While
+    the resource is paused, it asks only about the commands that an operator wants to cancel.
     """
 
     _context: EffectsContext
@@ -41,6 +46,7 @@ class InDoubtResolver:
         resource = self._managed.resource
         self._resource: QueryableResource | None = resource if is_queryable(resource) else None
         self._to_ask: dict[int, CommandRecord] = {}
+        self._after_pause: dict[int, CommandRecord] = {}
         self._asked: CommandRecord | None = None
         """The command being queried."""
 
@@ -49,8 +55,11 @@ class InDoubtResolver:
         return self._resource is not None and not self._authority.revoked and self._is_active()
 
     def consider(self, commands: Iterable[CommandRecord]) -> None:
-        """Queue a query for each command that is in doubt."""
+        """Queue a query for each command that is in doubt. Also call this when a pause has ended."""
         if self._resource is not None:
+            if not self._paused():
+                self._to_ask |= self._after_pause
+                self._after_pause = {}
             doubtful = (each for each in commands if each.state is _IN_DOUBT and each is not self._asked)
             self._to_ask.update((each.index, each) for each in doubtful)
             self._next()
@@ -71,7 +80,7 @@ class InDoubtResolver:
                 _LOG.warning(
                     "query_failed", resource=resource.name, operation=attempt.operation_id, error=text_of(error)
                 )
-            if answer is not None and answer.found is Found.NOT_APPLIED and not resource.absence_is_final:
+            if answer is not None and answer.found is Found.NOT_APPLIED and not self._absence_tells(resource, command):
                 answer = Answered(Found.UNKNOWN)
             heard(None if error is not None or self._authority.revoked else answer)
             if isinstance(error, FenceError):
@@ -84,10 +93,21 @@ class InDoubtResolver:
 
         self._context.runtime.run(query, answered)
 
+    def _absence_tells(self, resource: QueryableResource, command: CommandRecord) -> bool:
+        """Whether finding no record of the command proves that no attempt was applied, and that none still can be."""
+        if command.index in self._context.unanswered or predates_guarantee(self._context.machine, command):
+            return False
+        return resource.absence_is_final
+
+    def _paused(self) -> bool:
+        return self._managed.resource.name in self._context.pauses()
+
     def _next(self) -> None:
         while self._to_ask and self._asked is None and self.can_ask:
             command = self._to_ask.pop(next(iter(self._to_ask)))
-            if command.state is _IN_DOUBT:
+            if self._paused() and not command.cancel_ns:
+                self._after_pause[command.index] = command
+            elif command.state is _IN_DOUBT:
                 self._asked = command
                 self.ask(command, partial(self._heard, command, command.attempt))
 
@@ -99,6 +119,8 @@ class InDoubtResolver:
                 command.operation_id, finding, attempt, self._authority.token, answer.result, "asked by its leader"
             )
             propose(self._context.node_loop, entry)
+        elif answer is None and command.cancel_ns:
+            self._context.loop.call_later(ASK_AGAIN_S, self._context.node_loop.guarded(self.consider), (command,))
         self._next()
 
     def _finding(self, command: CommandRecord, answer: Answered) -> Finding | None:
@@ -106,6 +128,4 @@ class InDoubtResolver:
             return Finding.DONE if answer.found is Found.APPLIED else None
         if command.lost_attempts >= self._managed.definition.retry.of(command.effect).lost_max:
             return Finding.NOT_DONE  # The command may be crashing its leaders, so do not retry it.
-        # If this leader made the last attempt, "not applied" proves nothing: that attempt may still be in flight, and
-        # the fence would accept it.
-        return None if command.token == self._authority.token else Finding.ABSENT
+        return Finding.ABSENT

@@ -9,16 +9,16 @@ from enum import StrEnum
 from ..backoff import backoff
 from ..core.backlog_limits import Limits
 from ..core.command_state import CommandState
+from ..core.level import SUPPORTED_LEVEL
 from ..outbox.codec import OutcomeRow
 from ..outbox.record import CommandRecord
 from ..outbox.revival import STORED_ANSWER
 from ..outbox.transitions import AttemptVerdict
-from ..outbox.uncertainty import UNRECORDED
+from ..outbox.uncertainty import UNRECORDED, Doubt
 from ..ports import AttemptOutcome, AttemptStatus, Guarantee, Randomness
 from .batch import storable
 
 DEFAULT_ATTEMPTS = 10
-_ENDINGS = (AttemptVerdict.FAILED, AttemptVerdict.DEAD, AttemptVerdict.IN_DOUBT)
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,12 +82,6 @@ class DispatchPolicy:
     """How many attempts the rate limit lets start at once after a quiet time."""
     limits: Limits = field(default_factory=Limits)
 
-    def is_past_horizon(self, command: CommandRecord, cluster_time_ns: int) -> bool:
-        """Whether the resource may have forgotten the command's idempotency key, and so could apply the
-        command twice.
-        """
-        return self.horizon_ns > 0 and age_ns(command, cluster_time_ns) > self.horizon_ns
-
 
 @dataclass(frozen=True, slots=True)
 class ActivationPolicy:
@@ -128,13 +122,6 @@ def began_ns(command: CommandRecord) -> int:
     return min(begun, default=max(command.submitted_ns, command.not_before_ns))
 
 
-def age_ns(command: CommandRecord, cluster_time_ns: int) -> int:
-    """Time since the resource may first have seen the idempotency key; 0 if no attempt can have been applied."""
-    if not (command.maybe_applied or command.lost_attempts):
-        return 0
-    return cluster_time_ns - began_ns(command)
-
-
 STEP_DOWNS_MAX = 2
 """The limit on consecutive step-downs for one unreachable resource. After that, the node stays leader and serves the
 other resources.
@@ -154,27 +141,35 @@ def judge(
     no_response: bool = False,
     refusal_tells: bool = True,
     horizon_ns: int = 0,
+    doubt: Doubt = Doubt.NONE,
+    level: int = SUPPORTED_LEVEL,
 ) -> OutcomeRow:
     """The outcome row for one attempt (docs/lifecycle.md).
 
     ``suspended``: dispatch waits for a new claim, so no backoff is needed.
-    ``no_response``: an attempt may have been applied despite this outcome, and the resource would recognise a repeat.
+    ``no_response``: this attempt may have been applied despite this outcome, and the resource would recognise a repeat.
     ``refusal_tells``: a fenced resource's refusal proves that no earlier attempt was applied.
     ``horizon_ns``: how long to retry if the policy sets no limit.
+    ``doubt``: whether the command may have been applied before this attempt.
     """
     status, result, error, replayed, pause_ns = outcome
     if status == AttemptStatus.SUCCEEDED:
         return OutcomeRow(command.index, attempt, AttemptVerdict.SUCCEEDED, result, "", 0)
     error = storable(error)
     verdict = AttemptVerdict.RETRY
-    # A refusal proves that no earlier unanswered attempt was applied only if it comes from a fenced resource, or is the
-    # resource's stored answer.
-    tells = replayed or (refusal_tells and guarantee is Guarantee.FENCED)
-    doubtful = (command.maybe_applied or no_response) and not tells
+    # A refusal proves that no earlier attempt was applied only if it comes from a fenced resource, or is the resource's
+    # answer for the operation id.
+    tells = replayed or outcome.final or (refusal_tells and guarantee is Guarantee.FENCED)
+    doubtful = (doubt or no_response) and not tells
+    if doubt is Doubt.EARLIER_LEADER and not (tells and status == AttemptStatus.RETRY):
+        # The log stops showing this doubt once this leader has made an attempt, so the outcome must carry it on.
+        no_response = True
     if status == AttemptStatus.NOT_ATTEMPTED:
         verdict = AttemptVerdict.NO_RESPONSE if no_response else AttemptVerdict.NOT_ATTEMPTED
     elif status == AttemptStatus.FAILED:
         verdict = AttemptVerdict.IN_DOUBT if doubtful else AttemptVerdict.FAILED
+        if (replayed or outcome.final) and level >= 4:
+            verdict = AttemptVerdict.REJECTED
         error += STORED_ANSWER if replayed else ""
     elif status == AttemptStatus.DOUBT:
         verdict = AttemptVerdict.IN_DOUBT
@@ -188,10 +183,6 @@ def judge(
         error = f"{error} (attempt {attempt}, {limit})"
     elif status == AttemptStatus.UNKNOWN or no_response:
         verdict = AttemptVerdict.UNANSWERED
-    if command.cancel_ns and command.maybe_applied and error and verdict not in _ENDINGS:
-        # A command with a cancel request is repeated only once, to learn the outcome of an unanswered attempt.
-        verdict = AttemptVerdict.DEAD if verdict is AttemptVerdict.RETRY and tells else AttemptVerdict.IN_DOUBT
-        error = f"cancelled: {error}"
     next_try_ns = 0
     if verdict is AttemptVerdict.RETRY or verdict is AttemptVerdict.UNANSWERED:
         next_try_ns = cluster_time_ns + max(pause_ns, policy.pause_ns(command.failures, randomness))

@@ -64,7 +64,7 @@ class ResourceSession:
         self._log_fields: dict[str, Any] = {"resource": name, "token": str(authority.token)}
         self.resource = managed.resource
         self.dispatcher = Dispatcher(context, managed, authority, self._trouble, self._succeeded)
-        self.resolver = InDoubtResolver(context, managed, authority, self._may_query, self._trouble)
+        self.resolver = InDoubtResolver(context, managed, authority, self._is_active, self._trouble)
         self.pruner = Pruner(context, managed, authority, self._is_active, self._trouble)
         self.enter(ActivationState.ELECTED)
         self.filling = False
@@ -179,9 +179,6 @@ class ResourceSession:
 
     def _is_active(self) -> bool:
         return self.state in (ActivationState.ACTIVE, ActivationState.DRAINING)
-
-    def _may_query(self) -> bool:
-        return self._is_active() and not self.dispatcher.paused
 
     def pump(self, now_ns: int) -> int:
         """Start whatever is ready. Returns the cluster time at which more is due, or 0."""

@@ -35,6 +35,7 @@ class Tenure:
         self.recovered = False
         """Whether this node has applied everything that earlier leaders committed."""
         self._context = context
+        context.unanswered.clear()
         self._stages = stages
         self._term_start_index = context.node_loop.term_start_index()
         self._draining = False

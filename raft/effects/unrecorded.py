@@ -22,12 +22,11 @@ from ..core.command_state import CommandState
 from ..core.level import LevelTooLow
 from ..core.token import FencingToken
 from ..logs import get_logger
-from ..outbox.bookkeeping import is_fenced
 from ..outbox.codec import Dispatch, DispatchRow, OutboxEntry, Outcome, OutcomeRow, Uncertain
-from ..outbox.operator_requests import waits_for_its_dispatch, was_fenced
+from ..outbox.earlier_levels import was_fenced
 from ..outbox.record import CommandRecord
 from ..outbox.transitions import AttemptVerdict
-from ..outbox.uncertainty import UNRECORDED, incarnation_start
+from ..outbox.uncertainty import UNRECORDED, Doubt, incarnation_start, may_have_been_applied
 from ..ports import Guarantee
 from .context import EffectsContext
 from .proposing import propose
@@ -101,9 +100,10 @@ class UnrecordedAttempts:
                 "and recording that needs feature level 3; nothing was changed",
                 next_step=_UPGRADE,
             )
-        earlier = command.term < token.term and (command.token is None or command.token < token)
-        forgotten = is_fenced(machine, command.resource) and not was_fenced(machine, command)
-        if earlier and forgotten and not waits_for_its_dispatch(command):
+        # The state machine would overlook an earlier leader's attempt if it has forgotten that leader's activation.
+        if may_have_been_applied(machine, command, token.term) is Doubt.EARLIER_LEADER and not was_fenced(
+            machine, command
+        ):
             self._mark([command])
 
     def _mark(self, commands: list[CommandRecord]) -> None:

@@ -21,7 +21,7 @@ from ..outbox.listing import records_at
 from ..outbox.machine import Expired, OutboxMachine, SubmitResult
 from ..outbox.record import AT_REST, TERMINAL, CommandRecord
 from ..outbox.revival import may_be_revived
-from ..outbox.uncertainty import is_uncertain_dead_letter
+from ..outbox.uncertainty import Doubt, incarnation_start, may_have_been_applied
 from ..ports import Answer, AnswerStatus, Connection, Wait
 from ..ports.clients import COMMIT_NOTICE, DONE_WITH_NOTICE
 from .admin.calls import request_failure
@@ -180,7 +180,7 @@ class ClientAnswers(LoopObserver):
         command, replayed, reused = result
         self.replayed += replayed
         self.reused += reused
-        if command.state is _DEAD and self._is_uncertain(command):
+        if command.state is _DEAD and self._doubt_about(command) is Doubt.RESTORE:
             # This dead letter may have been redriven in history that a restore lost. Clients take "dead" to mean "not
             # applied", so report the command as in doubt.
             command = replace(command, state=_IN_DOUBT, error=_REDRIVEN_BEFORE_RESTORE)
@@ -200,9 +200,10 @@ class ClientAnswers(LoopObserver):
             if wait == DONE_WITH_NOTICE:
                 self.queue(connection, _answer_about(request_id, command, replayed, COMMIT_NOTICE, "", ""))
 
-    def _is_uncertain(self, command: CommandRecord) -> bool:
-        term, now_ns = self._loop.raft.current_term, self._loop.cluster_time_ns()
-        return is_uncertain_dead_letter(self._machine, command, self._incarnation, term, now_ns)
+    def _doubt_about(self, command: CommandRecord) -> Doubt:
+        term = self._loop.raft.current_term
+        start = incarnation_start(self._machine, self._incarnation, term, self._loop.cluster_time_ns())
+        return may_have_been_applied(self._machine, command, term, start)
 
     def _answer_waiters(self, settled: list[CommandRecord]) -> None:
         """Answer the clients that wait for these commands, which finished or went in doubt."""

@@ -33,25 +33,6 @@ def is_current(state: OutboxState, entry: Entry, resource: str, token: FencingTo
     return active is None or token >= active.token
 
 
-def is_fenced(state: OutboxState, resource: str) -> bool:
-    """Whether the resource's latest activation entry gave its guarantee as ``fenced``."""
-    active = state.tokens.get(resource)
-    return active is not None and active.guarantee == FENCED
-
-
-def is_certainly_unapplied(state: OutboxState, entry: Entry, command: CommandRecord) -> bool:
-    """Whether it is certain that none of the command's recorded attempts was or will be applied.
-
-    The last attempt must have ended. Attempts that were lost with earlier leaders are ruled out once a fenced resource
-    has definitely refused the current leader's attempt. After the claim the resource rejects a lost attempt, and if it
-    had applied one before the claim, it would have reported that instead of refusing.
-    """
-    if command.maybe_applied or not command.lost_attempts:
-        return not command.maybe_applied
-    token = command.token
-    return is_fenced(state, command.resource) and token is not None and token.term == entry.term
-
-
 def remember(state: OutboxState, records: deque[_R], record: _R) -> None:
     hash_sum = state.hash_sum + record_hash(record)
     if len(records) == records.maxlen:

@@ -154,8 +154,8 @@ class Election(NamedTuple):
 class Cancel(NamedTuple):
     """Cancels a command.
 
-    ``absent`` is true if the leader queried the resource after its claim, and learned that no earlier leader's attempt
-    was applied.
+    ``absent`` is true if the leader queried the resource after its claim, and learned that no attempt was applied or
+    still can be.
     """
 
     operation_id: str

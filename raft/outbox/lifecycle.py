@@ -23,17 +23,8 @@ from msgspec import DecodeError
 from ..core.command_state import CommandState
 from ..core.entry import Entry, new_tuple
 from ..core.token import FencingToken
-from .bookkeeping import (
-    FENCED,
-    begin_change,
-    expand,
-    finish_change,
-    is_certainly_unapplied,
-    is_current,
-    is_fenced,
-    remember,
-    trim_history,
-)
+from . import earlier_levels
+from .bookkeeping import FENCED, begin_change, expand, finish_change, is_current, remember, trim_history
 from .codec import (
     SUBMIT_HEAD,
     UNTIMED_DECODER,
@@ -52,7 +43,8 @@ from .retention import is_expired
 from .state import ActivationRecord, ElectionRecord, OutboxState
 from .state_digest import counters_hash, record_hash, row_hash, row_prefix_crc, schedule_hash, submission_hash, sum_of
 from .tables import ID_PARTS, INDEX_BITS
-from .transitions import TAKE_OVER_BY_GUARANTEE, TRANSITIONS, AttemptVerdict, Trigger
+from .transitions import STRENGTH, TAKE_OVER_BY_GUARANTEE, TRANSITIONS, AttemptVerdict, Trigger
+from .uncertainty import Doubt, may_have_been_applied
 
 _COMMITTED = CommandState.COMMITTED
 _DISPATCHED = CommandState.DISPATCHED
@@ -62,6 +54,7 @@ _OPEN = frozenset({CommandState.COMMITTED, CommandState.RETRY_WAIT})
 _ON_DISPATCH = TRANSITIONS[Trigger.DISPATCH]
 _TRIGGERS = {
     int(AttemptVerdict.FAILED): Trigger.FAILURE,
+    int(AttemptVerdict.REJECTED): Trigger.FAILURE,
     int(AttemptVerdict.DEAD): Trigger.DEATH,
     int(AttemptVerdict.RETRY): Trigger.RETRY,
     int(AttemptVerdict.NOT_ATTEMPTED): Trigger.RELEASE,
@@ -292,6 +285,7 @@ def _fail(state: OutboxState, entry: Entry, token: FencingToken, command: Comman
     command.error = row.error
     command.failures += trigger in _FAILURES
     command.maybe_applied |= row.verdict in _MAYBE_APPLIED
+    command.maybe_applied &= row.verdict != AttemptVerdict.REJECTED
     note = row.error
     if command.cancel_ns and after in _OPEN:
         after = _after_cancel_request(state, entry, command, after)
@@ -306,19 +300,16 @@ def _fail(state: OutboxState, entry: Entry, token: FencingToken, command: Comman
 def _after_cancel_request(
     state: OutboxState, entry: Entry, command: CommandRecord, after: CommandState
 ) -> CommandState:
-    """The next state of a command whose attempt did not succeed while a cancellation was pending.
-
-    If an attempt may have been applied, a command at a fenced resource is tried once more to find out. That is safe
-    because the resource recognises a repeat. At other resources the command goes in doubt.
-    """
-    if is_certainly_unapplied(state, entry, command):
-        return TRANSITIONS[Trigger.DROP][command.state]
-    return after if is_fenced(state, command.resource) else CommandState.IN_DOUBT
+    """The next state of a command that is to be cancelled, and whose attempt would otherwise lead to ``after``."""
+    if state.level < 4:
+        return earlier_levels.after_cancel_request(state, entry, command, after)
+    # The attempt that has just ended still counts as open. If it went unanswered, the doubt is of another kind.
+    unapplied = may_have_been_applied(state, command, entry.term) is Doubt.OPEN
+    return TRANSITIONS[Trigger.DROP if unapplied else Trigger.DOUBT][command.state]
 
 
 def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -> list[CommandRecord]:
-    trigger = TAKE_OVER_BY_GUARANTEE.get(activation.guarantee)
-    if trigger is None:
+    if activation.guarantee not in STRENGTH:
         raise unknown_entry(f"activation at index {entry.index} with guarantee {activation.guarantee!r}")
     resource, token = activation.resource, activation.token
     active = state.tokens.get(resource)
@@ -332,10 +323,11 @@ def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -
     state.hash_sum += record_hash(activation)
     if state.level >= 3:
         record_fenced_term(state, activation)
-    transitions = TRANSITIONS[trigger]
-    # A command with a cancel request may be tried once more to learn whether it was applied. Only a fenced resource can
-    # tell that.
-    repeats_cancelled = activation.guarantee == FENCED and state.level >= 3
+    guarantee = activation.guarantee
+    if state.level >= 4 and active is not None and STRENGTH[active.guarantee] < STRENGTH[guarantee]:
+        # Repeating an attempt is safe only if both the attempt and its repeat have a guarantee that makes it so.
+        guarantee, state.strengthened[resource] = active.guarantee, entry.index
+    transitions = TRANSITIONS[TAKE_OVER_BY_GUARANTEE[guarantee]]
     changed = []
     for command in state.backlogs[resource].in_state(_DISPATCHED) if resource in state.backlogs else ():
         after = transitions.get(command.state)
@@ -343,8 +335,10 @@ def apply_activation(state: OutboxState, entry: Entry, activation: Activation) -
             continue
         begin_change(state, command)
         command.lost_attempts += 1
-        command.maybe_applied |= activation.guarantee != FENCED
-        if command.cancel_ns and command.maybe_applied and not repeats_cancelled:
+        command.maybe_applied |= guarantee != FENCED
+        if command.cancel_ns and (
+            state.level >= 4 or guarantee != FENCED or (state.level < 3 and command.maybe_applied)
+        ):
             # The command may have been applied, and its cancel request forbids another attempt.
             after = CommandState.IN_DOUBT
         note = f"{activation.holder} took over from token {command.token}"

@@ -7,12 +7,14 @@ from __future__ import annotations
 
 from ..core.command_state import CommandState
 from ..core.entry import Entry
-from .bookkeeping import FENCED, begin_change, finish_change, is_certainly_unapplied, is_current, is_fenced
+from . import earlier_levels
+from .bookkeeping import begin_change, finish_change, is_current
 from .codec import Cancel, Discard, Expiry, Redrive, Resolve, Retry, unknown_entry
 from .record import CommandRecord
 from .revival import REVIVAL_LEVEL, may_be_revived, revive
 from .state import OutboxState
 from .transitions import TRANSITIONS, Finding, Trigger
+from .uncertainty import may_have_been_applied
 
 _COMMITTED = CommandState.COMMITTED
 _IN_DOUBT = CommandState.IN_DOUBT
@@ -24,7 +26,7 @@ def apply_cancel(state: OutboxState, entry: Entry, cancel: Cancel) -> list[Comma
     command = state.commands.get(cancel.operation_id)
     if command is None or not is_current(state, entry, command.resource, cancel.token):
         return []
-    trigger = _way_to_cancel(state, entry, command, cancel)
+    trigger = _cancel_trigger(state, entry, command, cancel)
     after = TRANSITIONS[trigger].get(command.state)
     if after is None or (trigger is Trigger.CANCEL_LATER and command.cancel_ns):
         return []  # The command is finished or in doubt, or its cancellation was already requested.
@@ -42,27 +44,16 @@ def apply_cancel(state: OutboxState, entry: Entry, cancel: Cancel) -> list[Comma
     return [command]
 
 
-def _way_to_cancel(state: OutboxState, entry: Entry, command: CommandRecord, cancel: Cancel) -> Trigger:
-    """Choose the transition for a cancel. It is immediate only if no attempt has taken effect or still can.
-
-    A leader's own dispatches precede its cancel in the log. An earlier leader's may be missing, but only at a fenced
-    resource, where effects do not wait for their dispatch entry. An attempt after the current claim either settles
-    that, or sets ``maybe_applied`` (through ``AttemptVerdict.NO_RESPONSE``).
-    """
+def _cancel_trigger(state: OutboxState, entry: Entry, command: CommandRecord, cancel: Cancel) -> Trigger:
+    """Choose the transition for a cancel. None of them leaves the command waiting for another attempt."""
+    if state.level < 4:
+        return earlier_levels.cancel_trigger(state, entry, command, cancel)
     if command.state is CommandState.DISPATCHED:
-        return Trigger.CANCEL_LATER
-    token = command.token
-    own = command.term == entry.term or (token is not None and token.term == entry.term)
-    fenced = is_fenced(state, command.resource)
-    heard_of_all = is_certainly_unapplied(state, entry, command)
-    on_record = own or waits_for_its_dispatch(command) or not was_fenced(state, command)
-    if heard_of_all and on_record:
+        # Nobody will report on an earlier leader's attempt, and this leader may lack the resource to take it over.
+        return Trigger.CANCEL_LATER if command.token == cancel.token else Trigger.CANCEL_UNSURE
+    if cancel.absent or not may_have_been_applied(state, command, entry.term):
         return Trigger.CANCEL
-    if not fenced:
-        return Trigger.CANCEL_UNSURE
-    # ``cancel.absent`` means that a query after the claim found the command unapplied. That rules out the attempts of
-    # earlier leaders, which the fence now rejects. An attempt of this leader could still arrive.
-    return Trigger.CANCEL if cancel.absent and (token is None or token < cancel.token) else Trigger.CANCEL_LATER
+    return Trigger.CANCEL_UNSURE
 
 
 def apply_retry(state: OutboxState, entry: Entry, retry: Retry) -> list[CommandRecord]:
@@ -85,7 +76,7 @@ def apply_redrive(state: OutboxState, entry: Entry, redrive: Redrive) -> list[Co
         return []
     if command.state is _DEAD:
         del state.dead[command.resource][command.index]
-    elif state.level >= REVIVAL_LEVEL and may_be_revived(command):
+    elif state.level >= REVIVAL_LEVEL and may_be_revived(command, state.level):
         revive(state, command)
     else:
         return []
@@ -159,7 +150,7 @@ def apply_expiry(state: OutboxState, entry: Entry, expiry: Expiry) -> list[Comma
         after = transitions.get(command.state)
         if after is None:
             continue
-        if not is_certainly_unapplied(state, entry, command):
+        if _is_uncertain(state, entry, command):
             after = _IN_DOUBT  # An attempt may have been applied, and no further attempt will find out.
         begin_change(state, command)
         command.next_try_ns = 0
@@ -169,18 +160,7 @@ def apply_expiry(state: OutboxState, entry: Entry, expiry: Expiry) -> list[Comma
     return changed
 
 
-def was_fenced(state: OutboxState, command: CommandRecord) -> bool:
-    """Whether the command's resource was ``fenced`` in some term in which a leader could have executed the command.
-
-    A resource's guarantee can change over time. Below feature level 3 only the most recent activations are consulted,
-    so the result can wrongly be False.
-    """
-    if state.level >= 3:
-        return state.fenced_terms.get(command.resource, 0) >= command.term
-    made = (record.activation for record in state.activations)
-    return any(each.resource == command.resource and each.guarantee == FENCED for each in made)
-
-
-def waits_for_its_dispatch(command: CommandRecord) -> bool:
-    """Whether the command is executed only after its dispatch entry has committed, even at a fenced resource."""
-    return command.deadline_ns > 0 or command.not_before_ns > 0
+def _is_uncertain(state: OutboxState, entry: Entry, command: CommandRecord) -> bool:
+    if state.level < 4:
+        return earlier_levels.is_uncertain(state, entry, command)
+    return bool(may_have_been_applied(state, command, entry.term))

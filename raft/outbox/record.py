@@ -88,6 +88,11 @@ class CommandRecord(Struct, array_like=True, eq=False, gc=False, forbid_unknown_
     def digest(self) -> bytes:
         return self.stored_digest or digest_fields(self.resource, self.effect, self.lane, self.payload)
 
+    @property
+    def waits_for_its_dispatch(self) -> bool:
+        """Whether the command is executed only after its dispatch entry has committed, even at a fenced resource."""
+        return self.deadline_ns > 0 or self.not_before_ns > 0
+
     def is_command(self, command: Command) -> bool:
         """Whether this record is for the same command. Comparing fields avoids hashing a large payload."""
         return (

@@ -7,6 +7,7 @@ with its index and history, and lookups skip the archived copy until the retenti
 from __future__ import annotations
 
 from ..core.command_state import CommandState
+from ..core.level import SUPPORTED_LEVEL
 from .record import CommandRecord
 from .state import OutboxState
 from .state_digest import command_hash_sum, hidden_hash, sum_of
@@ -21,19 +22,20 @@ The state machine tests for this suffix, so it cannot be reworded.
 _FROM_THE_LEDGER = ("OPERATION_ID_REUSED", "LANE_SUPERSEDED")
 
 
-def why_final(command: CommandRecord) -> str:
-    """Why a failed command can never be sent again; empty if it can."""
+def why_final(command: CommandRecord, level: int) -> str:
+    """Why a failed command cannot be sent again at this feature level; empty if it can."""
     if command.rows[-2].state == CommandState.DEAD:
         return "it was discarded, which is permanent"
-    if command.maybe_applied or command.lost_attempts:
-        return "an earlier attempt went unanswered, so it is not sent again"
+    if level < 4 and (command.maybe_applied or command.lost_attempts):
+        return "an earlier attempt went unanswered, so sending it again needs feature level 4"
     if command.error.endswith(STORED_ANSWER) or command.error.startswith(_FROM_THE_LEDGER):
         return "the resource answered from its record of an earlier request, so it is not sent again"
     return ""
 
 
-def may_be_revived(command: CommandRecord) -> bool:
-    return command.state is CommandState.FAILED and not why_final(command)
+def may_be_revived(command: CommandRecord, level: int = SUPPORTED_LEVEL) -> bool:
+    """Whether the command has failed and can be redriven. A node that may lag must not pass its own ``level``."""
+    return command.state is CommandState.FAILED and not why_final(command, level)
 
 
 def revive(state: OutboxState, command: CommandRecord) -> None:

@@ -23,10 +23,11 @@ from .retention import forget_run
 from .state import ActivationRecord, ElectionRecord, FollowUp, OutboxState, Purge
 from .state_digest import command_hash_sum, other_hash_sum, sum_of
 
-FORMAT_VERSION = 5
+FORMAT_VERSION = 6
 """Version 2 added ``Head.hash_sum``. Version 3 added retention and the command fields after ``rows``.
-Version 4 added the archive and compact commands. Version 5 added the chunk of :class:`Additions`."""
-_VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5, 4: 5}
+Version 4 added the archive and compact commands. Version 5 added the chunk of :class:`Additions`.
+Version 6 added two fields to that chunk."""
+_VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5, 4: 6}
 """The version that is written at each feature level."""
 COMMANDS_PER_CHUNK = 256
 CHUNK_BYTES = 1 << 20
@@ -65,13 +66,15 @@ class ArchiveHead(NamedTuple):
 
 
 class Additions(msgspec.Struct, omit_defaults=True):
-    """The state that was added at feature level 3. It is stored as a map, so the field names are part of the format."""
+    """The state of feature levels 3 and 4. It is stored as a map, so the field names are part of the format."""
 
     fenced_terms: list[tuple[str, int]] = []
     purge: Purge | None = None
     on_end: list[tuple[str, str, OnEnd]] = []
     incarnations: list[tuple[int, int]] = []
     hidden: list[tuple[int, int, str]] = []
+    strengthened: list[tuple[str, int]] = []
+    newer_endings: list[tuple[str, str]] = []
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -130,6 +133,8 @@ def _level_chunks(state: OutboxState) -> Iterable[bytes]:
             on_end=[(resource, effect, on_end) for (resource, effect), on_end in sorted(state.on_end.items())],
             incarnations=state.incarnations,
             hidden=[(*key, resource) for key, resource in sorted(archive.hidden.items())],
+            strengthened=sorted(state.strengthened.items()),
+            newer_endings=list(state.newer_endings.items()),
         )
         chunks.append(_ADDITIONS + _ENCODER.encode(additions))
     follow_ups = (_FOLLOW_UP + _ENCODER.encode(each) for each in list(state.follow_ups.values()))
@@ -178,6 +183,7 @@ def load(chunks: Iterable[bytes]) -> OutboxState:
     if first[1] >= 5:
         hasher.update(third := next(stream, b""))
         _load_additions(state, third)
+        state.level = 3 if first[1] == 5 else 4
     for chunk in stream:
         kind = chunk[:1]
         if kind == _TAIL:
@@ -246,8 +252,9 @@ def _load_additions(state: OutboxState, chunk: bytes) -> None:
     try:
         additions = msgspec.msgpack.decode(chunk[1:], type=Additions)
     except (msgspec.DecodeError, UnicodeError) as error:
-        raise _corrupt(f"the state of feature level 3 cannot be decoded: {error}") from error
-    state.level, state.fenced_terms = 3, dict(additions.fenced_terms)
+        raise _corrupt(f"the chunk of additions cannot be decoded: {error}") from error
+    state.fenced_terms, state.strengthened = dict(additions.fenced_terms), dict(additions.strengthened)
+    state.newer_endings = dict(additions.newer_endings)
     state.purge = additions.purge or Purge()
     state.on_end = {(resource, effect): on_end for resource, effect, on_end in additions.on_end}
     state.incarnations = additions.incarnations

@@ -109,6 +109,10 @@ class OutboxState:
         """By resource: the activation with the highest token applied so far."""
         self.fenced_terms: dict[str, int] = {}
         """For each resource, the last term in which it was activated as ``fenced``. Empty below feature level 3."""
+        self.strengthened: dict[str, int] = {}
+        """For each resource, the index of the last activation that raised its guarantee. From feature level 4."""
+        self.newer_endings: dict[str, str] = {}
+        """Maps an undelivered follow-up's id to that of its command's next follow-up. From feature level 4."""
         self.on_end: dict[tuple[str, str], OnEnd] = {}
         """The ``on_end`` definitions in force, by resource and effect."""
         self.incarnations: list[tuple[int, int]] = []

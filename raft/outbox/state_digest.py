@@ -160,5 +160,7 @@ def digest_of(state: OutboxState) -> bytes:
         summary += _encode(state.purge)
     if state.incarnations:
         summary += _encode((state.incarnations, sorted(state.on_end.items())))
+    if state.strengthened or state.newer_endings:
+        summary += _encode((sorted(state.strengthened.items()), state.newer_endings))
     version = COMPACT_DIGEST_VERSION if state.compact else DIGEST_VERSION
     return bytes((version,)) + hashlib.blake2b(summary, digest_size=DIGEST_BYTES).digest()

@@ -42,6 +42,8 @@ class AttemptVerdict(IntEnum):
     """Counts as a failure and is tried again at ``next_try_ns`` like RETRY, but may have been applied."""
     NO_RESPONSE = 7
     """Like NOT_ATTEMPTED, but the attempt may have been applied. The resource would recognise a repeat."""
+    REJECTED = 8
+    """Like FAILED, and the rejection covers the earlier attempts too. Needs feature level 4."""
 
 
 class Finding(IntEnum):
@@ -121,7 +123,7 @@ TRANSITIONS: dict[Trigger, dict[CommandState, CommandState]] = {
     Trigger.UNCERTAIN_NAKED: {_COMMITTED: _IN_DOUBT, _RETRY_WAIT: _IN_DOUBT, _DEAD: _DEAD},
     Trigger.CANCEL: {_COMMITTED: _CANCELLED, _RETRY_WAIT: _CANCELLED},
     Trigger.CANCEL_LATER: {_COMMITTED: _COMMITTED, _DISPATCHED: _DISPATCHED, _RETRY_WAIT: _RETRY_WAIT},
-    Trigger.CANCEL_UNSURE: {_COMMITTED: _IN_DOUBT, _RETRY_WAIT: _IN_DOUBT},
+    Trigger.CANCEL_UNSURE: {_COMMITTED: _IN_DOUBT, _DISPATCHED: _IN_DOUBT, _RETRY_WAIT: _IN_DOUBT},
     Trigger.DROP: {_DISPATCHED: _CANCELLED, _IN_DOUBT: _CANCELLED},
     Trigger.EXPIRE: {_COMMITTED: _DEAD, _RETRY_WAIT: _DEAD},
     Trigger.GIVE_UP: {_IN_DOUBT: _DEAD},
@@ -142,6 +144,8 @@ TAKE_OVER_BY_GUARANTEE: dict[str, Trigger] = {
     "naked": Trigger.TAKE_OVER_NAKED,
 }
 """For each ``raft.ports.Guarantee`` value: the trigger for an earlier leader's attempt that has no outcome."""
+
+STRENGTH = {"naked": 0, "keyed": 1, "fenced": 2}
 
 if any(before in FINAL for trigger in Trigger if trigger is not Trigger.REDRIVE for before in TRANSITIONS[trigger]):
     raise AssertionError("a final state has an outgoing transition other than a redrive")

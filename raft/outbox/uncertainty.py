@@ -1,24 +1,21 @@
-"""Commands that may have been executed although the log has no attempt on record.
+"""Answers one question for the whole project: may a command have been applied?
 
-A restore or forced recovery starts a new incarnation from an old state. The previous incarnation went on after that
-state, and may have executed any command that was unfinished and due. The first leaders of the new incarnation therefore
-mark such commands as uncertain before anything else can happen to them. From then on the usual rules for an unanswered
-attempt apply: a fenced resource recognises a repeat, a keyed one does so within its horizon, and a naked one needs a
-query or an operator. A dead letter may have been redriven meanwhile, so it is marked too, and stays dead.
+Cancel, expiry, redrive, the dispatcher and the replies to clients all use :func:`may_have_been_applied`.
 """
 
 from __future__ import annotations
 
+from enum import IntEnum
 from itertools import pairwise
 from typing import NamedTuple
 
 from ..core.command_state import CommandState
 from ..core.entry import Entry
-from .bookkeeping import begin_change, finish_change, is_current
+from . import earlier_levels
+from .bookkeeping import HISTORY_ROWS_MAX, begin_change, finish_change, is_current
 from .codec import Uncertain
-from .operator_requests import waits_for_its_dispatch, was_fenced
 from .record import AT_REST, TERMINAL, CommandRecord
-from .revival import REVIVAL_LEVEL, may_be_revived
+from .revival import may_be_revived
 from .state import OutboxState
 from .transitions import TRANSITIONS, Trigger
 
@@ -26,6 +23,20 @@ UNRECORDED = "an attempt may have been applied without a record, for example bef
 """The history note of a command that may have run without a record. It is replicated, so it cannot be reworded."""
 
 _MARKABLE = TRANSITIONS[Trigger.UNCERTAIN]
+
+
+class Doubt(IntEnum):
+    """Why a command may have been applied. Only ``NONE`` is false."""
+
+    NONE = 0
+    OPEN = 1
+    """The latest attempt is running, or has left the command in doubt."""
+    UNANSWERED = 2
+    """The log records that an earlier attempt may have been applied."""
+    EARLIER_LEADER = 3
+    """An earlier leader may have executed the command at a fenced resource."""
+    RESTORE = 4
+    """An earlier incarnation may have executed the command, in history that was lost."""
 
 
 class IncarnationStart(NamedTuple):
@@ -46,60 +57,79 @@ class IncarnationStart(NamedTuple):
         return not any(row.token and row.token.incarnation == self.incarnation for row in command.rows)
 
 
+_NEVER_RESTORED = IncarnationStart(1, 0, 0)
+
+
 def incarnation_start(state: OutboxState, incarnation: int, term: int, now_ns: int) -> IncarnationStart:
     """The earliest election or activation of this incarnation on record, or else the current ``term`` and ``now_ns``.
 
-    Returning a point after the true start is safe, because more commands are then treated as possibly executed. The
-    first incarnation has no predecessor, so its start is zero.
+    Returning a point after the true start is safe, because more commands are then treated as possibly executed.
     """
     if incarnation == 1:
-        return IncarnationStart(1, 0, 0)
+        return _NEVER_RESTORED
     events = [(each.election.token, each.time_ns) for each in state.elections]
     events += [(each.activation.token, each.time_ns) for each in state.activations]
     points = [(token.term, time_ns) for token, time_ns in events if token.incarnation == incarnation]
     return IncarnationStart(incarnation, *min(points, default=(term, now_ns)))
 
 
-def is_uncertain_dead_letter(
-    state: OutboxState, command: CommandRecord, incarnation: int, term: int, now_ns: int
-) -> bool:
-    """Whether the command is a dead letter that an earlier incarnation may have redriven and executed.
-
-    Checking for the ``UNRECORDED`` note is not enough. A new leader answers requests before that note is applied, and
-    the note needs feature level 3.
-    """
-    if command.state is not CommandState.DEAD:
-        return False
-    marked = command.rows[-1].note == UNRECORDED
-    return marked or incarnation_start(state, incarnation, term, now_ns).inherited(command)
-
-
 def may_have_been_applied(
-    state: OutboxState, command: CommandRecord, start: IncarnationStart, term: int, *, startable: bool
-) -> bool:
-    """Whether an attempt with an unknown outcome may have taken effect.
+    state: OutboxState, command: CommandRecord, term: int, start: IncarnationStart = _NEVER_RESTORED
+) -> Doubt:
+    """Whether an attempt with an unknown outcome may have taken effect, or still can, as seen in ``term``.
 
-    ``term`` is the current term. ``startable`` is false if no leader can have started the command yet.
+    The answer never depends on a node's configuration, because an earlier leader may have had another. An attempt can
+    lack a known outcome in four ways:
+
+    - A restore lost it. The earlier incarnation went on after the backup, and may have executed any command that was
+      due, or redriven one that had not succeeded. A leader marks these commands in the log before it dispatches,
+      cancels or expires any, so those rules need no ``start``.
+    - It went unanswered. The entry that reports this sets ``maybe_applied``.
+    - It is the latest attempt, and has no outcome yet.
+    - An earlier leader made it at a fenced resource. There a call does not wait for its dispatch entry, so the log may
+      not show it at all. The current leader's first attempt replaces this doubt: either the resource's answer rules
+      such attempts out, or the leader reports the command as unanswered.
     """
-    if command.maybe_applied or start.inherited(command):
-        return True
-    if state.level >= REVIVAL_LEVEL and may_be_revived(command) and command.token is not None:
-        # If the command failed in an earlier incarnation, that incarnation may have redriven it after the backup.
-        return command.token.incarnation < start.incarnation
+    if start.inherited(command) or _may_have_been_redriven(command, start):
+        return Doubt.RESTORE
+    if command.maybe_applied:
+        return Doubt.UNANSWERED
     if command.state in TERMINAL:
-        return False
+        return Doubt.NONE
     if command.state in (CommandState.DISPATCHED, CommandState.IN_DOUBT):
-        return True
-    if command.term == term or (command.token is not None and command.token.term == term):
+        return Doubt.OPEN
+    last_term = command.term if command.token is None else command.token.term
+    if last_term == term or (command.waits_for_its_dispatch and not command.lost_attempts):
+        return Doubt.NONE
+    if state.level < 3:
+        fenced = earlier_levels.is_fenced(state, command) or earlier_levels.was_fenced(state, command)
+    else:
+        fenced = state.fenced_terms.get(command.resource, 0) >= last_term
+    return Doubt.EARLIER_LEADER if fenced else Doubt.NONE
+
+
+def _may_have_been_redriven(command: CommandRecord, start: IncarnationStart) -> bool:
+    """Whether the command had ended in an earlier incarnation, which may have redriven it after the backup."""
+    if command.state is CommandState.DEAD:
+        # Only the mark after a restore leaves a dead letter dead.
+        return command.rows[-2].state == CommandState.DEAD
+    return command.token is not None and command.token.incarnation < start.incarnation and may_be_revived(command)
+
+
+def predates_guarantee(state: OutboxState, command: CommandRecord) -> bool:
+    """Whether the command may have had an attempt while its resource had a weaker guarantee than now.
+
+    Such an attempt carried no key, or no token. So the resource may have no record of it, and the fence may not stop
+    it. Neither a refusal nor a query that finds nothing then rules it out.
+    """
+    since, rows = state.strengthened.get(command.resource, 0), command.history[1:]
+    if command.lane_position > since or not rows:
         return False
-    # At a fenced resource a leader executes a command before the dispatch entry commits. So an earlier leader may have
-    # executed this command although the log shows no attempt.
-    return command.lost_attempts > 0 or (
-        startable and was_fenced(state, command) and not waits_for_its_dispatch(command)
-    )
+    return rows[0].index <= since or len(command.rows) >= HISTORY_ROWS_MAX
 
 
 def apply_uncertain(state: OutboxState, entry: Entry, uncertain: Uncertain) -> list[CommandRecord]:
+    """Mark commands that an earlier incarnation may have executed. The rules for an unanswered attempt then apply."""
     if not is_current(state, entry, uncertain.resource, uncertain.token):
         return []
     transitions = TRANSITIONS[Trigger.UNCERTAIN_NAKED if uncertain.in_doubt else Trigger.UNCERTAIN]

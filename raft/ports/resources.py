@@ -88,6 +88,19 @@ class AttemptOutcome(NamedTuple):
     pause_ns: int = 0
     """The delay that the target requested before a retry (Retry-After), or 0."""
 
+    @property
+    def final(self) -> bool:
+        """Whether this is a rejection that covers the earlier attempts too. It is not an item of the tuple."""
+        return False
+
+
+class FinalRejection(AttemptOutcome):
+    __slots__ = ()
+
+    @property
+    def final(self) -> bool:
+        return True
+
 
 class Found(StrEnum):
     """Whether a command was applied, according to its resource."""

@@ -77,7 +77,8 @@ class Decisions:
         lane, place = attempt.lane, (self._incarnation, attempt.index)
         if attempt.operation_id in self.known:
             outcome = replay(attempt, self.known[attempt.operation_id])
-        elif place <= self.floor:
+        elif place <= self.floor and attempt.age_ns:
+            # Without an age, no earlier attempt can have been applied, so there is no record to miss.
             outcome = _forgotten("OPERATION_FORGOTTEN: the ledger", attempt, self.floor)
         elif lane not in self.reached or place > self.reached[lane]:
             return lane not in self.blocked

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ...raft.core.entry import new_tuple
-from ...raft.ports import Attempt, AttemptOutcome, AttemptStatus
+from ...raft.ports import Attempt, AttemptOutcome, AttemptStatus, FinalRejection
 
 RESULT_BYTES_MAX = 64 * 1024
 """The size limit of a command's result. Results are replicated, and kept in every node's log and memory."""
@@ -29,12 +29,13 @@ def succeeded(result: bytes) -> AttemptOutcome:
     return new_tuple(AttemptOutcome, (AttemptStatus.SUCCEEDED, result, "", False, 0))
 
 
-def failed(error: Exception | str, *, replayed: bool = False) -> AttemptOutcome:
+def failed(error: Exception | str, *, replayed: bool = False, final: bool = False) -> AttemptOutcome:
     """The command was refused permanently, and was not applied.
 
-    ``replayed`` means that the target repeated the stored outcome of an earlier attempt.
+    ``replayed`` means that the target repeated the stored outcome of an earlier attempt. ``final`` means that the
+    refusal is the target's answer for the operation id, earlier attempts included.
     """
-    return AttemptOutcome(AttemptStatus.FAILED, b"", str(error), replayed)
+    return (FinalRejection if final else AttemptOutcome)(AttemptStatus.FAILED, b"", str(error), replayed)
 
 
 def again(error: Exception | str) -> AttemptOutcome:

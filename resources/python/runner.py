@@ -185,7 +185,7 @@ class HandlerRunner:
         except Retryable as error:
             return again(error.message)._replace(pause_ns=int(getattr(error, "after_s", 0) * 1e9))
         except Permanent as error:
-            return failed(error.message)
+            return failed(error.message, final=error.final is True)
         except (Interrupted, HandlerCrashed) as error:
             if call.thread is not None and call.thread.cancelled():
                 return waits(f"all {self._concurrency} threads of the resource are busy")

@@ -176,6 +176,8 @@ class ServiceResource(HandlerAdapter):
         status = protocol.STATUSES.get(reply.outcome, AttemptStatus.UNKNOWN)
         if status is AttemptStatus.SUCCEEDED:
             return succeeded(self._result(reply, attempt))
+        if status is AttemptStatus.FAILED:
+            return failed(_reason(reply), final=reply.final)
         pause_ns = int(reply.after_s * 1e9) if status is AttemptStatus.RETRY else 0
         return AttemptOutcome(status, b"", _reason(reply), False, pause_ns)
 

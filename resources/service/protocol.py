@@ -113,6 +113,8 @@ class Reply(Struct, kw_only=True, omit_defaults=True):
     result: Raw = Raw()
     error: str = ""
     after_s: Seconds = 0
+    final: bool = False
+    """With ``failed``: the rejection is the target's answer for the operation id, earlier attempts included."""
     effects: dict[str, EffectDescription] | None = None
 
 

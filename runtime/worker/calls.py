@@ -146,4 +146,5 @@ async def _execute(runner: HandlerRunner, leader: Leader, attempt: Attempt, time
     outcome = outcome or await runner.execute(leader, attempt, timeout_s - round(time.monotonic() - began, 1))
     if outcome.status is AttemptStatus.SUCCEEDED:
         return Reply(outcome="done", result=msgspec.Raw(outcome.result))
-    return Reply(outcome=_OUTCOMES[outcome.status], error=outcome.error, after_s=min(outcome.pause_ns / 1e9, 1e9))
+    after_s = min(outcome.pause_ns / 1e9, 1e9)
+    return Reply(outcome=_OUTCOMES[outcome.status], error=outcome.error, after_s=after_s, final=outcome.final)

@@ -38,7 +38,9 @@ async def forgets(subject: Subject, resource: object) -> None:
         )
         assert await opened.query(attempt("never", 95, lane="k")) == NOT_APPLIED
         assert await opened.query(attempt("never", 110, lane="k")) == NOT_APPLIED
-        (again,) = await opened.execute(token(2), "n2", [attempt("k2", 20, cents=2, lane="k", number=2)])
+        (again,) = await opened.execute(
+            token(2), "n2", [attempt("k2", 20, cents=2, lane="k", number=2)._replace(age_ns=1)]
+        )
         assert again.status is AttemptStatus.DOUBT
         # At a new log index, the resource takes a forgotten command for a new one. So a command that may have been
         # applied must not be redriven.

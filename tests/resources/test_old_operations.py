@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.raft.ports import AttemptStatus, Found, dedupes_by_position
+from fencepost.raft.ports import AttemptStatus, Found, capabilities
 from fencepost.resources.postgres.adapter import Dedupe
 
 from ..servers.postgres import PostgresServer, postgres, postgres_server
@@ -23,7 +23,7 @@ __all__ = ["postgres", "postgres_server", "redis", "redis_server", "s3", "s3_ser
 
 async def keeps(subject: Subject, resource: object) -> None:
     async with after_ten(resource) as opened:
-        assert not dedupes_by_position(opened)
+        assert not capabilities(opened).dedupes_by_position
         assert (await opened.query(attempt("k2", 20, cents=2, lane="k"))).found is Found.APPLIED
         assert await opened.query(attempt("never", 25, lane="k")) == NOT_APPLIED
         (moved,) = await opened.execute(token(2), "n2", [attempt("k2", 120, cents=2, lane="k", number=2)])

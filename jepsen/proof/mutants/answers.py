@@ -8,7 +8,7 @@ from __future__ import annotations
 from ....raft.effects import policy
 from ....raft.effects.queue import DispatchQueue
 from ....raft.node.service import ClientService
-from ....raft.outbox import operator_requests, uncertainty
+from ....raft.outbox import earlier_levels, uncertainty
 from ....raft.outbox.uncertainty import IncarnationStart
 from ....runtime.embedding import envelope
 from ....runtime.embedding.machine import EmbeddedMachine
@@ -56,7 +56,7 @@ FOCUSED: dict[Mutant, Focus] = {
     ): _focus("cluster.restore cluster.force", "keyed", horizon_s=HORIZON_S),
     _mutant(
         "a cancel relies on the most recent activations",
-        operator_requests.was_fenced,
+        earlier_levels.was_fenced,
         "if state.level >= 3:",
         "if False:",
     ): _focus("operator.many-claims", "ledger wide", queryable=0),

@@ -70,7 +70,7 @@ MUTANTS = (
         "elif False:",
     )._replace(
         # The dispatcher checks the same rule again before it repeats a command.
-        also=((Dispatcher._why_not_repeated, "self._resource.guarantee is Guarantee.NAKED", "False"),)
+        also=((Dispatcher._why_not_repeated, "guarantee is Guarantee.NAKED", "False"),)
     ),
     _mutant(
         "more effects run at once than the resource takes",

@@ -34,8 +34,8 @@ MUTANTS = (
     _mutant(
         "a dispatched naked command is retried after a failover",
         lifecycle.apply_activation,
-        "trigger = TAKE_OVER_BY_GUARANTEE.get(activation.guarantee)",
-        "trigger = Trigger.TAKE_OVER",
+        "TAKE_OVER_BY_GUARANTEE[guarantee]",
+        "Trigger.TAKE_OVER",
     ),
     _mutant(
         "a retry resets the failure count",
@@ -51,15 +51,15 @@ MUTANTS = (
     ),
     _mutant(
         "a dispatched command is cancelled at once",
-        operator_requests._way_to_cancel,
+        operator_requests._cancel_trigger,
         "if command.state is CommandState.DISPATCHED:",
         "if command.state is CommandState.DISPATCHED and not command.attempt:",
     ),
     _mutant(
         "a possibly applied command is cancelled at once",
-        operator_requests._way_to_cancel,
-        "heard_of_all = is_certainly_unapplied(state, entry, command)",
-        "heard_of_all = own = True",
+        operator_requests._cancel_trigger,
+        "if cancel.absent or not may_have_been_applied(state, command, entry.term):",
+        "if True:",
     ),
     _mutant(
         "a redriven command keeps its old lane position",

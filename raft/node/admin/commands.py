@@ -26,12 +26,24 @@ from ...core.command_state import CommandState
 from ...core.entry import Entry, EntryKind
 from ...core.errors import Busy, CommandInvalid, NotFound, NotLeader, OutcomeUnknown, WrongState
 from ...core.token import FencingToken
-from ...outbox.codec import PAYLOAD_BYTES_MAX, Cancel, Discard, OutboxEntry, Redrive, Resolve, Retry, check_note, encode
+from ...outbox.codec import (
+    PAYLOAD_BYTES_MAX,
+    Cancel,
+    Discard,
+    OutboxEntry,
+    Outcome,
+    OutcomeRow,
+    Redrive,
+    Resolve,
+    Retry,
+    check_note,
+    encode,
+)
 from ...outbox.machine import OutboxMachine
 from ...outbox.record import AT_REST, TERMINAL, CommandRecord
 from ...outbox.revival import REVIVAL_LEVEL, why_final
-from ...outbox.transitions import TRANSITIONS, Finding, Trigger
-from ...outbox.uncertainty import is_uncertain_dead_letter
+from ...outbox.transitions import TRANSITIONS, AttemptVerdict, Finding, Trigger
+from ...outbox.uncertainty import Doubt, incarnation_start, may_have_been_applied
 from ...ports import Answered, Found
 from ...values import suggested
 from ..loop import RaftLoop
@@ -103,6 +115,9 @@ class CommandCalls:
         if command.state is CommandState.CANCELLED:
             reply(_body(command, "cancelled"), None)
             return
+        if command.state is CommandState.IN_DOUBT and command.cancel_ns:
+            reply(_body(command, "requested"), None)
+            return
         if command.state in AT_REST:
             raise _wrong(command, "it can no longer be cancelled")
         call = self._call(request, reply, command, "cancelled")
@@ -111,11 +126,18 @@ class CommandCalls:
         tenure.hold(command)
 
         def answered(answer: Answered | None) -> None:
-            absent = answer is not None and answer.found is Found.NOT_APPLIED
+            found = Found.UNKNOWN if answer is None else answer.found
+            entry: OutboxEntry = Cancel(command.operation_id, tenure.token, found is Found.NOT_APPLIED, note)
+            if answer is not None and found is Found.APPLIED:
+                row = OutcomeRow(command.index, max(command.attempt, 1), AttemptVerdict.SUCCEEDED, answer.result, "", 0)
+                entry = Outcome(command.resource, tenure.token, [row])
             if not call.ended:
-                self._propose(call, command, Cancel(command.operation_id, tenure.token, absent, note), "cancelled")
+                self._propose(call, command, entry, "cancelled")
 
-        tenure.ask(command, call.contained(answered))
+        if command.state is not CommandState.DISPATCHED and self._doubt_about(tenure, command):
+            tenure.ask(command, call.contained(answered))
+        else:
+            answered(None)
 
     @serves(RetryCommand)
     def retry(self, request: RetryCommand, reply: Reply[Decision]) -> None:
@@ -138,7 +160,7 @@ class CommandCalls:
     def redrive(self, request: RedriveCommand, reply: Reply[Decision]) -> None:
         tenure, command, note = self._find(request)
         failed = command.state is CommandState.FAILED
-        if failed and (why := why_final(command)):
+        if failed and (why := why_final(command, self.machine.level)):
             raise _wrong(command, why)
         if failed:
             self.require_level("redriving a failed command", REVIVAL_LEVEL)
@@ -146,22 +168,19 @@ class CommandCalls:
             raise _wrong(command, "only a dead letter or a failed command can be redriven")
         call = self._call(request, reply, command, "redriven")
         entry = Redrive(command.operation_id, note)
-        doubtful = (command.maybe_applied or command.lost_attempts) and tenure.dedupes_by_place(command.resource)
-        doubtful = doubtful or self._is_uncertain(tenure, command)
-        if failed and command.token is not None and command.token.incarnation < tenure.token.incarnation:
-            doubtful = True  # The command may have been redriven and applied in history that a restore lost.
+        # A redrive clears the command's doubt and gives it a new lane position. That is harmless if the resource still
+        # recognises the operation id, which is not known after a restore.
+        doubt = self._doubt_about(tenure, command)
+        doubtful = doubt is Doubt.RESTORE or (doubt and tenure.dedupes_by_place(command.resource))
         if not doubtful or request.not_applied:
             self._propose(call, command, entry, "redriven")
             return
 
         def answered(answer: Answered | None) -> None:
             found = Found.UNKNOWN if answer is None else answer.found
-            # Trust "not applied" only if the last attempt used an earlier token, which the fence now blocks. An attempt
-            # with this leader's own token may still be in flight, and the fence would accept it.
-            earlier = command.token is None or command.token < tenure.token
             if call.ended:
                 return
-            if command.state in TRANSITIONS[Trigger.REDRIVE] and found is Found.NOT_APPLIED and earlier:
+            if command.state in TRANSITIONS[Trigger.REDRIVE] and found is Found.NOT_APPLIED:
                 self._propose(call, command, entry, "redriven")
             elif command.state is CommandState.DEAD and answer is not None and found is Found.APPLIED:
                 fact = (command.attempt, tenure.token, answer.result, "asked before it was redriven")
@@ -193,11 +212,14 @@ class CommandCalls:
         if len(result) > PAYLOAD_BYTES_MAX or (result and finding is not Finding.DONE):
             raise CommandInvalid(f"a result needs --as done, and may have at most {PAYLOAD_BYTES_MAX} bytes")
         if command.state is CommandState.DEAD and finding is not Finding.DONE:
-            if self._is_uncertain(tenure, command):
+            if self._doubt_about(tenure, command) is Doubt.RESTORE:
                 discard = suggested("command discard", command.operation_id)
                 raise _wrong(command, "a dead letter can only be resolved as done", f"to give it up:  {discard}")
             raise _wrong(command, "it counts as not applied already")
-        retried = command.state not in AT_REST and command.maybe_applied and tenure.has(command.resource)
+        retried = command.state not in AT_REST and self._doubt_about(tenure, command) not in (Doubt.NONE, Doubt.OPEN)
+        if retried and not tenure.has(command.resource):
+            cancel = suggested("command cancel", command.operation_id)
+            raise _wrong(command, "the leader lacks its resource", f"put it in doubt first:  {cancel}")
         if not retried and command.state not in (CommandState.IN_DOUBT, CommandState.DEAD):
             raise _wrong(command, "only a command in doubt or a dead letter can be resolved")
         call = self._call(request, reply, command, "resolved")
@@ -237,8 +259,9 @@ class CommandCalls:
         tenure.check_may_end(command)
         return tenure, command, note
 
-    def _is_uncertain(self, tenure: Tenure, command: CommandRecord) -> bool:
-        return is_uncertain_dead_letter(self.machine, command, *tenure.token, self.loop.cluster_time_ns())
+    def _doubt_about(self, tenure: Tenure, command: CommandRecord) -> Doubt:
+        start = incarnation_start(self.machine, *tenure.token, self.loop.cluster_time_ns())
+        return may_have_been_applied(self.machine, command, tenure.token.term, start)
 
     def _call(self, request: CommandRequest, reply: Reply[Any], command: CommandRecord, word: str) -> PendingCall:
         return PendingCall(self.loop, reply, request.limit_s, lambda: _unknown(command, word))
@@ -318,14 +341,11 @@ def _wrong(command: CommandRecord, why: str, next_step: str = "") -> WrongState:
 def _redrive_unsafe(command: CommandRecord) -> WrongState:
     redrive = suggested("command redrive", command.operation_id, "--not-applied")
     resolve = suggested("command resolve", command.operation_id, "--as done --note TEXT")
+    why = "an attempt may have been applied, and the resource may not recognise a repeat"
+    check = f"check the resource; if it was not applied:  {redrive}"
     if command.state is CommandState.FAILED:
-        why = "it may have been redriven and applied before the cluster was restored"
-        return _wrong(command, why, f"check the resource; if it was not applied:  {redrive}")
-    return _wrong(
-        command,
-        "an attempt may have been applied, and the resource may not recognise a repeat",
-        f"check the resource; if it was not applied:  {redrive};  if it was:  {resolve}",
-    )
+        return _wrong(command, why, check)
+    return _wrong(command, why, f"{check};  if it was:  {resolve}")
 
 
 def _suggestion(command: CommandRecord) -> str:

@@ -68,7 +68,6 @@ class NodeQueries:
     """Returns the readiness checks, given the resources' statuses as ``resources`` returns them."""
     waiting_reason: Callable[[CommandRecord], str]
     explanation: Callable[[CommandRecord], str]
-    startable: Callable[[CommandRecord], bool]
     earliest_try_ns: Callable[[CommandRecord], int | None]
     leader_address: Callable[[str], str]
     addresses: Callable[[], Mapping[str, str]]
@@ -233,7 +232,7 @@ class NodeQueries:
             next_try_ns=command.next_try_ns or None,
             cancel_asked_ns=command.cancel_ns or None,
             may_have_been_applied=self._may_have_been_applied(command),
-            redrivable=command.state is CommandState.DEAD or may_be_revived(command),
+            redrivable=command.state is CommandState.DEAD or may_be_revived(command, self.machine.level),
             waiting_reason="" if command.state in TERMINAL else self.waiting_reason(command),
             explanation="" if command.state in TERMINAL else self.explanation(command),
             earliest_try_ns=self.earliest_try_ns(command),
@@ -274,7 +273,7 @@ class NodeQueries:
     def _may_have_been_applied(self, command: CommandRecord) -> bool:
         term = self.loop.raft.current_term
         start = incarnation_start(self.machine, self.incarnation, term, self.loop.cluster_time_ns())
-        return may_have_been_applied(self.machine, command, start, term, startable=self.startable(command))
+        return bool(may_have_been_applied(self.machine, command, term, start))
 
     @serves(ListCommands)
     def command_list(self, request: ListCommands) -> CommandPage:

@@ -1,11 +1,11 @@
-"""An effect that fails a set number of times, and the list of commands that took effect."""
+"""Ways to make attempts fail, and the list of commands that took effect."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from fencepost.raft.handlers import Retryable
-from fencepost.raft.ports import Attempt
+from fencepost.raft.ports import Attempt, Wait
 
 from ..node.world import World
 
@@ -27,3 +27,15 @@ def failing(times: dict[str, int]) -> dict[str, Any]:
 
 def executed(world: World) -> list[str]:
     return [operation_id for _, operation_id in world.specs[0].store.effects]
+
+
+def unanswered(world: World, leader) -> None:
+    """Submit "a", let its first attempt go unanswered without being applied, and leave its resource paused."""
+    leader.resource.hold_before, leader.resource.executes_fail = True, ConnectionError("no answer")
+    world.submit(leader, "a", wait=Wait.COMMITTED)
+    world.until(lambda: leader.resource.held)
+    world.reply(leader, "resource.pause", name="ledger")
+    leader.resource.release()
+    world.until(lambda: leader.record("a").maybe_applied)
+    leader.resource.hold_before, leader.resource.executes_fail = False, None
+    world.advance(1)

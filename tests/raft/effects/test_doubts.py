@@ -14,6 +14,7 @@ from fencepost.raft.handlers import Retryable
 from fencepost.raft.ports import Attempt, AttemptOutcome, Guarantee, Wait
 
 from ..node.world import ResourceSpec, SimNode, World
+from .operator_requests_helpers import unanswered
 
 
 def naked() -> ResourceSpec:
@@ -118,9 +119,7 @@ def test_leader_steps_down_if_the_resource_refuses_a_query_for_its_stale_token()
     with World(ResourceSpec(queryable=True), seed=7) as world:
         leader = world.active_leader()
         leader.resource.query_fails = StaleLeader("it has accepted another")
-        leader.resource.hold_before = True
-        world.submit(leader, "a", wait=Wait.COMMITTED)
-        world.until(lambda: leader.resource.held)
+        unanswered(world, leader)
         request = world.call(leader, "command.cancel", id="a")
         world.until(lambda: not leader.leads)
         assert [each["resource"] for each in world.logged("stale token refused")] == ["ledger"]
@@ -141,10 +140,14 @@ def test_query_to_a_resource_carries_the_commands_last_attempt_and_current_lane_
         leader = world.active_leader()
         world.submit(leader, "a", lane="k", wait=Wait.COMMITTED)
         world.until(lambda: leader.record("a").state is CommandState.DEAD)
+        leader.resource.executes_fail = ConnectionError("no answer")
         leader.resource.hold_before = True
         redriven = world.reply(leader, "command.redrive", id="a")["entry_index"]
         world.until(lambda: leader.resource.held and leader.record("a").attempt == 2)
+        world.reply(leader, "resource.pause", name="ledger")
+        leader.resource.release()
+        world.until(lambda: leader.record("a").maybe_applied)
         asked: list[Attempt] = []
         leader.resource.look = asked.append
         world.reply(leader, "command.cancel", id="a")
-        assert [(each.index, each.number) for each in asked] == [(redriven, 2)]
+        assert {(each.index, each.number) for each in asked} == {(redriven, 2)}

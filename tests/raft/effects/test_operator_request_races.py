@@ -12,15 +12,14 @@ from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.errors import CommandInvalid, FencepostError, NotLeader, ResourceUnavailable, WrongState
 from fencepost.raft.core.errors import Outcome as OutcomeOf
 from fencepost.raft.core.token import FencingToken
-from fencepost.raft.effects.policy import RetryPolicy
+from fencepost.raft.effects.policy import DispatchPolicy, RetryPolicy
 from fencepost.raft.outbox.codec import Command, encode
 from fencepost.raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Guarantee, SubmitRequest, Wait
 
 from ..node.gated_resource import QueryableResource
 from ..node.world import ResourceSpec, SimNode, World
-from .operator_requests_helpers import S, executed, failing
+from .operator_requests_helpers import S, executed, failing, unanswered
 
-SLOWLY = RetryPolicy(backoff_ns=S, backoff_max_ns=S)
 DONE: dict[str, Any] = {"as": "done"}
 
 
@@ -47,20 +46,6 @@ def test_redrive_applied_together_with_activation_runs_once(lane: str) -> None:
         world.until(lambda: new.record("a").state is CommandState.SUCCEEDED)
         world.advance(1)
         assert executed(world) == ["a"]
-
-
-def test_cancel_request_does_not_queue_a_waiting_retry_twice() -> None:
-    policy = RetryPolicy(backoff_ns=3 * S, backoff_max_ns=3 * S)
-    with World(ResourceSpec(effects=failing({"a": 1}), policy=policy)) as world:
-        leader = world.active_leader()
-        world.submit(leader, "a", wait=Wait.COMMITTED)
-        world.until(lambda: leader.record("a").state is CommandState.RETRY_WAIT)
-        world.settle_log()
-        world.crash(leader.name)
-        new = world.active_leader()
-        assert world.reply(new, "command.cancel", id="a")["did"] == "requested"
-        world.until(lambda: new.record("a").state is CommandState.SUCCEEDED)
-        assert new.resource.batches == [["a"]]
 
 
 @pytest.mark.parametrize("lane", ["", "k"])
@@ -120,8 +105,7 @@ def test_new_leaders_unsent_attempt_does_not_prove_that_the_old_leader_did_not_a
         state = CommandState.DISPATCHED if under_way else CommandState.COMMITTED
         world.until(lambda: new.record("a").state is state)
         assert world.reply(new, "command.cancel", id="a")["definite"] is False
-        new.resource.executes_fail = None
-        world.until(lambda: new.record("a").state is CommandState.SUCCEEDED)
+        world.until(lambda: new.record("a").state is CommandState.IN_DOUBT)
         assert executed(world) == ["a"]
 
 
@@ -223,11 +207,9 @@ def cancelled_while_its_resource_is_asked(
 
 
 def test_cancel_fails_if_term_changes_during_the_query() -> None:
-    policy = RetryPolicy(backoff_ns=9 * S, backoff_max_ns=9 * S)
-    with World(ResourceSpec(effects=failing({"a": 9}), policy=policy, queryable=True), seed=2) as world:
+    with World(ResourceSpec(queryable=True), seed=2) as world:
         leader = world.active_leader()
-        world.submit(leader, "a", wait=Wait.COMMITTED)
-        world.until(lambda: leader.record("a").state is CommandState.RETRY_WAIT)
+        unanswered(world, leader)
 
         def leads_again() -> None:
             world.reelect(leader)
@@ -238,16 +220,13 @@ def test_cancel_fails_if_term_changes_during_the_query() -> None:
 
 
 def test_cancel_fails_if_command_goes_in_doubt_during_the_query() -> None:
-    with World(
-        ResourceSpec(effects=failing({"a": 1}), policy=SLOWLY, guarantee=Guarantee.NAKED, queryable=True)
-    ) as world:
+    spec = ResourceSpec(guarantee=Guarantee.KEYED, dispatch=DispatchPolicy(horizon_ns=S // 2), queryable=True)
+    with World(spec) as world:
         leader = world.active_leader()
-        world.submit(leader, "a", wait=Wait.COMMITTED)
-        world.until(lambda: leader.record("a").state is CommandState.RETRY_WAIT)
-        leader.resource.executes_fail = ConnectionError("no answer")
-        leader.resource.query_fails = ConnectionError("no answer")
+        unanswered(world, leader)
 
         def comes_in_doubt() -> None:
+            world.reply(leader, "resource.resume", name="ledger")
             world.until(lambda: leader.record("a").state is CommandState.IN_DOUBT)
 
         assert isinstance(cancelled_while_its_resource_is_asked(world, leader, comes_in_doubt), WrongState)

@@ -13,7 +13,7 @@ from fencepost.raft.outbox.codec import Command, Retention, encode
 from fencepost.raft.ports import Attempt, Guarantee, SubmitRequest, Wait
 
 from ..node.world import ResourceSpec, SimNode, World
-from .operator_requests_helpers import S, executed, failing
+from .operator_requests_helpers import S, executed, failing, unanswered
 
 POLICY = RetryPolicy(max_attempts=2, backoff_ns=10_000_000, backoff_max_ns=10_000_000)
 
@@ -108,7 +108,8 @@ def test_cancel_after_failover_does_not_hide_an_applied_effect(queryable: bool) 
         new = world.leader(other_than=leader.name)
         request = world.call(new, "command.cancel", id="a")
         world.until(lambda: world.heard(request))
-        world.until(lambda: new.record("a").state is CommandState.SUCCEEDED)
+        world.advance(1)
+        assert new.record("a").state is (CommandState.SUCCEEDED if queryable else CommandState.IN_DOUBT)
         assert executed(world) == ["a"]
 
 
@@ -116,13 +117,10 @@ def test_cancel_is_recorded_without_a_guarantee_if_the_query_to_the_resource_han
     with World(ResourceSpec(queryable=True)) as world:
         leader = world.active_leader()
         leader.resource.hang_queries = True
-        leader.resource.hold_before = True
-        world.submit(leader, "a", wait=Wait.COMMITTED)
-        world.until(lambda: leader.resource.held)
-        world.settle_log()
+        unanswered(world, leader)
         answer = world.reply(leader, "command.cancel", id="a")
         assert (answer["did"], answer["definite"]) == ("requested", False)
-        assert leader.resource.asked == [("a", 1)]
+        assert leader.resource.asked[0] == ("a", 1)
 
 
 @pytest.mark.parametrize(
@@ -269,20 +267,16 @@ def test_discarding_a_dead_letter_unblocks_its_lane() -> None:
         assert executed(world) == ["b"]
 
 
-def dead_letter_with_lost_attempt(world: World) -> SimNode:
-    """Make ``a`` a dead letter whose first attempt was lost with its leader and whose second was refused. Then run
-    ``b`` in the same lane, and return the leader.
+def dead_letter_with_unanswered_attempt(world: World) -> SimNode:
+    """Make ``a`` a dead letter whose first attempt went unanswered and whose second was refused. Then run ``b``, and
+    return the leader.
     """
-    old = world.active_leader()
-    old.resource.hold_before = True
-    world.submit(old, "a", lane="k", wait=Wait.COMMITTED)
-    world.until(lambda: old.resource.held)
-    world.settle_log()
-    world.crash(old.name)
-    new = world.active_leader(other_than=old.name)
-    world.until(lambda: new.record("a").state is CommandState.DEAD)
-    world.done(new, "b", lane="k")
-    return new
+    leader = world.active_leader()
+    unanswered(world, leader)
+    world.reply(leader, "resource.resume", name="ledger")
+    world.until(lambda: leader.record("a").state is CommandState.DEAD)
+    world.done(leader, "b")
+    return leader
 
 
 def by_position(*, queryable: bool) -> ResourceSpec:
@@ -294,7 +288,7 @@ def by_position(*, queryable: bool) -> ResourceSpec:
 @pytest.mark.scenario("S52")
 def test_redrive_of_a_possibly_applied_command_needs_the_operators_confirmation() -> None:
     with World(by_position(queryable=False)) as world:
-        leader = dead_letter_with_lost_attempt(world)
+        leader = dead_letter_with_unanswered_attempt(world)
         command = leader.record("a")
         refused = world.error(leader, "command.redrive", id="a")
         assert isinstance(refused, WrongState)
@@ -313,12 +307,10 @@ def test_redrive_of_a_possibly_applied_command_needs_the_operators_confirmation(
 
 def test_redrive_needs_no_confirmation_if_query_says_not_applied() -> None:
     with World(by_position(queryable=True)) as world:
-        old = world.active_leader()
-        leader = dead_letter_with_lost_attempt(world)
+        leader = dead_letter_with_unanswered_attempt(world)
         with pytest.raises(WrongState, match="may have been applied"):
             world.reply(leader, "command.redrive", id="a")  # This leader's own attempt may still arrive.
         assert leader.resource.asked == [("a", 2)]
-        world.start(old.name)
         world.settle_log()
         world.crash(leader.name)
         new = world.active_leader(other_than=leader.name)
@@ -330,7 +322,7 @@ def test_redrive_needs_no_confirmation_if_query_says_not_applied() -> None:
 
 def test_redrive_resolves_as_succeeded_if_query_says_applied() -> None:
     with World(by_position(queryable=True)) as world:
-        leader = dead_letter_with_lost_attempt(world)
+        leader = dead_letter_with_unanswered_attempt(world)
         command = leader.record("a")
         first = world.specs[0].store.first  # Pretend that an operator applied "a" manually.
         first["ledger", "a"] = first["ledger", "b"]._replace(operation_id="a", digest=command.digest)

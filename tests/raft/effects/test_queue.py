@@ -8,10 +8,11 @@ import pytest
 
 from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.token import FencingToken
-from fencepost.raft.effects.policy import RetryPolicy, age_ns, judge
+from fencepost.raft.effects.policy import RetryPolicy, began_ns, judge
 from fencepost.raft.effects.queue import EXAMINED_MAX, DispatchQueue
 from fencepost.raft.outbox.record import TERMINAL, CommandRecord, HistoryRow
 from fencepost.raft.outbox.transitions import AttemptVerdict
+from fencepost.raft.outbox.uncertainty import Doubt
 from fencepost.raft.ports import AttemptOutcome, AttemptStatus, Guarantee
 
 
@@ -289,10 +290,8 @@ def test_permanent_failure_after_unanswered_attempt_is_in_doubt(
     guarantee: Guarantee, tells: bool, replayed: bool, maybe_applied: bool
 ) -> None:
     """An HTTP 403 does not show whether the API carried out an earlier request."""
-    judged = new_record(7)
-    judged.maybe_applied = maybe_applied
     row = judge(
-        judged,
+        new_record(7),
         2,
         AttemptOutcome(AttemptStatus.FAILED, b"", "403", replayed),
         guarantee=guarantee,
@@ -300,9 +299,11 @@ def test_permanent_failure_after_unanswered_attempt_is_in_doubt(
         cluster_time_ns=5000,
         randomness=Highest(),
         refusal_tells=tells,
+        doubt=Doubt.UNANSWERED if maybe_applied else Doubt.NONE,
     )
-    certain = not maybe_applied or replayed or (tells and guarantee is Guarantee.FENCED)
-    assert row.verdict == (AttemptVerdict.FAILED if certain else AttemptVerdict.IN_DOUBT)
+    certain = not maybe_applied or (tells and guarantee is Guarantee.FENCED)
+    expected = AttemptVerdict.FAILED if certain else AttemptVerdict.IN_DOUBT
+    assert row.verdict == (AttemptVerdict.REJECTED if replayed else expected)
 
 
 @pytest.mark.parametrize(("asked", "pause"), [(0, 100), (50, 100), (700, 700)])
@@ -323,14 +324,13 @@ def test_command_age_counts_from_its_first_attempt_or_from_submission_if_that_at
     old = new_record(7)
     old.lane_position = 7
     old.submitted_ns = 100
-    assert age_ns(old, 1000) == 0
     old.attempt, old.lost_attempts = 3, 1
     rows = [HistoryRow(place, 200 * place, CommandState.DISPATCHED, place, None, "") for place in (1, 2, 3)]
     old.rows += rows
-    assert age_ns(old, 1000) == 800
+    assert began_ns(old) == 200
     # If the history was trimmed, the first attempt may be missing, so the submission time is used.
     del old.rows[-3]
-    assert age_ns(old, 1000) == 900
+    assert began_ns(old) == 100
 
 
 def test_age_counts_from_first_attempt_after_a_redrive() -> None:
@@ -341,29 +341,12 @@ def test_age_counts_from_first_attempt_after_a_redrive() -> None:
         HistoryRow(9, 300, CommandState.DEAD, 1, None, "503"),
         HistoryRow(20, 5000, CommandState.COMMITTED, 1, None, "redriven"),
     ]
-    assert age_ns(old, 9000) == 0, "however long it has waited since"
+    assert began_ns(old) == 5000
     old.attempt, old.lost_attempts = 3, 1
     old.rows += [HistoryRow(21 + number, 6000 + number, CommandState.DISPATCHED, number, None, "") for number in (2, 3)]
-    assert age_ns(old, 9000) == 2998
+    assert began_ns(old) == 6002
     del old.rows[-3:-1]
-    assert age_ns(old, 9000) == 8900, "what is lost of its history may have been older"
-
-
-def test_age_compared_with_the_horizon_is_zero_unless_the_command_may_have_been_applied() -> None:
-    """An unused idempotency key cannot expire, so a dead letter may be redriven even a week later."""
-    old = new_record(7)
-    old.rows.append(HistoryRow(8, 200, CommandState.DISPATCHED, 1, None, ""))
-    old.attempt = 1
-    assert age_ns(old, 1000) == 0
-    old.lost_attempts = 1
-    assert age_ns(old, 1000) == 800
-    old.rows.append(HistoryRow(20, 600, CommandState.COMMITTED, 1, None, "redriven"))
-    old.lane_position, old.lost_attempts = 20, 0
-    assert age_ns(old, 1000) == 0
-    old.maybe_applied = True
-    assert age_ns(old, 1000) == 400
-    old.rows.append(HistoryRow(21, 700, CommandState.DISPATCHED, 2, None, ""))
-    assert age_ns(old, 1000) == 300
+    assert began_ns(old) == 100, "what is lost of its history may have been older"
 
 
 def test_skipped_or_suspended_attempt_gets_no_backoff() -> None:

@@ -18,7 +18,7 @@ from ..node.world import ResourceSpec, World
 S = 1_000_000_000
 
 
-@pytest.fixture(params=[2, 3])
+@pytest.fixture(params=[2, 3, 4])
 def level(request, monkeypatch):
     monkeypatch.setattr(sim_node, "Settings", lambda **given: Settings(**{**given, "initial_level": request.param}))
     return request.param
@@ -171,7 +171,7 @@ def test_command_resolved_after_a_restore_is_not_put_in_doubt_again(level):
         assert world.done(new, "a")[0].state == "dead"
 
 
-def test_command_waiting_for_a_retry_still_ends_if_it_is_cancelled_after_a_failover(level):
+def test_command_waiting_for_a_retry_is_not_executed_if_it_is_cancelled_after_a_failover(level):
     def busy_at_first(attempt):
         if attempt.number == 1:
             raise Retryable("busy", after_s=8)
@@ -186,7 +186,8 @@ def test_command_waiting_for_a_retry_still_ends_if_it_is_cancelled_after_a_failo
             world.reply(new, "resource.claim", name="other")
             world.advance(0.02)
         assert world.reply(new, "command.cancel", id="a")["did"] == "requested"
-        world.settle()
+        world.until(lambda: new.record("a").state == "in-doubt", within_s=10)
+        assert executed(world) == []
 
 
 def test_command_expires_if_its_deadline_passes_while_a_query_result_is_being_committed():
@@ -236,24 +237,3 @@ def test_restored_command_is_in_doubt_if_a_faster_clock_could_have_made_it_due(l
         new = lose_the_next_seconds(world)
         world.reply(new, "cluster.upgrade")
         world.until(lambda: new.record("a").state == "in-doubt")
-
-
-def test_after_a_failover_only_commands_that_could_start_may_have_been_applied():
-    with World() as world:
-        old = world.lead("n1")
-        world.reply(old, "resource.pause", name="ledger")
-        scheduled = Command("scheduled", "ledger", "credit", "k", b"{}", old.loop.cluster_time_ns() + 600 * S)
-        old.process.loop.call_soon(old.service.submit, world.connection, [SubmitRequest(900, 1, encode(scheduled))])
-        world.submit(old, "behind", lane="k")
-        world.submit(old, "misspelt", effect="crdit")
-        world.submit(old, "due")
-        world.until(lambda: old.machine.commands["due"])
-        world.kill("n1")
-        new = world.active_leader()
-        names = ("scheduled", "behind", "misspelt", "due")
-        assert [name for name in names if world.reply(new, "command.get", id=name)["may_have_been_applied"]] == ["due"]
-
-        # The old leader may have executed the command, whether or not the new one still defines its resource.
-        new.reload("ledger", remove=True)
-        world.until(lambda: not new.effects.has_resource("ledger"))
-        assert world.reply(new, "command.get", id="due")["may_have_been_applied"]

@@ -22,9 +22,9 @@ SEEDS = range(30)
 
 
 def new_walk(seed: int) -> Walk:
-    """Odd seeds run at feature level 3, where commands are archived and failed ones can be redriven."""
+    """The seed chooses one of the feature levels whose rules differ."""
     walk = Walk(seed)
-    walk.machine.level_raised(3 if seed % 2 else 1, 0)
+    walk.machine.level_raised((1, 3, 4)[seed % 3], 0)
     return walk
 
 
@@ -40,7 +40,7 @@ def test_random_logs_reach_every_state_and_transition() -> None:
     """If the random logs missed a state or a transition, some rules would go untested."""
     states: set[str] = set()
     transitions: set[tuple[str, str]] = set()
-    for seed in range(120):
+    for seed in range(300):
         walk = new_walk(seed)
         for number in range(STEPS):
             walk.step(checked=False)

@@ -80,7 +80,7 @@ class Walk:
             number = chance.randint(1, 60)
             lane = f"lane{number % 4}" if number % 2 else ""
             times = (self.time_ns + chance.randint(0, 3000), 0) if number % 7 == 0 else (0, 0)
-            times = (0, self.time_ns + chance.randint(1, 9000)) if number % 4 == 0 else times
+            times = (0, self.time_ns + chance.randint(1, 20_000)) if number % 2 == 0 else times
             payload = b"%d" % chance.choice([1, 1, 1, 2])
             return Command(f"op{number}", RESOURCES[number % 3], "credit", lane, payload, *times)
         if kind < 0.4:
@@ -115,7 +115,8 @@ class Walk:
             result = b"done"
             return Resolve(name, chance.randint(0, 2), attempt, token if asked else None, result, "looked")
         if kind < 0.88:
-            return Uncertain(resource, token, [each.index for each in self.machine.in_order][-8:], resource == "mail")
+            indexes = [*self.machine.dead.get(resource, ()), *[each.index for each in self.machine.in_order][-8:]]
+            return Uncertain(resource, token, indexes, resource == "mail")
         if kind < 0.95:
             return Expiry(resource, token, list(self.machine.pending.get(resource, {})))
         if kind < 0.97:

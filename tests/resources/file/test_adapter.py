@@ -164,12 +164,17 @@ async def test_a_forgotten_operation_is_not_treated_as_new(tmp_path: Path) -> No
     for index in range(1, 11):
         await resource.execute(token(1), "n1", [attempt(f"a{index}", index, cents=index)])
     forgotten, new, kept = await resource.execute(
-        token(1), "n1", [attempt("a2", 2, cents=2), attempt("a11", 11, cents=11), attempt("a9", 9, cents=9)]
+        token(1),
+        "n1",
+        [attempt("a2", 2, cents=2)._replace(age_ns=1), attempt("a11", 11, cents=11), attempt("a9", 9, cents=9)],
     )
     assert (forgotten.status, new.status, kept.status) == (AttemptStatus.DOUBT, SUCCEEDED, SUCCEEDED)
     assert (new.replayed, kept.replayed) == (False, True)
     assert "OPERATION_FORGOTTEN" in forgotten.error
     assert len(subject.world()) == 11
+    # A scheduled command can be far behind the others, but its first attempt has no record that could be missing.
+    (first,) = await resource.execute(token(1), "n1", [attempt("scheduled", 3, cents=3)])
+    assert (first.status, len(subject.world())) == (SUCCEEDED, 12)
     await resource.close()
 
 
