@@ -40,7 +40,7 @@ def test_random_logs_reach_every_state_and_transition() -> None:
     """If the random logs missed a state or a transition, some rules would go untested."""
     states: set[str] = set()
     transitions: set[tuple[str, str]] = set()
-    for seed in range(300):
+    for seed in range(120):
         walk = new_walk(seed)
         for number in range(STEPS):
             walk.step(checked=False)

@@ -129,7 +129,8 @@ class Walk:
             return chance.randint(1, 50), 1
         commands = list(self.machine.by_index.values())
         mine = [command for command in commands if command.resource == resource]
-        command = chance.choice(mine if mine and chance.random() < 0.8 else commands)
+        running = [command for command in mine if command.state is CommandState.DISPATCHED and not ahead]
+        command = chance.choice((running or mine) if mine and chance.random() < 0.8 else commands)
         return command.index, max(0, command.attempt + ahead + chance.choice([0, 0, 0, 0, -1, 1]))
 
     def outcome_row(self, index: int, attempt: int) -> OutcomeRow:
