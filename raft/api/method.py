@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from enum import StrEnum
+from functools import cache
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Generic, NamedTuple, Self, TypeVar, get_args
 
 import msgspec
@@ -79,9 +80,13 @@ class Request(Struct, Generic[R], omit_defaults=True):
     def parse(cls, parameters: dict[str, Any]) -> Self:
         """Build the request from its parameters, or raise :class:`CommandInvalid`.
 
-        A null parameter takes its default, and so does an empty string for an enumeration.
+        A null parameter takes its default, and so does an empty string for an enumeration. A number may stand
+        for its text, such as the id 17.
         """
         given = {k: v for k, v in parameters.items() if v is not None and (v != "" or k not in _ENUMERATIONS)}
+        for name in _text_fields(cls):
+            if type(given.get(name)) in (int, float):
+                given[name] = str(given[name])
         try:
             return msgspec.convert(given, cls, strict=False)
         except msgspec.ValidationError as error:
@@ -112,6 +117,12 @@ class Request(Struct, Generic[R], omit_defaults=True):
 
     def sent_by(self, principal: Principal) -> None:
         """Overwrite the fields that depend on who the caller is."""
+
+
+@cache
+def _text_fields(request: type[Struct]) -> list[str]:
+    texts = (str, str | None, str | UnsetType)
+    return [each.encode_name for each in msgspec.structs.fields(request) if each.type in texts]
 
 
 class Query(Request[R], kw_only=True):

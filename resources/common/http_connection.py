@@ -25,6 +25,19 @@ HEAD_BYTES_MAX = 100 << 10
 
 _CONTROL_TO_SPACE = bytes(32 if byte < 32 or byte == 127 else byte for byte in range(256))
 _CERTIFICATE_ALERT = re.compile("ALERT_(CERTIFICATE_|BAD_CERTIFICATE|UNSUPPORTED_CERTIFICATE|UNKNOWN_CA)")
+_HEAD_END = re.compile(rb"\n\r?\n")
+_LENGTH = re.compile(rb"\ncontent-length:([^\r\n]*)\r?", re.IGNORECASE)
+
+
+def _with_one_length(head: bytes) -> bytes:
+    """Merge repetitions of the same Content-Length, which some gateways send (RFC 9110, section 8.6).
+
+    Lengths that differ are left for the parser to refuse.
+    """
+    lengths = [each.strip() for line in _LENGTH.findall(head) for each in line.split(b",")]
+    if len(lengths) < 2 or len(set(lengths)) > 1:
+        return head
+    return _LENGTH.sub(b"", head).rstrip(b"\r\n") + b"\r\nContent-Length: " + lengths[0] + b"\r\n\r\n"
 
 
 class Connection(asyncio.Protocol):
@@ -105,6 +118,8 @@ class _Response:
         self._status = self._unparsed_bytes = 0
         self._keep_alive = False
         self._lines: list[tuple[str, str]] = []
+        self._head = b""
+        """The start of a head. The parser gets it once it is complete."""
         self._body = bytearray()
         self._parser = httptools.HttpResponseParser(self)
         # Parse leniently, so that a sloppy server does not leave a command in doubt. Leniency is dangerous only in a
@@ -122,8 +137,15 @@ class _Response:
 
     def feed(self, data: bytes) -> None:
         self._unparsed_bytes += len(data)
+        data, self._head = self._head + data, b""
         try:
-            self._parser.feed_data(data)
+            while not self._status and (end := _HEAD_END.search(data)):
+                self._parser.feed_data(_with_one_length(data[: end.end()]))
+                data = data[end.end() :]
+            if self._status:
+                self._parser.feed_data(data)
+            else:
+                self._head = data
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
             # Extra bytes after a complete response do not invalidate it, but the connection cannot be reused. Some
             # servers send a body with status 204, or more bytes than they announce.

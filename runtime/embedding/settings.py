@@ -103,11 +103,13 @@ def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
             heartbeat_ns=duration_ns(settings.heartbeat_s),
             election_timeout_ns=duration_ns(settings.election_timeout_s),
         ),
-        storage=StorageConfiguration(segment_bytes=settings.segment_bytes),
-        snapshots=SnapshotsConfiguration(entries=settings.snapshot_entries, retained=settings.retained_entries),
+        storage=StorageConfiguration(segment_bytes=_count(settings.segment_bytes)),
+        snapshots=SnapshotsConfiguration(
+            entries=_count(settings.snapshot_entries), retained=_count(settings.retained_entries)
+        ),
         outbox=OutboxConfiguration(
             retention_ns=duration_ns(settings.retention_s),
-            retention_count=min(int(settings.retention_count), sys.maxsize),
+            retention_count=_count(settings.retention_count),
         ),
     )
 
@@ -139,8 +141,9 @@ def _as_is(value: object) -> object:
     return value
 
 
-def _count(value: object) -> object:
-    return int(value) if isinstance(value, float) else value
+def _count(value: Any) -> Any:
+    """A number as a whole one. Programs write ``math.inf`` for "no limit"."""
+    return int(min(value, sys.maxsize)) if isinstance(value, int | float) and not isinstance(value, bool) else value
 
 
 def _duration(value: Duration) -> str:
@@ -164,7 +167,7 @@ _FILE_KEYS: dict[str, tuple[str, Callable[[Any], object]]] = {
     "election_timeout_s": ("raft.election_timeout", _duration),
     "snapshot_entries": ("snapshots.entries", _count),
     "retained_entries": ("snapshots.retained", _count),
-    "segment_bytes": ("storage.segment", lambda size: f"{int(size)}B"),
+    "segment_bytes": ("storage.segment", lambda size: f"{int(_count(size))}B"),
     "retention_s": ("outbox.retention", _duration),
     "retention_count": ("outbox.retention_count", _count),
 }

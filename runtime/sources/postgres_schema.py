@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ...raft.core.errors import ConfigurationError
 from ...resources.postgres.connection import Session
+from .postgres_policies import restricted_table
 from .table import OWNER_COLUMNS, POSTGRES_ADDED, Location, needs_migration, not_initialised
 
 IDLE_LOCK = "1718644591, 'fencepost_outbox'::regclass::oid::integer"
@@ -49,17 +50,6 @@ _READ_PATH = """SELECT quote_ident(schema), to_regclass(format('%I.fencepost_out
     FROM unnest(current_schemas(false)) AS schema"""
 _LEDGER_SCHEMA = "fencepost"
 
-# There is no way to test whether a row security policy hides rows. So any policy whose condition is not the constant
-# true is assumed to hide rows.
-_READ_RESTRICTED = """SELECT DISTINCT name
-    FROM unnest(ARRAY['fencepost_outbox', 'fencepost_source']) AS name, unnest(ARRAY['r', 'w', 'd']) AS command
-    WHERE row_security_active(name) AND (name, command) <> ('fencepost_source', 'd') AND (
-        SELECT bool_or(polpermissive AND open) AND bool_and(polpermissive OR open)
-        FROM pg_policy, coalesce(pg_get_expr(polqual, polrelid) = 'true', NOT polpermissive) AS open
-        WHERE polrelid = name::regclass AND polcmd::text IN ('*', command) AND EXISTS (
-            SELECT FROM unnest(polroles) AS role WHERE CASE role WHEN 0 THEN true ELSE pg_has_role(role, 'USAGE') END)
-    ) IS NOT TRUE ORDER BY name"""
-
 
 async def create_tables(session: Session, source: str, schema: str) -> Location:
     """Create or migrate the tables.
@@ -101,8 +91,7 @@ async def check_tables(session: Session, source: str, place: str) -> None:
         )
     # Check the DELETE privilege. A row that cannot be deleted would be executed again once the cluster forgets its id.
     await session.execute("DELETE FROM fencepost_outbox WHERE false RETURNING id")
-    if restricted := await session.fetch(_READ_RESTRICTED):
-        table = restricted[0][0]
+    if table := await restricted_table(session):
         raise ConfigurationError(
             f"source {source!r}: row-level security on {table} may keep its role from seeing or deleting rows",
             next_step=f"CREATE POLICY fencepost ON {table} TO that role USING (true), and exempt it from restrictive "

@@ -43,6 +43,11 @@ def test_the_same_id_is_replayed_and_another_payload_is_a_conflict(cluster: Clus
     assert error["next"] == "fencepost command show op-1"
 
 
+def test_a_call_takes_a_number_for_an_id(cluster):
+    assert run("submit", "ledger", "credit", "--id", "17", "--endpoints", cluster.endpoints).exit_code == 0
+    assert cluster.call("command.get", id=17)["id"] == "17"
+
+
 def test_a_payload_can_come_from_a_file_or_from_stdin(cluster: Cluster, tmp_path: Path) -> None:
     (tmp_path / "p.json").write_text('{"from": "file", "a": 2}')
     # Delay the commands, because the payload of a finished command is not kept and could not be checked.

@@ -54,6 +54,12 @@ def test_unsupported_but_workable_settings_warn(change):
     assert [line["problem"].partition(":")[0] for line in logs] == list(change)
 
 
+@pytest.mark.parametrize("name", ["retention_count", "snapshot_entries", "retained_entries", "segment_bytes"])
+async def test_infinity_means_no_limit(tmp_path, name):
+    async with counting(tmp_path, **{name: math.inf}) as cluster:
+        assert (await cluster.nodes[await cluster.leader()].propose(Add("a", 1))).result == 1
+
+
 def test_every_field_of_the_settings_is_validated():
     assert {field.name for field in dataclasses.fields(NodeSettings)} == {*_FILE_KEYS, "data_dir", "peers", "tls"}
 

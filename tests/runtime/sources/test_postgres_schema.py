@@ -85,10 +85,22 @@ def relay(postgres, shop):
         ["FOR INSERT WITH CHECK (true)"],
         ["USING (lane = 'b')"],
         ["TO owner USING (true)"],
+        ["USING (current_user = 'owner' OR lane = 'b')"],
+        ["USING (current_user = 'relay' AND (lane = 'b' OR true))"],
+        ["USING (current_setting('shop.tenant', true) = 'all')"],
         ["FOR SELECT USING (true)", "FOR UPDATE USING (true)"],
         ["USING (true)", "AS RESTRICTIVE FOR DELETE USING (false)"],
     ],
-    ids=["insert only", "some rows", "another role", "no delete", "restrictive"],
+    ids=[
+        "insert only",
+        "some rows",
+        "another role",
+        "not this role",
+        "a conjunction",
+        "null",
+        "no delete",
+        "restrictive",
+    ],
 )
 async def test_row_level_security_stops_the_source_until_its_role_is_exempt(shop, relay, policies):
     async with shop.node(keys=relay):
@@ -100,6 +112,15 @@ async def test_row_level_security_stops_the_source_until_its_role_is_exempt(shop
         assert "row-level security" in (await shop.status(state="unavailable", relayed=0, backlog=None))["last_error"]
         shop.execute("DROP POLICY IF EXISTS p1 ON fencepost_outbox")
         shop.execute("CREATE POLICY fencepost ON fencepost_outbox TO relay USING (true)")
+        await shop.status(state="active", relayed=1, backlog=0)
+
+
+@pytest.mark.parametrize("condition", ["current_user = 'relay'", "lane = ') OR id' OR pg_has_role('relay', 'USAGE')"])
+async def test_a_policy_that_admits_the_role_to_every_row_is_accepted(shop, relay, condition):
+    shop.execute(f"CREATE POLICY by_role ON fencepost_outbox USING ({condition})")
+    shop.execute(f"{OUTBOX} ENABLE ROW LEVEL SECURITY")
+    shop.insert(1)
+    async with shop.node(keys=relay):
         await shop.status(state="active", relayed=1, backlog=0)
 
 
