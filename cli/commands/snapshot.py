@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import io
 import os
 import shlex
-import stat
 import sys
 from contextlib import closing, redirect_stdout, suppress
 from pathlib import Path
@@ -13,9 +11,8 @@ from typing import IO, Any
 
 import click
 
-from ...raft.fsync import fsync
 from ...storage.backup.files import BackupFile, BackupLabel, verified_backup
-from ...storage.backup.paths import BackupWriter, is_stream, open_backup
+from ...storage.backup.paths import BackupWriter, is_stream, open_backup, open_stream, sync_if_regular
 from ...storage.backup.restore import restore_directory, restored_configuration
 from ...storage.disk import Disk
 from ...storage.failures import disk_errors
@@ -44,7 +41,7 @@ _APPLICATION = "the application's own: {size_bytes:,} bytes"
     help="Save a consistent snapshot of a running cluster. It includes every command acknowledged before the call, "
     "also with --from. With --data-dir it is read from disk and holds what that node knew to be committed; "
     "commands of an application's own state machine need a running node. FILE appears only once it is complete. "
-    "With - it goes to standard output, and the summary to standard error. A pipe is written in place. "
+    "With - it goes to standard output, and the summary to standard error. A pipe or descriptor is written in place. "
     "Resource databases are not included: back them up afterwards.",
 )
 @click.argument("file", metavar="FILE", type=click.Path(readable=False))
@@ -55,36 +52,35 @@ def save(session: Session, file: str, source: str | None, data_dir: Path | None,
     if source and data_dir:
         raise UsageProblem("--from and --data-dir cannot be combined; nothing was written")
     to_stdout = _is_stdout(file)
-    target = _not_a_terminal(sys.stdout.buffer, "> FILE") if to_stdout else _target(Path(file))
+    target = _stdout() if to_stdout else _target(Path(file), force)
     if data_dir is None:
         saved = session.run(
             lambda client: client.backup(target, overwrite=force, endpoint=source), timeout_s=SAVE_TIMEOUT_S
         )
     else:
         saved = _save_offline(session, target, data_dir, force)
-    if to_stdout:
-        _sync_stdout()
+    if not isinstance(target, Path):
+        with disk_errors("syncing", Path("/dev/stdout" if to_stdout else file)):
+            sync_if_regular(target)
     with redirect_stdout(sys.stderr if to_stdout else sys.stdout):
         path = saved.path if isinstance(target, Path) else Path(file)
         session.render.show("SnapshotSave", backup_json(path, saved._label), _COLUMNS)
 
 
 def _is_stdout(file: str) -> bool:
-    """Whether the file name means standard output. That includes /dev/stdout and /dev/fd/1."""
+    """Whether the file name means standard output. That includes /dev/stdout, /dev/fd/1 and links to them."""
     with suppress(OSError):
-        return file == "-" or (file.startswith("/dev/") and os.path.samestat(os.stat(file), os.fstat(1)))
+        return file == "-" or (is_stream(Path(file)) and os.path.samestat(os.stat(file), os.fstat(1)))
     return False
 
 
-def _sync_stdout() -> None:
-    """Make the backup durable if standard output is a regular file."""
-    # A program that runs the command line may have replaced standard output by an object without a descriptor.
-    with disk_errors("syncing", Path("/dev/stdout")), suppress(io.UnsupportedOperation):
-        if stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
-            fsync(sys.stdout.fileno())
+def _stdout() -> IO[bytes]:
+    if sys.stdout is None:
+        raise UsageProblem("standard output is closed; nothing was written")
+    return _not_a_terminal(sys.stdout.buffer, "> FILE")
 
 
-def _target(file: Path) -> Path | IO[bytes]:
+def _target(file: Path, force: bool) -> Path | IO[bytes]:
     """The path to save to, or an open stream if it is a pipe or device.
 
     Opening a pipe waits for its reader, so it is done here on the main thread, where Ctrl-C can interrupt it.
@@ -92,8 +88,7 @@ def _target(file: Path) -> Path | IO[bytes]:
     with disk_errors("opening", file):
         if not is_stream(file):
             return file
-        opened = open(file, "wb", buffering=0)  # noqa: SIM115 - click closes it when the command ends
-        stream = click.get_current_context().with_resource(opened)
+        stream = click.get_current_context().with_resource(open_stream(file, overwrite=force))
     return _not_a_terminal(stream, "> FILE")
 
 

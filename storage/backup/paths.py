@@ -6,7 +6,9 @@ or refused.
 
 from __future__ import annotations
 
+import io
 import os
+import re
 import shutil
 import stat
 import tempfile
@@ -16,6 +18,7 @@ from pathlib import Path
 from typing import IO
 
 from ...raft.core.errors import SnapshotExists
+from ...raft.fsync import fsync
 from ..disk import Disk, RealDisk
 from ..failures import disk_errors
 from .files import BackupDraft, BackupFile, BackupLabel, BackupStream, read_backup, refuse_existing
@@ -26,10 +29,38 @@ Target = str | os.PathLike[str] | IO[bytes]
 STREAM = Path("-")
 """The name of a backup that was given as an open file."""
 
+_DESCRIPTORS = re.compile(r"/dev/fd|/proc/\d+(/task/\d+)?/fd")
+_LINKS_MAX = 40
+
 
 def is_stream(path: Path) -> bool:
-    """Whether the path leads to a pipe or a character device."""
-    return path.is_fifo() or path.is_char_device()
+    """Whether the path leads to a pipe, a character device, or a descriptor such as ``/dev/stdout``."""
+    return path.is_fifo() or path.is_char_device() or _is_descriptor(path)
+
+
+def _is_descriptor(path: Path) -> bool:
+    """A descriptor may look like a link to a regular file. But its holder would not see a new file of that name."""
+    for _ in range(_LINKS_MAX):
+        if _DESCRIPTORS.fullmatch(os.path.realpath(path.parent)):
+            return True
+        if not path.is_symlink():
+            break
+        path = path.parent / path.readlink()
+    return False
+
+
+def open_stream(path: Path, *, overwrite: bool) -> IO[bytes]:
+    """Open a path for which :func:`is_stream` holds. Raises SnapshotExists and OSError."""
+    if path.is_file() and path.stat().st_size and not overwrite:
+        raise SnapshotExists(f"{path} leads to a file that is not empty; nothing was written", next_step="add --force")
+    return open(path, "wb", buffering=0)
+
+
+def sync_if_regular(stream: IO[bytes]) -> None:
+    """Make what was written durable, if the stream is a regular file. Raises OSError."""
+    with suppress(io.UnsupportedOperation):  # The stream has no descriptor.
+        if stat.S_ISREG(os.fstat(stream.fileno()).st_mode):
+            fsync(stream.fileno())
 
 
 class BackupWriter:
@@ -50,7 +81,7 @@ class BackupWriter:
         path = self._path = Path(target).absolute()
         with disk_errors("opening", path):
             if is_stream(path):
-                self._stream = self._cleanup.enter_context(open(path, "wb", buffering=0))  # noqa: SIM115 - see close()
+                self._stream = self._cleanup.enter_context(open_stream(path, overwrite=overwrite))
                 return
             if path.exists() and not path.is_file():
                 raise SnapshotExists(
@@ -74,6 +105,9 @@ class BackupWriter:
         made = self._draft.publish()
         if self._stream is None:
             self._cleanup.pop_all()
+        elif self._path != STREAM:
+            with disk_errors("syncing", self._path):
+                sync_if_regular(self._stream)
         return made
 
     def close(self) -> None:
@@ -104,7 +138,7 @@ def open_backup(source: Path | IO[bytes]) -> Iterator[tuple[Disk, BackupFile]]:
     with ExitStack() as stack:
         disk = RealDisk()
         with disk_errors("reading", path):
-            if isinstance(source, Path) and is_stream(source):
+            if isinstance(source, Path) and is_stream(source) and not source.is_file():
                 source = stack.enter_context(open(source, "rb"))
         if not isinstance(source, Path):
             with disk_errors("copying the backup into", Path(os.environ.get("TMPDIR", "/tmp"), "backup")):

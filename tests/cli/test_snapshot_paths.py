@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.cli.commands import snapshot
 from fencepost.cli.root import fencepost
 from fencepost.runtime.certificates import replace_files
+from fencepost.storage.backup import paths
 
 from .directories import COMMITTED, make_directory
 from .running import error_of, run, run_json
@@ -43,7 +43,7 @@ def save_redirected(file: str) -> int:
 
 def test_standard_output_is_synced_only_if_it_is_a_regular_file(monkeypatch: pytest.MonkeyPatch) -> None:
     synced_sizes = []
-    monkeypatch.setattr(snapshot, "fsync", lambda descriptor: synced_sizes.append(os.fstat(descriptor).st_size))
+    monkeypatch.setattr(paths, "fsync", lambda descriptor: synced_sizes.append(os.fstat(descriptor).st_size))
     assert save_redirected(os.devnull) == save_redirected("backup") == 0
     assert synced_sizes == [Path("backup").stat().st_size]
 
@@ -52,7 +52,7 @@ def test_saving_fails_if_standard_output_cannot_be_synced(monkeypatch: pytest.Mo
     def broken_disk(descriptor: int) -> None:
         raise OSError(errno.EIO, os.strerror(errno.EIO))
 
-    monkeypatch.setattr(snapshot, "fsync", broken_disk)
+    monkeypatch.setattr(paths, "fsync", broken_disk)
     assert save_redirected("backup") != 0
     assert "syncing /dev/stdout" in capsys.readouterr().err
 
@@ -100,6 +100,25 @@ def test_saving_to_a_symbolic_link_keeps_the_link_and_its_targets_permissions() 
     assert run("snapshot", "inspect", "store/old").exit_code == 0
     replace_files({Path("latest"): "a certificate"})
     assert Path("store/old").read_text() == "a certificate"
+
+
+@pytest.mark.parametrize("deleted", [False, True])
+def test_a_link_to_a_descriptor_is_written_in_place(deleted: bool) -> None:
+    with open("held", "w+b") as held:
+        Path("link").symlink_to(f"/dev/fd/{held.fileno()}")
+        if deleted:
+            os.unlink("held")
+        assert save("link").exit_code == 0
+        assert error_of(save("link"))["code"] == "SNAPSHOT_EXISTS"
+        assert run_json("snapshot", "inspect", "-", input=held.read())[1]["index"] == COMMITTED
+    assert {each.name for each in Path().iterdir()} - {"held"} == {"link", "n1"}
+    assert Path("link").is_symlink()
+
+
+def test_saving_to_closed_standard_output_fails(capsys) -> None:
+    with redirect_stdout(None):
+        assert fencepost.main(["snapshot", "save", "-", "--data-dir", "n1"], standalone_mode=False) == 2
+    assert "standard output is closed" in capsys.readouterr().err
 
 
 def test_a_directory_is_not_replaced() -> None:
