@@ -142,10 +142,12 @@ def node_tables(
     http: str = "",
     insecure: bool = False,
     shared: str = "",
+    settings: Mapping[str, object] | None = None,
 ) -> str:
     """The TOML tables that are specific to one node's configuration file.
 
     ``addresses`` are peer addresses by node id, and ``shared`` is the path of a file of shared definitions.
+    ``settings`` are further keys of ``[node]``.
     """
     peers = "".join(f"{_key(each)} = {_text(at)}\n" for each, at in addresses.items() if each != node)
     waits = "join = true    # begin without members, and wait to be added\n" if join else ""
@@ -153,14 +155,10 @@ def node_tables(
         waits += f"incarnation = {incarnation}    # raised by each restore or forced recovery\n"
     if initial_level > 1:
         waits += f"initial_level = {initial_level}\n"
-    more = (f"http = {_text(http)}\n" if http else "") + ("insecure = true\n" if insecure else "")
-    more += f"definitions = {_text(shared)}\n" if shared else ""
-    return (
-        f"[cluster]\nid = {_text(cluster)}\n{waits}\n"
-        f"[node]\nid = {_text(node)}\ndata_dir = {_text(node)}\n"
-        f"peer = {_text(peer)}\nclient = {_text(client)}\n{more}\n"
-        f"[peers]\n{peers}"
-    )
+    keys: dict[str, object] = {"id": node, "data_dir": node, "peer": peer, "client": client}
+    keys |= {key: value for key, value in {"http": http, "insecure": insecure, "definitions": shared}.items() if value}
+    own = "".join(f"{key} = {json.dumps(value)}\n" for key, value in {**keys, **(settings or {})}.items())
+    return f"[cluster]\nid = {_text(cluster)}\n{waits}\n[node]\n{own}\n[peers]\n{peers}"
 
 
 def _client_file(cluster: str, addresses: dict[str, str]) -> str:

@@ -15,21 +15,21 @@ from ...raft.core.errors import ConfigurationError
 from ...raft.settings import parse_address, read_file_text
 from ...runtime.cluster_files import (
     CLIENT_PORT_OFFSET,
-    HTTP_PORT_OFFSET,
     client_address,
     node_tables,
     tls_like,
     write_new,
 )
-from ...runtime.config import NodeConfiguration
+from ...runtime.config import NodeConfiguration, NodeSection
 from ...runtime.config_file import load
-from ...transport.address import dialable
+from ...transport.address import dialable, host_of, is_loopback, is_wildcard
 from ..app import PATH, Session, UsageProblem, subcommand
 from .member import check_new_node, members_of
 
 OWN_TABLES = frozenset({"cluster", "node", "peers", "tls"})
 """The TOML tables that differ between nodes. The rest of the file is copied verbatim, with comments."""
 
+_OWN_KEYS = frozenset({"id", "data_dir", "peer", "advertise", "client", "http"})
 _HEADER = re.compile(r"\s*\[\[?\s*(?P<first>[A-Za-z0-9_-]+|\"[^\"]*\")[^\n]*")
 
 
@@ -39,7 +39,7 @@ _HEADER = re.compile(r"\s*\[\[?\s*(?P<first>[A-Za-z0-9_-]+|\"[^\"]*\")[^\n]*")
         "fencepost member config n5 127.0.0.1:7005 --like n1.toml --client 127.0.0.1:8105 --out n5.toml",
     ),
     short_help="Write the configuration file of a new node.",
-    help="Write the configuration file for a new node. Resources, timeouts and limits are copied from --like; the "
+    help="Write the configuration file for a new node. Its settings and resources are copied from --like; the "
     "peers come from the running cluster. Once started, the node waits for `fencepost member add`. Nothing is "
     "overwritten.",
 )
@@ -50,12 +50,22 @@ _HEADER = re.compile(r"\s*\[\[?\s*(?P<first>[A-Za-z0-9_-]+|\"[^\"]*\")[^\n]*")
 @click.option(
     "--client", metavar="HOST:PORT", help=f"Where clients reach it. Default: the port {CLIENT_PORT_OFFSET} above."
 )
-def config(session: Session, node: str, address: str, like: Path, out: Path, client: str | None) -> None:
+@click.option(
+    "--http", metavar="HOST:PORT", help="Its HTTP port. Default: as far from the peer port as in the file of --like."
+)
+def config(
+    session: Session, node: str, address: str, like: Path, out: Path, client: str | None, http: str | None
+) -> None:
     check_new_node(node, address)
     try:
         clients = client_address(address) if client is None else parse_address(client)
     except ValueError as error:
         raise UsageProblem(f"--client: {error}; nothing was written") from error
+    try:
+        if http is not None and parse_address(http) in (address, clients):
+            raise ValueError(f"{http} serves peers or clients")
+    except ValueError as error:
+        raise UsageProblem(f"--http: {error}; nothing was written") from error
     example = load(like, environment={})
     listed = session.run(members_of)
     members, incarnation = listed.members, listed.incarnation
@@ -70,12 +80,10 @@ def config(session: Session, node: str, address: str, like: Path, out: Path, cli
     if address == clients:
         raise UsageProblem(f"{address} cannot serve both peers and clients; nothing was written")
     reached = {each: at for each, at in peers.items() if at}
-    http = ""
-    with suppress(ValueError):
-        if example.tls.enabled and example.node.http == client_address(example.node.peer, HTTP_PORT_OFFSET):
-            # Choose the HTTP port in the same way as cluster init --tls.
-            http = client_address(address, HTTP_PORT_OFFSET)
-    shared = example.node.definitions
+    settings = _settings_like(example, node, address, out)
+    if "advertise" in settings and client is None and is_wildcard(example.node.client):
+        settings["client"] = _with_host_of(example.node.client, clients)
+    web = _http_like(example.node, address, clients) if http is None else http
     own = node_tables(
         example.cluster.id,
         node,
@@ -84,14 +92,15 @@ def config(session: Session, node: str, address: str, like: Path, out: Path, cli
         reached,
         join=True,
         incarnation=incarnation,
-        http="" if http == clients else http,
-        insecure=example.node.insecure,
-        shared="" if shared is None else str(shared) if shared.is_absolute() else os.path.relpath(shared, out.parent),
+        http=web,
+        settings=settings,
     )
     tls, certificates, issue = tls_like(example.tls, node, (address, clients), out.parent)
     write_new(out.parent, {out: own + tls + shared_tables(example.source), **certificates})
     for member in sorted(peers.keys() - reached.keys()):
         session.render.warning(f"no address of {member} is known, so {node} waits for it to connect; add it to [peers]")
+    if example.node.http and not web:
+        session.render.warning(f"{example.node.id} has an HTTP port, but {node} has none; set node.http in its file")
     for warning in _moved(example, out):
         session.render.warning(warning)
     start = f"fencepost node start --config {shlex.quote(str(out))}"
@@ -101,6 +110,43 @@ def config(session: Session, node: str, address: str, like: Path, out: Path, cli
         *(f"  {line}" for line in body["next"]),
     ]
     session.render.show_text("MemberConfig", body, lines)
+
+
+def _settings_like(example: NodeConfiguration, node: str, address: str, out: Path) -> dict[str, object]:
+    """The example's keys of ``[node]``. Those that belong to one node are left out, or adapted to the new one."""
+    written = tomllib.loads(read_file_text(example.source))["node"]
+    settings = {key: value for key, value in written.items() if key not in _OWN_KEYS}
+    if (shared := written.get("definitions")) and not os.path.isabs(shared):
+        settings["definitions"] = os.path.relpath(example.source.parent / shared, out.parent)
+    directory, reached_at = Path(written["data_dir"]), example.node.advertise or example.node.peer
+    if directory.name == example.node.id:
+        settings["data_dir"] = str(directory.with_name(node))
+    elif directory.is_absolute() and not is_loopback(address) and host_of(address) != host_of(reached_at):
+        settings["data_dir"] = str(directory)  # On another machine, the same path is another directory.
+    if example.node.advertise and is_wildcard(example.node.peer):
+        settings |= {"peer": _with_host_of(example.node.peer, address), "advertise": address}
+    return settings
+
+
+def _http_like(example: NodeSection, address: str, clients: str) -> str:
+    """An HTTP address as far from the peer port as the example's. A wildcard or private host is kept."""
+    if not example.http:
+        return ""
+    try:
+        http = client_address(address, _port(example.http) - _port(example.peer))
+    except ValueError:
+        return ""
+    if is_wildcard(example.http) or (is_loopback(example.http) and host_of(example.http) != host_of(example.peer)):
+        http = _with_host_of(example.http, http)
+    return "" if _port(http) in (_port(address), _port(clients)) else http
+
+
+def _port(address: str) -> int:
+    return int(address.rpartition(":")[2])
+
+
+def _with_host_of(other: str, address: str) -> str:
+    return f"{other.rpartition(':')[0]}:{_port(address)}"
 
 
 def shared_tables(path: Path) -> str:

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from fencepost.cli.commands.member_file import shared_tables
 from fencepost.raft.core.errors import ConfigurationError
+from fencepost.runtime.cluster_files import node_tables
 from fencepost.runtime.config_file import load
+from fencepost.runtime.node import Server
 
 from ..runtime.config_helpers import GOOD, LEDGER
-from .nodes import Cluster
+from ..runtime.http.world import single_node
+from .nodes import Cluster, unused_address
 from .running import run, run_json
 
 SHARED = (
@@ -59,6 +64,31 @@ def test_the_new_node_shares_the_file_of_definitions(trio, tmp_path):
     out = tmp_path / "elsewhere" / "n4.toml"
     assert run(*config(trio, tmp_path, "--out", str(out))).exit_code == 0
     assert load(out).node.definitions.resolve() == tmp_path / "shared.toml"
+
+
+@pytest.mark.parametrize(
+    ("http", "more", "expected"),
+    [
+        ("127.0.0.1:7201", (), "127.0.0.1:7204"),
+        ("0.0.0.0:8081", (), "0.0.0.0:8084"),
+        ("127.0.0.1:7201", ("--http", "127.0.0.1:9"), "127.0.0.1:9"),
+        ("127.0.0.1:65535", (), ""),
+    ],
+)
+def test_the_new_node_keeps_the_settings_of_the_one_it_copies(trio, tmp_path, http, more, expected):
+    keys = f'http = "{http}"\nhttp_require_credential = true\nlog_level = "error"\nlog_commands = "none"\n'
+    other = load(like(tmp_path, GOOD.replace('data_dir = "n1"\n', f'data_dir = "data/n1"\n{keys}'))).node
+    result = run(*config(trio, tmp_path, *more))
+    own = {"id": "n4", "peer": "127.0.0.1:7004", "client": "127.0.0.1:7104", "data_dir": tmp_path / "data/n4"}
+    assert load(tmp_path / "n4.toml").node == replace(other, http=expected, **own)
+    assert ("n4 has none" in result.stderr) == (not expected)
+
+
+def test_a_node_like_one_behind_nat_listens_on_the_wildcard_and_advertises_its_address(trio, tmp_path):
+    like(tmp_path, GOOD.replace('"127.0.0.1:7001"', '"0.0.0.0:7001"\nadvertise = "127.0.0.1:7001"'))
+    assert run(*config(trio, tmp_path)).exit_code == 0
+    found = load(tmp_path / "n4.toml").node
+    assert (found.peer, found.advertise) == ("0.0.0.0:7004", "127.0.0.1:7004")
 
 
 def test_a_wildcard_address_is_not_handed_out(trio, tmp_path):
@@ -119,3 +149,21 @@ def test_settings_are_copied_from_the_source_file(tmp_path: Path, text: str, sha
             shared_tables(path)
     else:
         assert shared_tables(path) == shared
+
+
+@pytest.mark.endure
+async def test_a_restored_node_is_named_where_it_listens_now(tmp_path):
+    async with single_node(tmp_path / "old") as http, http.cluster.client() as client:
+        await client.backup(tmp_path / "backup")
+    restore = ("snapshot", "restore", str(tmp_path / "backup"), str(tmp_path / "n1"), "--node", "n1")
+    assert (await asyncio.to_thread(run, *restore)).exit_code == 0
+    peer, client = unused_address(), unused_address()
+    file = like(tmp_path, node_tables(http.cluster.cluster_id, "n1", peer, client, {}))
+    node = Server(load(file))
+    try:
+        await node.start()
+        words = ("member", "config", "n2", "127.0.0.1:7002", "--like", str(file), "--out", str(tmp_path / "n2.toml"))
+        assert (await asyncio.to_thread(run, *words, "--endpoints", client)).exit_code == 0
+    finally:
+        await node.close()
+    assert load(tmp_path / "n2.toml").peers == {"n1": peer}
