@@ -1,6 +1,6 @@
 """Plain counters and histograms for a node's metrics.
 
-They need no lock, because each object is written and read on one event loop only.
+They need no lock, because each object is written by one thread only.
 """
 
 from __future__ import annotations

@@ -290,6 +290,7 @@ class WiredNode:
                 directory,
                 segment_bytes=settings.segment_bytes,
                 low_bytes=settings.low_bytes,
+                now_ns=ports.clock.monotonic_ns,
                 window=Window(options.window_entries, options.window_bytes),
             )
         check_log_follows(directory.snapshots_path, snapshot, recovered)
@@ -403,10 +404,14 @@ class WiredNode:
 
     def _addresses(self) -> dict[str, str]:
         """Each member's peer address: the address at which it is connected, or else its recorded address."""
+        # Only a peer's connection shows where this node is reached. Without one, the record may be from another
+        # machine, on which a backup was made.
+        alone = self.identity.peer_address and not any(link.connected for link in self.transport.links().values())
         return {
             **self.peers.current(),
             self.identity.node_id: self.identity.peer_address,
             **dict(self.raft.configuration.addresses),
+            **({self.identity.node_id: self.identity.peer_address} if alone else {}),
             **{node: sighting.address for node, sighting in self.transport.sightings().items()},
         }
 
@@ -428,7 +433,11 @@ class WiredNode:
     def disk_status(self) -> Disk:
         log = self.log_store.status()
         segments = log.segment - log.first_segment + 1
-        return Disk(log.free_bytes, log.low, log.reserve_held, log.syncs, log.written_bytes, segments)
+        times = self.log_store.sync_times
+        sync_ms = round(times.typical_s * 1000, 3)
+        return Disk(
+            log.free_bytes, log.low, log.reserve_held, log.syncs, log.written_bytes, segments, sync_ms, times.slow
+        )
 
     async def drain(self) -> None:
         """Begin a planned stop: refuse new work, finish running effects, hand over leadership. Each step is bounded."""

@@ -11,10 +11,12 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import math
 import os
 import stat
+import time
 from collections.abc import Sequence
-from errno import EIO
+from errno import EIO, ESTALE
 from pathlib import Path
 from typing import Protocol
 
@@ -22,6 +24,9 @@ from ..raft.forks import withhold
 from ..raft.fsync import fdatasync, fsync
 
 Buffer = bytes | memoryview
+
+DELETION_CHECK_S = 0.005
+"""A file is checked for deletion at most this often. Each system call makes a busy node's writer wait for the GIL."""
 
 
 class File(Protocol):
@@ -31,7 +36,7 @@ class File(Protocol):
         """Write the buffers in order. Returns the bytes written, which may be fewer."""
 
     def sync_data(self) -> None:
-        """Make the bytes durable, and the size if it grew (``fdatasync``)."""
+        """Make the bytes durable, and the size if it grew (``fdatasync``). Fails if the file has been deleted."""
 
     def sync(self) -> None:
         """Make data and all metadata durable, including a truncation (``fsync``)."""
@@ -107,16 +112,23 @@ def _remaining(buffers: Sequence[Buffer], written: int) -> list[Buffer]:
 class RealFile:
     """An unbuffered :class:`File` over a descriptor."""
 
-    __slots__ = ("_descriptor",)
+    __slots__ = ("_check_at", "_descriptor")
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
+        # Some file systems do not count a file's names. There, a deletion cannot be noticed.
+        self._check_at = 0.0 if os.fstat(descriptor).st_nlink else math.inf
 
     def write_at(self, offset: int, buffers: Sequence[Buffer]) -> int:
         return os.pwritev(self._descriptor, buffers, offset)
 
     def sync_data(self) -> None:
         fdatasync(self._descriptor)
+        # Writing and syncing a deleted file succeeds, but its bytes are lost as soon as it is closed.
+        if (now := time.monotonic()) >= self._check_at:
+            if not os.fstat(self._descriptor).st_nlink:
+                raise OSError(ESTALE, "the file has been deleted")
+            self._check_at = now + DELETION_CHECK_S
 
     def sync(self) -> None:
         fsync(self._descriptor)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from errno import EDQUOT, EIO, ENOSPC, EROFS
+from errno import EDQUOT, EIO, ENOSPC, EROFS, ESTALE
 from pathlib import Path
 
 from ..raft.core.errors import StorageCorrupt, StorageError, StorageFormatUnknown, StorageFull
@@ -14,6 +14,7 @@ _FULL = frozenset({ENOSPC, EDQUOT})
 _NEXT_STEP = {
     EIO: "the device reports errors: check it (dmesg, smartctl) before this node is started again",
     EROFS: "the file system is mounted read-only: check why (dmesg), then remount it and start the node",
+    ESTALE: "the data directory was deleted while the node ran: replace this node; fencepost explain STORAGE_CORRUPT",
 }
 
 

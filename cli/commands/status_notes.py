@@ -146,6 +146,8 @@ def warnings(answers: Answers) -> Iterator[str]:
         if each.disk.low:
             reserve = "" if each.disk.reserve_held else ", and the reserve is used up"
             yield f"{each.node_id} has {each.disk.free_bytes >> 20} MiB left on its disk{reserve}"
+        if each.disk.slow:
+            yield f"{each.node_id} has a slow disk: a sync of its log takes {each.disk.sync_ms:.0f} ms"
         for name, resource in each.resources.items():
             if missing := resource.missing_effects:
                 yield f"the service of resource {name} lacks these effects, whose commands wait: {', '.join(missing)}"

@@ -44,6 +44,11 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "Node {{ $labels.instance }} is low on disk space"}
+      - alert: FencepostDiskSlow
+        expr: fencepost_disk_slow == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "Node {{ $labels.instance }} takes long to sync its log"}
       - alert: FencepostResourceInactive
         expr: max by (job, resource) (fencepost_resource_activation{state="active"}) == 0
         for: 2m

@@ -132,12 +132,16 @@ class Tls(Struct, omit_defaults=True):
 
 
 class Disk(Struct):
+    """The log's disk. `sync_ms` is the typical time of the last few syncs, and is null for nodes before 0.4.0."""
+
     free_bytes: int
     low: bool
     reserve_held: bool
     syncs: int
     written_bytes: int
     segments: int
+    sync_ms: float | None = None
+    slow: bool = False
 
 
 class Clocks(Struct):

@@ -124,6 +124,8 @@ def _disk(out: _Scrape, node: WiredNode) -> None:
     out.gauge("disk_reserve_held", "1 while the reserve file exists.").add(disk.reserve_held)
     out.gauge("log_segments", "Segment files in the log.").add(disk.segments)
     out.counter("log_syncs", "Log records made durable.").add(disk.syncs)
+    out.histogram("log_sync_seconds", "Time to write and sync a log record.").add(node.log_store.sync_times.histogram)
+    out.gauge("disk_slow", "1 while a typical sync of the log takes over a tenth of a second.").add(disk.slow)
     out.counter("log_written_bytes", "Bytes written to the log.").add(disk.written_bytes)
 
 

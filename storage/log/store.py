@@ -8,6 +8,7 @@ or the new one.
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Callable
 from pathlib import Path
 from queue import Empty, SimpleQueue
@@ -38,6 +39,7 @@ from .segments import (
 )
 from .spare import Spare
 from .state import LogStateTracker
+from .sync_times import SyncTimes
 from .tail import LogTail
 from .write_order import WriteOrder
 
@@ -90,9 +92,16 @@ class FileLogStore:
     """
 
     def __init__(
-        self, tail: LogTail, tracker: LogStateTracker, index: EntryIndex, reader: EntryReader, seal_after_s: float
+        self,
+        tail: LogTail,
+        tracker: LogStateTracker,
+        index: EntryIndex,
+        reader: EntryReader,
+        seal_after_s: float,
+        sync_times: SyncTimes,
     ):
         """Made by :meth:`open`."""
+        self.sync_times = sync_times
         self._tail = tail
         self._seal_after_s = seal_after_s
         self._queue: SimpleQueue[Persist | None] = SimpleQueue()
@@ -125,6 +134,7 @@ class FileLogStore:
         seal_after_s: float = SEAL_AFTER_S,
         window: Window = ALL,
         low_bytes: int = DEFAULT_LOW_BYTES,
+        now_ns: Callable[[], int] = time.monotonic_ns,
     ) -> tuple[FileLogStore, Recovered]:
         """Recover the log of an open data directory and make it ready for appending.
 
@@ -155,7 +165,7 @@ class FileLogStore:
             space=DiskSpace(disk, log_path, directory.reserve, spare, low_bytes=low_bytes, spare_bytes=segment_bytes),
         )
         reader = EntryReader(disk, log_path, loaded.entry_index)
-        store = cls(tail, loaded.tracker, loaded.entry_index, reader, seal_after_s)
+        store = cls(tail, loaded.tracker, loaded.entry_index, reader, seal_after_s, SyncTimes(now_ns))
         try:
             store._make_ready(loaded)
         except BaseException:
@@ -309,7 +319,9 @@ class FileLogStore:
             return
         pieces, sequence, closing = self._collect(write)
         tail = self._tail
+        self.sync_times.begin()
         offset = tail.append(RecordType.WRITES, *pieces)
+        self.sync_times.end()
         self._index.written(tail.segment.header.number, offset, self._collected)
         self._sealed = False
         self._syncs += 1

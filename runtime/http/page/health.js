@@ -67,6 +67,7 @@ function* nodeFindings(cluster) {
     if (node.history?.excluded) yield [name, " is excluded: ", node.history.excluded];
     for (const reason of Object.values(node.history?.conflicts ?? {})) yield [name, " has a conflict: ", reason];
     if (node.disk.low) yield [name, " is low on disk space."];
+    if (node.disk.slow) yield [name, ` has a slow disk: a sync of its log takes ${Math.round(node.disk.sync_ms)} ms.`];
     if (node.state_digest?.differences) {
       yield ["The state of ", name, " differs from another node's: ", code("fencepost explain STATE_DIVERGED")];
     }
