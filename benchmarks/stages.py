@@ -39,6 +39,7 @@ from fencepost.raft.outbox.transitions import AttemptVerdict
 from fencepost.raft.ports import Answer, Attempt, SubmitRequest, Wait
 from fencepost.resources.sqlite.adapter import SqliteResource
 from fencepost.resources.sqlite.effect import SqliteEffect
+from fencepost.resources.sqlite.settings import Settings as SqliteSettings
 from fencepost.runtime.operation_ids import new_operation_id
 from fencepost.runtime.process import settle_process
 from fencepost.transport.wire.codec import FrameType, decode_body, encode_answers, encode_message, encode_submit
@@ -149,13 +150,13 @@ async def carry_out(
 async def run(batch: int, rounds: int, directory: Path) -> None:
     meter = Meter(batch * rounds)
     raft, machine = leading_raft(), OutboxMachine()
-    ledger = SqliteResource(
-        "ledger",
-        directory / "ledger.db",
-        {"credit": SqliteEffect("INSERT INTO entries(account, cents) VALUES (:account, :cents)")},
-        cluster_id="stages",
+    settings = SqliteSettings(
+        name="ledger",
+        path=directory / "ledger.db",
+        effects={"credit": SqliteEffect("INSERT INTO entries(account, cents) VALUES (:account, :cents)")},
         schema="CREATE TABLE IF NOT EXISTS entries(account TEXT NOT NULL, cents INTEGER NOT NULL)",
     )
+    ledger = SqliteResource(settings, "stages")
     await ledger.open()
     await ledger.claim(TOKEN, "n1")
     settle_process()

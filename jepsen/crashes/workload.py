@@ -13,8 +13,10 @@ from random import Random
 from ...raft.core.errors import StorageError
 from ...raft.core.events import Persist
 from ...raft.ports import AttemptStatus
-from ...resources.sqlite.adapter import SqliteEffect, SqliteResource
+from ...resources.sqlite.adapter import SqliteResource
 from ...resources.sqlite.connection import SqliteConnection
+from ...resources.sqlite.effect import SqliteEffect
+from ...resources.sqlite.settings import Settings as SqliteSettings
 from ...storage.directory.identity import DataDirectory
 from ...storage.disk import Disk
 from ...storage.log import segments
@@ -216,9 +218,8 @@ class Resource:
     def __init__(self, path: Path) -> None:
         effects = {EFFECT: SqliteEffect("INSERT INTO entries VALUES (:operation_id)")}
         self._runner = asyncio.Runner()
-        self._resource = SqliteResource(
-            RESOURCE, path, effects, cluster_id=CLUSTER_ID, schema=SCHEMA, time_ns=lambda: 0
-        )
+        settings = SqliteSettings(name=RESOURCE, path=path, effects=effects, schema=SCHEMA)
+        self._resource = SqliteResource(settings, CLUSTER_ID, time_ns=lambda: 0)
         self._resource._connection = _ExclusiveConnection(RESOURCE, path, schema=SCHEMA, busy_timeout_ms=0)
 
     def __enter__(self) -> Resource:

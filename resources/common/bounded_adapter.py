@@ -11,7 +11,6 @@ from ...raft.core.token import FencingToken
 from ...raft.ports import Attempt, AttemptOutcome, Fence
 from .adapter import LedgerAdapter, fence_of
 from .bounded_ledger import Apply, BoundedLedger
-from .errors import misconfigured
 from .ledger import check_kept, log_refusal
 
 T = TypeVar("T")
@@ -27,10 +26,6 @@ class BoundedAdapter(LedgerAdapter):
 
     @abstractmethod
     async def _record_refusal(self, token: FencingToken, holder: str, operations: list[str], code: str) -> None: ...
-
-    def _check_capacity(self, kept: int) -> None:
-        if kept < self.batch_limit:
-            raise misconfigured(self.name, f"it keeps {kept} operations, fewer than one batch of {self.batch_limit}")
 
     async def claim(self, token: FencingToken, holder: str) -> Fence | None:
         def change(ledger: BoundedLedger, _: Apply) -> Fence | None:

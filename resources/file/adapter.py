@@ -7,10 +7,9 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
-from pathlib import Path
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from ...raft.core.errors import (
     Outcome,
@@ -26,11 +25,13 @@ from ..common.outcomes import failed, succeeded, unknown_effect, waits
 from ..common.payload_template import NotBindable
 from ..common.query import UNKNOWN
 from .calls import Calls
-from .effect import Deferred, FileEffect, Plan, Step
+from .effect import Deferred, Plan
 from .state import State
 from .store import FileStore
 
-__all__ = ["FileEffect", "FileResource"]
+if TYPE_CHECKING:
+    from .settings import Settings
+
 
 T = TypeVar("T")
 
@@ -38,8 +39,8 @@ T = TypeVar("T")
 class FileResource(BoundedAdapter):
     """A resource of kind ``file`` (``raft.ports.Resource``).
 
-    ``path`` is the folder, created if missing. It deduplicates the latest ``kept`` operations and reports older
-    ones as in doubt. ``calls`` is the operating system.
+    It deduplicates the latest ``kept`` operations and reports older ones as in doubt. ``calls`` is the operating
+    system.
     """
 
     kind = "file"
@@ -47,24 +48,17 @@ class FileResource(BoundedAdapter):
 
     def __init__(
         self,
-        name: str,
-        path: Path | str,
-        effects: Mapping[str, FileEffect],
-        *,
+        settings: Settings,
         cluster_id: str,
-        batch_limit: int = 256,
-        kept: int = 1024,
+        *,
         time_ns: Callable[[], int] = time.time_ns,
         calls: Calls | None = None,
     ) -> None:
-        super().__init__(name, effects, cluster_id, batch_limit, time_ns)
-        self._check_capacity(kept)
-        self._path = os.path.abspath(path)
-        self._steps = {
-            effect: [Step(name, effect, words) for words in definition.steps] for effect, definition in effects.items()
-        }
-        self._store = FileStore(name, self._path, cluster_id, kept, calls or Calls())
-        self._thread = ResourceThread(name)
+        super().__init__(settings.name, settings.effects, cluster_id, settings.batch_limit, time_ns)
+        self._path = os.path.abspath(settings.path)
+        self._steps = {name: settings.compile(name, effect) for name, effect in settings.effects.items()}
+        self._store = FileStore(self.name, self._path, cluster_id, settings.kept, calls or Calls())
+        self._thread = ResourceThread(self.name)
 
     async def open(self) -> None:
         """Create missing folders and check that the state file is readable."""

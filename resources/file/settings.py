@@ -25,11 +25,9 @@ class Settings(BoundedLedgerSettings):
     path: Path = setting("path", PATH, "the directory, created if missing; all nodes must share it")
 
     def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
-        return FileResource(
-            self.name, self.path, self.effects, cluster_id=cluster_id, batch_limit=self.batch_limit, kept=self.kept
-        )
+        return FileResource(self, cluster_id)
 
-    def compile(self, name: str, effect: FileEffect) -> object:
+    def compile(self, name: str, effect: FileEffect) -> list[Step]:
         return [Step(self.name, name, words) for words in effect.steps]
 
     async def read_ledger(self, environment: Mapping[str, str]) -> Ledger:

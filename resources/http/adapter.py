@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING
 from urllib.parse import urljoin
 
 from ...raft.core.errors import ModeRefused
@@ -29,29 +30,29 @@ from ...raft.ports import (
 from ...raft.values import parse
 from ..common.adapter import LocalFenceAdapter
 from ..common.errors import misconfigured, unavailable
-from ..common.http_client import HttpClient
+from ..common.http_client import HttpClient, uses_tls
 from ..common.http_request import HEADER_VALUE, InvalidRequest, NoAnswer, NotSent, Reply
 from ..common.http_secrets import Secrets, origin
 from ..common.modes import check_step
 from ..common.outcomes import doubt, failed, replayed, unknown, unknown_effect
 from ..common.payload_template import NotBindable, Values
 from ..common.query import Lookup, past_horizon
-from ..common.tls import ClientTls
-from .answer import CONFLICTS, StoredErrors, is_busy, outcome_of
-from .effect import HttpEffect, RequestTemplate, joined, key_of
-from .headers import Headers, as_sent
+from .answer import StoredErrors, is_busy, outcome_of
+from .effect import RequestTemplate, joined, key_of
+from .headers import as_sent
 from .proxied import ProxyLink, fence_headers
 from .remedies import remedy_for
 
-__all__ = ["HttpEffect", "HttpResource"]
+if TYPE_CHECKING:
+    from .settings import Settings
 
-_HOUR_NS = 3_600_000_000_000
+
 _SPARE_CONNECTIONS = 4
 """Extra connections for claims and queries, which do not count towards ``concurrency``."""
 
 
 class HttpResource(LocalFenceAdapter):
-    """A resource of kind ``http``. :class:`.settings.Settings` describes the arguments.
+    """A resource of kind ``http``.
 
     Normally the claimed token is kept only in this process. With ``proxied``, a fencepost proxy stores it durably, and
     the guarantee depends on that proxy's configuration.
@@ -67,64 +68,40 @@ class HttpResource(LocalFenceAdapter):
 
     def __init__(
         self,
-        name: str,
-        url: str,
-        effects: Mapping[str, HttpEffect],
-        *,
+        settings: Settings,
         cluster_id: str,
-        authorization: str = "",
-        authorization_header: str = "Authorization",
-        headers: Headers = (),
-        secret_headers: Headers = (),
-        send_trace: bool = True,
-        tls: ClientTls | None = None,
-        forward_proxy: str = "",
-        key_header: str = "Idempotency-Key",
-        key_quotes: bool = True,
-        horizon_ns: int = 23 * _HOUR_NS,
-        stored_errors: int = 0,
-        conflict: str = "in-progress",
-        proxied: bool = False,
-        concurrency: int = 16,
-        connect_ns: int = 3_000_000_000,
-        answer_ns: int = 30_000_000_000,
-        answer_bytes_max: int = 32 << 10,
+        environment: Mapping[str, str],
+        *,
         time_ns: Callable[[], int] = time.time_ns,
     ) -> None:
-        if not authorization.isascii() or not authorization.isprintable():
-            raise misconfigured(name, "its authorization contains characters that a header cannot carry")
-        if conflict not in CONFLICTS:
-            raise misconfigured(name, f"conflict must be one of {', '.join(CONFLICTS)}")
-        super().__init__(name, effects, cluster_id, concurrency)
-        self._url = url
+        super().__init__(settings.name, settings.effects, cluster_id, settings.concurrency)
+        self._settings = settings
+        name, effects = self.name, settings.effects
+        url = self._url = settings.address(environment)
+        forward_proxy = settings.proxy_address(environment)
+        secret_headers = settings.secret_headers(environment)
+        tls = settings.client_tls(name, encrypted=uses_tls(url, forward_proxy))
         self._templates = {effect: RequestTemplate(name, effect, each) for effect, each in effects.items()}
-        if authorization:
-            secret_headers += ((authorization_header, authorization),)
-        self._headers = {header: as_sent(value.strip()) for header, value in (*headers, *secret_headers)}
+        self._headers = {header: as_sent(value.strip()) for header, value in (*settings.headers, *secret_headers)}
         for header, value in self._headers.items():
             if not HEADER_VALUE.fullmatch(value):
                 raise misconfigured(name, f"its header {header} contains characters that HTTP does not allow")
-        self._send_trace = send_trace
-        self._key_header = key_header
-        self._key_quotes = key_quotes
-        self.retry_horizon_ns = horizon_ns
-        self._stored = StoredErrors(stored_errors)
-        self._conflict = conflict
+        self.retry_horizon_ns = settings.horizon_ns
+        self._stored = StoredErrors(settings.stored_errors)
         paths = (f"{each.path} {each.query}" for each in effects.values())
         self._secrets = Secrets(url, (value for _, value in secret_headers), paths)
-        self._answer_bytes_max = answer_bytes_max
         self._client = HttpClient(
             name,
             self.kind,
             url,
-            connect_ns=connect_ns,
-            answer_ns=answer_ns,
-            connections=concurrency + _SPARE_CONNECTIONS,
-            body_bytes_max=answer_bytes_max,
+            connect_ns=settings.connect_timeout_ns,
+            answer_ns=settings.answer_timeout_ns,
+            connections=settings.concurrency + _SPARE_CONNECTIONS,
+            body_bytes_max=settings.answer_bytes_max,
             tls=tls,
             forward_proxy=forward_proxy,
         )
-        self._proxy = ProxyLink(name, url, self._client) if proxied else None
+        self._proxy = ProxyLink(name, url, self._client) if settings.proxied else None
         self._time_ns = time_ns
 
     @property
@@ -184,7 +161,7 @@ class HttpResource(LocalFenceAdapter):
             return unknown_effect(attempt)
         try:
             request = template.bind(attempt)
-            key = key_of(attempt.operation_id, quotes=self._key_quotes)
+            key = key_of(attempt.operation_id, quotes=self._settings.key_quotes)
         except NotBindable as reason:
             return failed(reason)
         if attempt.age_ns > self.retry_horizon_ns and (known := past_horizon(attempt, await self._ask(attempt))):
@@ -192,12 +169,12 @@ class HttpResource(LocalFenceAdapter):
         headers = {
             **self._headers,
             **request.headers,
-            self._key_header: key,
+            self._settings.key_header: key,
             "Content-Type": template.content_type,
             # The fencing headers are for APIs that check tokens themselves.
             **fence_headers(self._cluster_id, token, holder),
         }
-        if self._send_trace and attempt.metadata and not any(name.lower() in TRACE_KEYS for name in headers):
+        if self._settings.send_trace and attempt.metadata and not any(name.lower() in TRACE_KEYS for name in headers):
             headers |= trace_context(attempt.metadata)
         try:
             reply = await self._send(template.method, joined(self._url, request.path), headers, request.body)
@@ -231,7 +208,9 @@ class HttpResource(LocalFenceAdapter):
             # If the proxy reports the request as in doubt, it will never resend it. Ask the API whether it was applied.
             lookup = await self._ask(attempt) if outcome.status is AttemptStatus.DOUBT else Lookup()
             return replayed(lookup.result) if lookup.found is Found.APPLIED else outcome
-        outcome = outcome_of(reply, self._answer_bytes_max, self._time_ns(), self._secrets, self._conflict)
+        outcome = outcome_of(
+            reply, self._settings.answer_bytes_max, self._time_ns(), self._secrets, self._settings.conflict
+        )
         if not self._stored.is_stored(attempt.operation_id, reply) or outcome.status is not AttemptStatus.UNKNOWN:
             return outcome
         why = f"the API keeps this answer under the key: {outcome.error}"
@@ -262,7 +241,7 @@ class HttpResource(LocalFenceAdapter):
             return Lookup(error=self._secrets.hide(str(error)), transient=True)
         if reply.status in (404, 410):
             return Lookup(Found.NOT_APPLIED)
-        outcome = outcome_of(reply, self._answer_bytes_max, self._time_ns(), self._secrets)
+        outcome = outcome_of(reply, self._settings.answer_bytes_max, self._time_ns(), self._secrets)
         if outcome.status is not AttemptStatus.SUCCEEDED:
             transient = reply.status >= 500 or reply.status in (401, 407) or is_busy(reply)
             return Lookup(error=outcome.error, transient=transient)

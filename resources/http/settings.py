@@ -11,7 +11,6 @@ from ...raft.core.options import SECOND
 from ...raft.ports import Guarantee, Resource
 from ...raft.settings import BOOL, DURATION, NAME, choice, count, setting, size
 from ..common.errors import misconfigured
-from ..common.http_client import uses_tls
 from ..common.http_request import basic_credentials
 from ..common.registration import Finding
 from ..common.shared_settings import VARIABLE, http_url, parse_http_url, secret_key
@@ -105,36 +104,26 @@ class Settings(TlsSettings):
         except ValueError as error:
             raise misconfigured(self.name, f"the url in {variable}: {error}", f"correct {variable}") from None
 
-    def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
+    def address(self, environment: Mapping[str, str]) -> str:
         url = self.url or self._secret_url(environment, self.url_env, with_path=True)
         secret_names = [self.authorization_env and self.authorization_header, *(name for name, _ in self.headers_env)]
         if basic_credentials(url) and "authorization" in map(str.lower, secret_names):
             problem = f"the user and password in {self.url_env} would replace the configured Authorization header"
             raise misconfigured(self.name, problem, "remove either them or the header's setting")
-        forward_proxy = self.forward_proxy or self._secret_url(environment, self.forward_proxy_env, with_path=False)
-        return HttpResource(
-            self.name,
-            url,
-            self.effects,
-            cluster_id=cluster_id,
-            authorization=self.authorization_env and self.secret(environment, self.authorization_env),
-            authorization_header=self.authorization_header,
-            headers=self.headers,
-            secret_headers=tuple((name, self.secret(environment, variable)) for name, variable in self.headers_env),
-            tls=self.client_tls(self.name, encrypted=uses_tls(url, forward_proxy)),
-            send_trace=self.send_trace,
-            forward_proxy=forward_proxy,
-            key_header=self.key_header,
-            key_quotes=self.key_quotes,
-            horizon_ns=self.horizon_ns,
-            stored_errors=self.stored_errors,
-            conflict=self.conflict,
-            proxied=self.proxied,
-            concurrency=self.concurrency,
-            answer_bytes_max=self.answer_bytes_max,
-            connect_ns=self.connect_timeout_ns,
-            answer_ns=self.answer_timeout_ns,
-        )
+        return url
+
+    def proxy_address(self, environment: Mapping[str, str]) -> str:
+        return self.forward_proxy or self._secret_url(environment, self.forward_proxy_env, with_path=False)
+
+    def secret_headers(self, environment: Mapping[str, str]) -> Headers:
+        authorization = self.authorization_env and self.secret(environment, self.authorization_env)
+        headers = tuple((name, self.secret(environment, variable)) for name, variable in self.headers_env)
+        if not authorization.isascii() or not authorization.isprintable():
+            raise misconfigured(self.name, "its authorization contains characters that a header cannot carry")
+        return (*headers, (self.authorization_header, authorization)) if authorization else headers
+
+    def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
+        return HttpResource(self, cluster_id, environment)
 
     def compile(self, name: str, effect: HttpEffect) -> object:
         return RequestTemplate(self.name, name, effect)

@@ -6,7 +6,7 @@ import base64
 import time
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ...raft.core.options import SECOND
 from ...raft.core.token import FencingToken
@@ -20,6 +20,9 @@ from ..common.outcomes import doubt, failed, unknown, unknown_effect, waits
 from ..common.payload_template import NotBindable
 from .connection import Connection, Denied, NoAnswer, NotDelivered, Pool
 from .message import MessageTemplate, message_id, overlaps
+
+if TYPE_CHECKING:
+    from .settings import Settings
 
 _TOO_LARGE = (10054, 10097)
 """JetStream's error codes for a message or header over the stream's limit."""
@@ -47,19 +50,14 @@ class NatsResource(LocalFenceAdapter):
     Retries normally end earlier, at half of the stream's duplicate window, which has to be read from the server.
     """
 
-    def __init__(
-        self,
-        name: str,
-        stream: str,
-        templates: Mapping[str, MessageTemplate],
-        pool: Pool,
-        cluster_id: str,
-        concurrency: int,
-    ) -> None:
-        super().__init__(name, templates, cluster_id, concurrency)
-        self._stream = stream
-        self._templates = templates
-        self._pool = pool
+    def __init__(self, settings: Settings, cluster_id: str, environment: Mapping[str, str]) -> None:
+        super().__init__(settings.name, settings.effects, cluster_id, settings.concurrency)
+        self._stream = settings.stream
+        # NATS may negotiate TLS whether the URL starts with nats:// or tls://.
+        tls = settings.client_tls(self.name, encrypted=True)
+        url = settings.address(environment)
+        self._pool = Pool(self.name, url, settings.connect_timeout_ns, settings.answer_timeout_ns, tls)
+        self._templates = {name: settings.compile(name, effect) for name, effect in settings.effects.items()}
         self._subjects: list[str] = []
         self._window_ns = 0
 

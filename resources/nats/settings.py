@@ -12,7 +12,6 @@ from ...raft.settings import DURATION, NAME, TEXT, count, setting
 from ..common.shared_settings import ServerSettings
 from ..common.tls import TlsSettings
 from .adapter import NatsResource
-from .connection import Pool
 from .message import MessageTemplate
 
 
@@ -40,11 +39,7 @@ class Settings(ServerSettings, TlsSettings):
     answer_timeout_ns: int = setting("answer_timeout", DURATION, "how long one answer may take", default=5 * SECOND)
 
     def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
-        # NATS may negotiate TLS whether the URL starts with nats:// or tls://.
-        tls = self.client_tls(self.name, encrypted=True)
-        pool = Pool(self.name, self.address(environment), self.connect_timeout_ns, self.answer_timeout_ns, tls)
-        templates = {name: self.compile(name, effect) for name, effect in self.effects.items()}
-        return NatsResource(self.name, self.stream, templates, pool, cluster_id, self.concurrency)
+        return NatsResource(self, cluster_id, environment)
 
     def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         if "@" in self.url:  # in NATS, a user name without a password is a secret token

@@ -11,7 +11,7 @@ import contextlib
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ...raft.core.errors import FenceError
 from ...raft.core.token import FencingToken
@@ -33,18 +33,19 @@ from ..common.sql_ledger import (
     refusable,
     refusal_row,
 )
-from ..common.tls import TlsFiles
 from . import tables
 from .batch import Batch
 from .catalog import Catalog, Migrated
 from .connection import PostgresBounds, Session
-from .effect import PostgresEffect, Statement
+from .effect import Statement
 from .errors import sqlstate
 from .guard import Guard
 from .ledger_connection import LedgerConnection
 from .tables import Dedupe
 
-__all__ = ["Dedupe", "PostgresBounds", "PostgresEffect", "PostgresResource"]
+if TYPE_CHECKING:
+    from .settings import Settings
+
 
 _log = get_logger(__name__)
 
@@ -56,38 +57,36 @@ RELEASE_TIMEOUT_S = 600
 
 
 class PostgresResource(LedgerAdapter):
-    """A resource of kind ``postgres``. :class:`.settings.Settings` describes the arguments."""
+    """A resource of kind ``postgres``."""
 
     kind = "postgres"
 
     def __init__(
         self,
-        name: str,
-        url: str,
-        effects: Mapping[str, PostgresEffect],
-        *,
+        settings: Settings,
         cluster_id: str,
-        schema: str = "",
-        dedupe: Dedupe = Dedupe.TABLE,
-        lane_results: int = 256,
-        batch_limit: int = 256,
-        bounds: PostgresBounds | None = None,
-        tls: TlsFiles | None = None,
+        environment: Mapping[str, str],
+        *,
         time_ns: Callable[[], int] = time.time_ns,
     ) -> None:
-        super().__init__(name, effects, cluster_id, batch_limit, time_ns)
-        self.dedupe = dedupe
-        self.dedupes_by_position = dedupe is Dedupe.ORDERED_LANE
-        self._lane_results = lane_results
-        self._statements = {effect: Statement(name, effect, definition.sql) for effect, definition in effects.items()}
+        super().__init__(settings.name, settings.effects, cluster_id, settings.batch_limit, time_ns)
+        self._settings = settings
+        name = self.name
+        self.dedupes_by_position = settings.dedupe == Dedupe.ORDERED_LANE.value
+        self._statements = {effect: Statement(name, effect, each.sql) for effect, each in settings.effects.items()}
         self._connection = LedgerConnection(
             name,
-            url,
-            schema=schema,
+            settings.address(environment),
+            schema=settings.schema,
             statements=[statement.sql for statement in self._statements.values()],
-            lanes_ordered=dedupe is Dedupe.ORDERED_LANE,
-            bounds=bounds or PostgresBounds(),
-            tls=tls or TlsFiles(),
+            lanes_ordered=self.dedupes_by_position,
+            bounds=PostgresBounds(
+                settings.connect_timeout_ns,
+                settings.statement_timeout_ns,
+                settings.lock_timeout_ns,
+                settings.idle_timeout_ns,
+            ),
+            tls=settings,
         )
         self._catalog = Catalog(name, self._statements.values())
         self._grown: Counter[str] = Counter()
@@ -153,7 +152,7 @@ class PostgresResource(LedgerAdapter):
         each lane was pruned.
         """
         async with self._lock, self._fenced(token, holder) as (connection, _, newest):
-            begin, in_lanes = self._claimed.pruned, self.dedupe is Dedupe.TABLE
+            begin, in_lanes = self._claimed.pruned, not self.dedupes_by_position
             found = await connection.fetch(tables.READ_OLDEST, self.name, token.incarnation, begin, limit, in_lanes)
             pruned = choose_pruned([Row(*row) for row in found], below=below, newest=newest, begin=begin, limit=limit)
             await connection.execute(tables.DELETE_OPERATIONS, self.name, pruned.expired)
@@ -327,7 +326,7 @@ class PostgresResource(LedgerAdapter):
             return await self._catalog.verify(connection, tables.WRITE_OPERATIONS, *row)
         lanes = list(batch.moved), list(batch.moved.values())
         newest = await self._catalog.verify(connection, tables.WRITE_OPERATIONS_AND_LANES, *row, *lanes)
-        if self.dedupe is Dedupe.ORDERED_LANE:
+        if self.dedupes_by_position:
             await self._forget(connection, batch)
         return newest
 
@@ -338,10 +337,10 @@ class PostgresResource(LedgerAdapter):
         """
         grown = self._grown
         grown.update(attempt.lane for attempt, _ in batch.applied if attempt.lane)
-        due = [lane for lane in batch.moved if grown[lane] * 2 >= self._lane_results]
+        due = [lane for lane in batch.moved if grown[lane] * 2 >= self._settings.lane_results]
         if len(grown) > LANES_COUNTED_MAX:
             due = list(grown)
         if due:
-            await connection.execute(tables.FORGET_LANES, self.name, due, self._lane_results)
+            await connection.execute(tables.FORGET_LANES, self.name, due, self._settings.lane_results)
             for lane in due:
                 del grown[lane]

@@ -13,8 +13,9 @@ from ..common.ledger import Ledger
 from ..common.server_url import is_malformed
 from ..common.shared_settings import ServerSettings, less_than_a_batch
 from ..common.tls import TlsSettings
-from .adapter import PostgresBounds, PostgresResource
+from .adapter import PostgresResource
 from .audit import read_ledger
+from .connection import PostgresBounds
 from .effect import PostgresEffect, Statement
 from .tables import Dedupe
 from .tls import ssl_mode
@@ -58,23 +59,7 @@ class Settings(TlsSettings, ServerSettings):
     )
 
     def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
-        return PostgresResource(
-            self.name,
-            self.address(environment),
-            self.effects,
-            cluster_id=cluster_id,
-            schema=self.schema,
-            dedupe=Dedupe(self.dedupe),
-            lane_results=self.lane_results,
-            batch_limit=self.batch_limit,
-            tls=self,
-            bounds=PostgresBounds(
-                connect_ns=self.connect_timeout_ns,
-                statement_ns=self.statement_timeout_ns,
-                lock_ns=self.lock_timeout_ns,
-                idle_ns=self.idle_timeout_ns,
-            ),
-        )
+        return PostgresResource(self, cluster_id, environment)
 
     def address(self, environment: Mapping[str, str]) -> str:
         url = super().address(environment)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ...raft.core.token import FencingToken
 from ...raft.logs import get_logger
@@ -30,18 +30,19 @@ from ..common.outcomes import (
 )
 from ..common.payload_template import NotBindable
 from ..common.query import UNKNOWN, answer
-from ..common.tls import ClientTls
 from . import script as script
 from .connection import RedisConnection
-from .effect import RedisEffect, Template, result_json
+from .effect import Template, result_json
 
-__all__ = ["RedisEffect", "RedisResource"]
+if TYPE_CHECKING:
+    from .settings import Settings
+
 
 _log = get_logger(__name__)
 
 
 class RedisResource(LedgerAdapter):
-    """A resource of kind ``redis``. :class:`.settings.Settings` describes the arguments.
+    """A resource of kind ``redis``.
 
     A command that may have been applied is not retried after three quarters of ``forget_after_ns``. The guarantee
     depends on the server's settings, which are read at every connection and claim. It also depends on whether the
@@ -56,48 +57,38 @@ class RedisResource(LedgerAdapter):
 
     def __init__(
         self,
-        name: str,
-        url: str,
-        effects: Mapping[str, RedisEffect],
-        *,
+        settings: Settings,
         cluster_id: str,
-        batch_limit: int = 128,
-        forget_after_ns: int = 0,
-        assume_durable: bool = False,
-        assume_no_failover: bool = False,
-        tls: ClientTls | None = None,
-        connect_ns: int = 3_000_000_000,
-        answer_ns: int = 5_000_000_000,
+        environment: Mapping[str, str],
+        *,
         time_ns: Callable[[], int] = time.time_ns,
     ) -> None:
-        super().__init__(name, effects, cluster_id, batch_limit, time_ns)
-        self._forget_after_ns = forget_after_ns
-        self._assume_no_failover = assume_no_failover
-        self.dedupes_by_position = forget_after_ns > 0
+        super().__init__(settings.name, settings.effects, cluster_id, settings.batch_limit, time_ns)
+        self._settings = settings
+        name = self.name
+        self.dedupes_by_position = settings.forget_after_ns > 0
         prefix = script.key_prefix(name)
         self._keys = [prefix + key for key in script.KEYS]
-        self._templates = {
-            effect: Template(name, effect, definition.commands) for effect, definition in effects.items()
-        }
+        self._templates = {effect: Template(name, effect, each.commands) for effect, each in settings.effects.items()}
         undo = sorted({needed for each in self._templates.values() for needed in each.undo_commands})
         probes = [(command, f"{prefix}probe", *rest) for command, *rest in map(str.split, undo)]
         self._connection = RedisConnection(
             name,
-            url,
-            connect_ns=connect_ns,
-            answer_ns=answer_ns,
-            assume_durable=assume_durable,
+            settings.address(environment),
+            connect_ns=settings.connect_timeout_ns,
+            answer_ns=settings.answer_timeout_ns,
+            assume_durable=settings.assume_durable,
             undo_probes=probes,
-            tls=tls,
+            tls=settings.tls(environment),
         )
         self._lock = asyncio.Lock()
         self._warned = ""
 
     @property
     def guarantee_reason(self) -> str:
-        if self._forget_after_ns:
+        if self._settings.forget_after_ns:
             return "operations are forgotten after a while (forget_after)"
-        if self._connection.replicated and not (self._assume_no_failover or self._connection.shortfall):
+        if self._connection.replicated and not (self._settings.assume_no_failover or self._connection.shortfall):
             return (
                 "the server is replicated, and a failover can lose acknowledged effects and the fence; if no replica "
                 "is ever promoted, set assume_no_failover = true"
@@ -141,7 +132,7 @@ class RedisResource(LedgerAdapter):
         if claimed is None:
             return UNKNOWN
         if not record:
-            return UNKNOWN if partial or self._forget_after_ns else answer(attempt, None, claimed)
+            return UNKNOWN if partial or self._settings.forget_after_ns else answer(attempt, None, claimed)
         kept = script.unpack(record)
         return answer(attempt, Known(kept[script.RECORD_DIGEST], result_json(kept[script.RECORD_RESULT])), claimed)
 
@@ -182,7 +173,7 @@ class RedisResource(LedgerAdapter):
                 commands = template.bind(attempt)
             except NotBindable as reason:
                 status, error = script.FAILED, str(reason)
-        if self._forget_after_ns and attempt.age_ns > self._forget_after_ns * 3 // 4:
+        if self._settings.forget_after_ns and attempt.age_ns > self._settings.forget_after_ns * 3 // 4:
             # Retries stop well before the ledger's record expires. The margin allows for clock error, because records
             # expire by the leaders' wall clocks and not by cluster time.
             status, error = script.DOUBTFUL, "an earlier attempt may have been applied, and be forgotten (forget_after)"
@@ -199,7 +190,7 @@ class RedisResource(LedgerAdapter):
             holder,
             str(now_ns),
             "" if self._claimed.token is None else script.token_text(self._claimed.token),
-            str((now_ns - self._forget_after_ns) // 1_000_000) if self._forget_after_ns else "",
+            str((now_ns - self._settings.forget_after_ns) // 1_000_000) if self._settings.forget_after_ns else "",
             b"" if attempts is None else script.pack(attempts),
         ]
         code, *fence, answers, replication = await self._connection.evaluate(script.SCRIPT, self._keys, words)

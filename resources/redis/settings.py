@@ -42,25 +42,13 @@ class Settings(ServerSettings, TlsSettings):
     answer_timeout_ns: int = setting("answer_timeout", DURATION, "how long one answer may take", default=5 * SECOND)
 
     def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
-        return RedisResource(
-            self.name,
-            self.address(environment),
-            self.effects,
-            cluster_id=cluster_id,
-            batch_limit=self.batch_limit,
-            forget_after_ns=self.forget_after_ns,
-            assume_durable=self.assume_durable,
-            assume_no_failover=self.assume_no_failover,
-            tls=self._tls(environment),
-            connect_ns=self.connect_timeout_ns,
-            answer_ns=self.answer_timeout_ns,
-        )
+        return RedisResource(self, cluster_id, environment)
 
     def compile(self, name: str, effect: RedisEffect) -> object:
         return Template(self.name, name, effect.commands)
 
     async def read_ledger(self, environment: Mapping[str, str]) -> Ledger:
-        return await read_ledger(self.address(environment), self.name, self._tls(environment))
+        return await read_ledger(self.address(environment), self.name, self.tls(environment))
 
-    def _tls(self, environment: Mapping[str, str]) -> ClientTls:
+    def tls(self, environment: Mapping[str, str]) -> ClientTls:
         return self.client_tls(self.name, encrypted=self.address(environment).startswith(("rediss:", "valkeys:")))

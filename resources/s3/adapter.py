@@ -9,7 +9,7 @@ import asyncio
 import secrets
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
@@ -25,11 +25,12 @@ from ..common.ledger import StoredFence
 from ..common.outcomes import failed, succeeded, unknown_effect, waits
 from ..common.payload_template import NotBindable
 from ..common.query import UNKNOWN
-from .effect import S3Effect, Step, run_all
-from .object import S3Object, S3Place
-from .signature import Credentials
+from .effect import Step, run_all
+from .object import S3Object
 
-__all__ = ["Credentials", "S3Effect", "S3Place", "S3Resource"]
+if TYPE_CHECKING:
+    from .settings import Settings
+
 
 T = TypeVar("T")
 
@@ -51,7 +52,7 @@ class _Stored(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class S3Resource(BoundedAdapter):
-    """A resource of kind ``s3``. :class:`.settings.Settings` describes the arguments."""
+    """A resource of kind ``s3``."""
 
     kind = "s3"
     no_modes = (
@@ -61,27 +62,19 @@ class S3Resource(BoundedAdapter):
 
     def __init__(
         self,
-        name: str,
-        place: S3Place,
-        credentials: Credentials,
-        effects: Mapping[str, S3Effect],
-        *,
+        settings: Settings,
         cluster_id: str,
-        batch_limit: int = 256,
-        kept: int = 1024,
-        object_bytes_max: int = 8 << 20,
-        connect_ns: int = 3_000_000_000,
-        answer_ns: int = 10_000_000_000,
+        environment: Mapping[str, str],
+        *,
         time_ns: Callable[[], int] = time.time_ns,
     ) -> None:
-        super().__init__(name, effects, cluster_id, batch_limit, time_ns)
-        self._check_capacity(kept)
-        self._kept = kept
-        self._object_bytes_max = object_bytes_max
-        self._steps = {
-            effect: [Step(name, effect, words) for words in definition.steps] for effect, definition in effects.items()
-        }
-        self._object = S3Object(name, place, credentials, connect_ns, answer_ns, time_ns)
+        super().__init__(settings.name, settings.effects, cluster_id, settings.batch_limit, time_ns)
+        self._settings = settings
+        place, credentials = settings.access(environment)
+        self._steps = {name: settings.compile(name, effect) for name, effect in settings.effects.items()}
+        self._object = S3Object(
+            self.name, place, credentials, settings.connect_timeout_ns, settings.answer_timeout_ns, time_ns
+        )
         self._document = CompareAndSet(self._object)
         self._writer = secrets.token_hex(8)
         self._lock = asyncio.Lock()
@@ -115,12 +108,14 @@ class S3Resource(BoundedAdapter):
 
     async def _ledger(self) -> BoundedLedger:
         async with self._lock:
-            return read_object(self.name, self._kept, (await self._object.read()).data)[1]
+            return read_object(self.name, self._settings.kept, (await self._object.read()).data)[1]
 
     async def _change(self, token: FencingToken, holder: str, change: Change[T]) -> T:
         def decide(data: bytes | None) -> tuple[bytes | None, T]:
-            stored, ledger = read_object(self.name, self._kept, data)
-            answer = change(ledger, _Batch(stored, self._steps, self._object_bytes_max - len(data or b"")).apply)
+            stored, ledger = read_object(self.name, self._settings.kept, data)
+            answer = change(
+                ledger, _Batch(stored, self._steps, self._settings.object_bytes_max - len(data or b"")).apply
+            )
             if not ledger.changed:
                 return None, answer
             after = _Stored(FORMAT, stored.revision + 1, self._writer, ledger.to_builtins(), stored.values)

@@ -13,9 +13,11 @@ from ..common.ledger import Ledger
 from ..common.secret_files import SecretFile
 from ..common.shared_settings import VARIABLE, BoundedLedgerSettings, http_url
 from ..common.tls import TlsSettings
-from .adapter import Credentials, S3Place, S3Resource
+from .adapter import S3Resource
 from .audit import read_ledger
 from .effect import S3Effect, Step
+from .object import S3Place
+from .signature import Credentials
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -54,25 +56,15 @@ class Settings(BoundedLedgerSettings, TlsSettings):
     answer_timeout_ns: int = setting("answer_timeout", DURATION, "how long one answer may take", default=10 * SECOND)
 
     def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
-        return S3Resource(
-            self.name,
-            *self._access(environment),
-            self.effects,
-            cluster_id=cluster_id,
-            batch_limit=self.batch_limit,
-            kept=self.kept,
-            object_bytes_max=self.object_bytes_max,
-            connect_ns=self.connect_timeout_ns,
-            answer_ns=self.answer_timeout_ns,
-        )
+        return S3Resource(self, cluster_id, environment)
 
-    def compile(self, name: str, effect: S3Effect) -> object:
+    def compile(self, name: str, effect: S3Effect) -> list[Step]:
         return [Step(self.name, name, words) for words in effect.steps]
 
     async def read_ledger(self, environment: Mapping[str, str]) -> Ledger:
-        return await read_ledger(*self._access(environment), self.name)
+        return await read_ledger(*self.access(environment), self.name)
 
-    def _access(self, environment: Mapping[str, str]) -> tuple[S3Place, Credentials]:
+    def access(self, environment: Mapping[str, str]) -> tuple[S3Place, Credentials]:
         tls = self.client_tls(self.name, encrypted=not self.endpoint or uses_tls(self.endpoint))
         place = S3Place(self.bucket, self.key or f"fencepost/{self.name}.json", self.region, self.endpoint, tls)
         keys = self.secret(environment, self.access_key_env), self.secret(environment, self.secret_key_env)

@@ -5,31 +5,33 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from ...raft import values
 from ...raft.core.errors import ResourceUnavailable
-from ...raft.core.options import SECOND
 from ...raft.core.token import FencingToken
 from ...raft.logs import get_logger
 from ...raft.metadata import trace_context
 from ...raft.ports import Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
 from ...raft.settings import DURATION, setting
 from ..common.errors import unavailable
-from ..common.handlers import CLAIM_TIMEOUT_S, HORIZON_NS, TIMEOUT_NS, HandlerAdapter
-from ..common.http_client import HttpClient
+from ..common.handlers import CLAIM_TIMEOUT_S, TIMEOUT_NS, HandlerAdapter
+from ..common.http_client import HttpClient, uses_tls
 from ..common.http_request import NoAnswer, NotSent
 from ..common.http_secrets import origin
 from ..common.ledger import check_fence
 from ..common.outcomes import RESULT_BYTES_MAX, failed, succeeded, unknown, unknown_effect
 from ..common.query import Lookup
-from ..common.tls import ClientTls
 from . import protocol
 from .protocol import Action, Command, Reply, Token, WorkerCall
+
+if TYPE_CHECKING:
+    from .settings import Settings
 
 DESCRIBE_INTERVAL_S = 5.0
 """How often a leader asks which effects the service has, so that the resource's status reflects new deployments."""
@@ -51,7 +53,7 @@ class ServiceEffect:
 
 
 class ServiceResource(HandlerAdapter):
-    """A resource of kind ``service``. :class:`.settings.Settings` describes the arguments.
+    """A resource of kind ``service``.
 
     Any copy of the service may answer any call, so the workers keep no fence. As with ``python``, tokens are compared
     in this process and by the handlers' target.
@@ -59,37 +61,32 @@ class ServiceResource(HandlerAdapter):
 
     kind = "service"
 
-    def __init__(
-        self,
-        name: str,
-        url: str,
-        effects: Mapping[str, ServiceEffect],
-        *,
-        guarantee: Guarantee,
-        cluster_id: str,
-        secrets: Sequence[str] = (),
-        allow_duplicates: bool = False,
-        concurrency: int = 16,
-        horizon_ns: int = HORIZON_NS,
-        connect_ns: int = 3 * SECOND,
-        tls: ClientTls | None = None,
-    ) -> None:
-        super().__init__(name, effects, cluster_id, concurrency, guarantee, allow_duplicates, horizon_ns)
+    def __init__(self, settings: Settings, cluster_id: str, environment: Mapping[str, str]) -> None:
+        name, url, effects = settings.name, settings.url, settings.effects
+        super().__init__(
+            name,
+            effects,
+            cluster_id,
+            settings.concurrency,
+            settings.guarantee,
+            settings.allow_duplicates,
+            settings.horizon_ns,
+        )
         # End the path with a slash, because web frameworks would otherwise answer with a redirect.
         path, mark, query = url.partition("?")
         self._url = f"{path.rstrip('/')}/{mark}{query}"
-        self._secrets = secrets
-        self._configured_s = {effect: each.timeout_ns / 1e9 for effect, each in effects.items()}
+        self._secrets = settings.secrets(environment)
+        self._configured_s: dict[str, float] = {effect: each.timeout_ns / 1e9 for effect, each in effects.items()}
         self._described_s: dict[str, float | None] = {}
         self._client = HttpClient(
             name,
             self.kind,
             url,
-            connect_ns=connect_ns,
+            connect_ns=settings.connect_timeout_ns,
             answer_ns=TIMEOUT_NS,
-            connections=concurrency + _SPARE_CONNECTIONS,
+            connections=settings.concurrency + _SPARE_CONNECTIONS,
             body_bytes_max=protocol.REPLY_BYTES_MAX,
-            tls=tls,
+            tls=settings.client_tls(name, encrypted=uses_tls(url)),
         )
         self._answering = True
         """False after a call that no worker answered, until a worker answers again."""

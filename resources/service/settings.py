@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from ...raft.core.options import SECOND
@@ -10,7 +10,6 @@ from ...raft.ports import Resource
 from ...raft.settings import DURATION, setting
 from ..common.errors import misconfigured
 from ..common.handlers import HandlerSettings
-from ..common.http_client import uses_tls
 from ..common.shared_settings import VARIABLE, http_url
 from ..common.tls import TlsSettings
 from .adapter import ServiceEffect, ServiceResource
@@ -30,20 +29,10 @@ class Settings(HandlerSettings, TlsSettings):
     connect_timeout_ns: int = setting("connect_timeout", DURATION, "how long connecting may take", default=3 * SECOND)
 
     def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
+        return ServiceResource(self, cluster_id, environment)
+
+    def secrets(self, environment: Mapping[str, str]) -> Sequence[str]:
         try:
-            secrets = parse_secrets(self.secret(environment, self.secret_env)) if self.secret_env else ()
+            return parse_secrets(self.secret(environment, self.secret_env)) if self.secret_env else ()
         except ValueError as error:
             raise misconfigured(self.name, str(error), f"correct {self.secret_env}") from None
-        return ServiceResource(
-            self.name,
-            self.url,
-            self.effects,
-            guarantee=self.guarantee,
-            cluster_id=cluster_id,
-            secrets=secrets,
-            allow_duplicates=self.allow_duplicates,
-            concurrency=self.concurrency,
-            horizon_ns=self.horizon_ns,
-            connect_ns=self.connect_timeout_ns,
-            tls=self.client_tls(self.name, encrypted=uses_tls(self.url)),
-        )

@@ -10,8 +10,8 @@ import contextlib
 import json
 import sqlite3
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from pathlib import Path
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING
 
 from ...raft.core.errors import FenceError, Outcome, ResourceUnavailable
 from ...raft.core.token import FencingToken
@@ -37,19 +37,18 @@ from ..common.sql_ledger import (
 from . import tables
 from .batch import Batch
 from .connection import SqliteConnection
-from .effect import SqliteEffect, Statement, TableMissing
+from .effect import Statement, TableMissing
 from .guard import Guard
 
-__all__ = ["SqliteEffect", "SqliteResource"]
+if TYPE_CHECKING:
+    from .settings import Settings
 
-
-STATEMENT_NS = 60_000_000_000
 
 _log = get_logger(__name__)
 
 
 class SqliteResource(LedgerAdapter):
-    """A resource of kind ``sqlite``. :class:`.settings.Settings` describes the arguments.
+    """A resource of kind ``sqlite``.
 
     ``busy_timeout_ms`` limits each wait for a lock. A process that freezes inside a transaction keeps the write lock,
     and blocks its successor until it resumes or exits.
@@ -59,28 +58,26 @@ class SqliteResource(LedgerAdapter):
 
     def __init__(
         self,
-        name: str,
-        path: Path | str,
-        effects: Mapping[str, SqliteEffect],
-        *,
+        settings: Settings,
         cluster_id: str,
-        schema: str = "",
-        foreign_keys: bool = False,
-        batch_limit: int = 512,
+        *,
         busy_timeout_ms: int = 2_000,
-        statement_ns: int = STATEMENT_NS,
         pause: Callable[[float], None] = time.sleep,
         time_ns: Callable[[], int] = time.time_ns,
     ) -> None:
-        super().__init__(name, effects, cluster_id, batch_limit, time_ns)
-        self._effects = dict(effects)
+        super().__init__(settings.name, settings.effects, cluster_id, settings.batch_limit, time_ns)
+        self._settings = settings
+        name = self.name
         warned: set[tuple[str, str]] = set()
-        self._statements = {effect: Statement(name, effect, each.sql, warned) for effect, each in effects.items()}
+        self._statements = {key: Statement(name, key, each.sql, warned) for key, each in settings.effects.items()}
         self._connection = SqliteConnection(
-            name, Path(path).absolute(), schema=schema, busy_timeout_ms=busy_timeout_ms, foreign_keys=foreign_keys
+            name,
+            settings.path.absolute(),
+            schema=settings.schema,
+            busy_timeout_ms=busy_timeout_ms,
+            foreign_keys=settings.foreign_keys,
         )
         self._pause = pause
-        self._statement_ns = statement_ns
         self._claimed_generation = 0
         self._guard = Guard(name)
         self._lookups = Lookups()
@@ -222,8 +219,8 @@ class SqliteResource(LedgerAdapter):
 
     def _think(self, attempts: Sequence[Attempt]) -> None:
         """Sleep for the effect's ``think`` time. This is done before the transaction, so that no lock is held."""
-        effects = self._effects.keys() & {attempt.effect for attempt in attempts}
-        pause_ns = max((self._effects[effect].think_ns for effect in effects), default=0)
+        effects = self._settings.effects.keys() & {attempt.effect for attempt in attempts}
+        pause_ns = max((self._settings.effects[effect].think_ns for effect in effects), default=0)
         if pause_ns:
             self._pause(pause_ns / 1e9)
 
@@ -232,7 +229,7 @@ class SqliteResource(LedgerAdapter):
 
         The loop ends: once savepoints are in use, each further rollback fails one attempt, which is then left out.
         """
-        batch = Batch(attempts, self._statements, self._statement_ns)
+        batch = Batch(attempts, self._statements, self._settings.statement_timeout_ns)
         while True:
             try:
                 return self._transact(token, holder, batch)

@@ -10,12 +10,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ...raft.core.errors import ConfigurationError
+from ...raft.core.options import SECOND
 from ...raft.ports import Guarantee, Resource
 from ...raft.settings import BOOL, DURATION, PATH, SQL, count, setting
 from ..common.audit import read_ledger
 from ..common.ledger import Ledger
 from ..common.registration import Finding, ResourceSettings
-from .adapter import STATEMENT_NS, SqliteResource
+from .adapter import SqliteResource
 from .effect import SqliteEffect, Statement, TableMissing
 
 
@@ -32,21 +33,12 @@ class Settings(ResourceSettings):
         "foreign_keys", BOOL, "enforce foreign keys, which SQLite does not by default", default=False
     )
     statement_timeout_ns: int = setting(
-        "statement_timeout", DURATION, "time limit for one statement", default=STATEMENT_NS
+        "statement_timeout", DURATION, "time limit for one statement", default=60 * SECOND
     )
     batch_limit: int = setting("batch_limit", count(1, 10_000), "maximum commands per batch", default=512)
 
     def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
-        return SqliteResource(
-            self.name,
-            self.path,
-            self.effects,
-            cluster_id=cluster_id,
-            schema=self.schema,
-            foreign_keys=self.foreign_keys,
-            statement_ns=self.statement_timeout_ns,
-            batch_limit=self.batch_limit,
-        )
+        return SqliteResource(self, cluster_id)
 
     def check(self, environment: Mapping[str, str]) -> Iterator[Finding]:
         """Try each statement on an empty database with the declared schema."""

@@ -6,6 +6,7 @@ import inspect
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar, cast, overload
 from uuid import UUID
@@ -27,7 +28,8 @@ from ...raft.tracing import current_trace
 from ...resources.python.adapter import HORIZON_NS, ClaimHook, PythonResource
 from ...resources.python.around import AroundHook
 from ...resources.python.runner import HandlerRunner
-from ...resources.sqlite.adapter import SqliteEffect, SqliteResource
+from ...resources.sqlite.effect import SqliteEffect
+from ...resources.sqlite.settings import Settings as SqliteSettings
 from ...transport.client.command import id_text
 from ..config import NodeConfiguration
 from ..extensions import Declared, Extensions
@@ -147,12 +149,10 @@ class Outbox:
         the database is opened, so it must be idempotent.
         """
         definitions = {effect: SqliteEffect(sql) for effect, sql in effects.items()}
-
-        def make(cluster_id: str) -> Resource:
-            return SqliteResource(
-                name, path, definitions, cluster_id=cluster_id, schema=schema, foreign_keys=foreign_keys
-            )
-
+        settings = SqliteSettings(
+            name=name, path=Path(path), effects=definitions, schema=schema, foreign_keys=foreign_keys
+        )
+        make = partial(settings.make, environment={})
         self.attach(name, make, retry=retry, required=required, activation_timeout_s=activation_timeout_s)
 
     def attach(

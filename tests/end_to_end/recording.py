@@ -28,7 +28,10 @@ from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.outbox.transitions import AttemptVerdict
 from fencepost.raft.ports import Attempt, Guarantee
 from fencepost.resources.common.audit import read_ledger
-from fencepost.resources.sqlite.adapter import SqliteEffect, SqliteResource
+from fencepost.resources.sqlite.adapter import SqliteResource
+from fencepost.resources.sqlite.effect import SqliteEffect
+
+from ..resources.adapters import make_adapter
 
 FIRST, SECOND = FencingToken(1, 1), FencingToken(1, 2)
 HOLDERS = {FIRST: "n1/a1b2/1/77", SECOND: "n2/c3d4/1/78"}
@@ -98,7 +101,7 @@ def attempt_of(name: str, number: int = 1) -> Attempt:
 async def write_file(path: Path) -> None:
     """Replay both leaders' writes through the real SQLite resource."""
     nodes = [
-        SqliteResource("file", path, {"credit": SqliteEffect(INSERT)}, cluster_id="cluster", schema=SCHEMA)
+        make_adapter(SqliteResource, "file", path=path, effects={"credit": SqliteEffect(INSERT)}, schema=SCHEMA)
         for _ in HOLDERS
     ]
     (old, new), (first, second) = nodes, HOLDERS.items()

@@ -14,6 +14,7 @@ import contextlib
 import os
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 from resource import RLIMIT_FSIZE, getrlimit, setrlimit
 from typing import Any
 
@@ -22,7 +23,9 @@ import structlog
 from fencepost.raft.core.errors import FencepostError, ResourceUnavailable
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.ports import Attempt
-from fencepost.resources.sqlite.adapter import SqliteEffect, SqliteResource
+from fencepost.resources.sqlite.adapter import SqliteResource
+from fencepost.resources.sqlite.effect import SqliteEffect
+from fencepost.resources.sqlite.settings import Settings
 
 SCHEMA = "CREATE TABLE IF NOT EXISTS entries (place INTEGER PRIMARY KEY, operation TEXT)"
 SQL = "INSERT INTO entries (operation) VALUES (:operation_id)"
@@ -71,15 +74,9 @@ async def execute_all(resource: SqliteResource, token: FencingToken, holder: str
 
 async def main(path: str, term: str, holder: str, mode: str, first: str, last: str) -> None:
     kind = StopsBetween if mode == "between" else SqliteResource
-    resource = kind(
-        "ledger",
-        path,
-        {"run": SqliteEffect(SQL, think_ns=1 if mode == "think" else 0)},
-        cluster_id="cluster",
-        schema=SCHEMA,
-        busy_timeout_ms=20_000,
-        pause=lambda _: stop("thinking"),
-    )
+    effects = {"run": SqliteEffect(SQL, think_ns=1 if mode == "think" else 0)}
+    settings = Settings(name="ledger", path=Path(path), effects=effects, schema=SCHEMA)
+    resource = kind(settings, "cluster", busy_timeout_ms=20_000, pause=lambda _: stop("thinking"))
     await resource.open()
     token = FencingToken(1, int(term))
     try:

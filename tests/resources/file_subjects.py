@@ -7,7 +7,10 @@ from typing import Any
 
 from fencepost.resources.common.ledger import Ledger
 from fencepost.resources.file import audit as file_audit
-from fencepost.resources.file.adapter import FileEffect, FileResource
+from fencepost.resources.file.adapter import FileResource
+from fencepost.resources.file.effect import FileEffect
+
+from .adapters import make_adapter
 
 
 class FileSubject:
@@ -27,10 +30,11 @@ class FileSubject:
     ) -> FileResource:
         credit = [["append", f"{name}.lines", "{operation_id}"], ["write", f"seen-{name}/{{cents}}"]]
         given = {"credit": credit} if effects is None else effects
-        return FileResource(
+        return make_adapter(
+            FileResource,
             name,
-            self.folder,
-            {effect: FileEffect(steps) for effect, steps in given.items()},
+            path=self.folder,
+            effects={effect: FileEffect(steps) for effect, steps in given.items()},
             cluster_id=cluster_id,
             **options,
         )

@@ -7,21 +7,25 @@ from typing import Any
 
 from fencepost.resources.common.ledger import Ledger
 from fencepost.resources.s3 import audit as s3_audit
-from fencepost.resources.s3.adapter import Credentials, S3Effect, S3Place, S3Resource
+from fencepost.resources.s3.adapter import S3Resource
+from fencepost.resources.s3.effect import S3Effect
+from fencepost.resources.s3.object import S3Place
+from fencepost.resources.s3.signature import Credentials
 
 from ..servers.postgres import run_aside
 from ..servers.s3 import S3Server
+from .adapters import make_adapter
 from .file_subjects import joined
 
-CREDENTIALS = Credentials("key", "secret")
+KEYS = {"access_key": "key", "secret_key": "secret"}
 
 
 class S3Subject:
     def __init__(self, server: S3Server) -> None:
         self.server = server
 
-    def place(self, name: str, endpoint: str = "") -> S3Place:
-        return S3Place("bucket", f"fencepost/{name}.json", "us-east-1", endpoint or self.server.endpoint)
+    def place(self, name: str) -> S3Place:
+        return S3Place("bucket", f"fencepost/{name}.json", "us-east-1", self.server.endpoint)
 
     def node(
         self,
@@ -38,13 +42,14 @@ class S3Subject:
             ["add", "sum", "{cents}"],
         ]
         given = {"credit": credit} if effects is None else effects
-        return S3Resource(
+        return make_adapter(
+            S3Resource,
             name,
-            self.place(name, options.pop("endpoint", "")),
-            options.pop("credentials", CREDENTIALS),
-            {effect: S3Effect(steps) for effect, steps in given.items()},
+            effects={effect: S3Effect(steps) for effect, steps in given.items()},
+            bucket="bucket",
             cluster_id=cluster_id,
-            **options,
+            **KEYS,
+            **{"endpoint": self.server.endpoint, **options},
         )
 
     def values(self, name: str = "ledger") -> dict[str, Any]:
@@ -58,5 +63,8 @@ class S3Subject:
 
     def ledger(self) -> Ledger:
         return joined(
-            [run_aside(s3_audit.read_ledger(self.place(name), CREDENTIALS, name)) for name in ("ledger", "mail")]
+            [
+                run_aside(s3_audit.read_ledger(self.place(name), Credentials(*KEYS.values()), name))
+                for name in ("ledger", "mail")
+            ]
         )

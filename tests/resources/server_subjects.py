@@ -6,12 +6,16 @@ from typing import Any
 
 from fencepost.resources.common.ledger import Ledger
 from fencepost.resources.postgres import audit as postgres_audit
-from fencepost.resources.postgres.adapter import Dedupe, PostgresBounds, PostgresEffect, PostgresResource
+from fencepost.resources.postgres.adapter import PostgresResource
+from fencepost.resources.postgres.effect import PostgresEffect
+from fencepost.resources.postgres.tables import Dedupe
 from fencepost.resources.redis import audit as redis_audit
-from fencepost.resources.redis.adapter import RedisEffect, RedisResource
+from fencepost.resources.redis.adapter import RedisResource
+from fencepost.resources.redis.effect import RedisEffect
 
 from ..servers.postgres import PostgresServer, run_aside
 from ..servers.redis import RedisServer
+from .adapters import make_adapter
 
 POSTGRES_SCHEMA = """CREATE TABLE IF NOT EXISTS entries (
     place bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, ledger text NOT NULL, operation text NOT NULL,
@@ -36,12 +40,13 @@ class PostgresSubject:
         **options: Any,
     ) -> PostgresResource:
         given = {"credit": POSTGRES_CREDIT.format(name=name)} if effects is None else effects
-        return PostgresResource(
+        return make_adapter(
+            PostgresResource,
             name,
-            options.pop("url", self.server.url),
-            {effect: PostgresEffect(sql) for effect, sql in given.items()},
+            url=options.pop("url", self.server.url),
+            effects={effect: PostgresEffect(sql) for effect, sql in given.items()},
             cluster_id=cluster_id,
-            **{"schema": POSTGRES_SCHEMA, "dedupe": self.dedupe, "bounds": PostgresBounds(), **options},
+            **{"schema": POSTGRES_SCHEMA, "dedupe": self.dedupe.value, **options},
         )
 
     def world(self, name: str = "ledger") -> list[str]:
@@ -67,10 +72,11 @@ class RedisSubject:
         # A negative amount makes SETBIT fail, so the entry that RPUSH added must be rolled back.
         credit = [["RPUSH", f"entries:{name}", "{operation_id}"], ["SETBIT", f"seen:{name}", "{cents}", "1"]]
         given = {"credit": credit} if effects is None else effects
-        return RedisResource(
+        return make_adapter(
+            RedisResource,
             name,
-            options.pop("url", self.server.url),
-            {effect: RedisEffect(commands) for effect, commands in given.items()},
+            url=options.pop("url", self.server.url),
+            effects={effect: RedisEffect(commands) for effect, commands in given.items()},
             cluster_id=cluster_id,
             **options,
         )

@@ -7,8 +7,10 @@ from contextlib import closing
 
 import pytest
 
-from fencepost.resources.sqlite.adapter import SqliteEffect, SqliteResource
+from fencepost.resources.sqlite.adapter import SqliteResource
+from fencepost.resources.sqlite.effect import SqliteEffect
 
+from .adapters import make_adapter
 from .server_subjects import PostgresSubject
 from .subjects import SqliteSubject, attempt_of, token
 
@@ -38,7 +40,7 @@ class Database:
             resource = self.subject.node(effects={"credit": sql}, **options)
         else:
             effects = {"credit": SqliteEffect(sql)}
-            resource = SqliteResource("ledger", self.subject.path, effects, cluster_id="cluster", **options)
+            resource = make_adapter(SqliteResource, "ledger", path=self.subject.path, effects=effects, **options)
         self.run(self.open(resource).claim(token(1), "n1"))
         return resource
 

@@ -15,10 +15,13 @@ from fencepost.raft.handlers import Permanent
 from fencepost.raft.ports import Attempt, FenceMode, Resource
 from fencepost.resources.common.audit import read_ledger
 from fencepost.resources.common.ledger import Ledger
-from fencepost.resources.sqlite.adapter import SqliteEffect, SqliteResource
+from fencepost.resources.sqlite.adapter import SqliteResource
+from fencepost.resources.sqlite.effect import SqliteEffect
 from fencepost.resources.sqlite.guard import SCHEMA as GUARD_TABLES
 from fencepost.resources.sqlite.guard import Guard
 from fencepost.resources.sqlite.tables import SCHEMA as TABLES
+
+from .adapters import make_adapter
 
 SCHEMA = """CREATE TABLE IF NOT EXISTS entries (
     place INTEGER PRIMARY KEY, ledger TEXT NOT NULL, operation TEXT NOT NULL, cents INTEGER NOT NULL CHECK (cents >= 0)
@@ -80,7 +83,7 @@ class SqliteSubject:
 
     def node(self, name: str = "ledger", cluster_id: str = "cluster") -> SqliteResource:
         effects = {"credit": SqliteEffect(MAIL if name == "mail" else CREDIT)}
-        return SqliteResource(name, self.path, effects, cluster_id=cluster_id, schema=SCHEMA)
+        return make_adapter(SqliteResource, name, path=self.path, effects=effects, cluster_id=cluster_id, schema=SCHEMA)
 
     def guarded(self, mode: FenceMode) -> SqliteSubject:
         """This subject with the fence mode set to ``mode`` from the start."""

@@ -15,9 +15,11 @@ from fencepost.raft.ports import Attempt
 from fencepost.resources.common.audit import check_ledger, read_ledger
 from fencepost.resources.common.ledger import AcceptedOperation, ClaimRecord, Ledger, StoredFence
 from fencepost.resources.common.outcomes import Known
-from fencepost.resources.sqlite.adapter import SqliteEffect, SqliteResource
+from fencepost.resources.sqlite.adapter import SqliteResource
+from fencepost.resources.sqlite.effect import SqliteEffect
 from fencepost.resources.sqlite.tables import WRITE_CLAIM, WRITE_FENCE
 
+from .adapters import make_adapter
 from .subjects import CREDIT, SCHEMA, attempt, token
 
 
@@ -41,7 +43,7 @@ class WithoutDedupe(SqliteResource):
 
 
 async def opened(kind: type[SqliteResource], path: Path) -> SqliteResource:
-    resource = kind("ledger", path, {"credit": SqliteEffect(CREDIT)}, cluster_id="cluster", schema=SCHEMA)
+    resource = make_adapter(kind, "ledger", path=path, effects={"credit": SqliteEffect(CREDIT)}, schema=SCHEMA)
     await resource.open()
     return resource
 

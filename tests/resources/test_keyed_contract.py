@@ -10,10 +10,12 @@ import pytest
 from fencepost.jepsen.sim.memory_resource import FakeResource, MemoryStore
 from fencepost.raft.handlers import EffectContext, Permanent
 from fencepost.raft.ports import Attempt, Guarantee, Resource
-from fencepost.resources.http.adapter import HttpEffect, HttpResource
+from fencepost.resources.http.adapter import HttpResource
+from fencepost.resources.http.effect import HttpEffect
 from fencepost.resources.python.adapter import PythonEffect, PythonResource
 
 from ..servers.http_api import HttpApi, http_api, http_api_server
+from .adapters import make_adapter
 from .keyed_contract import KeyedContract
 
 __all__ = ["http_api", "http_api_server"]
@@ -61,7 +63,7 @@ class KeyedHttpSubject:
         self.api = api
 
     def node(self) -> Resource:
-        return HttpResource("api", self.api.url, {"credit": HttpEffect("/credits")}, cluster_id="cluster")
+        return make_adapter(HttpResource, "api", url=self.api.url, effects={"credit": HttpEffect("/credits")})
 
     def world(self) -> list[str]:
         return self.api.rows("effects")

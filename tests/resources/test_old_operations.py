@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from fencepost.raft.ports import AttemptStatus, Found, capabilities
-from fencepost.resources.postgres.adapter import Dedupe
+from fencepost.resources.postgres.tables import Dedupe
 
 from ..servers.postgres import PostgresServer, postgres, postgres_server
 from ..servers.redis import RedisServer, redis, redis_server

@@ -18,8 +18,10 @@ from fencepost.raft.core.errors import Outcome, ResourceUnavailable
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.ports import AttemptStatus, Fence
 from fencepost.resources.common.audit import check_ledger, read_ledger
-from fencepost.resources.sqlite.adapter import SqliteEffect, SqliteResource
+from fencepost.resources.sqlite.adapter import SqliteResource
+from fencepost.resources.sqlite.effect import SqliteEffect
 
+from .adapters import make_adapter
 from .child import SCHEMA, SQL, attempt_at
 
 pytestmark = pytest.mark.endure
@@ -100,8 +102,8 @@ def accepted(path: Path) -> list[str]:
 
 
 def here(path: Path) -> SqliteResource:
-    return SqliteResource(
-        "ledger", path, {"run": SqliteEffect(SQL)}, cluster_id="cluster", schema=SCHEMA, busy_timeout_ms=50
+    return make_adapter(
+        SqliteResource, "ledger", path=path, effects={"run": SqliteEffect(SQL)}, schema=SCHEMA, busy_timeout_ms=50
     )
 
 

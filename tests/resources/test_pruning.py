@@ -13,10 +13,12 @@ import pytest
 from fencepost.raft.core.errors import ResourceUnavailable
 from fencepost.raft.ports import Resource
 from fencepost.resources.common.pruning import Row, choose_pruned
-from fencepost.resources.postgres.adapter import Dedupe
-from fencepost.resources.sqlite.adapter import SqliteEffect, SqliteResource
+from fencepost.resources.postgres.tables import Dedupe
+from fencepost.resources.sqlite.adapter import SqliteResource
+from fencepost.resources.sqlite.effect import SqliteEffect
 
 from ..servers.postgres import PostgresServer, postgres, postgres_server
+from .adapters import make_adapter
 from .pruning_helpers import all_forgotten, check_fence_and_incarnation, check_forgetting, claimed, kept
 from .server_subjects import PostgresSubject
 from .subjects import MAIL, SCHEMA, SqliteSubject, attempt, token
@@ -57,11 +59,11 @@ async def test_postgres_ordered_lanes_keep_their_latest_rows(postgres: PostgresS
 
 async def test_a_locked_file_is_pruned_later(tmp_path: Path) -> None:
     subject = SqliteSubject(tmp_path)
-    resource = SqliteResource(
+    resource = make_adapter(
+        SqliteResource,
         "ledger",
-        subject.path,
-        {"credit": SqliteEffect(MAIL)},
-        cluster_id="cluster",
+        path=subject.path,
+        effects={"credit": SqliteEffect(MAIL)},
         schema=SCHEMA,
         busy_timeout_ms=1,
     )

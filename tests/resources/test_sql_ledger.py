@@ -181,7 +181,7 @@ def test_valid_urls_are_accepted():
 @pytest.mark.parametrize("head", ["INSERT INTO t", ""])
 def test_an_endless_sqlite_statement_is_interrupted_alone(lite, head):
     count_to = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i <> :v) SELECT max(i) FROM n"
-    lite.effect(f"{head} {count_to}", schema="CREATE TABLE t (v)", statement_ns=10_000_000)
+    lite.effect(f"{head} {count_to}", schema="CREATE TABLE t (v)", statement_timeout_ns=10_000_000)
     assert lite.states(1, -1, 2) == "succeeded retry succeeded"
     assert lite.sql("SELECT v FROM t") == ([(1,), (2,)] if head else [])
 

@@ -5,9 +5,11 @@ into one.
 import pytest
 
 from fencepost.raft.ports import AttemptStatus
-from fencepost.resources.sqlite.adapter import SqliteEffect, SqliteResource
+from fencepost.resources.sqlite.adapter import SqliteResource
+from fencepost.resources.sqlite.effect import SqliteEffect
 
 from ..servers.postgres import postgres, postgres_server
+from .adapters import make_adapter
 from .sql_databases import db, lite, pg
 from .subjects import attempt_of, token
 
@@ -56,7 +58,14 @@ def test_new_commands_need_one_insert_and_no_duplicate_lookup(lite):
 
 def test_inserts_of_different_effects_keep_their_statements_and_order(lite):
     effects = {name: SqliteEffect(f"INSERT INTO t VALUES (:v, '{name}')") for name in "ab"}
-    resource = SqliteResource("ledger", lite.subject.path, effects, cluster_id="c", schema="CREATE TABLE t (v, effect)")
+    resource = make_adapter(
+        SqliteResource,
+        "ledger",
+        path=lite.subject.path,
+        effects=effects,
+        cluster_id="c",
+        schema="CREATE TABLE t (v, effect)",
+    )
     lite.run(lite.open(resource).claim(token(1), "n1"))
     rows = list(enumerate("aabba", 1))
     attempts = [attempt_of({"v": index}, f"op{index}", index, effect=effect) for index, effect in rows]

@@ -11,12 +11,14 @@ from hypothesis import example, given, settings
 from fencepost.raft.core.errors import WrongCluster
 from fencepost.raft.ports import AttemptStatus, Fence
 from fencepost.resources.common.audit import check_ledger
-from fencepost.resources.http.adapter import HttpEffect, HttpResource
+from fencepost.resources.http.adapter import HttpResource
+from fencepost.resources.http.effect import HttpEffect
 
 from ..servers.redis import redis, redis_server
 from ..servers.s3 import s3, s3_server
 from ..servers.scripted import scripted
 from ..strategies import exact, json_texts, strings
+from .adapters import make_adapter
 from .closing import closing
 from .file_subjects import FileSubject
 from .s3_subjects import S3Subject
@@ -86,7 +88,7 @@ def test_values_reach_an_api_and_come_back(scripted):
         return [result["body"], exact(request.body), {"v": exact(unquote(query)), "s": unquote(path)}]
 
     effects = {"credit": HttpEffect("/x{s}?v={v:json}", body=DOCUMENT)}
-    round_trips(HttpResource("api", scripted.url, effects, cluster_id="cluster"), arrived)
+    round_trips(make_adapter(HttpResource, "api", url=scripted.url, effects=effects), arrived)
 
 
 @pytest.fixture(

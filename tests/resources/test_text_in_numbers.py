@@ -3,8 +3,10 @@
 import pytest
 from structlog.testing import capture_logs
 
-from fencepost.resources.sqlite.adapter import SqliteEffect, SqliteResource
+from fencepost.resources.sqlite.adapter import SqliteResource
+from fencepost.resources.sqlite.effect import SqliteEffect
 
+from .adapters import make_adapter
 from .sql_databases import lite
 from .subjects import attempt_of, token
 
@@ -55,7 +57,7 @@ def test_each_column_is_reported_once_for_all_effects(lite, warned):
         "one": SqliteEffect("INSERT INTO t (a) VALUES (:a)"),
     }
     schema = "CREATE TABLE t (a REAL, b REAL)"
-    resource = lite.open(SqliteResource("ledger", lite.subject.path, effects, cluster_id="cluster", schema=schema))
+    resource = lite.open(make_adapter(SqliteResource, "ledger", path=lite.subject.path, effects=effects, schema=schema))
     lite.run(resource.claim(token(1), "n1"))
     sent = [("both", b'{"a":"$1","b":1}'), ("one", b'{"a":"$1"}'), ("both", b'{"a":1,"b":"1,5"}')]
     attempts = [attempt_of(payload, f"op{n}", n)._replace(effect=effect) for n, (effect, payload) in enumerate(sent, 1)]

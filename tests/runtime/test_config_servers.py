@@ -9,7 +9,8 @@ import pytest
 
 from fencepost.raft.core.errors import ConfigurationError
 from fencepost.raft.ports import Guarantee
-from fencepost.resources.postgres.adapter import Dedupe, PostgresResource
+from fencepost.resources.postgres.adapter import PostgresResource
+from fencepost.resources.postgres.tables import Dedupe
 from fencepost.resources.redis.adapter import RedisResource
 from fencepost.runtime.config import definitions_digest
 from fencepost.runtime.definitions import check_definitions, make_resources

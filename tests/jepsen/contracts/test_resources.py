@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.resources.postgres.adapter import Dedupe
+from fencepost.resources.postgres.tables import Dedupe
 from fencepost.testing import Report, World, effect_contract
 
 from ...servers.http_api import HttpApi, http_api, http_api_server

@@ -14,10 +14,12 @@ from typing import Any
 
 import fencepost.resources as resources
 from fencepost.raft.ports import Resource
-from fencepost.resources.http.adapter import HttpEffect, HttpResource
-from fencepost.resources.postgres.adapter import Dedupe
+from fencepost.resources.http.adapter import HttpResource
+from fencepost.resources.http.effect import HttpEffect
+from fencepost.resources.postgres.tables import Dedupe
 from fencepost.testing import World
 
+from ...resources.adapters import make_adapter
 from ...resources.file_subjects import FileSubject
 from ...resources.s3_subjects import S3Subject
 from ...resources.server_subjects import PostgresSubject, RedisSubject
@@ -237,7 +239,7 @@ class HttpWorld(ServerWorld):
     def node(self) -> Resource:
         effect = HttpEffect("/credits", query="/operations/{operation_id}")
         url = f"http://127.0.0.1:{self.cutting.relay.port}"
-        return HttpResource("api", url, {"credit": effect}, cluster_id="cluster")
+        return make_adapter(HttpResource, "api", url=url, effects={"credit": effect})
 
     def effects(self) -> list[str]:
         return self.api.rows("effects")

@@ -14,8 +14,10 @@ import pytest_asyncio
 
 from fencepost.raft.core.errors import ConfigurationError, ResourceUnavailable
 from fencepost.raft.ports import AttemptOutcome, AttemptStatus
-from fencepost.resources.file.adapter import FileEffect, FileResource
+from fencepost.resources.file.adapter import FileResource
+from fencepost.resources.file.effect import FileEffect
 
+from ..adapters import make_adapter
 from ..closing import closing
 from ..file_subjects import FileSubject
 from ..subjects import attempt, attempt_of, token
@@ -42,7 +44,7 @@ async def run(folder: Path) -> AsyncIterator[Run]:
     async def one(steps: list[list[str]], payload: Any, **options: Any) -> AttemptOutcome:
         nonlocal index
         index += 1
-        resource = FileResource("files", folder, {"put": FileEffect(steps)}, cluster_id="cluster", **options)
+        resource = make_adapter(FileResource, "files", path=folder, effects={"put": FileEffect(steps)}, **options)
         opened.append(resource)
         await resource.open()
         each = attempt_of(payload, f"op{index}", index, effect="put")
@@ -228,7 +230,7 @@ async def test_a_damaged_state_file_is_refused_and_left_unchanged(tmp_path: Path
 )
 def test_invalid_steps_are_refused(steps: list[list[str]], tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match=r"effect 'put': the steps are not usable"):
-        FileResource("files", tmp_path, {"put": FileEffect(steps)}, cluster_id="cluster")
+        make_adapter(FileResource, "files", path=tmp_path, effects={"put": FileEffect(steps)})
 
 
 async def test_a_read_only_directory_blocks_only_its_own_commands():

@@ -20,11 +20,13 @@ from fencepost.raft.core.errors import (
 )
 from fencepost.raft.ports import Answered, AttemptOutcome, AttemptStatus, Fence, Found
 from fencepost.resources.common.http_client import retry_after_ns
-from fencepost.resources.http.adapter import HttpEffect, HttpResource
+from fencepost.resources.http.adapter import HttpResource
+from fencepost.resources.http.effect import HttpEffect
 
 from ...servers.http_api import HttpApi, http_api, http_api_server
 from ...servers.relay import relay_to
 from ...waiting import eventually_async
+from ..adapters import make_adapter
 from ..subjects import attempt_of, token
 
 __all__ = ["http_api", "http_api_server"]
@@ -48,7 +50,7 @@ async def open_http(http_api: HttpApi) -> AsyncIterator[Open]:
 
     async def make(effect: HttpEffect = CREDIT, **options: Any) -> HttpResource:
         options.setdefault("url", http_api.url)
-        resource = HttpResource("api", effects={"credit": effect}, cluster_id="cluster", **options)
+        resource = make_adapter(HttpResource, "api", effects={"credit": effect}, **options)
         opened.append(resource)
         await resource.open()
         return resource
@@ -266,7 +268,7 @@ async def test_a_request_on_a_cut_connection_is_unknown_and_its_retry_applies_it
 
 
 async def test_a_frozen_server_times_out_and_its_late_effect_is_recognised(http_api: HttpApi, open_http: Open) -> None:
-    resource = await open_http(answer_ns=SECOND // 5)
+    resource = await open_http(answer_timeout_ns=SECOND // 5)
     # Opens a connection, so that the next request is sent although the server is frozen.
     await run(resource, name="first")
     assert http_api.process is not None
@@ -376,4 +378,4 @@ async def test_a_lower_token_of_this_process_is_refused_before_anything_is_sent(
 )
 def test_an_invalid_effect_is_refused(effect: HttpEffect) -> None:
     with pytest.raises(ConfigurationError, match="effect 'credit'"):
-        HttpResource("api", "http://127.0.0.1", {"credit": effect}, cluster_id="cluster")
+        make_adapter(HttpResource, "api", url="http://127.0.0.1", effects={"credit": effect})

@@ -8,9 +8,11 @@ import socket
 import pytest
 
 from fencepost.raft.core.errors import Outcome, ResourceUnavailable
-from fencepost.resources.http.adapter import HttpEffect, HttpResource
+from fencepost.resources.http.adapter import HttpResource
+from fencepost.resources.http.effect import HttpEffect
 
 from ...servers.scripted import scripted
+from ..adapters import make_adapter
 from ..closing import closing
 from ..subjects import attempt_of, token
 
@@ -21,7 +23,9 @@ REPLAYED = {"Idempotent-Replayed": "true"}
 
 
 async def send(url, path="/orders", payload=None, times=1, **options):
-    async with closing(HttpResource("api", url, {"credit": HttpEffect(path)}, cluster_id="c", **options)) as resource:
+    async with closing(
+        make_adapter(HttpResource, "api", url=url, effects={"credit": HttpEffect(path)}, cluster_id="c", **options)
+    ) as resource:
         await resource.open()
         for _ in range(times):
             [outcome] = await resource.execute(token(1), "n1", [attempt_of(payload)])
@@ -92,7 +96,9 @@ async def test_a_request_that_http_cannot_carry_fails(scripted):
 
 async def test_a_stalled_tls_handshake_counts_as_not_sent_and_its_error_omits_the_url_path():
     with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(ResourceUnavailable) as caught:
-        await send(f"https://127.0.0.1:{silent.getsockname()[1]}/s3cret", connect_ns=50_000_000, answer_ns=1)
+        await send(
+            f"https://127.0.0.1:{silent.getsockname()[1]}/s3cret", connect_timeout_ns=50_000_000, answer_timeout_ns=1
+        )
     assert caught.value.outcome is Outcome.RETRY
     assert "s3cret" not in str(caught.value.as_dict())
 

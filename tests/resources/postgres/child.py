@@ -15,11 +15,12 @@ import structlog
 from fencepost.raft.core.errors import FencepostError
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.ports import Attempt
-from fencepost.resources.postgres.adapter import PostgresBounds, PostgresEffect, PostgresResource
+from fencepost.resources.postgres.adapter import PostgresResource
+from fencepost.resources.postgres.effect import PostgresEffect
+from fencepost.resources.postgres.settings import Settings
 
 SCHEMA = "CREATE TABLE IF NOT EXISTS entries (place bigint GENERATED ALWAYS AS IDENTITY, operation text)"
 SQL = "INSERT INTO entries (operation) VALUES (:operation_id)"
-BOUNDS = PostgresBounds(idle_ns=500_000_000)
 
 
 class StopsBetween(PostgresResource):
@@ -34,9 +35,9 @@ def attempt_at(index: int) -> Attempt:
 
 
 async def main(url: str, term: str, holder: str) -> None:
-    resource = StopsBetween(
-        "ledger", url, {"run": PostgresEffect(SQL)}, cluster_id="cluster", schema=SCHEMA, bounds=BOUNDS
-    )
+    effects = {"run": PostgresEffect(SQL)}
+    settings = Settings(name="ledger", url=url, effects=effects, schema=SCHEMA, idle_timeout_ns=500_000_000)
+    resource = StopsBetween(settings, "cluster", {})
     token = FencingToken(1, int(term))
     await resource.open()
     await resource.claim(token, holder)

@@ -12,10 +12,13 @@ from structlog.testing import capture_logs
 from fencepost.raft.core.errors import ConfigurationError, ResourceUnavailable, StorageFormatUnknown
 from fencepost.raft.ports import AttemptOutcome, AttemptStatus
 from fencepost.resources.common.audit import check_ledger
-from fencepost.resources.postgres.adapter import Dedupe, PostgresBounds, PostgresEffect, PostgresResource
+from fencepost.resources.postgres.adapter import PostgresResource
+from fencepost.resources.postgres.effect import PostgresEffect
 from fencepost.resources.postgres.errors import Cause, cause_of
+from fencepost.resources.postgres.tables import Dedupe
 
 from ...servers.postgres import PostgresServer, postgres, postgres_server
+from ..adapters import make_adapter
 from ..server_subjects import MS, PostgresSubject
 from ..subjects import attempt, attempt_of, token
 
@@ -197,7 +200,7 @@ async def test_an_effect_that_conflicts_is_retried_and_blocks_no_other(
     await patient.open()
     await patient.execute(token(1), "n1", [attempt("held")])
     await patient.close()
-    resource = subject.node(effects=effects, bounds=PostgresBounds(lock_ns=200 * MS, statement_ns=400 * MS))
+    resource = subject.node(effects=effects, lock_timeout_ns=200 * MS, statement_timeout_ns=400 * MS)
     await resource.open()
     other = await asyncpg.connect(postgres.url)
     await other.execute("BEGIN; SELECT 1 FROM entries FOR UPDATE")
@@ -287,7 +290,7 @@ async def test_tables_of_a_later_format_are_left_alone(postgres: PostgresServer)
 
 @pytest.mark.parametrize("url", ["postgresql://owner:hunter2@127.0.0.1:1/x", "postgresql://owner:hunter2@[::1/x"])
 async def test_a_secret_is_in_no_error_and_no_log(postgres: PostgresServer, url: str) -> None:
-    resource = PostgresResource("ledger", url, {"one": PostgresEffect("SELECT 1 AS one")}, cluster_id="cluster")
+    resource = make_adapter(PostgresResource, "ledger", url=url, effects={"one": PostgresEffect("SELECT 1 AS one")})
     with capture_logs() as logs, pytest.raises((ResourceUnavailable, ConfigurationError)) as caught:
         await resource.open()
     assert "hunter2" not in f"{caught.value} {caught.value.as_dict()} {logs}"

@@ -8,8 +8,7 @@ from structlog.testing import capture_logs
 
 from fencepost.raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable
 from fencepost.raft.ports import FenceMode
-from fencepost.resources.postgres.adapter import Dedupe
-from fencepost.resources.postgres.tables import TABLES
+from fencepost.resources.postgres.tables import TABLES, Dedupe
 
 from ...servers.postgres import PostgresServer, login_role, pgbouncer, postgres, postgres_server, read_only
 from ...servers.program import running
@@ -94,7 +93,7 @@ def test_an_application_table_with_a_ledger_tables_name_is_reported(pg):
 def test_a_role_that_owns_the_ledgers_schema_needs_no_other_privilege(pg, postgres, dedupe):
     with login_role(postgres, "writer") as url:
         pg.sql(f"{SCHEMA}; GRANT INSERT ON t TO writer; CREATE SCHEMA fencepost AUTHORIZATION writer")
-        pg.effect(PUT, url=url, schema="", dedupe=dedupe)
+        pg.effect(PUT, url=url, schema="", dedupe=dedupe.value)
         assert pg.states(1) == "succeeded"
 
 

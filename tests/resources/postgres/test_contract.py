@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from fencepost.resources.postgres.adapter import Dedupe
+from fencepost.resources.postgres.tables import Dedupe
 
 from ...servers.postgres import PostgresServer, postgres, postgres_server
 from ..contract import FencedContract

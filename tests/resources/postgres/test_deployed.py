@@ -4,7 +4,6 @@ import asyncpg
 import pytest
 
 from fencepost.raft.core.errors import ResourceUnavailable
-from fencepost.resources.postgres.adapter import PostgresBounds
 
 from ...servers.postgres import pgbouncer, postgres, postgres_server
 from ...servers.relay import relay_to
@@ -34,7 +33,7 @@ def test_a_deferred_trigger_affects_only_its_command(pg, action, state):
         CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS
             $$ BEGIN IF NEW.v < 0 THEN {action}; END IF; RETURN NULL; END $$;
         CREATE CONSTRAINT TRIGGER f AFTER INSERT ON t INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION f()""")
-    pg.effect(PUT, bounds=PostgresBounds(statement_ns=2 * 10**9))
+    pg.effect(PUT, statement_timeout_ns=2 * 10**9)
     assert pg.states(1, -1, 2) == f"succeeded {state} succeeded"
     assert pg.sql("SELECT v FROM t") == [(1,), (2,)]
 

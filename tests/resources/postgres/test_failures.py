@@ -17,12 +17,14 @@ import pytest
 from fencepost.raft.core.errors import Outcome, ResourceUnavailable, StaleLeader
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.ports import AttemptStatus, Fence, Guarantee
-from fencepost.resources.postgres.adapter import PostgresBounds, PostgresEffect, PostgresResource
+from fencepost.resources.postgres.adapter import PostgresResource
+from fencepost.resources.postgres.effect import PostgresEffect
 
 from ...servers.postgres import PostgresServer, postgres, postgres_server
 from ...servers.program import running
 from ...servers.relay import relay_to
 from ...waiting import eventually
+from ..adapters import make_adapter
 from ..restarts import check_restarts_under_load
 from ..server_subjects import MS, PostgresSubject
 from ..subjects import attempt, token
@@ -101,8 +103,8 @@ async def test_a_holder_frozen_in_its_transaction_blocks_only_until_its_idle_tim
 ) -> None:
     """With a real SIGSTOP: the server ends the idle session, which releases its row lock."""
     frozen.freeze()
-    successor = PostgresResource(
-        "ledger", postgres.url, {"run": PostgresEffect(SQL)}, cluster_id="cluster", schema=SCHEMA
+    successor = make_adapter(
+        PostgresResource, "ledger", url=postgres.url, effects={"run": PostgresEffect(SQL)}, schema=SCHEMA
     )
     await successor.open()
     # The holder's idle timeout is 0.5 s, and the successor's lock timeout is 4 s.
@@ -123,7 +125,7 @@ async def test_a_leader_that_stalls_after_preparing_a_statement_is_disconnected(
     Other programs' sessions in the same state are left alone.
     """
     subject = PostgresSubject(postgres)
-    stalled, successor = subject.node(), subject.node(bounds=PostgresBounds(lock_ns=200 * MS, idle_ns=100 * MS))
+    stalled, successor = subject.node(), subject.node(lock_timeout_ns=200 * MS, idle_timeout_ns=100 * MS)
     await stalled.open()
     await stalled.claim(token(1), "n1")
     bystander, session = await asyncpg.connect(postgres.url), await stalled._connection.open()
@@ -147,7 +149,7 @@ async def test_a_leader_that_stalls_after_preparing_a_statement_is_disconnected(
 async def test_a_wait_for_the_fence_times_out_and_is_reported(postgres: PostgresServer) -> None:
     """Another program's session has none of fencepost's timeouts, and may lock the fence row indefinitely."""
     subject = PostgresSubject(postgres)
-    resource = subject.node(bounds=PostgresBounds(lock_ns=200 * MS))
+    resource = subject.node(lock_timeout_ns=200 * MS)
     await resource.open()
     await resource.claim(token(1), "n1")
     other = await asyncpg.connect(postgres.url)
@@ -185,7 +187,7 @@ async def test_a_connection_lost_at_commit_is_unknown_until_the_retry(
 
 async def test_the_server_sends_keepalives_to_a_silent_client(postgres: PostgresServer) -> None:
     """No statement or transaction timeout applies while the server waits for the rest of a request."""
-    resource = PostgresSubject(postgres).node(bounds=PostgresBounds(idle_ns=5_000 * MS))
+    resource = PostgresSubject(postgres).node(idle_timeout_ns=5_000 * MS)
     await resource.open()
     async with resource._connection.transaction() as connection:
         found = [await connection.fetchval(f"SHOW tcp_keepalives_{each}") for each in ("idle", "interval", "count")]
@@ -212,7 +214,7 @@ async def test_a_frozen_server_times_out_and_is_used_again_when_it_wakes(
 ) -> None:
     monkeypatch.setattr("fencepost.resources.postgres.connection.ANSWER_MARGIN_S", 0.2)
     subject = PostgresSubject(postgres)
-    resource = subject.node(bounds=PostgresBounds(statement_ns=2_000 * MS))
+    resource = subject.node(statement_timeout_ns=2_000 * MS)
     await resource.open()
     await resource.claim(token(1), "n1")
     pid = resource._connection._session.driver.get_server_pid()

@@ -15,9 +15,9 @@ from fencepost.raft.core.errors import ConfigurationError, ModeRefused, Resource
 from fencepost.raft.ports import AttemptStatus, FenceMode, ModalResource, ModeReport
 from fencepost.resources.postgres import guard as postgres_guard
 from fencepost.resources.postgres import ledger_connection as postgres_connection
-from fencepost.resources.postgres.adapter import Dedupe, PostgresBounds, PostgresResource
+from fencepost.resources.postgres.adapter import PostgresResource
 from fencepost.resources.postgres.tables import SCHEMA as FIRST_SCHEMA
-from fencepost.resources.postgres.tables import WRITE_FORMAT
+from fencepost.resources.postgres.tables import WRITE_FORMAT, Dedupe
 
 from ...servers.postgres import PostgresServer, postgres, postgres_server
 from ...waiting import eventually
@@ -259,7 +259,7 @@ async def test_a_stale_token_presented_before_the_switch_to_enforce_mode_is_refu
 @endure
 async def test_a_claim_waits_for_a_transaction_that_presented_a_token(ledger: Ledger) -> None:
     await ledger.to(FenceMode.OBSERVE)
-    newer = ledger.node(bounds=PostgresBounds(lock_ns=100 * MS))
+    newer = ledger.node(lock_timeout_ns=100 * MS)
     await newer.open()
     other = await ledger.program()
     await other.execute("BEGIN; SELECT fencepost.show_token('ledger', 'cluster', 1, 1)")
@@ -377,8 +377,7 @@ async def test_a_claim_does_not_wait_long_for_the_lock_needed_to_guard_a_table(l
     ledger.as_other_program("DROP TABLE entries; CREATE TABLE entries (account text, cents bigint);")
     other = await ledger.program()
     await other.execute("BEGIN; INSERT INTO entries VALUES ('x', 1)")
-    bounds = PostgresBounds(lock_ns=30_000 * MS, statement_ns=2_000 * MS)
-    newer = ledger.resource = ledger.node(schema="", bounds=bounds)
+    newer = ledger.resource = ledger.node(schema="", lock_timeout_ns=30_000 * MS, statement_timeout_ns=2_000 * MS)
     await newer.open()
     with capture_logs() as logs:
         await newer.claim(token(2), "n2")

@@ -8,7 +8,7 @@ import pytest
 
 from fencepost.raft.ports import AttemptStatus
 from fencepost.resources.postgres import tables as postgres_tables
-from fencepost.resources.postgres.adapter import Dedupe
+from fencepost.resources.postgres.tables import Dedupe
 
 from ...servers.postgres import PostgresServer, postgres, postgres_server
 from ...waiting import eventually

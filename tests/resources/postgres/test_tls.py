@@ -6,7 +6,7 @@ import pytest
 
 from fencepost.raft.core.errors import ConfigurationError, ResourceUnavailable
 from fencepost.raft.principal import PEER
-from fencepost.resources.postgres.adapter import PostgresEffect
+from fencepost.resources.postgres.effect import PostgresEffect
 from fencepost.resources.postgres.settings import Settings
 from fencepost.runtime.certificates import Authority
 from fencepost.runtime.sources.settings import PostgresSource

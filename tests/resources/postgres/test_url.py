@@ -9,8 +9,7 @@ import pytest
 
 from fencepost.raft.core.errors import ConfigurationError, ResourceUnavailable
 from fencepost.resources.common.tls import TlsFiles
-from fencepost.resources.postgres.adapter import PostgresBounds
-from fencepost.resources.postgres.connection import PostgresConnection
+from fencepost.resources.postgres.connection import PostgresBounds, PostgresConnection
 from fencepost.resources.postgres.settings import Settings
 from fencepost.resources.postgres.url import UnusableUrl, hosts_of, parse, server_settings, with_defaults
 

@@ -11,11 +11,13 @@ from structlog.testing import capture_logs
 from fencepost.raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable, StaleLeader
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.ports import AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
-from fencepost.resources.redis.adapter import RedisEffect, RedisResource
+from fencepost.resources.redis.adapter import RedisResource
+from fencepost.resources.redis.effect import RedisEffect
 from fencepost.resources.redis.settings import Settings
 
 from ...servers.program import running
 from ...servers.redis import RedisServer, redis, redis_server
+from ..adapters import make_adapter
 from ..closing import closing
 from ..server_subjects import RedisSubject
 from ..subjects import attempt, attempt_of, token
@@ -217,7 +219,7 @@ async def test_a_replica_cannot_be_claimed(own_server: RedisServer) -> None:
     ],
 )
 async def test_a_secret_is_in_no_error_and_no_log(url: str, kind: type[Exception]) -> None:
-    resource = RedisResource("ledger", url, {"one": RedisEffect([["INCR", "x"]])}, cluster_id="cluster")
+    resource = make_adapter(RedisResource, "ledger", url=url, effects={"one": RedisEffect([["INCR", "x"]])})
     with capture_logs() as logs, pytest.raises(kind) as caught:
         await resource.open()
     assert "hunter2" not in f"{caught.value} {logs}"

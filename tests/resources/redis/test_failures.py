@@ -62,7 +62,7 @@ async def test_a_frozen_server_times_out_and_is_used_again_when_it_wakes(
     own_server: RedisServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     subject = RedisSubject(own_server)
-    resource = subject.node(answer_ns=300_000_000)
+    resource = subject.node(answer_timeout_ns=300_000_000)
     with monkeypatch.context() as patch:  # The short timeout is only for the frozen server.
         patch.setattr(resource._connection, "_answer_s", 60)
         await resource.claim(token(1), "n1")

@@ -15,15 +15,18 @@ from structlog.testing import capture_logs
 from fencepost.raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable
 from fencepost.raft.ports import AttemptStatus, Guarantee
 from fencepost.resources.common.audit import check_ledger
-from fencepost.resources.s3.adapter import Credentials, S3Effect, S3Place, S3Resource
+from fencepost.resources.s3.adapter import S3Resource
+from fencepost.resources.s3.effect import S3Effect
+from fencepost.resources.s3.object import S3Place
 from fencepost.resources.s3.settings import Settings
-from fencepost.resources.s3.signature import signed
+from fencepost.resources.s3.signature import Credentials, signed
 
 from ...servers.relay import relay_to
 from ...servers.s3 import S3Server, s3, s3_server
 from ...servers.scripted import scripted
+from ..adapters import make_adapter
 from ..closing import closing
-from ..s3_subjects import CREDENTIALS, S3Subject
+from ..s3_subjects import KEYS, S3Subject
 from ..subjects import attempt, attempt_of, token
 
 __all__ = ["s3", "s3_server", "scripted"]
@@ -51,8 +54,8 @@ async def test_a_lost_answer_is_looked_up_and_nothing_is_done_twice(s3: S3Server
 
 async def test_a_frozen_server_times_out(s3: S3Server) -> None:
     subject = S3Subject(s3)
-    resource = subject.node(connect_ns=SECOND // 10, answer_ns=SECOND // 10)
-    patient = subject.node(answer_ns=60 * SECOND, connect_ns=60 * SECOND)
+    resource = subject.node(connect_timeout_ns=SECOND // 10, answer_timeout_ns=SECOND // 10)
+    patient = subject.node(answer_timeout_ns=60 * SECOND, connect_timeout_ns=60 * SECOND)
     await patient.open()
     await patient.claim(token(1), "n1")
     await resource._object.client.open()
@@ -98,8 +101,8 @@ async def test_an_object_that_fencepost_did_not_write_is_left_alone(s3: S3Server
 
 
 async def test_a_missing_bucket_is_reported(s3: S3Server) -> None:
-    place = S3Place("nowhere", "key", "us-east-1", s3.endpoint)
-    resource = S3Resource("ledger", place, CREDENTIALS, {"credit": S3Effect([["delete", "a"]])}, cluster_id="cluster")
+    place = {"bucket": "nowhere", "key": "key", "endpoint": s3.endpoint}
+    resource = make_adapter(S3Resource, "ledger", effects={"credit": S3Effect([["delete", "a"]])}, **place, **KEYS)
     with pytest.raises(ResourceUnavailable, match="404 NoSuchBucket") as error:
         await resource.open()
     assert "secret" not in str(error.value.as_dict())
@@ -155,8 +158,8 @@ async def test_each_type_of_effect_step_changes_the_json_document(s3: S3Server) 
 
 
 async def claim_at(server):
-    place = S3Place("bucket", "key", "us-east-1", server.url)
-    async with closing(S3Resource("ledger", place, CREDENTIALS, {}, cluster_id="cluster")) as resource:
+    place = {"bucket": "bucket", "key": "key", "endpoint": server.url}
+    async with closing(make_adapter(S3Resource, "ledger", effects={}, **place, **KEYS)) as resource:
         await resource.open()
         await resource.claim(token(1), "n1")
     return resource
@@ -174,8 +177,8 @@ def empty_store(request, accepts=('"1"',)):
 @pytest.mark.parametrize("accepts", [['"1"', "1"], ["1"]])
 async def test_an_etag_loses_its_quotes_only_for_a_store_that_needs_it(scripted, accepts):
     scripted.answer = lambda got: empty_store(got, accepts)
-    place = S3Place("bucket", "key", "us-east-1", scripted.url)
-    async with closing(S3Resource("ledger", place, CREDENTIALS, {}, cluster_id="cluster")) as resource:
+    place = {"bucket": "bucket", "key": "key", "endpoint": scripted.url}
+    async with closing(make_adapter(S3Resource, "ledger", effects={}, **place, **KEYS)) as resource:
         await resource.open()
         for term in (1, 2):
             await resource.claim(token(term), "n1")
@@ -259,8 +262,8 @@ async def test_a_store_that_ignores_conditions_is_detected(scripted, answers, co
 
 
 async def test_an_unreachable_server_is_not_a_lost_answer() -> None:
-    place = S3Place("bucket", "key", "us-east-1", "http://127.0.0.1:1")
-    resource = S3Resource("ledger", place, CREDENTIALS, {}, cluster_id="cluster")
+    place = {"bucket": "bucket", "key": "key", "endpoint": "http://127.0.0.1:1"}
+    resource = make_adapter(S3Resource, "ledger", effects={}, **place, **KEYS)
     with pytest.raises(ResourceUnavailable, match="cannot be reached") as error:
         await resource.open()
     assert error.value.outcome is Outcome.RETRY
@@ -316,7 +319,7 @@ def test_the_url_of_an_object_is_built_from_the_settings(place: S3Place, url: st
 @pytest.mark.parametrize("steps", [[["set", "a"]], [["increase", "a", "1"]], [[]], [["delete", "{a"]]])
 def test_invalid_steps_are_refused(steps: list[list[str]]) -> None:
     with pytest.raises(ConfigurationError, match=r"effect 'put': the steps are not usable"):
-        S3Resource("s", S3Place("b", "k", "r"), CREDENTIALS, {"put": S3Effect(steps)}, cluster_id="cluster")
+        make_adapter(S3Resource, "s", effects={"put": S3Effect(steps)}, bucket="b", **KEYS)
 
 
 async def test_a_command_that_would_make_the_object_too_large_does_not_block_the_next(s3):

@@ -9,8 +9,8 @@ import pytest
 
 from fencepost import DuplicateGeneration, Worker, WrongCluster
 from fencepost.jepsen.cluster.servers import free_port
-from fencepost.raft.ports import Guarantee
 from fencepost.resources.service.adapter import ServiceEffect, ServiceResource
+from fencepost.resources.service.settings import Settings
 from fencepost.testing import effect_contract
 from fencepost.transport.http.port import HttpPort
 
@@ -25,9 +25,10 @@ class ResourceWithWorker(ServiceResource):
     def __init__(self, worker: Worker, guarantee: str, cluster_id: str) -> None:
         address = f"127.0.0.1:{free_port()}"
         self._worker, self._port = worker, HttpPort(address, worker.asgi(), body_bytes_max=1 << 20)
-        options: dict[str, Any] = {"cluster_id": cluster_id, "secrets": [SECRET], "allow_duplicates": True}
         effects = {"credit": ServiceEffect()}
-        super().__init__("shop", f"http://{address}", effects, guarantee=Guarantee(guarantee), **options)
+        options = {"guarantee_name": guarantee, "secret_env": "SECRET", "allow_duplicates": True}
+        settings = Settings(name="shop", url=f"http://{address}", effects=effects, **options)
+        super().__init__(settings, cluster_id, {"SECRET": SECRET})
 
     async def open(self) -> None:
         await self._port.start()

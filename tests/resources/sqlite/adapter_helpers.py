@@ -13,8 +13,10 @@ import pytest_asyncio
 
 from fencepost.raft.ports import AttemptOutcome, AttemptStatus
 from fencepost.resources.common.audit import check_ledger, read_ledger
-from fencepost.resources.sqlite.adapter import SqliteEffect, SqliteResource
+from fencepost.resources.sqlite.adapter import SqliteResource
+from fencepost.resources.sqlite.effect import SqliteEffect
 
+from ..adapters import make_adapter
 from ..subjects import attempt_of, token
 
 SUCCEEDED = AttemptStatus.SUCCEEDED
@@ -39,8 +41,8 @@ async def open_ledger(path: Path) -> AsyncIterator[Open]:
     async def make(sql: str = INSERT, *, schema: str = TABLE, think_ns: int = 0, **options: Any) -> SqliteResource:
         effects = options.pop("effects", {"run": SqliteEffect(sql, think_ns)})
         options.setdefault("busy_timeout_ms", 50)
-        resource = SqliteResource(
-            "ledger", options.pop("path", path), effects, cluster_id="cluster", schema=schema, **options
+        resource = make_adapter(
+            SqliteResource, "ledger", path=options.pop("path", path), effects=effects, schema=schema, **options
         )
         opened.append(resource)
         await resource.open()

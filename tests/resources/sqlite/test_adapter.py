@@ -16,7 +16,7 @@ from fencepost.raft.core.errors import (
 )
 from fencepost.raft.ports import AttemptOutcome
 from fencepost.resources.common.audit import read_ledger
-from fencepost.resources.sqlite.adapter import SqliteEffect
+from fencepost.resources.sqlite.effect import SqliteEffect
 
 from ..subjects import attempt_of, token
 from .adapter_helpers import FAILED, INSERT, SUCCEEDED, TABLE, Open, open_ledger, path, query, run, write

@@ -21,6 +21,7 @@ from fencepost.raft.ports import AttemptOutcome, AttemptStatus, Fence
 from fencepost.resources.common.audit import read_ledger
 from fencepost.resources.sqlite.adapter import SqliteResource
 
+from ..adapters import make_adapter
 from ..subjects import attempt_of, token
 from .adapter_helpers import FAILED, INSERT, SUCCEEDED, TABLE, Open, open_ledger, path, query, run, write
 
@@ -112,7 +113,7 @@ async def test_the_database_is_durable_and_readable_during_writes(open_ledger: O
 
 def test_a_cluster_id_is_required(path: Path) -> None:
     with pytest.raises(ConfigurationError):
-        SqliteResource("ledger", path, {}, cluster_id="")
+        make_adapter(SqliteResource, "ledger", path=path, cluster_id="")
 
 
 # -- missing tables --

@@ -14,9 +14,11 @@ import pytest_asyncio
 from fencepost.raft.core.errors import ConfigurationError, ModeRefused, ResourceUnavailable, StaleLeader
 from fencepost.raft.ports import AttemptStatus, FenceMode, ModalResource, ModeReport
 from fencepost.resources.sqlite import connection as sqlite_connection
-from fencepost.resources.sqlite.adapter import SqliteEffect, SqliteResource
+from fencepost.resources.sqlite.adapter import SqliteResource
+from fencepost.resources.sqlite.effect import SqliteEffect
 from fencepost.resources.sqlite.guard import Guard
 
+from ..adapters import make_adapter
 from ..subjects import attempt_of, token
 
 S = 1_000_000_000
@@ -44,8 +46,15 @@ class Ledger:
 
     def node(self, schema: str = SCHEMA) -> SqliteResource:
         effects = {"credit": SqliteEffect("INSERT INTO entries VALUES (:account, :cents)")}
-        return SqliteResource(
-            "ledger", self.path, effects, cluster_id="c", schema=schema, busy_timeout_ms=50, time_ns=lambda: self.now_ns
+        return make_adapter(
+            SqliteResource,
+            "ledger",
+            path=self.path,
+            effects=effects,
+            cluster_id="c",
+            schema=schema,
+            busy_timeout_ms=50,
+            time_ns=lambda: self.now_ns,
         )
 
     async def credit(self, term: int = 1) -> AttemptStatus:

@@ -18,8 +18,10 @@ from fencepost.raft.core.errors import (
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.effects.modes import modal, mode_json, seen_mode
 from fencepost.raft.ports import AttemptOutcome, AttemptStatus, Fence, FenceMode, Guarantee
-from fencepost.resources.http.adapter import HttpEffect, HttpResource
+from fencepost.resources.http.adapter import HttpResource
+from fencepost.resources.http.effect import HttpEffect
 
+from ...resources.adapters import make_adapter
 from ...resources.subjects import attempt
 from ...servers.http_api import http_api, http_api_server
 from .serving_helpers import Proxy, proxy
@@ -33,7 +35,15 @@ pytestmark = pytest.mark.servers
 def resources(proxy: Proxy) -> list[HttpResource]:
     effects = {"credit": HttpEffect("/credits", query="/operations/{operation_id}"), "blind": HttpEffect("/credits")}
     return [
-        HttpResource("payments", proxy.url, effects, cluster_id="shop", proxied=True, answer_ns=5_000_000_000)
+        make_adapter(
+            HttpResource,
+            "payments",
+            url=proxy.url,
+            effects=effects,
+            cluster_id="shop",
+            proxied=True,
+            answer_timeout_ns=5_000_000_000,
+        )
         for _ in range(2)
     ]
 
@@ -101,7 +111,7 @@ async def test_proxied_resource_is_fenced_and_reports_its_guarantee(
 async def test_resource_reports_proxy_mode_and_where_to_change_it(proxy: Proxy, resources: list[HttpResource]) -> None:
     proxy.start(mode='"observe"')
     (resource, _) = resources
-    plain = HttpResource("plain", proxy.api.url, {}, cluster_id="shop")
+    plain = make_adapter(HttpResource, "plain", url=proxy.api.url, cluster_id="shop")
     assert modal(plain) is None
     assert modal(resource) is resource
     await resource.open()
@@ -136,8 +146,8 @@ async def test_resource_reports_proxy_mode_and_where_to_change_it(proxy: Proxy, 
 
 async def test_resource_detects_wrong_cluster_and_missing_proxy(proxy: Proxy) -> None:
     proxy.start()
-    stranger = HttpResource("payments", proxy.url, {}, cluster_id="other", proxied=True)
-    direct = HttpResource("payments", proxy.api.url, {}, cluster_id="shop", proxied=True)
+    stranger = make_adapter(HttpResource, "payments", url=proxy.url, cluster_id="other", proxied=True)
+    direct = make_adapter(HttpResource, "payments", url=proxy.api.url, cluster_id="shop", proxied=True)
     for resource in (stranger, direct):
         await resource.open()
     try:

@@ -9,10 +9,11 @@ from typing import Any
 from starlette.types import ASGIApp
 
 from fencepost import Outbox, Worker
-from fencepost.raft.ports import AttemptOutcome, Guarantee
+from fencepost.raft.ports import AttemptOutcome
 from fencepost.resources.service.adapter import ServiceEffect, ServiceResource
 from fencepost.transport.http.port import HttpPort
 
+from ...resources.adapters import make_adapter
 from ...resources.subjects import attempt_of, token
 from .processes import SECRET
 
@@ -31,8 +32,8 @@ async def served(app: ASGIApp) -> AsyncIterator[str]:
 async def leader(url: str, guarantee: str = "keyed", **options: Any) -> AsyncIterator[ServiceResource]:
     """Yield the leader's side of the resource ``shop``. It is open, but its fence has not been claimed."""
     effects = options.pop("effects", {"credit": ServiceEffect(), "refund": ServiceEffect()})
-    options = {"cluster_id": "cluster", "secrets": [SECRET], "allow_duplicates": True, **options}
-    resource = ServiceResource("shop", url, effects, guarantee=Guarantee(guarantee), **options)
+    options = {"secret": " ".join(options.pop("secrets", [SECRET])), "allow_duplicates": True, **options}
+    resource = make_adapter(ServiceResource, "shop", url=url, effects=effects, guarantee_name=guarantee, **options)
     await resource.open()
     try:
         yield resource
