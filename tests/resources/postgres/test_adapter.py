@@ -13,7 +13,6 @@ from fencepost.raft.core.errors import ConfigurationError, ResourceUnavailable, 
 from fencepost.raft.ports import AttemptOutcome, AttemptStatus
 from fencepost.resources.common.audit import check_ledger
 from fencepost.resources.postgres.adapter import PostgresResource
-from fencepost.resources.postgres.effect import PostgresEffect
 from fencepost.resources.postgres.errors import Cause, cause_of
 from fencepost.resources.postgres.tables import Dedupe
 
@@ -290,9 +289,8 @@ async def test_tables_of_a_later_format_are_left_alone(postgres: PostgresServer)
 
 @pytest.mark.parametrize("url", ["postgresql://owner:hunter2@127.0.0.1:1/x", "postgresql://owner:hunter2@[::1/x"])
 async def test_a_secret_is_in_no_error_and_no_log(postgres: PostgresServer, url: str) -> None:
-    resource = make_adapter(PostgresResource, "ledger", url=url, effects={"one": PostgresEffect("SELECT 1 AS one")})
     with capture_logs() as logs, pytest.raises((ResourceUnavailable, ConfigurationError)) as caught:
-        await resource.open()
+        await make_adapter(PostgresResource, "ledger", url=url).open()
     assert "hunter2" not in f"{caught.value} {caught.value.as_dict()} {logs}"
 
 
