@@ -15,6 +15,7 @@ from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.raft.core.errors import Busy, ConfigurationError
 from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Wait
+from fencepost.resources.common.secret_files import file_contents
 from fencepost.runtime import reload
 from fencepost.runtime.config_file import load
 from fencepost.runtime.node import Server
@@ -244,6 +245,27 @@ async def test_a_changed_secret_file_is_used_and_an_empty_one_is_not(alone):
         [f"authorization: bearer {n}", "x-key: k1"] for n in ("one", "one", "two")
     ]
     assert (await alone.status()).configuration.problems == []
+
+
+async def test_a_secret_file_is_not_used_while_it_is_being_written(alone, monkeypatch):
+    def read_while_writing(settings):
+        """The writer adds a character just before each look at the file."""
+        token.write_text(token.read_text() + next(unwritten, ""))
+        return file_contents(settings)
+
+    token, unwritten, applied = alone.folder / "token", iter("w-token"), []
+    token.write_text("old")
+    await alone.start(
+        '[resources.api]\nkind = "http"\nurl = "http://127.0.0.1:1"\nauthorization_file = "token"\n'
+        'effects.run.path = "/charges"\n',
+        lead=False,
+    )
+    alone.node.reloader.on_change = lambda before, after: applied.append(token.read_text())
+    async with alone.node.reloader._lock:  # No look at the file is in progress.
+        token.write_text("ne")
+        monkeypatch.setattr(reload, "file_contents", read_while_writing)
+    await until(lambda: applied)
+    assert applied == ["new-token"]
 
 
 @pytest.mark.parametrize("required", [True, False])
