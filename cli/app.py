@@ -24,7 +24,7 @@ import click
 
 from ..raft.core.errors import FencepostError, NoEndpoint, NoLeader, Outcome
 from ..raft.forks import handle_signal
-from ..raft.settings import did_you_mean
+from ..raft.settings import did_you_mean, parse_duration
 from ..transport.client.settings import FORMATS, ClientSettings, resolve
 from .output import Renderer, drop_stdout
 
@@ -38,6 +38,16 @@ LEFTOVER_THREADS_S = 1.0
 """How long a finished process waits for its remaining threads."""
 
 PATH = click.Path(path_type=Path)
+
+start_wait = click.option(
+    "--start-wait",
+    "start_wait_ns",
+    default="10s",
+    show_default=True,
+    metavar="DURATION",
+    type=parse_duration,
+    help="How long to wait for a directory or port that is still taken, and for a secret or certificate.",
+)
 
 _ARGUMENTS = "fencepost.arguments"
 _FLAGS = "fencepost.flags"

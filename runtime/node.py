@@ -29,6 +29,7 @@ from .configured_node import ConfiguredNode
 from .definitions import check_on_end, make_definitions, make_sources
 from .extensions import Extensions
 from .reload import Reloader
+from .starting import Patience
 from .tls import client_hosts, load_tls, plain_warnings, tls_status
 
 _LOG = get_logger("fencepost")
@@ -140,12 +141,17 @@ class Server(ConfiguredNode):
             resolver=self._platform.resolver,
         )
 
-    async def start(self) -> None:
+    async def start(self, patience: Patience | None = None) -> None:
+        """Open the ports and join the cluster. With ``patience``, wait for ports that are not available yet."""
         for warning in plain_warnings(self.configuration):
             _LOG.warning("plain_connections_exposed", reason=warning)
         await self.reloader.start()
         if self.tls is not None:
             self.tls.start()
+        # Take every address first, so that the node talks to nobody while it waits for one.
+        for port in (self.transport, self._listener, self.http_port):
+            if port is not None:
+                await (patience or Patience()).retry(port.bind)
         await self.transport.start()
         await self._listener.start()
         if self.http_port is not None:

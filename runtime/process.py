@@ -10,7 +10,8 @@ import platform
 import signal
 import sys
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import AsyncExitStack, closing, contextmanager
+from functools import partial
 from typing import Any
 
 from ..raft.core.errors import FencepostError
@@ -21,35 +22,49 @@ from .config import NodeConfiguration
 from .extensions import Extensions
 from .logs import set_log_level
 from .node import Server
+from .starting import Patience
 from .systemd import Notifier
 
 
 async def run_node(
-    configuration: NodeConfiguration, *, companion: Callable[[], Coroutine[Any, Any, None]] | None = None
+    configuration: NodeConfiguration,
+    *,
+    companion: Callable[[], Coroutine[Any, Any, None]] | None = None,
+    start_wait_s: float = 0.0,
 ) -> int:
     """Run one node until SIGTERM or SIGINT, or until it fails. SIGHUP reloads it. Returns the exit code.
 
     ``companion`` runs once the node has started, and is cancelled when the node stops. If the companion ends first, the
     node stops too. Process-wide settings are changed only here, because only here does the node own the process. Raises
-    ConfigurationError or StorageError if the node cannot start.
+    ConfigurationError or StorageError if the node cannot start, after waiting ``start_wait_s`` for a cause that may
+    pass.
     """
     loop = asyncio.get_running_loop()
-    node: Server
-    # Install the SIGHUP handler before log recovery, which may be slow. The handler cannot run until ``node`` is set.
-    handle_signal(signal.SIGHUP, lambda: node.reloader.request())
+    stop, hung_up = asyncio.Event(), asyncio.Event()
+    patience = Patience(start_wait_s, stop)
+    for number in (signal.SIGTERM, signal.SIGINT):
+        handle_signal(number, stop.set)
+    handle_signal(signal.SIGHUP, hung_up.set)
     _provide_descriptors(configuration)
     # Run effects on the same type of event loop as the node's, because loop overhead dominates the cost of a call.
     extensions = Extensions(runtime=lambda loop, last: ThreadRuntime(loop, last=last, new_loop=type(loop)))
-    node = Server(configuration, extensions=extensions, while_loading=without_collections)
-    node.reloader.on_change = _reconfigure_process
-    stop = asyncio.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        handle_signal(number, stop.set)
-    systemd = Notifier(os.environ)
-    try:
-        # Tune the garbage collector before serving, because that takes a second with a million commands in memory.
-        settle_process()
-        await node.start()
+    async with AsyncExitStack() as stack:
+        systemd = stack.enter_context(closing(Notifier(os.environ)))
+        try:
+            make = partial(Server, configuration, extensions=extensions, while_loading=without_collections)
+            node = await patience.retry(make, secrets_of=configuration)
+            stack.push_async_callback(node.close)
+            node.reloader.on_change = _reconfigure_process
+            # Tune the garbage collector before serving. That takes a second with a million commands in memory.
+            settle_process()
+            await node.start(patience)
+        except FencepostError:
+            if stop.is_set():
+                return 0
+            raise
+        handle_signal(signal.SIGHUP, node.reloader.request)
+        if hung_up.is_set():  # The file may have changed since it was read.
+            node.reloader.request()
         systemd.ready()
         tasks: list[asyncio.Future[Any]] = [loop.create_task(stop.wait())]
         if companion is not None:
@@ -63,9 +78,6 @@ async def run_node(
             return error.exit_code if isinstance(error, FencepostError) else 1
         await node.drain()
         return 0
-    finally:
-        systemd.close()
-        await node.close()
 
 
 def _provide_descriptors(configuration: NodeConfiguration) -> None:

@@ -71,7 +71,15 @@ class Acceptor:
         return format_address(parse_address(self._listen)[0], self.sockets[0].getsockname()[1])
 
     async def start(self) -> None:
-        """Bind and accept. Raises :class:`ConfigurationError` when the address is not available."""
+        """Accept connections. Binds first if necessary, and raises what :meth:`bind` raises."""
+        await self.bind()
+        for listening in self.sockets:
+            self._watch(listening)
+
+    async def bind(self) -> None:
+        """Take the address. Raises :class:`ConfigurationError` when it is not available."""
+        if self.sockets or self._simulated is not None:
+            return
         name, port = parse_address(self._listen)
         loop = asyncio.get_running_loop()
         if getattr(loop, "simulated", False):  # The loop of fencepost.testing.simulate, which has no sockets.
@@ -82,7 +90,8 @@ class Acceptor:
             hosts = [host for host, _ in await self._resolver.resolve(name, port)]
             self._bind(hosts, port)
         except OSError as error:
-            await self.close()
+            while self.sockets:
+                self.sockets.pop().close()
             message = f"cannot listen on {self._listen} ({self.kind} port): {describe_failure(error)}"
             tried = [f"{self._listen}  {error}"]
             # At boot, name service and interfaces may come up after the node, so a supervisor should try again.
@@ -94,7 +103,6 @@ class Acceptor:
         for listening in self.sockets:
             withhold(listening)
             listening.setblocking(False)
-            self._watch(listening)
 
     def _bind(self, hosts: list[str], port: int) -> None:
         for host in hosts:
@@ -111,6 +119,7 @@ class Acceptor:
         """Stop listening. On return, every accepted socket has its protocol, which the caller must close."""
         if self._simulated is not None:
             self._simulated.close()
+            self._simulated = None
         while self.sockets:
             with self.sockets.pop() as listening:
                 asyncio.get_running_loop().remove_reader(listening.fileno())

@@ -19,7 +19,7 @@ from ...runtime.telemetry import exporting_spans
 from ...runtime.tls import load_tls, tls_status
 from ...storage.directory.formatting import IDENTITY
 from ...storage.reader import load_identity
-from ..app import PATH, Session, run_async, schedule_exit, subcommand
+from ..app import PATH, Session, run_async, schedule_exit, start_wait, subcommand
 from ..output import Column, Columns
 
 _overrides = click.option(
@@ -45,11 +45,12 @@ _overrides = click.option(
     help="The node's TOML file.",
 )
 @_overrides
-def start(session: Session, path: Path, overrides: tuple[str, ...]) -> int:
+@start_wait
+def start(session: Session, path: Path, overrides: tuple[str, ...], start_wait_ns: int) -> int:
     from ...runtime.process import run_node
 
     configuration = load(path, overrides=overrides)
-    return serve(session, configuration, lambda: run_node(configuration))
+    return serve(session, configuration, lambda: run_node(configuration, start_wait_s=start_wait_ns / 1e9))
 
 
 def serve(session: Session, configuration: NodeConfiguration, run_node: Callable[[], Awaitable[int]]) -> int:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from ..app import PATH, Session, subcommand
+from ..app import PATH, Session, start_wait, subcommand
 
 
 @subcommand(
@@ -27,14 +27,18 @@ from ..app import PATH, Session, subcommand
     help="A TOML file with a table [proxy].",
 )
 @click.option("--check", is_flag=True, help="Validate the file and exit.")
-async def proxy(session: Session, path: Path, check: bool) -> int:
+@start_wait
+async def proxy(session: Session, path: Path, check: bool, start_wait_ns: int) -> int:
     from ...runtime.proxy.settings import load_proxy
 
-    settings = load_proxy(path, os.environ)
+    settings = load_proxy(path, os.environ, with_secret=check)
     if check:
         session.render.line(f"{path}: ok")
         return 0
     from ...runtime.proxy.serving import run_proxy
+    from ...runtime.starting import Patience
 
     session.log_to_stderr(settings.log_level, server=True)
-    return await run_proxy(settings, os.environ)
+    patience = Patience(start_wait_ns / 1e9)
+    settings = await patience.retry(lambda: load_proxy(path, os.environ), secrets_of=settings)
+    return await run_proxy(settings, os.environ, patience)

@@ -45,6 +45,8 @@ def node_notes(status: Status) -> Iterator[str]:
         yield "excluded: it does not vote or lead"
     yield from (f"{name}: {each.last_error}" for name, each in status.resources.items() if each.last_error)
     yield from status.configuration.problems
+    if status.snapshot_error:
+        yield f"its log is not compacted, because {status.snapshot_error}: fencepost explain SNAPSHOT_FAILED"
     if error := status.configuration.reload_error:
         yield f"its last reload was refused: {error}"
     if settings := status.configuration.needs_restart:

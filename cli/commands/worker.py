@@ -6,7 +6,7 @@ import click
 
 from ...raft.settings import parse_address
 from ...runtime.telemetry import exporting_spans
-from ..app import Session, run_async, subcommand
+from ..app import Session, run_async, start_wait, subcommand
 
 
 @subcommand(
@@ -26,11 +26,12 @@ from ..app import Session, run_async, subcommand
     type=parse_address,
     help="The address to listen on.",
 )
-def worker(session: Session, target: str, listen: str) -> int:
+@start_wait
+def worker(session: Session, target: str, listen: str, start_wait_ns: int) -> int:
     from ...runtime.worker.serving import load_outbox, run_worker
 
     session.log_to_stderr("info", server=True)
     # Load the user's module before the event loop starts, because Django refuses queries on a running loop.
     outbox = load_outbox(target)
     with exporting_spans():
-        return run_async(lambda: run_worker(outbox, listen))
+        return run_async(lambda: run_worker(outbox, listen, start_wait_ns / 1e9))

@@ -11,12 +11,14 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
 from ...raft.core.entry import Entry, EntryKind
 from ...raft.core.errors import ConfigurationError
+from ...raft.node.snapshot_format import decode_snapshot, encode_snapshot
 from ...runtime.embedding.admission import check_methods
 from ...runtime.embedding.codec import Codec, checked, codecs_of
 from ...runtime.embedding.envelope import Envelope, Status, decode_result, encode_envelope
@@ -31,14 +33,13 @@ after every command.
 """
 
 _IN_CHILD = "FENCEPOST_CHECKING_MACHINE"
-# The child process shifts the clock before any other import, so that `from time import time` gets the shifted clock
-# too.
+_OTHER_ZONES = {1: "EAST-13:45", 2: "WEST+10:30"}
+"""The time zone of the process with each hash seed."""
+# The child process shifts every clock that tells the date, by an amount that changes each part of a date and time.
 _CHILD = """
-import pickle, sys, time
+import pickle, sys, time, time_machine
 from multiprocessing.spawn import prepare
-real = time.time_ns
-time.time_ns = lambda: real() + 400 * 87_001 * 10**9
-time.time = lambda: time.time_ns() / 1e9
+time_machine.travel(time.time() + 400 * 87_001).start()
 with open(sys.argv[1], "rb") as file:
     prepare(pickle.load(file))
     trace = pickle.load(file).trace()
@@ -62,8 +63,8 @@ def check_state_machine(
 ) -> None:
     """Apply the ``examples`` in order to machines from ``make``, and raise :class:`StateMachineFaulty` if they differ.
 
-    The commands are applied twice in this process, and in two others that have different hash seeds and a later date.
-    Snapshots are restored into new and used machines, which must then continue like the original.
+    The commands are applied twice in this process, and in two others that have other hash seeds and time zones and a
+    later date. Snapshots are restored into new and used machines, which must then continue like the original.
 
     Results, digests and all of the machine's attributes are compared. If some attributes may differ, such as a cache,
     pass ``state``, which returns what must not. ``commands`` and ``results`` are codecs, as for :class:`Node`. The
@@ -80,7 +81,7 @@ def check_state_machine(
     expected = script.trace()
     _compare(expected, script.trace(), "not deterministic: in a second run")
     _check_snapshots(script, expected)
-    for hash_seed in (1, 2) if other_processes else ():
+    for hash_seed in _OTHER_ZONES if other_processes else ():
         where = "in a process with another hash seed and date"
         _compare(expected, _trace_elsewhere(script, hash_seed), f"not deterministic: {where}")
 
@@ -138,6 +139,10 @@ class _Run:
 
     def state(self) -> Flat:
         machine, select = self._machine, self._script.state
+        try:
+            self.adapter.state_digest()
+        except Exception as error:
+            raise StateMachineFaulty(f"state_digest() does not return bytes: {error!r}") from error
         digest = {"state_digest()": repr(machine.state_digest())} if hasattr(machine, "state_digest") else {}
         return flatten(machine if select is None else select(machine), "state") | digest
 
@@ -172,7 +177,10 @@ def _check_restore(
         chunks = source.adapter.snapshot()
         if late:  # A real node reads a snapshot's chunks while it applies more commands.
             source.advance(end)
-        target.adapter.restore(list(chunks))
+        with ThreadPoolExecutor(1) as thread:  # A real node writes and decodes a snapshot on another thread.
+            stored = encode_snapshot([(EntryKind.EMBEDDED, chunks)])
+            prepared = thread.submit(decode_snapshot, stored, {EntryKind.EMBEDDED: target.adapter.prepare}).result()
+        target.adapter.adopt(prepared[EntryKind.EMBEDDED])
     except Exception as error:
         raise StateMachineFaulty(f"{fault}: after {point} commands, saving or restoring raised {error!r}") from error
     target.position = point
@@ -203,7 +211,7 @@ def _trace_elsewhere(script: _Script, hash_seed: int) -> _Trace:
     with tempfile.TemporaryDirectory() as folder:
         exchange = Path(folder) / "exchange"
         exchange.write_bytes(pickle.dumps(preparation) + pickled)
-        environment = {**os.environ, "PYTHONHASHSEED": str(hash_seed), _IN_CHILD: "1"}
+        environment = {**os.environ, "PYTHONHASHSEED": str(hash_seed), "TZ": _OTHER_ZONES[hash_seed], _IN_CHILD: "1"}
         ran = subprocess.run(
             [sys.executable, "-c", _CHILD, exchange], env=environment, capture_output=True, check=False
         )

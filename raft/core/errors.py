@@ -37,7 +37,7 @@ class FencepostError(Exception):
 
     code: ClassVar[str] = "INTERNAL"
     outcome: Outcome = Outcome.UNKNOWN
-    exit_code: ClassVar[int] = 1
+    exit_code: int = 1
 
     def __init__(
         self,
@@ -71,6 +71,13 @@ class ConfigurationError(FencepostError):
     code = "CONFIG_INVALID"
     outcome = Outcome.REFUSED
     exit_code = 2
+
+
+class SnapshotFailed(FencepostError):
+    """The application's state machine could not make a snapshot. Nothing was written, and the node goes on."""
+
+    code = "SNAPSHOT_FAILED"
+    outcome = Outcome.REFUSED
 
 
 class StorageError(FencepostError):

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 from ..core.contents import Contents
 from ..core.entry import Snapshot
-from ..core.errors import NotFound, StorageError, StorageFull
+from ..core.errors import NotFound, SnapshotFailed, StorageError, StorageFull
 from ..core.events import (
     ChunkStored,
     ChunkUnavailable,
@@ -25,6 +25,7 @@ from ..core.events import (
     StoreChunk,
 )
 from ..core.messages import Message
+from ..core.options import SECOND
 from ..logs import get_logger
 from ..ports import SnapshotStore
 from .apply.machines import Applier, PreparedState
@@ -33,6 +34,8 @@ from .runner import BlockingRunner, Completion
 
 _LOG = get_logger("fencepost.node")
 
+FAILED_PAUSE_NS = 60 * SECOND
+"""The pause after a state machine has failed to make a snapshot, since each try may block the loop for long."""
 
 _T = TypeVar("_T")
 _Part = tuple[str, Snapshot, int, int]
@@ -71,13 +74,23 @@ class SnapshotKeeper:
         self._reading: dict[_Part, ReadChunk] = {}
         """The latest request for each chunk that is being read."""
         self._closing = False
+        self._again_at = 0
+        self.error = ""
+        """Why the application's state machine failed to make the last snapshot; empty if it did not."""
 
     # -- taking -----------------------------------------------------------------------------------
 
     def take(self, label: Snapshot) -> None:
         """Capture the state at ``label.last_index`` now, and write it in the background."""
-        contents = self._applier.capture()
-        self._run(partial(self._write, label, contents), partial(self._taken, label))
+        if self._loop.now() < self._again_at:
+            self._taken(label, None, None)
+            return
+        try:
+            contents = self._applier.capture()
+        except SnapshotFailed as error:
+            self._taken(label, None, error)
+        else:
+            self._run(partial(self._write, label, contents), partial(self._taken, label))
 
     def _write(self, label: Snapshot, contents: Iterable[bytes]) -> Snapshot | None:
         newest = self._store.newest()
@@ -98,12 +111,16 @@ class SnapshotKeeper:
     def _taken(self, label: Snapshot, snapshot: Snapshot | None, error: BaseException | None) -> None:
         if isinstance(error, StorageFull):
             _LOG.warning("snapshot not taken", last_index=label.last_index, error=str(error))
+        elif isinstance(error, SnapshotFailed):
+            self.error, self._again_at = error.message, self._loop.now() + FAILED_PAUSE_NS
+            _LOG.error("snapshot_failed", code=error.code, next_step=error.next_step, exc_info=error)
         elif error is not None:
             self._failed(error)
             return
         if snapshot is None:
             self._loop.feed(SnapshotNotTaken(self._loop.now()))
             return
+        self.error = ""
         _LOG.info("snapshot_taken", last_index=snapshot.last_index, bytes=snapshot.size_bytes)
         self._loop.feed(SnapshotTaken(self._loop.now(), snapshot))
 

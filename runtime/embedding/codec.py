@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 import inspect
+from contextlib import suppress
+from datetime import datetime
 from typing import Any, Generic, Protocol, TypeVar, get_type_hints
 
 import msgspec
 
 from ...raft.core.errors import CommandInvalid, ConfigurationError
+from .fields import Fields
 
 T = TypeVar("T")
+
+_NATIVE = (bytes, bytearray, memoryview, datetime, msgspec.Raw, msgspec.msgpack.Ext)
+"""The types that MessagePack stores as they are, and JSON does not."""
 
 
 class Codec(Protocol[T]):
@@ -40,9 +46,14 @@ class MsgpackCodec(Generic[T]):
                 f"msgpack cannot tell values of {type_} apart: {error}",
                 next_step="for a union, use msgspec.Struct classes with tag=True, or pass a codec",
             ) from error
+        self.fields = Fields(type_)
 
     def encode(self, value: T) -> bytes:
-        return self._encoder.encode(value)
+        try:
+            return self._encoder.encode(value)
+        except TypeError:
+            # The encoder sorts only keys that are strings, but this conversion also sorts numbers, UUIDs and tuples.
+            return msgspec.msgpack.encode(msgspec.to_builtins(value, order="deterministic", builtin_types=_NATIVE))
 
     def decode(self, data: bytes) -> T:
         value: T = self._decoder.decode(data)
@@ -62,6 +73,21 @@ def checked(codec: Codec[T], value: T, what: str) -> bytes:
             f"{what} {_short(value)} does not fit: {error}", next_step="nothing was sent; correct it"
         ) from error
     return data
+
+
+def fields_of(codec: Codec[Any]) -> Fields | None:
+    """The fields that a codec knows. None for a custom codec, and for a type without records."""
+    return codec.fields if isinstance(codec, MsgpackCodec) and codec.fields.exist else None
+
+
+def dropped_fields(codec: Codec[T], data: bytes, value: T) -> set[str]:
+    """The fields of ``data`` that were dropped when it was decoded to ``value``."""
+    if (fields := fields_of(codec)) is None:
+        return set()
+    with suppress(Exception):  # A record's ``__post_init__`` may have put anything into it.
+        if codec.encode(value) == data:  # This is the usual case, and much faster than a search.
+            return set()
+    return fields.unknown(data)
 
 
 def codecs_of(machine: Any) -> tuple[Codec[Any], Codec[Any]]:

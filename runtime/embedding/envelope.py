@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import sys
 from enum import IntEnum
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -20,6 +20,8 @@ from ...raft.core.errors import ConfigurationError, TransportError
 
 FORMAT_VERSION = 1
 _HEAD = b"fpe" + bytes((FORMAT_VERSION,))
+_HEAD_WITH_FIELDS = b"fpe\x02"
+FIELDS_LEVEL = 4
 _RESULT_HEAD = bytes((FORMAT_VERSION,))
 SNAPSHOT_MAGIC = b"fpm"
 """How the snapshot of an application's state machine starts, in every format version."""
@@ -56,6 +58,11 @@ class Envelope(NamedTuple):
     """Empty if the proposal is not deduplicated."""
     retention: Retention | None
     command: bytes
+    dispensable: list[str] | None = None
+    """The command's fields that an older program may drop; see ``fields.py``. None if the proposer does not say.
+
+    An envelope that has this list is of version 2, which needs feature level ``FIELDS_LEVEL``.
+    """
 
 
 class Status(IntEnum):
@@ -83,20 +90,26 @@ class ApplyResult(NamedTuple):
 
 
 _encoder = msgspec.msgpack.Encoder()
-_envelopes = msgspec.msgpack.Decoder(Envelope)
+_envelopes: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
+    _HEAD: msgspec.msgpack.Decoder(tuple[str, Retention | None, bytes]),
+    _HEAD_WITH_FIELDS: msgspec.msgpack.Decoder(tuple[str, Retention | None, bytes, list[str]]),
+}
 _results = msgspec.msgpack.Decoder(ApplyResult)
 
 
 def encode_envelope(envelope: Envelope) -> bytes:
-    return _HEAD + _encoder.encode(envelope)
+    if envelope.dispensable is None:
+        return _HEAD + _encoder.encode(envelope[:3])
+    return _HEAD_WITH_FIELDS + _encoder.encode(envelope)
 
 
 def decode_envelope(data: bytes) -> Envelope | None:
     """Return None if ``data`` is not an envelope."""
-    if data[:4] != _HEAD:
+    decoder = _envelopes.get(bytes(data[:4]))
+    if decoder is None:
         return None
     try:
-        return _envelopes.decode(memoryview(data)[4:])
+        return Envelope(*decoder.decode(memoryview(data)[4:]))
     except (msgspec.DecodeError, UnicodeDecodeError):
         return None
 

@@ -10,6 +10,7 @@ import inspect
 import struct
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import chain
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar, runtime_checkable
@@ -17,12 +18,13 @@ from typing import Any, Generic, NamedTuple, Protocol, TypeVar, runtime_checkabl
 import msgspec
 
 from ...raft.core.entry import Entry
-from ...raft.core.errors import CommandInvalid, StorageCorrupt, StorageFormatUnknown
+from ...raft.core.errors import CommandInvalid, SnapshotFailed, StorageCorrupt, StorageFormatUnknown
+from ...raft.core.options import SECOND
 from ...raft.logs import get_logger
 from ...raft.node.apply.machines import PreparingMachine
 from ...raft.node.apply.plain_log import PlainLog
 from ...raft.outbox.codec import Command, check_command
-from .codec import Codec
+from .codec import Codec, dropped_fields
 from .dedupe import Ids, Remembered
 from .envelope import SNAPSHOT_MAGIC, ApplyResult, Envelope, Status, decode_envelope, encode_result
 
@@ -37,6 +39,9 @@ FORMAT_VERSION = 1
 RESULT_BYTES_MAX = 1 << 20
 """The size limit for a proposal's result. Larger results are dropped, because a result is stored for every id."""
 _MAGIC = SNAPSHOT_MAGIC + bytes((FORMAT_VERSION,))
+WARN_EVERY_NS = 60 * SECOND
+"""The least cluster time between two warnings about dropped fields."""
+_AFTER_DROPPING = "this node's state may differ from the others': replace it with a new member of the newer version"
 _IDS_IN_A_CHUNK = 1000
 _DIGEST = struct.Struct(">BQQQQ")
 
@@ -55,7 +60,8 @@ class StateMachine(Protocol[C_contra, R_co]):
         """Return the current state as chunks of bytes.
 
         The iterable is consumed later on another thread, so it must not refer to state that can still change. A
-        generator function is the exception: it is consumed immediately.
+        generator function is the exception: it is consumed immediately. After an exception the node goes on, without
+        compacting its log, and tries again later.
         """
 
     def restore(self, chunks: Iterable[bytes]) -> None:
@@ -96,6 +102,7 @@ class EmbeddedMachine(Generic[C, R]):
         if isinstance(machine, Digesting):
             self._user_digest = machine.state_digest
         self._skipped = frozenset(skipped)
+        self._warn_at_ns = 0
         self._tracked_from = 0
         """The log index from which ``_unapplied`` is complete; 0 until an entry is applied after a start or restore."""
         self._unapplied: list[int] = []
@@ -111,9 +118,19 @@ class EmbeddedMachine(Generic[C, R]):
             if envelope.retention is None or min(envelope.retention) < 1:
                 raise CommandInvalid("a proposal with an id needs retention limits of at least 1")
         try:
-            self.commands.decode(envelope.command)
+            command = self.commands.decode(envelope.command)
         except Exception as error:  # A custom codec may raise anything.
             raise CommandInvalid(f"the state machine cannot decode the command: {_text(error)}") from error
+        if envelope.dispensable is not None and (lost := self._lost_fields(envelope, command)):
+            raise CommandInvalid(
+                f"the leader's version of the program does not know these fields, and would drop them: {lost[:1000]}",
+                next_step="upgrade every node before you set a new field",
+            )
+
+    def _lost_fields(self, envelope: Envelope, command: C) -> str:
+        """The fields that the proposer has set and that this program's type does not have; empty if there are none."""
+        dropped = dropped_fields(self.commands, envelope.command, command)
+        return ", ".join(sorted(dropped.difference(envelope.dispensable or ()))) if dropped else ""
 
     def apply(self, entry: Entry) -> bytes:
         """Return the encoded :class:`ApplyResult`. If the machine or codec raises, the ids are unchanged."""
@@ -144,7 +161,11 @@ class EmbeddedMachine(Generic[C, R]):
 
     def _apply(self, entry: Entry, envelope: Envelope) -> tuple[int, bytes, str]:
         try:
-            result = self._machine.apply(entry.index, entry.term, self.commands.decode(envelope.command))
+            command = self.commands.decode(envelope.command)
+            if entry.time_ns >= self._warn_at_ns and (lost := self._lost_fields(envelope, command)):
+                self._warn_at_ns = entry.time_ns + WARN_EVERY_NS
+                _LOG.warning("command_fields_dropped", index=entry.index, fields=lost, next_step=_AFTER_DROPPING)
+            result = self._machine.apply(entry.index, entry.term, command)
         except Exception as error:
             error.add_note(f"while entry {entry.index} of term {entry.term} was applied; the node stops before it")
             error.add_note(f"correct the program, or start every node with Node(..., skip_entries=[{entry.index}])")
@@ -181,20 +202,46 @@ class EmbeddedMachine(Generic[C, R]):
     def state_digest(self) -> bytes:
         """A digest of the remembered ids, the number of applied commands and the application's own digest, if any."""
         head = _DIGEST.pack(FORMAT_VERSION, self.applied, len(self.ids), self.ids.last_index, self.ids.forgotten_ns)
-        return head if self._user_digest is None else head + self._user_digest()
+        with self._naming("state_digest"):
+            return head if self._user_digest is None else head + self._user_digest()
+
+    @contextmanager
+    def _naming(self, method: str) -> Iterator[None]:
+        """Say which of the application's methods an exception comes from, since it stops the node."""
+        try:
+            yield
+        except Exception as error:
+            error.add_note(f"in {type(self._machine).__name__}.{method}(); correct the program and start it again")
+            raise
 
     # -- snapshots --------------------------------------------------------------------------------
 
     def snapshot(self) -> Iterable[bytes]:
-        """Capture the current state."""
+        """Capture the current state. This call, and reading its result, raise :class:`SnapshotFailed`."""
         records = self.ids.records()
         count = -(-len(records) // _IDS_IN_A_CHUNK)
         head = _MAGIC + msgspec.msgpack.encode(_Head(self.applied, self.ids.forgotten_ns, count))
-        chunks = self._machine.snapshot()
-        if inspect.isgeneratorfunction(self._machine.snapshot):
-            # Run a generator now. If it ran later, it would see a newer state.
-            chunks = list(chunks)
-        return chain((head,), _parts(records), chunks)
+        try:
+            chunks = self._machine.snapshot()
+            if inspect.isgeneratorfunction(self._machine.snapshot):
+                # Run a generator now. If it ran later, it would see a newer state.
+                chunks = list(chunks)
+        except Exception as error:
+            raise self._snapshot_failed(f"raised {type(error).__name__}: {_text(error)}") from error
+        return chain((head,), _parts(records), self._as_bytes(chunks))
+
+    def _as_bytes(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        try:
+            for chunk in chunks:
+                yield chunk if isinstance(chunk, bytes) else bytes(memoryview(chunk))
+        except Exception as error:
+            raise self._snapshot_failed(f"gave no chunks of bytes: {type(error).__name__}: {_text(error)}") from error
+
+    def _snapshot_failed(self, what: str) -> SnapshotFailed:
+        return SnapshotFailed(
+            f"{type(self._machine).__name__}.snapshot() {what}",
+            next_step="correct the program; until then the log is not compacted, and there are no backups",
+        )
 
     def prepare(self, chunks: Iterable[bytes]) -> Prepared:
         """Decode a snapshot on any thread. Raises :class:`StorageCorrupt` or :class:`StorageFormatUnknown`."""
@@ -214,7 +261,11 @@ class EmbeddedMachine(Generic[C, R]):
         except msgspec.DecodeError as error:
             raise StorageCorrupt(f"the ids in a snapshot cannot be read: {error}") from error
         machine = self._machine
-        state = machine.prepare(reading) if isinstance(machine, PreparingMachine) else list(reading)
+        if isinstance(machine, PreparingMachine):
+            with self._naming("prepare"):
+                state = machine.prepare(reading)
+        else:
+            state = list(reading)
         return Prepared(Ids(records, head.forgotten_ns), head.applied, state, is_initial=False)
 
     def adopt(self, prepared: Prepared) -> None:
@@ -222,9 +273,11 @@ class EmbeddedMachine(Generic[C, R]):
         machine = self._machine
         if not prepared.is_initial:
             if isinstance(machine, PreparingMachine):
-                machine.adopt(prepared.state)
+                with self._naming("adopt"):
+                    machine.adopt(prepared.state)
             else:
-                machine.restore(prepared.state)
+                with self._naming("restore"):
+                    machine.restore(prepared.state)
         self.ids, prepared.ids = prepared.ids, self.ids
         self.applied = prepared.applied
         self._tracked_from, self._unapplied = 0, []

@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable, Collection
 from contextlib import aclosing
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import IO, Any, Generic, TypeVar, overload
@@ -20,14 +21,15 @@ from ...transport.client.api import TTL_S
 from ...transport.client.backup import Backup, save_from_node
 from ...transport.client.holder import Campaign
 from ..extensions import Extensions, Platform
+from ..starting import Patience
 from .admission import MachineUse, acquire, check_methods
-from .codec import Codec, checked, codecs_of
-from .envelope import Envelope, Retention, checked_retention, encode_envelope
+from .codec import Codec, checked, codecs_of, fields_of
+from .envelope import FIELDS_LEVEL, Envelope, Retention, checked_retention, encode_envelope
 from .following import follow
 from .loops import OwnerLoop, iterates_on_owner_loop, on_owner_loop
 from .machine import EmbeddedMachine, StateMachine
 from .outbox import Outbox
-from .running_node import RunningNode
+from .running_node import RunningNode, is_in_use_here
 from .settings import NodeSettings, configuration_of
 from .submitting import check_id
 from .timeouts import optional_seconds
@@ -39,6 +41,8 @@ T = TypeVar("T")
 
 TIMEOUT_S = 30.0
 """Default timeout of proposals, submissions and reads."""
+START_WAIT_S = 35.0
+"""Longer than the 30 seconds for which gunicorn lets a replaced worker finish its requests."""
 DEFAULT_RETENTION = Retention()
 _CONSISTENCIES = tuple(Consistency)
 READ_PAUSE_S = 0.05
@@ -65,6 +69,7 @@ class Node(Generic[C, R]):
         *,
         outbox: Outbox | None = None,
         lease_reads: bool = False,
+        start_wait_s: Duration = ...,
     ) -> None: ...
 
     @overload
@@ -79,6 +84,7 @@ class Node(Generic[C, R]):
         retention: Retention = ...,
         skip_entries: Collection[int] = (),
         lease_reads: bool = False,
+        start_wait_s: Duration = ...,
     ) -> None: ...
 
     def __init__(
@@ -92,10 +98,13 @@ class Node(Generic[C, R]):
         retention: Retention = DEFAULT_RETENTION,
         skip_entries: Collection[int] = (),
         lease_reads: bool = False,
+        start_wait_s: Duration = START_WAIT_S,
     ) -> None:
         """``lease_reads`` allows ``consistency="lease"`` reads without a quorum round trip. Use the same value on every
         node (docs/guarantees.md). ``skip_entries`` are the log indexes of commands that stopped the cluster and must
-        not be applied; it must also be the same on every node. Raises :class:`ConfigurationError`."""
+        not be applied; it must also be the same on every node. The start waits up to ``start_wait_s`` for a directory
+        or port that another process still holds, and for a secret or certificate. Raises :class:`ConfigurationError`.
+        """
         self._configuration = configuration_of(settings)
         self._retention = checked_retention(retention)
         self._lease_reads = lease_reads
@@ -112,12 +121,15 @@ class Node(Generic[C, R]):
         self._user_machine = machine
         self._use: MachineUse | None = None
         self._platform = Platform()
+        self._start_wait_s = seconds(start_wait_s)
+        self._patience = Patience()
+        self._starting = asyncio.Lock()
 
     # -- lifecycle ----------------------------------------------------------------------------------
 
     async def __aenter__(self) -> Node[C, R]:
         """Open the log and start the node. Raises :class:`ConfigurationError` or :class:`StorageError`."""
-        if self._running_node is not None:
+        if self._running_node is not None or self._starting.locked():
             raise ConfigurationError(
                 "a node can only be entered once", next_step="create a new Node with the same data_dir"
             )
@@ -128,11 +140,15 @@ class Node(Generic[C, R]):
         if self._user_machine is not None:
             self._use = acquire(self._user_machine)
         self._owner_loop = OwnerLoop()
+        configuration = self._configuration
+        patience = self._patience = Patience(0 if is_in_use_here(configuration.node.data_dir) else self._start_wait_s)
         try:
-            running = self._running_node = RunningNode(self._configuration, extensions, timeout_s=TIMEOUT_S)
-            if outbox is not None:
-                outbox._bind(running.submissions)
-            await running.start()
+            async with self._starting:
+                make = partial(RunningNode, configuration, extensions, timeout_s=TIMEOUT_S)
+                running = self._running_node = await patience.retry(make, secrets_of=configuration)
+                if outbox is not None:
+                    outbox._bind(running.submissions)
+                await running.start(patience)
         except BaseException:
             await self.close(hand_over=False)
             raise
@@ -147,19 +163,21 @@ class Node(Generic[C, R]):
 
     @on_owner_loop
     async def close(self, *, hand_over: bool = True) -> None:
-        """Stop the node, as leaving ``async with`` does. Idempotent, and bounded by timeouts of a few seconds.
+        """Stop the node, as leaving ``async with`` does. Every call returns once it is closed, within a few seconds.
 
         With ``hand_over``, finish running effects and transfer leadership first; otherwise the other nodes wait for an
         election timeout. Pending calls fail with an error that says whether they may have taken effect.
         """
-        running = self._running_node
-        use, self._use = self._use, None
+        self._patience.stop.set()
+        async with self._starting:  # A start that is in progress ends first.
+            running = self._running_node
         try:
             if running is not None:
                 await running.close(hand_over=hand_over)
         finally:
             if running is not None and self._outbox is not None:
                 self._outbox._release(running.submissions)
+            use, self._use = self._use, None
             if use is not None and self._machine is not None:
                 # If ``apply`` raised, the applied count did not rise, but the machine's state may still have changed.
                 use.release(changed=self._machine.applied > 0 or (running is not None and running.failure is not None))
@@ -209,10 +227,19 @@ class Node(Generic[C, R]):
             raise ConfigurationError("this node has no state machine", next_step="Node(settings, machine)")
         operation_id = check_id(id)
         data = checked(self._commands, command, "command")
-        envelope = Envelope(operation_id, self._retention if operation_id else None, data)
-        return await running.submissions.propose(
-            encode_envelope(envelope), operation_id, self._results, optional_seconds(timeout_s, timeout)
-        )
+        left_s, dispensable = optional_seconds(timeout_s, timeout), None
+        if fields := fields_of(self._commands):
+            server = running.server
+            if server.directory.level < FIELDS_LEVEL and not server.loop.applier.last_applied:
+                # A new node learns its cluster's feature level from the log, so let it catch up first.
+                loop = asyncio.get_running_loop()
+                deadline = loop.time() + (TIMEOUT_S if left_s is None else left_s)
+                await self.read(lambda: None, timeout_s=left_s)
+                left_s = max(deadline - loop.time(), 0.001)
+            if server.directory.level >= FIELDS_LEVEL:
+                dispensable = fields.dispensable(data)
+        envelope = Envelope(operation_id, self._retention if operation_id else None, data, dispensable)
+        return await running.submissions.propose(encode_envelope(envelope), operation_id, self._results, left_s)
 
     @on_owner_loop
     async def read(
@@ -416,4 +443,5 @@ class Node(Generic[C, R]):
             ready=all(check.ok for check in running.server.readiness(described).values()),
             incarnation=running.server.directory.incarnation,
             removed=running.watch.removed,
+            snapshot_error=running.server.snapshots.error,
         )

@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import weakref
+from contextlib import suppress
+from pathlib import Path
 
 from ...raft.core.errors import FencepostError, TransportError
 from ..config import NodeConfiguration
 from ..connection import LocalConnection
 from ..extensions import Extensions
 from ..node import Server
+from ..starting import Patience
 from .machine import EmbeddedMachine
 from .submitting import Submissions
 from .watch import Watch
+
+_STARTED: weakref.WeakSet[RunningNode] = weakref.WeakSet()
 
 
 class RunningNode:
@@ -28,10 +35,12 @@ class RunningNode:
         self.connection = LocalConnection(self.server.service, event_loop)
         self.submissions = Submissions(self.server, self.connection, event_loop, timeout_s=timeout_s)
         self._guard: asyncio.Task[None] | None = None
-        self._closed = False
+        self._closing: asyncio.Task[None] | None = None
+        self._draining: asyncio.Task[None] | None = None
+        _STARTED.add(self)
 
-    async def start(self) -> None:
-        await self.server.start()
+    async def start(self, patience: Patience) -> None:
+        await self.server.start(patience)
         self._guard = asyncio.create_task(self._when_failed(), name="fencepost-embedding")
 
     async def _when_failed(self) -> None:
@@ -39,16 +48,27 @@ class RunningNode:
         await self.submissions.end(as_error(failure))
 
     async def close(self, *, hand_over: bool) -> None:
-        """Close the node within a bounded time.
+        """Close the node within a bounded time. A second call also returns only once the node is closed.
 
-        Safe to call twice. Everything is closed even if the call is cancelled.
+        Cancelling a call ends the hand-over early, but everything is still closed. The work has a task of its own,
+        because the caller may be a handler, which closing cancels.
         """
-        if self._closed:
-            return
-        self._closed = True
+        if self._closing is None or self._closing.cancelled():
+            self._closing = asyncio.create_task(self._close(hand_over), name="fencepost-close")
+        try:
+            await asyncio.shield(self._closing)
+        except asyncio.CancelledError:
+            if self._draining is not None:
+                self._draining.cancel()
+            await asyncio.wait([self._closing])
+            raise
+
+    async def _close(self, hand_over: bool) -> None:
         try:
             if hand_over and not self.server.loop.stopped:
-                await self.server.drain()
+                self._draining = asyncio.create_task(self.server.drain())
+                with suppress(asyncio.CancelledError):
+                    await self._draining
         finally:
             # Stop the Raft loop first, so that it can fail each pending request with the correct outcome.
             self.server.loop.stop()
@@ -69,9 +89,15 @@ class RunningNode:
 
     def check(self) -> None:
         """Raise if the node has failed or was closed."""
-        if self._closed or self.server.loop.stopped:  # A failure always stops the loop.
+        if self._closing is not None or self.server.loop.stopped:  # A failure always stops the loop.
             self.raise_if_failed()
             raise TransportError("the node was closed", next_step="create a new Node with the same data_dir")
+
+
+def is_in_use_here(data_dir: Path) -> bool:
+    """Whether a node of this process has the directory and is not closing, so that waiting for it would be in vain."""
+    paths = [node.server.directory.path for node in list(_STARTED) if node._closing is None]
+    return os.path.realpath(data_dir) in map(os.path.realpath, paths)
 
 
 def as_error(failure: BaseException) -> FencepostError:

@@ -83,6 +83,8 @@ class NodeStatus:
     """Increases with each restore or forced recovery. A joining node needs this value in its :class:`NodeSettings`."""
     removed: bool = False
     """True once this node knows that it was removed from its cluster."""
+    snapshot_error: str = ""
+    """Why the state machine's last snapshot failed; empty if it did not. The log grows until one succeeds."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,6 +6,7 @@ import asyncio
 import signal
 import time
 from collections.abc import Mapping
+from functools import partial
 
 from ...raft.forks import handle_signal
 from ...raft.logs import get_logger
@@ -15,6 +16,7 @@ from ...resources.common.secret_files import POLL_S, SecretFile, file_contents
 from ...transport.descriptors import provide_descriptors
 from ...transport.http.messages import buffered
 from ...transport.http.port import CONNECTIONS_MAX, HttpPort
+from ..starting import Patience
 from .forwarding import FencedProxy
 from .settings import ProxySettings
 from .store import ProxyStore
@@ -22,15 +24,13 @@ from .store import ProxyStore
 _LOG = get_logger("fencepost.proxy")
 
 
-async def run_proxy(settings: ProxySettings, environment: Mapping[str, str]) -> int:
+async def run_proxy(settings: ProxySettings, environment: Mapping[str, str], patience: Patience) -> int:
     """Serve until SIGTERM or SIGINT, and return the exit code. Raises :class:`ConfigurationError`."""
     provide_descriptors(connections=CONNECTIONS_MAX, for_resources=CONNECTIONS_MAX)
-    stop = asyncio.Event()
     loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        handle_signal(number, stop.set)
     handle_signal(signal.SIGHUP, lambda: _LOG.warning("reload_unsupported", next_step="restart the proxy"))
-    store = ProxyStore(
+    open_store = partial(
+        ProxyStore,
         settings.fence,
         resource=settings.resource,
         cluster=settings.cluster,
@@ -38,6 +38,7 @@ async def run_proxy(settings: ProxySettings, environment: Mapping[str, str]) -> 
         mode=settings.mode,
         now_ns=time.time_ns(),
     )
+    store = await patience.retry(open_store)
     client = HttpClient(
         settings.resource,
         "http",
@@ -56,7 +57,10 @@ async def run_proxy(settings: ProxySettings, environment: Mapping[str, str]) -> 
     server = HttpPort(settings.listen, buffered(proxy), body_bytes_max=settings.body_bytes_max)
     try:
         await client.open()
-        await server.start()
+        await patience.retry(server.start)
+        stop = asyncio.Event()
+        for number in (signal.SIGTERM, signal.SIGINT):
+            handle_signal(number, stop.set)
         _LOG.info(
             "proxy_started",
             listen=server.address,

@@ -86,7 +86,7 @@ class ProxySettings(TlsFiles):
         return self.client_tls(self.resource, encrypted=uses_tls(self.upstream))
 
 
-def load_proxy(path: Path, environment: Mapping[str, str]) -> ProxySettings:
+def load_proxy(path: Path, environment: Mapping[str, str], *, with_secret: bool = True) -> ProxySettings:
     """Read ``[proxy]`` and ignore other tables. Raises :class:`ConfigurationError`, listing every problem."""
     try:
         text = read_file_text(path)
@@ -100,7 +100,8 @@ def load_proxy(path: Path, environment: Mapping[str, str]) -> ProxySettings:
         document.problem(["proxy", "upstream"], "must begin with http:// or https://")
     if settings is not None and isinstance(settings.authorization_env, SecretFile):
         try:
-            read_secret(environment, settings.authorization_env)
+            if with_secret:
+                read_secret(environment, settings.authorization_env)
         except ValueError as error:
             document.problem(["proxy", "authorization_file"], str(error))
     elif settings is not None and settings.authorization_env and settings.authorization_env not in environment:

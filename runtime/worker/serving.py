@@ -17,9 +17,12 @@ import uvicorn
 from ...raft.core.errors import ConfigurationError
 from ...raft.forks import handle_signal, withhold
 from ...raft.logs import get_logger
+from ...resources.common.secret_files import SecretFile
 from ...transport.descriptors import provide_descriptors
 from ..embedding.outbox import Outbox
+from ..starting import Patience
 from .app import Worker
+from .secrets import FILE_VARIABLE
 
 KEEP_ALIVE_S = 620
 """The idle timeout is longer than that of common load balancers, so that the balancer closes a connection first.
@@ -63,16 +66,21 @@ class _Server(uvicorn.Server):
         yield
 
 
-async def run_worker(outbox: Outbox, listen: str) -> int:
-    """Serve until SIGTERM or SIGINT, and then finish the running calls. Raises :class:`ConfigurationError`."""
-    provide_descriptors(connections=CONNECTIONS_EXPECTED, for_resources=0)
+def _listen(outbox: Outbox, listen: str) -> tuple[Worker, socket.socket]:
     host, _, port = listen.rpartition(":")
     try:
         family, _, _, _, address = socket.getaddrinfo(host.strip("[]"), int(port), type=socket.SOCK_STREAM)[0]
         worker = Worker(outbox, allow_unsigned=ip_address(str(address[0]).partition("%")[0]).is_loopback)
-        listening = socket.create_server(address, family=family)
+        return worker, socket.create_server(address, family=family)
     except (OSError, UnicodeError) as error:
         raise ConfigurationError(f"cannot listen on {listen}: {error}", next_step="choose another --listen") from error
+
+
+async def run_worker(outbox: Outbox, listen: str, start_wait_s: float) -> int:
+    """Serve until SIGTERM or SIGINT, and then finish the running calls. Raises :class:`ConfigurationError`."""
+    provide_descriptors(connections=CONNECTIONS_EXPECTED, for_resources=0)
+    secret_file = SecretFile(file) if (file := os.environ.get(FILE_VARIABLE)) else None
+    worker, listening = await Patience(start_wait_s).retry(partial(_listen, outbox, listen), secrets_of=secret_file)
     withhold(listening)
     listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Accepted sockets inherit the option.
     config = uvicorn.Config(

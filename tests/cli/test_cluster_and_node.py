@@ -23,7 +23,7 @@ def test_node_start_runs_the_node_and_takes_its_exit_code(tmp_path: Path, monkey
     (tmp_path / "n1.toml").write_text(GOOD)
     started: list[NodeConfiguration] = []
 
-    async def run_node(configuration: NodeConfiguration) -> int:
+    async def run_node(configuration: NodeConfiguration, start_wait_s: float) -> int:
         started.append(configuration)
         if configuration.node.log_level == "error":
             raise StorageFull("no room")

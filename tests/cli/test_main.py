@@ -179,11 +179,11 @@ def test_help_opens_with_two_examples_that_work(
 ) -> None:
     started: list[NodeConfiguration | ProxySettings] = []
 
-    async def run_node(configuration: NodeConfiguration, companion: object = None) -> int:
+    async def run_node(configuration: NodeConfiguration, **options: object) -> int:
         started.append(configuration)
         return 0
 
-    async def run_proxy(settings: ProxySettings, environment: Mapping[str, str]) -> int:
+    async def run_proxy(settings: ProxySettings, environment: Mapping[str, str], patience: object) -> int:
         started.append(settings)
         return 0
 
@@ -191,7 +191,7 @@ def test_help_opens_with_two_examples_that_work(
     monkeypatch.setattr(fencepost.runtime.proxy.serving, "run_proxy", run_proxy)
     if path == ("worker",):
         monkeypatch.setattr("fencepost.runtime.worker.serving.load_outbox", lambda target: target)
-        monkeypatch.setattr("fencepost.runtime.worker.serving.run_worker", lambda outbox, _: run_node(outbox))
+        monkeypatch.setattr("fencepost.runtime.worker.serving.run_worker", lambda outbox, *_: run_node(outbox))
     examples = examples_of(path)
     assert len(examples) == 2
     for number, example in enumerate(examples):

@@ -136,6 +136,10 @@ class PeerTransport:
             self._heartbeat = type(message) is AppendEntries and not message.entries
         path.send(self._frame, heartbeat=self._heartbeat)
 
+    async def bind(self) -> None:
+        """Take the address without accepting connections yet. :meth:`start` does so if it was not done before."""
+        await self._port.bind()
+
     async def start(self) -> None:
         """Listen and start dialling. Raises :class:`ConfigurationError` if the address is unavailable."""
         await self._port.start()

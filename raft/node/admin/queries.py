@@ -122,6 +122,7 @@ class NodeQueries:
             transfer_to="" if raft.transfer is None else raft.transfer.target,
             first_index=raft.log.first_index,
             snapshot_index=0 if raft.snapshot is None else raft.snapshot.last_index,
+            snapshot_error="" if self.loop.snapshots is None else self.loop.snapshots.error,
             peers=peers,
             tls=self.tls(),
             disk=self.disk(),

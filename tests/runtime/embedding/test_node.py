@@ -387,7 +387,7 @@ async def test_a_node_that_cannot_be_started_leaves_nothing_open(tmp_path: Path)
     settings = counting(tmp_path).settings_of("n1")
     host, _, port = settings.client.rpartition(":")
     with socket.create_server((host, int(port))), pytest.raises(ConfigurationError, match="cannot listen"):
-        await Node(settings, Counters()).__aenter__()
+        await Node(settings, Counters(), start_wait_s=0.01).__aenter__()
     async with Node(settings, Counters()) as node:
         assert (await node.propose(Add("a", 1))).result == 1
 

@@ -125,8 +125,10 @@ def test_a_misconfigured_worker_refuses_to_start(tmp_path: Path, source: str, li
     environment = {name: value for name, value in os.environ.items() if not name.startswith("FENCEPOST_")}
     with socket.create_server(("127.0.0.1", 0)) as taken:  # The port is taken, so even a faulty worker cannot listen.
         command = worker_command(listen.replace("PORT", str(taken.getsockname()[1])))
+        command += ["--start-wait", "200ms"]
         done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=60)
-    assert (done.returncode, message in " ".join(done.stderr.split())) == (2, True), done.stderr
+    code = 1 if message == "cannot listen" else 2  # A supervisor should try again if the port is taken.
+    assert (done.returncode, message in " ".join(done.stderr.split())) == (code, True), done.stderr
 
 
 @pytest.mark.servers

@@ -1,0 +1,123 @@
+"""Finds the fields of an encoded command that its type would drop.
+
+msgspec ignores fields that it does not know. While two versions of a program run side by side, the older one would
+therefore apply a different command. A field is named by its path, such as ``items[].fee``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from enum import Enum
+from typing import Any
+
+import msgspec
+from msgspec import inspect as types
+
+_RECORDS = (types.StructType, types.DataclassType, types.TypedDictType, types.NamedTupleType)
+_NO_DEFAULT = object()
+
+
+class _Use(Enum):
+    UNKNOWN = "the type has no such field"
+    DEFAULT = "the field has its default value"
+    SET = "the field has another value"
+
+
+class Fields:
+    """The fields of the records, such as dataclasses, that a type holds at any depth."""
+
+    def __init__(self, type_: Any) -> None:
+        self._root = types.type_info(type_)
+        self._known: dict[int, dict[object, tuple[types.Type, object]]] = {}
+        """For the ``id`` of each record type: each field's type and default, by its key in the encoding."""
+        self._learn(self._root)
+        self.exist = bool(self._known)
+
+    def unknown(self, data: bytes) -> set[str]:
+        """The fields of the MessagePack ``data`` that decoding drops."""
+        return {path for path, use in self._uses(data) if use is _Use.UNKNOWN}
+
+    def dispensable(self, data: bytes) -> list[str]:
+        """The fields of ``data`` that can be dropped without changing what this version of the type decodes."""
+        uses = self._uses(data)
+        return sorted({path for path, _ in uses} - {path for path, use in uses if use is _Use.SET})
+
+    def _learn(self, kind: types.Type) -> None:
+        if isinstance(kind, _RECORDS) and id(kind) not in self._known:
+            self._known[id(kind)] = {
+                position if _is_array(kind) else field.encode_name: (field.type, _default_of(field))
+                for position, field in enumerate(kind.fields)
+            }
+            for field in kind.fields:
+                self._learn(field.type)
+        for inner in _inner_types(kind):
+            self._learn(inner)
+
+    def _uses(self, data: bytes) -> list[tuple[str, _Use]]:
+        try:
+            return list(self._walk(self._root, msgspec.msgpack.decode(data), ""))
+        # Without its type, a dict whose keys are records cannot be decoded. Such a command is not checked.
+        except (TypeError, msgspec.DecodeError, RecursionError):
+            return []
+
+    def _walk(self, kind: types.Type, value: object, path: str) -> Iterator[tuple[str, _Use]]:
+        """Visit ``value`` as a ``kind``. A member of a union that has another shape or tag yields nothing."""
+        if not isinstance(value, dict | list):
+            return
+        if isinstance(kind, _RECORDS):
+            known = self._known[id(kind)]
+            for key, item in _items_of_record(kind, value).items():
+                inner_path = f"{path}.{key}" if path else str(key)
+                if key in known:
+                    inner, default = known[key]
+                    is_default = type(item) is type(default) and item == default
+                    yield inner_path, _Use.DEFAULT if is_default else _Use.SET
+                    yield from self._walk(inner, item, inner_path)
+                else:
+                    yield inner_path, _Use.UNKNOWN
+        elif isinstance(kind, types.UnionType | types.Metadata):
+            for inner in _inner_types(kind):
+                yield from self._walk(inner, value, path)
+        elif isinstance(kind, types.TupleType) and isinstance(value, list):
+            for position, (inner, item) in enumerate(zip(kind.item_types, value, strict=False)):
+                yield from self._walk(inner, item, f"{path}[{position}]")
+        elif isinstance(kind, types.DictType) and isinstance(value, dict):
+            for item in value.values():
+                yield from self._walk(kind.value_type, item, f"{path}[]")
+        elif isinstance(kind, types.CollectionType) and isinstance(value, list):
+            for item in value:
+                yield from self._walk(kind.item_type, item, f"{path}[]")
+
+
+def _inner_types(kind: types.Type) -> tuple[types.Type, ...]:
+    match kind:
+        case types.UnionType(types=inner) | types.TupleType(item_types=inner):
+            return inner
+        case types.Metadata(type=one) | types.DictType(value_type=one) | types.CollectionType(item_type=one):
+            return (one,)
+    return ()
+
+
+def _is_array(record: types.Type) -> bool:
+    return isinstance(record, types.NamedTupleType) or getattr(record, "array_like", False)
+
+
+def _items_of_record(kind: types.Type, value: dict[Any, Any] | list[Any]) -> dict[Any, Any]:
+    """The fields of ``value`` by name or position, without the tag. Empty if ``value`` is not of this kind."""
+    tag, tag_field = getattr(kind, "tag", None), getattr(kind, "tag_field", None)
+    if _is_array(kind):
+        if isinstance(value, list) and (tag is None or value[:1] == [tag]):
+            return dict(enumerate(value if tag is None else value[1:]))
+    elif isinstance(value, dict) and value.get(tag_field, tag) == tag:
+        return value if tag is None else {key: item for key, item in value.items() if key != tag_field}
+    return {}
+
+
+def _default_of(field: types.Field) -> object:
+    """The field's default as it looks when it is decoded without a type."""
+    # Encoding fails if there is no default, and the application's factory may raise anything.
+    with suppress(Exception):
+        default = field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
+        return msgspec.msgpack.decode(msgspec.msgpack.encode(default))
+    return _NO_DEFAULT
