@@ -267,6 +267,7 @@ class Status(QueryReply, kw_only=True):
     transfer_to: str
     first_index: int
     snapshot_index: int
+    snapshot_error: str = ""
     peers: dict[str, Peer]
     tls: Tls = field(default_factory=Tls)
     disk: Disk

@@ -6,7 +6,7 @@ import json
 import random
 import threading
 from dataclasses import dataclass
-from datetime import date
+from datetime import UTC, date, datetime
 from decimal import Decimal
 
 import pytest
@@ -55,6 +55,39 @@ class ReadsTheDate(Guests):
         return super().apply(index, term, command) + date.today().year
 
 
+class ReadsTheDatetime(Guests):
+    def apply(self, index: int, term: int, command: str) -> int:
+        return super().apply(index, term, command) + datetime.now(UTC).year
+
+
+class UsesTheLocalZone(Guests):
+    def apply(self, index: int, term: int, command: str) -> int:
+        return super().apply(index, term, command) + datetime.fromtimestamp(0).minute
+
+
+class SnapshotsText(Guests):
+    def snapshot(self):
+        return [chunk.decode() for chunk in super().snapshot()]
+
+    def restore(self, chunks):
+        super().restore(chunk.encode() for chunk in chunks)
+
+
+class LeavesAChunkUnread(Guests):
+    def snapshot(self):
+        return [*super().snapshot(), b"end"]
+
+    def prepare(self, chunks):
+        return [next(chunks)]
+
+    adopt = Guests.restore
+
+
+class DigestsAsText(Guests):
+    def state_digest(self):
+        return str(self.changes)
+
+
 class ForgetsAField(Guests):
     def restore(self, chunks):
         self.names = set(json.loads(b"".join(chunks))[1])
@@ -98,6 +131,11 @@ def test_correct_machine_passes_in_other_processes():
             "not deterministic: in a process with another hash seed and date, after 1 commands result",
             marks=pytest.mark.endure,
         ),
+        pytest.param(ReadsTheDatetime, "not deterministic: in a process with another", marks=pytest.mark.endure),
+        pytest.param(UsesTheLocalZone, "not deterministic: in a process with another", marks=pytest.mark.endure),
+        (SnapshotsText, r"SnapshotsText\.snapshot\(\) gave no chunks of bytes"),
+        (LeavesAChunkUnread, "more chunks .* than its machine reads"),
+        (DigestsAsText, r"state_digest\(\) does not return bytes"),
         (ForgetsAField, r"the snapshot does not restore the state: .* state\.changes is 0 instead of 1"),
         (Merges, r"restore does not replace the earlier state: .* state\.names is"),
         (SnapshotsLazily, "the snapshot refers to state that changes later"),

@@ -1,0 +1,248 @@
+"""Faults of an application's state machine that show only later: failing snapshots, and versions that differ."""
+
+import asyncio
+import uuid
+from dataclasses import dataclass, field
+from datetime import UTC, date, datetime
+from typing import Annotated, Any, NotRequired, TypedDict
+
+import msgspec
+import pytest
+from structlog.testing import capture_logs
+
+from fencepost import CommandInvalid, FencepostError, Node
+from fencepost.cli.commands.status_notes import node_notes
+from fencepost.raft.core.entry import Entry, EntryKind
+from fencepost.runtime.embedding.codec import MsgpackCodec, codecs_of
+from fencepost.runtime.embedding.envelope import Envelope, encode_envelope
+from fencepost.runtime.embedding.fields import Fields
+from fencepost.runtime.embedding.machine import EmbeddedMachine
+from fencepost.testing import Cluster, simulate
+from tests.waiting import eventually_async
+
+from .support import Add, Counters, counting
+
+# -- snapshots --------------------------------------------------------------------------------------
+
+
+class Raises(Counters):
+    def snapshot(self):
+        if self.values.get("bad"):
+            raise TypeError("a set is not JSON")
+        return super().snapshot()
+
+
+class RaisesOnTheThread(Raises):
+    def snapshot(self):
+        return (1 / 0 for _ in "x") if self.values.get("bad") else super().snapshot()
+
+
+class GivesText(Raises):
+    def snapshot(self):
+        return ["text"] if self.values.get("bad") else super().snapshot()
+
+
+@pytest.mark.parametrize(
+    ("machine", "cause"), [(Raises, "a set is not JSON"), (RaisesOnTheThread, "ZeroDivisionError"), (GivesText, "str")]
+)
+async def test_a_node_whose_snapshot_fails_goes_on_and_names_the_cause(tmp_path, machine, cause):
+    async with Cluster(1, machine=machine, folder=tmp_path, snapshot_entries=5) as cluster:
+        node = cluster.nodes["n1"]
+        for name in ["bad", *"aaaaaa"]:
+            await node.propose(Add(name, 1))
+
+        async def look():
+            return node.status.snapshot_error
+
+        error = await eventually_async(look, within_s=20, what="the failure of a snapshot")
+        assert error.startswith(f"{machine.__name__}.snapshot()")
+        assert cause in error
+        async with cluster.client() as client:
+            assert [note for note in node_notes(await client.status()) if error in note]
+        with pytest.raises(FencepostError, match=cause) as caught:
+            await node.backup(tmp_path / "backup")
+        assert caught.value.code == "SNAPSHOT_FAILED"
+        assert (await node.propose(Add("a", 1))).result == 7
+
+
+def test_a_failed_snapshot_is_tried_again_after_a_pause():
+    async def run():
+        async with Cluster(1, machine=Raises, snapshot_entries=5) as cluster:
+            node = cluster.nodes["n1"]
+            for name in ["bad", *"aaaaaa"]:
+                await node.propose(Add(name, 1))
+            await node.propose(Add("bad", -1))
+            errors = []
+            for pause_s in (10, 60):
+                await asyncio.sleep(pause_s)  # The time is virtual.
+                await node.propose(Add("a", 1))
+                await asyncio.sleep(1)
+                errors.append(bool(node.status.snapshot_error))
+            return errors
+
+    assert simulate(run()) == [True, False]
+
+
+def test_an_exception_in_restore_names_the_method():
+    class Broken(Counters):
+        def restore(self, chunks):
+            raise KeyError("a")
+
+    machine = EmbeddedMachine(Broken(), *codecs_of(Broken()))
+    with pytest.raises(KeyError, match=r"in Broken\.restore\(\)"):
+        machine.restore(machine.snapshot())
+
+
+# -- keys that are not strings ----------------------------------------------------------------------
+
+
+@dataclass
+class Books:
+    at: datetime
+    balances: dict[int, bytes]
+
+
+@pytest.mark.parametrize(
+    ("type_", "value"),
+    [
+        (dict[int, int], {4711: 5, 1: 2}),
+        (dict[uuid.UUID, set[str]], {uuid.UUID(int=2): {"b", "a"}, uuid.UUID(int=1): set()}),
+        (dict[tuple[int, str], int], {(2, "a"): 1, (1, "b"): 2}),
+        (dict[date, Books], {date(2020, 1, day): Books(datetime(2020, 1, 1, tzinfo=UTC), {2: b"x"}) for day in (2, 1)}),
+    ],
+)
+def test_a_dict_may_have_other_keys_than_strings_and_its_order_does_not_count(type_, value):
+    codec = MsgpackCodec(type_)
+    assert codec.decode(codec.encode(value)) == value
+    assert codec.encode(dict(reversed(value.items()))) == codec.encode(value)
+
+
+async def test_a_result_keyed_by_number_reaches_the_caller(tmp_path):
+    class Balances(Counters):
+        def apply(self, index: int, term: int, command: int) -> dict[int, int]:
+            return {4711: command}
+
+    async with Node(counting(tmp_path).settings_of("n1"), Balances()) as node:
+        assert (await node.propose(5)).result == {4711: 5}
+
+
+# -- a command's new field --------------------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class AddWithFee(Add):
+    fee: int = 1
+
+
+class WithFees(Counters):
+    def apply(self, index: int, term: int, command: AddWithFee) -> int:
+        return super().apply(index, term, Add(command.name, command.by - command.fee + 1))
+
+
+def dropped(logs):
+    return [line["fields"] for line in logs if line["event"] == "command_fields_dropped"]
+
+
+def test_an_old_leader_refuses_a_new_field_and_an_old_follower_warns():
+    async def run():
+        machines = iter([Counters(), Counters(), WithFees()])
+        async with Cluster(3, machine=lambda: next(machines)) as cluster:
+            old, new = cluster.nodes["n1"], cluster.nodes["n3"]
+            await cluster.transfer_leadership("n1")
+            with capture_logs() as logs:
+                assert (await new.propose(AddWithFee("a", 100))).result == 100  # The field has its default.
+                with pytest.raises(CommandInvalid, match=r"would drop them: fee"):
+                    await new.propose(AddWithFee("a", 100, fee=10))
+                # Every node of the old version drops the same field, so this proposal is consistent.
+                assert (await cluster.nodes["n2"].propose(AddWithFee("a", 1))).result == 101
+                assert dropped(logs) == []
+
+                await cluster.transfer_leadership("n3")
+                for _ in range(3):
+                    await new.propose(AddWithFee("a", 100, fee=10))
+                for node in (old, cluster.nodes["n2"]):
+                    await node.read(lambda: None)
+            assert dropped(logs) == ["fee", "fee"]
+
+    simulate(run())
+
+
+def test_a_node_that_has_just_been_created_does_not_slip_a_new_field_through():
+    async def run():
+        machines = iter([Counters(), Counters(), WithFees()])
+        cluster = Cluster(3, machine=lambda: next(machines))
+        try:
+            await cluster.start("n1", "n2")
+            await cluster.leader()
+            await cluster.start("n3")
+            with pytest.raises(CommandInvalid, match="fee"):
+                await cluster.nodes["n3"].propose(AddWithFee("a", 100, fee=10))
+        finally:
+            await cluster.close()
+
+    simulate(run())
+
+
+async def test_below_level_4_proposals_keep_the_format_that_older_nodes_read(tmp_path):
+    async with Cluster(1, machine=WithFees, folder=tmp_path, config="[cluster]\ninitial_level = 3\n") as cluster:
+        applied = await cluster.nodes["n1"].propose(AddWithFee("a", 1))
+        (entry,) = cluster.nodes["n1"]._started.server.raft.log.slice(applied.index, applied.index)
+    assert entry.data == b"fpe\x01" + msgspec.msgpack.encode(["", None, MsgpackCodec().encode(AddWithFee("a", 1))])
+
+
+def test_a_proposal_of_an_older_release_is_accepted_with_a_warning():
+    machine = EmbeddedMachine(Counters(), *codecs_of(Counters()))
+    data = encode_envelope(Envelope("", None, MsgpackCodec().encode(AddWithFee("a", 1))))
+    machine.check_proposal(data)
+    with capture_logs() as logs:
+        machine.apply(Entry(1, 1, EntryKind.EMBEDDED, 0, data))
+    assert dropped(logs) == ["fee"]
+
+
+class Item(msgspec.Struct, rename="camel", omit_defaults=True):
+    unit_price: int = 0
+
+
+class Buy(msgspec.Struct, tag=True):
+    items: list[Annotated[Item, msgspec.Meta(title="item")]] = []
+    then: "Buy | None" = None
+
+
+class Sell(msgspec.Struct, tag=True):
+    by_shop: dict[str, Item] = {}
+
+
+class Row(msgspec.Struct, tag=True, array_like=True):
+    first: int
+
+
+class Note(TypedDict):
+    text: NotRequired[str]
+
+
+@pytest.mark.parametrize(
+    ("type_", "sent", "unknown"),
+    [
+        (Item, {"unitPrice": 0}, set()),
+        (Buy | Sell, {"type": "Buy", "items": [{"unitPrice": 1}, {"fee": 1}]}, {"items[].fee"}),
+        (Buy | Sell, {"type": "Buy", "then": {"type": "Buy", "fee": 1}}, {"then.fee"}),
+        (Buy | Sell, {"type": "Sell", "by_shop": {"x": {"fee": 1}}, "items": []}, {"by_shop[].fee", "items"}),
+        (Row, ["Row", 1, 2], {"1"}),
+        (tuple[int, Note], [1, {"text": "", "fee": 1}], {"[1].fee"}),
+        (dict[str, Any], {"fee": {"cents": 1}}, set()),
+    ],
+)
+def test_unknown_fields_are_found_at_any_depth(type_, sent, unknown):
+    assert Fields(type_).unknown(msgspec.msgpack.encode(sent)) == unknown
+
+
+def test_a_field_is_dispensable_only_if_it_has_its_default_everywhere():
+    @dataclass
+    class Line:
+        cents: int
+        taxed: bool = True
+        tags: list[str] = field(default_factory=list)
+
+    fields = Fields(list[Line])
+    assert fields.dispensable(msgspec.msgpack.encode([Line(0), Line(0)])) == ["[].tags", "[].taxed"]
+    assert fields.dispensable(msgspec.msgpack.encode([Line(0), Line(0, taxed=False)])) == ["[].tags"]

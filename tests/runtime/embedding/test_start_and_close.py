@@ -1,0 +1,110 @@
+"""Starting beside the process that is being replaced, and closing from more than one place."""
+
+import asyncio
+import socket
+
+import pytest
+from structlog.testing import capture_logs
+
+from fencepost import ConfigurationError, Node, Outbox, StorageError
+from fencepost.storage.directory.identity import make_root, take_lock
+from fencepost.storage.disk import RealDisk
+from tests.waiting import eventually_async
+
+from .support import Add, Counters, counting
+
+
+def hold_directory(settings):
+    make_root(RealDisk(), settings.data_dir)
+    return take_lock(RealDisk(), settings.data_dir).release
+
+
+def hold_port(settings):
+    host, _, port = settings.client.rpartition(":")
+    return socket.create_server((host, int(port))).close
+
+
+async def delayed(node):
+    """Begin to enter the node, and return that task once the node has logged that it waits."""
+    with capture_logs() as logs:
+        entering = asyncio.create_task(node.__aenter__())
+
+        async def look():
+            return entering.done() or any(line["event"] == "start_delayed" for line in logs)
+
+        await eventually_async(look, within_s=20, what="the node waits")
+    assert not entering.done(), entering.exception()
+    return entering
+
+
+@pytest.mark.parametrize("hold", [hold_directory, hold_port])
+async def test_a_node_waits_for_what_its_predecessor_still_holds(tmp_path, hold):
+    settings = counting(tmp_path).settings_of("n1")
+    async with Node(settings, Counters()) as first:
+        await first.propose(Add("a", 1))
+    release, node = hold(settings), Node(settings, Counters())
+    entering = await delayed(node)
+    release()
+    await entering
+    assert (await node.propose(Add("a", 1))).result == 2
+    await node.close()
+
+
+@pytest.mark.parametrize(
+    ("hold", "kind", "exit_code"), [(hold_directory, StorageError, 2), (hold_port, ConfigurationError, 1)]
+)
+async def test_the_wait_is_limited_and_closing_ends_it(tmp_path, hold, kind, exit_code):
+    settings = counting(tmp_path).settings_of("n1")
+    release = hold(settings)
+    with pytest.raises(kind) as caught:
+        await Node(settings, start_wait_s=0.01).__aenter__()
+    assert caught.value.exit_code == exit_code
+
+    node = Node(settings, start_wait_s=3600)
+    entering = await delayed(node)
+    async with asyncio.timeout(20):
+        await node.close()
+        with pytest.raises(kind):
+            await entering
+    release()
+
+
+async def test_a_directory_of_a_running_node_of_this_process_is_refused_without_waiting(tmp_path):
+    settings = counting(tmp_path).settings_of("n1")
+    async with Node(settings), asyncio.timeout(20):
+        with pytest.raises(StorageError, match="is open in another process"):
+            await Node(settings, start_wait_s=3600).__aenter__()
+
+
+async def test_leaving_the_block_waits_for_a_close_that_began_elsewhere(tmp_path):
+    settings = counting(tmp_path).settings_of("n1")
+    async with Node(settings, Counters()) as node:
+        closing = asyncio.create_task(node.close())
+        await node.stopped()
+    hold_directory(settings)()
+    await closing
+
+
+async def test_a_cancelled_close_still_releases_the_directory(tmp_path):
+    settings = counting(tmp_path).settings_of("n1")
+    node = await Node(settings, Counters()).__aenter__()
+    closing = asyncio.create_task(node.close())
+    await node.stopped()
+    closing.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await closing
+    hold_directory(settings)()
+
+
+async def test_a_handler_can_close_its_own_node(tmp_path):
+    settings, outbox = counting(tmp_path).settings_of("n1"), Outbox()
+    outbox.handlers("jobs", guarantee="keyed")
+
+    @outbox.effect("stop", resource="jobs", payload=int)
+    async def stop(context, payload):
+        await node.close(hand_over=False)
+
+    async with Node(settings, outbox=outbox) as node:
+        await outbox.submit(stop, 1)
+        await node.stopped()
+    hold_directory(settings)()
