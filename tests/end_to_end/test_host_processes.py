@@ -144,7 +144,6 @@ effects.echo.sql = "SELECT :operation_id AS id"
 kind = "service"
 url = "http://%s"
 guarantee = "keyed"
-required = false
 backoff_max = "200ms"
 effects.plain = {}
 effects.async = {}
@@ -242,5 +241,5 @@ def test_a_site_that_embeds_a_node_survives_a_reload_of_gunicorn(tmp_path, addre
 async def test_a_worker_and_a_sync_client_work_under_gevent(make_cluster, tmp_path, addresses):
     cluster = make_cluster(nodes=["n1"], definitions=FAST + SHOP % addresses[0])
     cluster.start()
-    await cluster.ready()
+    await cluster.leader()
     await asyncio.to_thread(run_python, GEVENT, tmp_path, NODE=endpoints(cluster), PORT=addresses[0].rpartition(":")[2])

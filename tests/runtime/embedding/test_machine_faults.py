@@ -183,8 +183,9 @@ def test_a_node_that_has_just_been_created_does_not_slip_a_new_field_through():
     simulate(run())
 
 
-async def test_below_level_4_proposals_keep_the_format_that_older_nodes_read(tmp_path):
-    async with Cluster(1, machine=WithFees, folder=tmp_path, config="[cluster]\ninitial_level = 3\n") as cluster:
+async def test_below_level_4_proposals_keep_the_format_that_older_nodes_read(tmp_path, monkeypatch):
+    monkeypatch.setenv("FENCEPOST_CLUSTER_INITIAL_LEVEL", "3")
+    async with Cluster(1, machine=WithFees, folder=tmp_path, config="") as cluster:
         applied = await cluster.nodes["n1"].propose(AddWithFee("a", 1))
         (entry,) = cluster.nodes["n1"]._started.server.raft.log.slice(applied.index, applied.index)
     assert entry.data == b"fpe\x01" + msgspec.msgpack.encode(["", None, MsgpackCodec().encode(AddWithFee("a", 1))])

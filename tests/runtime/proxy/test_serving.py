@@ -233,7 +233,9 @@ async def test_frozen_proxy_keeps_its_lock_and_checks_tokens_on_resume(proxy: Pr
     assert process is not None
     os.kill(process.pid, signal.SIGSTOP)
     try:
-        second = start("proxy", "--config", str(proxy.write(listen=f'"127.0.0.1:{free_port()}"')))
+        second = start(
+            "proxy", "--start-wait", "200ms", "--config", str(proxy.write(listen=f'"127.0.0.1:{free_port()}"'))
+        )
         assert b"one proxy at a time" in await asyncio.to_thread(refused, second)
         # Both requests wait in the frozen proxy's sockets.
         claim = asyncio.create_task(proxy.claim(2))
