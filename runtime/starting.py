@@ -13,7 +13,7 @@ import inspect
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TypeVar
+from typing import Any, TypeVar, overload
 
 from ..raft.core.errors import ConfigurationError, FencepostError, TlsFailed
 from ..raft.logs import get_logger
@@ -33,7 +33,13 @@ class Patience:
         self._within_s = within_s
         self.stop = stop or asyncio.Event()
 
-    async def retry(self, step: Callable[[], Awaitable[T]] | Callable[[], T], *, secrets_of: object = None) -> T:
+    @overload
+    async def retry(self, step: Callable[[], Awaitable[T]], *, secrets_of: object = None) -> T: ...
+
+    @overload
+    async def retry(self, step: Callable[[], T], *, secrets_of: object = None) -> T: ...
+
+    async def retry(self, step: Callable[[], Any], *, secrets_of: object = None) -> Any:
         """Return the result of ``step``. It must leave nothing behind when it fails for a cause that may pass.
 
         ``secrets_of`` are the settings whose secret files the step reads. These are awaited before the step, because
@@ -48,7 +54,7 @@ class Patience:
                 error.exit_code = 1
             raise
 
-    async def _repeat(self, step: Callable[[], Awaitable[T]] | Callable[[], T]) -> T:
+    async def _repeat(self, step: Callable[[], Any]) -> Any:
         loop = asyncio.get_running_loop()
         deadline, logged = loop.time() + self._within_s, ""
         while True:

@@ -173,14 +173,15 @@ def _check_restore(
     Then apply the remaining commands.
     """
     source, target, end = _Run(script, point), _Run(script, target_at), len(script.encoded)
+    kind = int(EntryKind.EMBEDDED)
     try:
         chunks = source.adapter.snapshot()
         if late:  # A real node reads a snapshot's chunks while it applies more commands.
             source.advance(end)
         with ThreadPoolExecutor(1) as thread:  # A real node writes and decodes a snapshot on another thread.
-            stored = encode_snapshot([(EntryKind.EMBEDDED, chunks)])
-            prepared = thread.submit(decode_snapshot, stored, {EntryKind.EMBEDDED: target.adapter.prepare}).result()
-        target.adapter.adopt(prepared[EntryKind.EMBEDDED])
+            stored = encode_snapshot([(kind, chunks)])
+            prepared = thread.submit(lambda: decode_snapshot(stored, {kind: target.adapter.prepare})).result()
+        target.adapter.adopt(prepared[kind])
     except Exception as error:
         raise StateMachineFaulty(f"{fault}: after {point} commands, saving or restoring raised {error!r}") from error
     target.position = point

@@ -44,9 +44,10 @@ class Application(Registers):
         self.journal = Journal()
         self.embedded = EmbeddedMachine(self.journal, _TEXT, _TEXT)
 
-    def check_proposal(self, data: bytes) -> None:
+    def check_proposal(self, data: bytes) -> bytes:
         if not data.startswith(_FOR_REGISTERS):
-            self.embedded.check_proposal(data)
+            return self.embedded.check_proposal(data)
+        return data
 
     def apply(self, entry: Entry) -> bytes:
         if entry.data.startswith(_FOR_REGISTERS):

@@ -419,6 +419,12 @@ class CommandInvalid(ClientError):
     exit_code = 2
 
 
+class FieldUnknown(CommandInvalid):
+    """A proposal sets a field that another node's version of the application would drop."""
+
+    code = "FIELD_UNKNOWN"
+
+
 class CommandFailed(ClientError):
     """The command was committed and executed to a definite failure (FAILED or DEAD)."""
 

@@ -227,7 +227,7 @@ class ClientService(ClientAnswers):
             else:
                 try:
                     if check is not None:
-                        check(body)
+                        body = check(body)
                     admitted = self.admits_proposal(body)
                 except Exception as failure:
                     self._refuse(connection, request_id, request_failure("propose", failure))

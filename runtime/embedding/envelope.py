@@ -6,13 +6,17 @@ An entry is a magic string, a version byte and an :class:`Envelope` in msgpack. 
 A leader refuses any other proposal before appending it. Earlier versions did not, so every node ignores such an entry
 when it applies it. That includes an unknown version: a new one needs a new feature level, which stops older nodes
 first.
+
+A node that forwards a proposal may wrap the entry together with the command's dispensable fields; see ``fields.py``.
+The leader checks the fields and appends only the entry. A leader of an earlier release refuses the wrapped form.
 """
 
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
 from enum import IntEnum
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
@@ -20,8 +24,7 @@ from ...raft.core.errors import ConfigurationError, TransportError
 
 FORMAT_VERSION = 1
 _HEAD = b"fpe" + bytes((FORMAT_VERSION,))
-_HEAD_WITH_FIELDS = b"fpe\x02"
-FIELDS_LEVEL = 4
+_FORWARDED_HEAD = b"fpf" + bytes((FORMAT_VERSION,))
 _RESULT_HEAD = bytes((FORMAT_VERSION,))
 SNAPSHOT_MAGIC = b"fpm"
 """How the snapshot of an application's state machine starts, in every format version."""
@@ -58,11 +61,6 @@ class Envelope(NamedTuple):
     """Empty if the proposal is not deduplicated."""
     retention: Retention | None
     command: bytes
-    dispensable: list[str] | None = None
-    """The command's fields that an older program may drop; see ``fields.py``. None if the proposer does not say.
-
-    An envelope that has this list is of version 2, which needs feature level ``FIELDS_LEVEL``.
-    """
 
 
 class Status(IntEnum):
@@ -90,28 +88,35 @@ class ApplyResult(NamedTuple):
 
 
 _encoder = msgspec.msgpack.Encoder()
-_envelopes: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
-    _HEAD: msgspec.msgpack.Decoder(tuple[str, Retention | None, bytes]),
-    _HEAD_WITH_FIELDS: msgspec.msgpack.Decoder(tuple[str, Retention | None, bytes, list[str]]),
-}
+_envelopes = msgspec.msgpack.Decoder(Envelope)
+_forwarded = msgspec.msgpack.Decoder(tuple[bytes, list[str]])
 _results = msgspec.msgpack.Decoder(ApplyResult)
 
 
 def encode_envelope(envelope: Envelope) -> bytes:
-    if envelope.dispensable is None:
-        return _HEAD + _encoder.encode(envelope[:3])
-    return _HEAD_WITH_FIELDS + _encoder.encode(envelope)
+    return _HEAD + _encoder.encode(envelope)
 
 
 def decode_envelope(data: bytes) -> Envelope | None:
     """Return None if ``data`` is not an envelope."""
-    decoder = _envelopes.get(bytes(data[:4]))
-    if decoder is None:
+    if data[:4] != _HEAD:
         return None
     try:
-        return Envelope(*decoder.decode(memoryview(data)[4:]))
+        return _envelopes.decode(memoryview(data)[4:])
     except (msgspec.DecodeError, UnicodeDecodeError):
         return None
+
+
+def wrap(entry: bytes, dispensable: list[str]) -> bytes:
+    return _FORWARDED_HEAD + _encoder.encode((entry, dispensable))
+
+
+def unwrap(data: bytes) -> tuple[bytes, list[str] | None]:
+    """The entry and its dispensable fields; ``data`` itself and None if it is not wrapped."""
+    if data[:4] == _FORWARDED_HEAD:
+        with suppress(msgspec.DecodeError, UnicodeDecodeError):
+            return _forwarded.decode(memoryview(data)[4:])
+    return data, None
 
 
 def encode_result(applied: ApplyResult) -> bytes:

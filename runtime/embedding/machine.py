@@ -18,7 +18,7 @@ from typing import Any, Generic, NamedTuple, Protocol, TypeVar, runtime_checkabl
 import msgspec
 
 from ...raft.core.entry import Entry
-from ...raft.core.errors import CommandInvalid, SnapshotFailed, StorageCorrupt, StorageFormatUnknown
+from ...raft.core.errors import CommandInvalid, FieldUnknown, SnapshotFailed, StorageCorrupt, StorageFormatUnknown
 from ...raft.core.options import SECOND
 from ...raft.logs import get_logger
 from ...raft.node.apply.machines import PreparingMachine
@@ -26,7 +26,7 @@ from ...raft.node.apply.plain_log import PlainLog
 from ...raft.outbox.codec import Command, check_command
 from .codec import Codec, dropped_fields
 from .dedupe import Ids, Remembered
-from .envelope import SNAPSHOT_MAGIC, ApplyResult, Envelope, Status, decode_envelope, encode_result
+from .envelope import SNAPSHOT_MAGIC, ApplyResult, Envelope, Status, decode_envelope, encode_result, unwrap
 
 _LOG = get_logger("fencepost.embedding")
 
@@ -41,7 +41,7 @@ RESULT_BYTES_MAX = 1 << 20
 _MAGIC = SNAPSHOT_MAGIC + bytes((FORMAT_VERSION,))
 WARN_EVERY_NS = 60 * SECOND
 """The least cluster time between two warnings about dropped fields."""
-_AFTER_DROPPING = "this node's state may differ from the others': replace it with a new member of the newer version"
+_IF_DROPPED = "none if the fields held their defaults; otherwise this node's state is wrong, so replace the node"
 _IDS_IN_A_CHUNK = 1000
 _DIGEST = struct.Struct(">BQQQQ")
 
@@ -108,8 +108,9 @@ class EmbeddedMachine(Generic[C, R]):
         self._unapplied: list[int] = []
         """The indexes of repeated and refused proposals, in order. Local to this node, for :meth:`was_applied`."""
 
-    def check_proposal(self, data: bytes) -> None:
-        """Raise :class:`CommandInvalid` unless ``data`` is what ``Node.propose`` would send."""
+    def check_proposal(self, data: bytes) -> bytes:
+        """Return the entry to append. Raises :class:`CommandInvalid` unless ``Node.propose`` could have sent it."""
+        data, dispensable = unwrap(data)
         envelope = decode_envelope(data)
         if envelope is None:
             raise CommandInvalid("this cluster has a state machine, which only takes commands from Node.propose")
@@ -121,16 +122,14 @@ class EmbeddedMachine(Generic[C, R]):
             command = self.commands.decode(envelope.command)
         except Exception as error:  # A custom codec may raise anything.
             raise CommandInvalid(f"the state machine cannot decode the command: {_text(error)}") from error
-        if envelope.dispensable is not None and (lost := self._lost_fields(envelope, command)):
-            raise CommandInvalid(
-                f"the leader's version of the program does not know these fields, and would drop them: {lost[:1000]}",
+        if dispensable is None:
+            return data
+        if lost := dropped_fields(self.commands, envelope.command, command).difference(dispensable):
+            raise FieldUnknown(
+                f"another node's version of the program would drop these fields: {', '.join(sorted(lost))[:1000]}",
                 next_step="upgrade every node before you set a new field",
             )
-
-    def _lost_fields(self, envelope: Envelope, command: C) -> str:
-        """The fields that the proposer has set and that this program's type does not have; empty if there are none."""
-        dropped = dropped_fields(self.commands, envelope.command, command)
-        return ", ".join(sorted(dropped.difference(envelope.dispensable or ()))) if dropped else ""
+        return data
 
     def apply(self, entry: Entry) -> bytes:
         """Return the encoded :class:`ApplyResult`. If the machine or codec raises, the ids are unchanged."""
@@ -162,9 +161,9 @@ class EmbeddedMachine(Generic[C, R]):
     def _apply(self, entry: Entry, envelope: Envelope) -> tuple[int, bytes, str]:
         try:
             command = self.commands.decode(envelope.command)
-            if entry.time_ns >= self._warn_at_ns and (lost := self._lost_fields(envelope, command)):
+            if entry.time_ns >= self._warn_at_ns and (lost := dropped_fields(self.commands, envelope.command, command)):
                 self._warn_at_ns = entry.time_ns + WARN_EVERY_NS
-                _LOG.warning("command_fields_dropped", index=entry.index, fields=lost, next_step=_AFTER_DROPPING)
+                _LOG.warning("command_fields_dropped", index=entry.index, fields=sorted(lost), next_step=_IF_DROPPED)
             result = self._machine.apply(entry.index, entry.term, command)
         except Exception as error:
             error.add_note(f"while entry {entry.index} of term {entry.term} was applied; the node stops before it")
@@ -233,7 +232,7 @@ class EmbeddedMachine(Generic[C, R]):
     def _as_bytes(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         try:
             for chunk in chunks:
-                yield chunk if isinstance(chunk, bytes) else bytes(memoryview(chunk))
+                yield chunk if type(chunk) is bytes else bytes(memoryview(chunk))
         except Exception as error:
             raise self._snapshot_failed(f"gave no chunks of bytes: {type(error).__name__}: {_text(error)}") from error
 

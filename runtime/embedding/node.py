@@ -24,7 +24,7 @@ from ..extensions import Extensions, Platform
 from ..starting import Patience
 from .admission import MachineUse, acquire, check_methods
 from .codec import Codec, checked, codecs_of, fields_of
-from .envelope import FIELDS_LEVEL, Envelope, Retention, checked_retention, encode_envelope
+from .envelope import Envelope, Retention, checked_retention, encode_envelope, wrap
 from .following import follow
 from .loops import OwnerLoop, iterates_on_owner_loop, on_owner_loop
 from .machine import EmbeddedMachine, StateMachine
@@ -227,19 +227,12 @@ class Node(Generic[C, R]):
             raise ConfigurationError("this node has no state machine", next_step="Node(settings, machine)")
         operation_id = check_id(id)
         data = checked(self._commands, command, "command")
-        left_s, dispensable = optional_seconds(timeout_s, timeout), None
-        if fields := fields_of(self._commands):
-            server = running.server
-            if server.directory.level < FIELDS_LEVEL and not server.loop.applier.last_applied:
-                # A new node learns its cluster's feature level from the log, so let it catch up first.
-                loop = asyncio.get_running_loop()
-                deadline = loop.time() + (TIMEOUT_S if left_s is None else left_s)
-                await self.read(lambda: None, timeout_s=left_s)
-                left_s = max(deadline - loop.time(), 0.001)
-            if server.directory.level >= FIELDS_LEVEL:
-                dispensable = fields.dispensable(data)
-        envelope = Envelope(operation_id, self._retention if operation_id else None, data, dispensable)
-        return await running.submissions.propose(encode_envelope(envelope), operation_id, self._results, left_s)
+        entry = encode_envelope(Envelope(operation_id, self._retention if operation_id else None, data))
+        fields = fields_of(self._commands)
+        wrapped = None if fields is None else lambda: wrap(entry, fields.dispensable(data))
+        return await running.submissions.propose(
+            entry, operation_id, self._results, optional_seconds(timeout_s, timeout), wrapped
+        )
 
     @on_owner_loop
     async def read(

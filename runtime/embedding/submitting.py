@@ -15,6 +15,7 @@ from ...raft.core.command_state import CommandState
 from ...raft.core.errors import (
     CommandInvalid,
     FencepostError,
+    FieldUnknown,
     OperationIdExpired,
     OperationIdReused,
     Outcome,
@@ -110,17 +111,41 @@ class Submissions:
         )
         return await self._retry(tries, lambda answer: answer, timeout_s)
 
-    async def propose(self, data: bytes, operation_id: str, results: Codec[R], timeout_s: float | None) -> Applied[R]:
-        """Propose ``data``, which contains ``operation_id``. Without an id, an unknown outcome is not retried."""
+    async def propose(
+        self,
+        data: bytes,
+        operation_id: str,
+        results: Codec[R],
+        timeout_s: float | None,
+        wrapped: Callable[[], bytes] | None = None,
+    ) -> Applied[R]:
+        """Propose ``data``, which contains ``operation_id``. Without an id, an unknown outcome is not retried.
+
+        ``wrapped()`` is the form to send to another node, which lets that node check the command's fields.
+        """
         if len(data) > PAYLOAD_BYTES_MAX:
             raise CommandInvalid(f"a command of {len(data)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes")
         tries = _Tries(
             here=lambda: self._connection.propose(data),
-            elsewhere=lambda left_s: self._client.propose(data, timeout_s=left_s),
+            elsewhere=lambda left_s: self._forward(data, wrapped, left_s),
             operation_id=operation_id,
             repeats=bool(operation_id),
         )
         return await self._retry(tries, lambda answer: applied_of(answer, results), timeout_s)
+
+    async def _forward(self, data: bytes, wrapped: Callable[[], bytes] | None, timeout_s: float) -> Answer:
+        deadline = self._loop.time() + timeout_s
+        if wrapped is not None:
+            try:
+                answer = await self._client.propose(wrapped(), timeout_s=timeout_s)
+                # Before 0.3.0 a leader appended what it did not understand, and every node then ignored it.
+                if decode_result(answer.result).status != Status.INVALID:
+                    return answer
+            except FieldUnknown:
+                raise
+            except CommandInvalid:
+                pass  # The leader's release may not know the wrapped form. Nothing was applied, so send the plain one.
+        return await self._client.propose(data, timeout_s=max(deadline - self._loop.time(), 0.001))
 
     # -- one deadline over all tries ----------------------------------------------------------------
 

@@ -53,8 +53,8 @@ class BatchingMachine(Protocol):
 class CheckingMachine(Protocol):
     """A machine that cannot apply arbitrary bytes. Clients' proposals are checked before they reach the log."""
 
-    def check_proposal(self, data: bytes) -> None:
-        """Raise :class:`CommandInvalid` to refuse ``data``. Must not depend on the state, nor change it."""
+    def check_proposal(self, data: bytes) -> bytes:
+        """Return the entry to append, or raise :class:`CommandInvalid`. Must not depend on the state, nor change it."""
 
 
 @runtime_checkable

@@ -149,55 +149,39 @@ def test_an_old_leader_refuses_a_new_field_and_an_old_follower_warns():
         async with Cluster(3, machine=lambda: next(machines)) as cluster:
             old, new = cluster.nodes["n1"], cluster.nodes["n3"]
             await cluster.transfer_leadership("n1")
+            assert (await new.propose(AddWithFee("a", 100))).result == 100  # The field has its default.
+            with pytest.raises(CommandInvalid, match="would drop these fields: fee"):
+                await new.propose(AddWithFee("a", 100, fee=10))
+            # Every node of the old version drops the same field, so this proposal is consistent.
+            assert (await cluster.nodes["n2"].propose(AddWithFee("a", 1))).result == 101
+            await asyncio.sleep(61)  # The time is virtual. A node warns at most once a minute.
             with capture_logs() as logs:
-                assert (await new.propose(AddWithFee("a", 100))).result == 100  # The field has its default.
-                with pytest.raises(CommandInvalid, match=r"would drop them: fee"):
-                    await new.propose(AddWithFee("a", 100, fee=10))
-                # Every node of the old version drops the same field, so this proposal is consistent.
-                assert (await cluster.nodes["n2"].propose(AddWithFee("a", 1))).result == 101
-                assert dropped(logs) == []
-
                 await cluster.transfer_leadership("n3")
                 for _ in range(3):
                     await new.propose(AddWithFee("a", 100, fee=10))
                 for node in (old, cluster.nodes["n2"]):
                     await node.read(lambda: None)
-            assert dropped(logs) == ["fee", "fee"]
+            assert dropped(logs) == [["fee"], ["fee"]]
 
     simulate(run())
 
 
-def test_a_node_that_has_just_been_created_does_not_slip_a_new_field_through():
+def test_a_leader_of_an_older_release_gets_the_plain_entry(monkeypatch):
     async def run():
-        machines = iter([Counters(), Counters(), WithFees()])
-        cluster = Cluster(3, machine=lambda: next(machines))
-        try:
-            await cluster.start("n1", "n2")
-            await cluster.leader()
-            await cluster.start("n3")
-            with pytest.raises(CommandInvalid, match="fee"):
-                await cluster.nodes["n3"].propose(AddWithFee("a", 100, fee=10))
-        finally:
-            await cluster.close()
+        async with Cluster(3, machine=Counters) as cluster:
+            return (await cluster.nodes[await cluster.follower()].propose(Add("a", 1))).result
 
-    simulate(run())
-
-
-async def test_below_level_4_proposals_keep_the_format_that_older_nodes_read(tmp_path, monkeypatch):
-    monkeypatch.setenv("FENCEPOST_CLUSTER_INITIAL_LEVEL", "3")
-    async with Cluster(1, machine=WithFees, folder=tmp_path, config="") as cluster:
-        applied = await cluster.nodes["n1"].propose(AddWithFee("a", 1))
-        (entry,) = cluster.nodes["n1"]._started.server.raft.log.slice(applied.index, applied.index)
-    assert entry.data == b"fpe\x01" + msgspec.msgpack.encode(["", None, MsgpackCodec().encode(AddWithFee("a", 1))])
+    monkeypatch.setattr("fencepost.runtime.embedding.machine.unwrap", lambda data: (data, None))
+    assert simulate(run()) == 1
 
 
 def test_a_proposal_of_an_older_release_is_accepted_with_a_warning():
     machine = EmbeddedMachine(Counters(), *codecs_of(Counters()))
     data = encode_envelope(Envelope("", None, MsgpackCodec().encode(AddWithFee("a", 1))))
-    machine.check_proposal(data)
+    assert machine.check_proposal(data) == data
     with capture_logs() as logs:
         machine.apply(Entry(1, 1, EntryKind.EMBEDDED, 0, data))
-    assert dropped(logs) == ["fee"]
+    assert dropped(logs) == [["fee"]]
 
 
 class Item(msgspec.Struct, rename="camel", omit_defaults=True):
