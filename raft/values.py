@@ -14,6 +14,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
 from decimal import Decimal
+from itertools import chain
 from typing import Any
 
 import msgspec
@@ -73,7 +74,7 @@ def parse(data: bytes | str, *, unique_keys: bool = False) -> Any:
             pass  # Fall through to the slower parser below, which reports what is wrong and where.
         else:
             if _may_be_too_deep(data):
-                _check(value)
+                _check_depth(value)
             return value
     try:
         text = data if isinstance(data, str) else data.decode()
@@ -268,6 +269,16 @@ def _check(value: Any, path: Path = ()) -> None:
         raise InvalidValue(f"{json.dumps(float(value))} is not a JSON number", path)
     elif isinstance(value, _Refused):
         raise InvalidValue(value.problem, path)
+
+
+def _check_depth(value: Any) -> None:
+    """Check only the depth of parsed JSON, level by level. This is many times as fast as :func:`_check`."""
+    level = [[value]]
+    for _ in range(DEPTH_MAX + 1):
+        members = chain.from_iterable(each.values() if isinstance(each, dict) else each for each in level if each)
+        level = [each for each in members if type(each) in (dict, list)]
+    if level:
+        raise InvalidValue(_TOO_DEEP)
 
 
 def _sets(source: Any, value: Any, path: Path) -> Iterator[list[Any]]:

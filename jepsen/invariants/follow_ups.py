@@ -14,6 +14,8 @@ from ...raft.core.invariants import Summary
 from ...raft.outbox.codec import ENQUEUE
 from ...raft.outbox.record import CommandRecord
 from ...raft.outbox.state import FollowUp
+from ..sim.resource import OutsideResource, ResourceCall
+from .calls import effects_of, text
 from .ledger import Ledger
 from .observed import ObservedNode
 from .property import Property
@@ -31,9 +33,26 @@ class OneFollowUp(Property):
         """The entry that created each follow-up, by id. It includes follow-ups that were lost in a restore."""
         self._lanes: dict[int, str] = {}
         """The lane of each command's latest follow-up, by the command's index."""
+        self._endings: dict[str, Entry] = {}
+        """The entry that created each follow-up in this incarnation, by id. Only from feature level 4."""
+        self._delivered: dict[tuple[str, str], int] = {}
+        """The index of the newest ending that took effect, by resource and lane."""
 
     def incarnation_began(self, kept_index: int) -> None:
-        self._replay, self._lanes = None, {}
+        self._replay, self._lanes, self._endings, self._delivered = None, {}, {}, {}
+
+    def resource_restored(self, resource: OutsideResource) -> None:
+        self._delivered = {}
+
+    def called(self, call: ResourceCall, resource: OutsideResource) -> None:
+        """A target never gets an older ending after a newer one."""
+        for attempt in effects_of(call):
+            ending, lane = self._endings.get(attempt.operation_id), (call.resource, attempt.lane)
+            if ending is None or not attempt.lane:
+                continue
+            if ending.index < self._delivered.get(lane, 0):
+                raise self.broken(f"{attempt.operation_id!r} took effect after a newer ending, in {text(call)}")
+            self._delivered[lane] = ending.index
 
     def first_committed(self, node: ObservedNode, entries: Sequence[Entry], before: Summary) -> None:
         if not self.ledger.world.on_end:
@@ -65,6 +84,8 @@ class OneFollowUp(Property):
                 raise self.broken(f"entry {entry.index} makes {operation.operation_id!r} {operation.state}, with {own}")
             created.remove(own[0])
             self._check_names(entry, operation, own[0])
+            if machine.level >= 4:
+                self._endings[own[0].id] = entry
         if created:
             raise self.broken(f"entry {entry.index} creates follow-ups without an ending: {created}")
 

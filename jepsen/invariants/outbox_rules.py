@@ -118,12 +118,13 @@ class OutboxRules(Property):
         previous = replay.machine.tokens.get(getattr(made, "resource", ""))
         forgotten = replay.machine.forgotten
         revived = isinstance(made, Redrive) and any(_may_be_sent_again(each, replay) for each, _ in touched.values())
+        outdated = isinstance(made, Redrive) and _is_outdated(made.operation_id, replay)
         due = {index: each.next_try_ns for index, (each, _) in touched.items()}
         replay.applier.apply([entry])
         if replay.machine.forgotten != forgotten:
             self._forgotten(entry, replay)
         if isinstance(made, Redrive):
-            self._redriven(entry, touched, replay, revived=revived)
+            self._redriven(entry, touched, replay, revived=revived, outdated=outdated)
         elif isinstance(made, Dispatch):
             self._dispatched(entry, made, touched, highest)
         elif isinstance(made, Outcome):
@@ -251,7 +252,7 @@ class OutboxRules(Property):
                     f"{_text(entry)}: {_told(operation, was)}, due at {operation.next_try_ns}, not {expected}"
                 )
 
-    def _redriven(self, entry: Entry, touched: Touched, replay: Replay, *, revived: bool) -> None:
+    def _redriven(self, entry: Entry, touched: Touched, replay: Replay, *, revived: bool, outdated: bool) -> None:
         for known, was in touched.values():
             then = was._replace(
                 state=CommandState.COMMITTED, failures=0, lost=0, place=entry.index, maybe_applied=False, unwanted=False
@@ -259,7 +260,8 @@ class OutboxRules(Property):
             # Reading a command from the archive gives a copy, which may be out of date. Look up the command's current
             # record.
             operation = replay.machine.commands.get(known.operation_id) or known
-            self._expect(entry, operation, was, then if revived or was.state is CommandState.DEAD else was)
+            allowed = not outdated and (revived or was.state is CommandState.DEAD)
+            self._expect(entry, operation, was, then if allowed else was)
 
     def _operator_request(self, entry: Entry, made: object, touched: Touched, replay: Replay) -> None:
         """Check an entry that cancels, discards, resolves or expires commands. Also checks the entry that flags
@@ -327,6 +329,17 @@ def _may_be_sent_again(operation: CommandRecord, replay: Replay) -> bool:
     discarded = operation.history[-1].note.startswith("discarded")
     unanswered = replay.applier.cluster.level < 4 and (operation.maybe_applied or operation.lost_attempts)
     return not (unanswered or recorded or discarded)
+
+
+def _is_outdated(operation_id: str, replay: Replay) -> bool:
+    """Whether this is a follow-up, and that of a newer ending has entered the lane without certainly having failed."""
+    machine = replay.machine
+    newer_id = machine.newer_endings.get(operation_id)
+    if newer_id is None or newer_id in machine.follow_ups:
+        return False
+    newer = machine.commands.get(newer_id)
+    failed = newer is not None and newer.state in ("dead", "failed", "cancelled") and not newer.maybe_applied
+    return not failed or _is_outdated(newer_id, replay)
 
 
 def _is_over(entry: Entry, operation: CommandRecord) -> bool:

@@ -7,14 +7,15 @@ from contextlib import suppress
 from ..core.errors import FencepostError
 from ..core.on_end import OnEndByEffect
 from ..outbox.codec import Definitions, Enqueue
+from ..outbox.follow_ups import enqueue_entry
 from .context import EffectsContext
 from .proposing import propose
 
 ENQUEUED_AT_ONCE = 1024
-ENQUEUED_BYTES_MAX = 2 << 20
+ENQUEUED_BYTES_MAX = 1 << 20
 """The limits on the follow-ups that get a log index in one round.
 
-Applying each of their entries parses a request and a result, which blocks the node's loop.
+The request and the result of each must be parsed, which blocks the leader's loop.
 """
 
 LEVEL_TOO_LOW = "it has an effect with on_end, which needs feature level 3"
@@ -59,11 +60,13 @@ class FollowUps:
             return
         current = machine.on_end if self._recorded is None else self._recorded
         restored = self._recorded is None and machine.incarnation != self._incarnation
-        # Keep the recorded definitions of resources that this node lacks, because this node can still cancel or expire
-        # their commands. The kept definitions cannot form a cycle with this node's own, which only name resources that
+        # Keep the recorded definitions of effects that this node lacks, because this node can still cancel or expire
+        # their commands. The kept definitions cannot form a cycle with this node's own, which only name effects that
         # it has. A resource that is draining for a reload keeps its definitions too, until its running calls end.
-        settled = {name for name, managed in self._context.resources.items() if not managed.outgoing}
-        kept = {key: on_end for key, on_end in current.items() if key[0] not in settled}
+        settled = {name: each.resource.effects for name, each in self._context.resources.items() if not each.outgoing}
+        kept = {
+            (name, effect): on_end for (name, effect), on_end in current.items() if effect not in settled.get(name, ())
+        }
         self._source, wanted = wanted, {**kept, **wanted}
         if wanted != current or (wanted and restored):
             rows = [(resource, effect, on_end) for (resource, effect), on_end in sorted(wanted.items())]
@@ -78,13 +81,14 @@ class FollowUps:
         waiting = self._context.machine.follow_ups
         if self._enqueuing or not waiting:
             return
-        count = size = 0
+        entries, size = [], 0
         for follow_up in waiting.values():
-            count, size = count + 1, size + len(follow_up.request) + len(follow_up.result)
-            if count == ENQUEUED_AT_ONCE or size >= ENQUEUED_BYTES_MAX:
+            entries.append(enqueue_entry(follow_up) if self._context.machine.level >= 4 else Enqueue())
+            size += len(follow_up.request) + len(follow_up.result)
+            if len(entries) == ENQUEUED_AT_ONCE or size >= ENQUEUED_BYTES_MAX:
                 break
         self._enqueuing = True
-        propose(self._context.node_loop, *[Enqueue()] * count, applied=self._round_ended, failed=self._round_ended)
+        propose(self._context.node_loop, *entries, applied=self._round_ended, failed=self._round_ended)
 
     def _round_ended(self) -> None:
         self._enqueuing = False

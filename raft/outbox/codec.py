@@ -226,7 +226,15 @@ class Definitions(NamedTuple):
 
 
 class Enqueue(NamedTuple):
-    """Turns the oldest waiting follow-up into a command with this entry's log index. Needs feature level 3."""
+    """Turns the oldest waiting follow-up into a command with this entry's log index. Needs feature level 3.
+
+    From feature level 4 the leader names that follow-up, and says which of its parts are JSON. Otherwise every node has
+    to parse them when it applies the entry.
+    """
+
+    follow_up_id: str = ""
+    request_is_json: bool = False
+    result_is_json: bool = False
 
 
 class Tick(NamedTuple):
@@ -325,6 +333,8 @@ def encode(entry: OutboxEntry) -> bytes:
         if not not_before_ns and not deadline_ns:  # Omit unset times, so that older versions can read the entry.
             return SUBMIT_HEAD + _ENCODER.encode((operation_id, resource, effect, lane, payload))
         return SUBMIT_HEAD + _ENCODER.encode(entry)
+    if type(entry) is Enqueue and not entry.follow_up_id:
+        return _HEADS[ENQUEUE] + _ENCODER.encode(())
     return _HEADS[_KIND_OF[type(entry)]] + _ENCODER.encode(entry)
 
 

@@ -3,7 +3,7 @@
 A follow-up is created by the entry that ends its command. It cannot take that entry's index, because one entry ends
 many commands, and everything from the archive to the resources' ledgers needs one index per command. So it waits in a
 replicated queue until a leader appends an ``Enqueue`` entry, which gives its index to the oldest follow-up in the
-queue. Such an entry names nothing, so it is harmless if it is lost, late or repeated.
+queue. Such an entry is harmless if it is lost, late or repeated.
 
 Ids, lanes and payloads are replicated state: a change to any of them needs a new feature level.
 """
@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator
+from itertools import islice
 
 import msgspec
 
@@ -28,6 +29,7 @@ from .state_digest import command_hash_sum, follow_up_hash, sum_of
 
 _LAST_ENDINGS = (CommandState.SUCCEEDED, CommandState.CANCELLED)
 """The states that a command can never leave, so that it has no further follow-up."""
+_UNDELIVERED = (CommandState.DEAD, CommandState.FAILED, CommandState.CANCELLED)
 
 
 class _Origin(msgspec.Struct):
@@ -67,15 +69,57 @@ def create_follow_ups(state: OutboxState, entry: Entry, changed: list[CommandRec
             request=command.payload,
             metadata=dict(sorted(command.metadata.items())),
         )
+        if follow_up.lane and state.level >= 4:
+            _link_to_earlier_ending(state, command, follow_up)
         state.follow_ups[follow_up.id] = follow_up
         state.hash_sum = sum_of(state.hash_sum + follow_up_hash(follow_up))
 
 
+def _link_to_earlier_ending(state: OutboxState, command: CommandRecord, follow_up: FollowUp) -> None:
+    """Record that ``follow_up`` comes after the command's previous follow-up.
+
+    The command's history shows that too, but the command may be forgotten long before a dead follow-up is redriven.
+    """
+    links = state.newer_endings
+    # Check two old links for each new one, so that the links of delivered follow-ups cannot pile up.
+    for older_id in list(islice(links, 2)):
+        newer_id = links.pop(older_id)
+        if _may_yet_be_delivered(state, older_id):
+            links[older_id] = newer_id
+    earlier = (_id_of(state, command, row) for row in reversed(command.rows[:-1]) if row.state in AT_REST)
+    if previous := next((each for each in earlier if _may_yet_be_delivered(state, each)), None):
+        links.setdefault(previous, follow_up.id)
+
+
+def _may_yet_be_delivered(state: OutboxState, follow_up_id: str) -> bool:
+    known = state.commands.get(follow_up_id)
+    return follow_up_id in state.follow_ups or (known is not None and known.state is not CommandState.SUCCEEDED)
+
+
+def overtaken_by(state: OutboxState, command: CommandRecord) -> str:
+    """The id of a newer ending's follow-up that would reach the target first if this one were redriven; else empty.
+
+    A redriven command goes to the end of its lane. So the order holds only if no newer follow-up is in the lane or has
+    been delivered.
+    """
+    newer_id = command.operation_id
+    while (newer_id := state.newer_endings.get(newer_id, "")) and newer_id not in state.follow_ups:
+        newer = state.commands.get(newer_id)
+        if newer is None or newer.state not in _UNDELIVERED or newer.maybe_applied:
+            return newer_id
+    return ""
+
+
+def enqueue_entry(follow_up: FollowUp) -> Enqueue:
+    """The entry that gives the follow-up its index. Building it parses the request and the result."""
+    return Enqueue(follow_up.id, _is_json(follow_up.request), _is_json(follow_up.result))
+
+
 def apply_enqueue(state: OutboxState, entry: Entry, enqueue: Enqueue) -> SubmitResult | None:
-    if not state.follow_ups:
+    if not state.follow_ups or enqueue.follow_up_id not in ("", next(iter(state.follow_ups))):
         return None
     _, follow_up = state.follow_ups.popitem(last=False)
-    command = command_of(follow_up, entry.index)
+    command = _command_of(follow_up, enqueue if enqueue.follow_up_id else enqueue_entry(follow_up), entry.index)
     while command.operation_id in state.commands:
         # The id is taken. Clients may no longer submit ids in the form of a follow-up's, but earlier versions allowed
         # it.
@@ -85,13 +129,13 @@ def apply_enqueue(state: OutboxState, entry: Entry, enqueue: Enqueue) -> SubmitR
     return SubmitResult(command, False, False)
 
 
-def command_of(follow_up: FollowUp, index: int = 0) -> CommandRecord:
+def _command_of(follow_up: FollowUp, enqueue: Enqueue, index: int = 0) -> CommandRecord:
     """Build the command for a follow-up. Its index is 0 while the follow-up still waits for a log index.
 
     The command gets the term and time at which the original command ended. So if a backup holds a waiting follow-up,
     the restored cluster sees that the command is old, and that the earlier incarnation may have executed it.
     """
-    fields = follow_up.resource, follow_up.effect, follow_up.lane, _payload_of(follow_up)
+    fields = follow_up.resource, follow_up.effect, follow_up.lane, _payload_of(follow_up, enqueue)
     command = CommandRecord(
         follow_up.id,
         *fields,
@@ -108,7 +152,7 @@ def command_of(follow_up: FollowUp, index: int = 0) -> CommandRecord:
 def find_command(state: OutboxState, operation_id: str) -> CommandRecord | None:
     """The command with this id, for display. It may be a follow-up that has no index yet."""
     follow_up = state.follow_ups.get(operation_id)
-    return state.commands.get(operation_id) if follow_up is None else command_of(follow_up)
+    return state.commands.get(operation_id) if follow_up is None else _command_of(follow_up, enqueue_entry(follow_up))
 
 
 def follow_ups_of(state: OutboxState, command: CommandRecord) -> Iterator[tuple[HistoryRow, CommandRecord]]:
@@ -149,21 +193,22 @@ def _lane_of(command: CommandRecord) -> str:
     return FOLLOW_UP_PREFIX + command.operation_id if ended_before or command.state not in _LAST_ENDINGS else ""
 
 
-def _payload_of(follow_up: FollowUp) -> bytes:
+def _payload_of(follow_up: FollowUp, enqueue: Enqueue) -> bytes:
     """The follow-up's JSON payload.
 
     If the payload would be too large, the request or the result or both are set to null, and named in ``omitted``.
     """
-    parts = {"request": _embedded(follow_up.request), "result": _embedded(follow_up.result)}
+    request = _embedded(follow_up.request, is_json=enqueue.request_is_json)
+    result = _embedded(follow_up.result, is_json=enqueue.result_is_json)
     for omitted in ((), ("request",), ("result",), ("request", "result")):
         fields = {
             "command_id": follow_up.command_id,
             "effect": follow_up.command_effect,
             "error": follow_up.error or None,
             **({"omitted": omitted} if omitted else {}),
-            "request": None if "request" in omitted else parts["request"],
+            "request": None if "request" in omitted else request,
             "resource": follow_up.command_resource,
-            "result": None if "result" in omitted else parts["result"],
+            "result": None if "result" in omitted else result,
             "state": follow_up.state,
         }
         payload = msgspec.json.encode(fields)
@@ -172,13 +217,13 @@ def _payload_of(follow_up: FollowUp) -> bytes:
     return payload
 
 
-def _embedded(data: bytes) -> msgspec.Raw | str | None:
-    """Prepare ``data`` for the payload: valid JSON is embedded unchanged, and anything else as text.
-
-    The JSON is validated inside extra brackets, because it will be nested more deeply in the payload.
-    """
-    try:
-        is_json = len(parse(b"[%b]" % data)) == 1
-    except InvalidValue:
-        is_json = False
+def _embedded(data: bytes, *, is_json: bool) -> msgspec.Raw | str | None:
     return msgspec.Raw(data) if is_json else data.decode("utf-8", "backslashreplace") or None
+
+
+def _is_json(data: bytes) -> bool:
+    """Whether ``data`` can be embedded unchanged. It is parsed inside brackets, because the payload nests it too."""
+    try:
+        return len(parse(b"[%b]" % data)) == 1
+    except InvalidValue:
+        return False

@@ -10,6 +10,7 @@ from ..core.entry import Entry
 from . import earlier_levels
 from .bookkeeping import begin_change, finish_change, is_current
 from .codec import Cancel, Discard, Expiry, Redrive, Resolve, Retry, unknown_entry
+from .follow_ups import overtaken_by
 from .record import CommandRecord
 from .revival import REVIVAL_LEVEL, may_be_revived, revive
 from .state import OutboxState
@@ -72,7 +73,7 @@ def apply_retry(state: OutboxState, entry: Entry, retry: Retry) -> list[CommandR
 
 def apply_redrive(state: OutboxState, entry: Entry, redrive: Redrive) -> list[CommandRecord]:
     command = state.commands.get(redrive.operation_id)
-    if command is None or command.state not in TRANSITIONS[Trigger.REDRIVE]:
+    if command is None or command.state not in TRANSITIONS[Trigger.REDRIVE] or overtaken_by(state, command):
         return []
     if command.state is _DEAD:
         del state.dead[command.resource][command.index]

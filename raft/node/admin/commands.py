@@ -39,6 +39,7 @@ from ...outbox.codec import (
     check_note,
     encode,
 )
+from ...outbox.follow_ups import overtaken_by
 from ...outbox.machine import OutboxMachine
 from ...outbox.record import AT_REST, TERMINAL, CommandRecord
 from ...outbox.revival import REVIVAL_LEVEL, why_final
@@ -166,6 +167,11 @@ class CommandCalls:
             self.require_level("redriving a failed command", REVIVAL_LEVEL)
         elif command.state is not CommandState.DEAD:
             raise _wrong(command, "only a dead letter or a failed command can be redriven")
+        if newer := overtaken_by(self.machine, command):
+            next_step = (
+                suggested("command show", newer) if failed else suggested("command discard", command.operation_id)
+            )
+            raise _wrong(command, f"it would reach its target after {newer!r}, which reports a newer ending", next_step)
         call = self._call(request, reply, command, "redriven")
         entry = Redrive(command.operation_id, note)
         # A redrive clears the command's doubt and gives it a new lane position. That is harmless if the resource still

@@ -16,7 +16,7 @@ TARGET = OnEnd("shop", "settle")
 ON_END = {("ledger", "credit"): TARGET}
 
 
-def shop(guarantee=Guarantee.FENCED, *, level=3, on_end=ON_END):
+def shop(guarantee=Guarantee.FENCED, *, level=4, on_end=ON_END):
     world = World(ResourceSpec(), ResourceSpec("shop", ("settle",), guarantee=guarantee))
     world.on_end, world.level = on_end, level
     return world
@@ -78,6 +78,17 @@ def test_leader_keeps_follow_up_definitions_of_a_resource_that_it_lacks():
         leader = world.lead("n2")
         world.advance(0.1)
         assert (list(leader.resources), leader.machine.on_end) == (["shop"], ON_END)
+
+
+def test_command_whose_effect_was_removed_still_gets_its_follow_up():
+    with shop(on_end={("ledger", "old"): TARGET}) as world:
+        leader = world.lead("n1")
+        world.submit(leader, "a", effect="old", wait=Wait.COMMITTED)
+        world.on_end = {}
+        leader.reload("ledger")
+        world.advance(0.1)
+        world.reply(leader, "command.cancel", id="a")
+        world.until(lambda: delivered(world, leader) == [("a", "cancelled")])
 
 
 def test_commands_with_follow_ups_wait_for_feature_level_3_and_say_why():

@@ -6,7 +6,7 @@ import pytest
 
 from fencepost import CommandInvalid, OnEnd
 from fencepost.raft.core.on_end import ENDINGS
-from fencepost.raft.outbox import codec
+from fencepost.raft.outbox import codec, follow_ups
 from fencepost.raft.outbox.codec import Cancel, Command, Definitions, Discard, Enqueue, Outcome, OutcomeRow, Resolve
 from fencepost.raft.outbox.follow_ups import find_command, follow_ups_of, origin_of
 from fencepost.raft.outbox.machine import OutboxMachine
@@ -16,9 +16,9 @@ from fencepost.raft.values import DEPTH_MAX, parse
 from .script import RESOURCE, Script
 
 
-def script_with(states=ENDINGS, incarnation=1):
+def script_with(states=ENDINGS, incarnation=1, level=3):
     script = Script()
-    script.machine.level_raised(3, 0)
+    script.machine.level_raised(level, 0)
     script.write(Definitions(incarnation, [(RESOURCE, "credit", OnEnd("shop", "settle", states))]))
     script.activate(1, guarantee="naked")
     return script
@@ -124,10 +124,15 @@ DEEP = b"[" * DEPTH_MAX + b"]" * DEPTH_MAX
     ],
     ids=["large request", "large result", "both large", "text", "bytes", "deep"],
 )
-def test_any_request_and_result_give_a_valid_payload(payload, result, expected):
-    script = script_with()
+@pytest.mark.parametrize("level", [3, 4])
+def test_any_request_and_result_give_a_valid_payload(payload, result, expected, level, monkeypatch):
+    script = script_with(level=level)
     end(script, payload=payload, result=result)
-    [follow_up] = enqueue(script)
+    entry = Enqueue()
+    if level == 4:
+        [entry] = map(follow_ups.enqueue_entry, script.machine.follow_ups.values())
+        monkeypatch.delattr(follow_ups, "parse")  # Applying the entry must not need it.
+    follow_up = script.write(entry).record
     fields = parse(follow_up.payload)
     assert (fields["request"], fields["result"], fields.get("omitted")) == expected
     assert len(follow_up.payload) <= codec.PAYLOAD_BYTES_MAX
@@ -156,3 +161,65 @@ def test_snapshot_keeps_follow_up_definitions_and_follow_ups_not_yet_enqueued():
     end(script, "c")
     copy.apply_batch([each for each in script.entries if each.index > copy.last_applied])
     assert copy.state_hash() == script.machine.state_hash()
+
+
+def test_late_entry_does_not_enqueue_another_follow_up():
+    script = script_with(level=4)
+    end(script, "a")
+    end(script, "b", payload=b"text")
+    first, _ = map(follow_ups.enqueue_entry, script.machine.follow_ups.values())
+    assert origin_of(script.write(first).record) == "a"
+    assert script.write(first) is None
+
+
+def three_endings():
+    script = script_with(level=4)
+    end(script, verdict=AttemptVerdict.IN_DOUBT, error="no answer")
+    script.write(Resolve("a", Finding.NOT_DONE, 0, None, b"", "checked"))
+    script.write(Resolve("a", Finding.DONE, 0, None, b"7", "checked again"))
+    return script, enqueue(script)
+
+
+def deliver(script, follow_up, verdict):
+    attempt = follow_up.attempt + 1
+    script.write(codec.Dispatch("shop", script.token, [codec.DispatchRow(follow_up.index, attempt)]))
+    script.write(Outcome("shop", script.token, [OutcomeRow(follow_up.index, attempt, verdict, b"", "503", 0)]))
+
+
+def redrive(script, follow_up):
+    return bool(script.write(codec.Redrive(follow_up.operation_id, "")))
+
+
+def test_dead_follow_ups_can_be_redriven_in_order_but_not_behind_a_newer_one():
+    script, (first, second, third) = three_endings()
+    deliver(script, first, AttemptVerdict.DEAD)
+    assert not redrive(script, first), "the newer ones wait in the lane"
+    deliver(script, second, AttemptVerdict.FAILED)
+    deliver(script, third, AttemptVerdict.DEAD)
+    assert [redrive(script, each) for each in (first, third, second)] == [True, True, False]
+
+
+def test_follow_up_stays_outdated_after_its_command_and_the_newer_follow_up_are_forgotten():
+    script, (first, *newer) = three_endings()
+    deliver(script, first, AttemptVerdict.DEAD)
+    for each in newer:
+        deliver(script, each, AttemptVerdict.SUCCEEDED)
+    script.write(codec.Retention(1000, 0))
+    script.time_ns += 2000
+    script.write(codec.Tick())
+    restored = OutboxMachine()
+    restored.restore(script.machine.snapshot())
+    assert (restored.level, restored.state_digest()) == (4, script.machine.state_digest())
+    script.machine = restored
+    assert list(restored.commands) == [first.operation_id]
+    assert not redrive(script, first)
+
+
+def test_links_between_delivered_follow_ups_do_not_pile_up():
+    script = script_with(level=4)
+    for name in "abcdef":
+        end(script, name, AttemptVerdict.IN_DOUBT, error="no answer")
+        script.write(Resolve(name, Finding.DONE, 0, None, b"7", "checked"))
+        for each in enqueue(script):
+            deliver(script, each, AttemptVerdict.SUCCEEDED)
+    assert len(script.machine.newer_endings) == 1
