@@ -128,8 +128,6 @@ def _outbox(data: bytes) -> dict[str, Any]:
             body["stages"] = [stage._asdict() for stage in record.stages]
         case Definitions():
             body["on_end"] = {f"{resource}.{effect}": each._asdict() for resource, effect, each in record.on_end}
-        case Enqueue() if not record.follow_up_id:
-            body = {}
         case Resolve():
             finding, result = _name(Finding, record.finding), json_or_text(record.result)
             body |= {"finding": finding, "attempt": record.attempt or None, "result": result}

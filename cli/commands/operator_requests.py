@@ -63,7 +63,8 @@ def _selection(command: Callable[..., None]) -> Callable[..., None]:
     ),
     short_help="Cancel commands that have not ended.",
     help="Cancel a command. The answer is definite if no attempt can have taken effect. Otherwise it is 'requested': "
-    "the command is cancelled once its attempt turns out not to have been applied." + _SELECTION_HELP,
+    "no further attempt starts, and the command is cancelled once it turns out not to have been applied."
+    + _SELECTION_HELP,
 )
 @_selection
 @_note

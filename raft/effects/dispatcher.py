@@ -36,7 +36,6 @@ from .breaker import Breakers
 from .context import EffectsContext, ManagedResource
 from .health import HealthTracker
 from .policy import OnDead, began_ns, judge
-from .proposing import propose
 from .queue import DispatchQueue
 from .rate_limit import RateLimit
 from .shared_entries import SharedEntries
@@ -429,24 +428,13 @@ class Dispatcher:
         """Prepare to cancel the command: from now on it is executed only after its dispatch entry has committed."""
         self._held.add(command.index)
 
-    def withdraw(self, command: CommandRecord, then: Callable[[], None]) -> None:
-        """Stop retrying a command and put it in doubt. If an attempt is running, wait for that attempt to end first.
-
-        ``then`` is called afterwards. By the time an entry that ``then`` proposes is applied, the command is in doubt.
-        """
+    def between_attempts(self, command: CommandRecord, then: Callable[[], None]) -> None:
+        """Hold the command, and call ``then`` as soon as none of its attempts lacks an applied outcome."""
         self.hold(command)
         for batch in self._batches:
             if command in batch.commands:
-                batch.afterwards.append(partial(self.withdraw, command, then))
+                batch.afterwards.append(partial(self.between_attempts, command, then))
                 return
-        # Only a dispatched command can go in doubt, so record an attempt that is never executed.
-        name, token, attempt = self._resource.name, self._authority.token, command.attempt + 1
-        row = OutcomeRow(
-            command.index, attempt, AttemptVerdict.IN_DOUBT, b"", "not executed: withdrawn by an operator", 0
-        )
-        propose(
-            self._proposer, Dispatch(name, token, [DispatchRow(command.index, attempt)]), Outcome(name, token, [row])
-        )
         then()
 
     def _end(self, batch: Batch) -> None:

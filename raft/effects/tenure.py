@@ -8,9 +8,22 @@ from typing import Any
 from ..core.command_state import CommandState
 from ..core.entry import Entry
 from ..core.level import LevelTooLow
-from ..outbox.codec import CANCEL, DISPATCH, INTERVENTIONS, REDRIVE, RESOLVE, RETRY, Election
+from ..outbox.codec import (
+    CANCEL,
+    DISPATCH,
+    INTERVENTIONS,
+    REDRIVE,
+    RESOLVE,
+    RETRY,
+    Dispatch,
+    DispatchRow,
+    Election,
+    Outcome,
+    OutcomeRow,
+)
 from ..outbox.machine import SubmitResult
 from ..outbox.record import TERMINAL, CommandRecord
+from ..outbox.transitions import AttemptVerdict
 from ..ports import Answered, capabilities
 from .activation import ActivationState, StageClock
 from .authority import Authority
@@ -214,8 +227,22 @@ class Tenure:
         return True
 
     def withdraw(self, command: CommandRecord, then: Callable[[], None]) -> None:
-        """See :meth:`Dispatcher.withdraw`. This node must have the resource."""
-        self._sessions[command.resource].dispatcher.withdraw(command, then)
+        """Stop retrying a command and put it in doubt. If an attempt is running, wait for that attempt to end first.
+
+        ``then`` is called afterwards. By the time an entry that ``then`` proposes is applied, the command is in doubt.
+        """
+
+        def put_in_doubt() -> None:
+            # An outcome needs a dispatched command, so record an attempt that is never executed.
+            name, attempt = command.resource, DispatchRow(command.index, command.attempt + 1)
+            row = OutcomeRow(*attempt, AttemptVerdict.IN_DOUBT, b"", "not executed: withdrawn by an operator", 0)
+            propose(self._context.node_loop, Dispatch(name, self.token, [attempt]), Outcome(name, self.token, [row]))
+            then()
+
+        if session := self._sessions.get(command.resource):
+            session.dispatcher.between_attempts(command, put_in_doubt)
+        else:
+            put_in_doubt()
 
     def ask(self, command: CommandRecord, heard: Callable[[Answered | None], None]) -> None:
         """Ask the resource whether the command was applied. ``heard`` receives None if there is no quick answer."""

@@ -101,9 +101,8 @@ class UnrecordedAttempts:
                 next_step=_UPGRADE,
             )
         # The state machine would overlook an earlier leader's attempt if it has forgotten that leader's activation.
-        if may_have_been_applied(machine, command, token.term) is Doubt.EARLIER_LEADER and not was_fenced(
-            machine, command
-        ):
+        doubt = may_have_been_applied(machine, command, token.term)
+        if doubt is Doubt.EARLIER_LEADER and not was_fenced(machine, command):
             self._mark([command])
 
     def _mark(self, commands: list[CommandRecord]) -> None:

@@ -50,7 +50,7 @@ MUTANTS = (
         "if state is CommandState.COMMITTED:",
     ),
     _mutant(
-        "a dispatched command is cancelled at once",
+        "a cancel does not wait for the running attempt",
         operator_requests._cancel_trigger,
         "if command.state is CommandState.DISPATCHED:",
         "if command.state is CommandState.DISPATCHED and not command.attempt:",

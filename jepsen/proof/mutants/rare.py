@@ -66,7 +66,7 @@ RARE = {
     "a restore does not record its backup": Focus("cluster.restore-mixed"),
     "a known command is added again": Focus("clients.same-id", _SLOW_LINKS),
     "a dispatched naked command is retried after a failover": _KILLED,
-    "a dispatched command is cancelled at once": _CANCELS,
+    "a cancel does not wait for the running attempt": _CANCELS,
     "a possibly applied command is cancelled at once": Focus(
         "resource.down process.step-down clients.burst", {"resources": "ledger", "wishes": 1}
     ),

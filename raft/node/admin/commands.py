@@ -168,10 +168,8 @@ class CommandCalls:
         elif command.state is not CommandState.DEAD:
             raise _wrong(command, "only a dead letter or a failed command can be redriven")
         if newer := overtaken_by(self.machine, command):
-            next_step = (
-                suggested("command show", newer) if failed else suggested("command discard", command.operation_id)
-            )
-            raise _wrong(command, f"it would reach its target after {newer!r}, which reports a newer ending", next_step)
+            why = f"it would reach its target after {newer!r}, which reports a newer ending"
+            raise _wrong(command, why, "" if failed else suggested("command discard", command.operation_id))
         call = self._call(request, reply, command, "redriven")
         entry = Redrive(command.operation_id, note)
         # A redrive clears the command's doubt and gives it a new lane position. That is harmless if the resource still
@@ -223,9 +221,6 @@ class CommandCalls:
                 raise _wrong(command, "a dead letter can only be resolved as done", f"to give it up:  {discard}")
             raise _wrong(command, "it counts as not applied already")
         retried = command.state not in AT_REST and self._doubt_about(tenure, command) not in (Doubt.NONE, Doubt.OPEN)
-        if retried and not tenure.has(command.resource):
-            cancel = suggested("command cancel", command.operation_id)
-            raise _wrong(command, "the leader lacks its resource", f"put it in doubt first:  {cancel}")
         if not retried and command.state not in (CommandState.IN_DOUBT, CommandState.DEAD):
             raise _wrong(command, "only a command in doubt or a dead letter can be resolved")
         call = self._call(request, reply, command, "resolved")

@@ -7,7 +7,7 @@ import { code, commandLink, count, h, plural } from "./dom.js";
 export const ACTIVE = ["committed", "dispatched", "retry-wait"];
 const REFUSALS_SHOWN = 10;
 const REPLIES = {
-  requested: "Cancellation was requested. A running attempt may still take effect.",
+  requested: "Cancellation was requested. An attempt may have taken effect, or still can.",
   retried: "The backoff was skipped.",
   unchanged: "Nothing changed: it was not waiting for a backoff.",
 };

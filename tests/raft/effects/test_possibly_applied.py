@@ -128,6 +128,14 @@ def test_operator_can_end_a_command_whose_resource_the_leader_lacks(dispatched):
         assert world.reply(new, "command.resolve", id=name, **FAILED)["state"] == "dead"
 
 
+def test_operator_can_resolve_a_waiting_command_whose_resource_was_removed(level):
+    with World() as world:
+        new = paused_with_inherited_command(world)
+        new.reload("ledger", remove=True)
+        world.until(lambda: not new.effects.has_resource("ledger"))
+        assert world.reply(new, "command.resolve", id="a", **FAILED)["state"] == "dead"
+
+
 def test_command_may_have_been_applied_although_the_new_leader_lacks_its_effect():
     with World() as world:
         old = world.active_leader()

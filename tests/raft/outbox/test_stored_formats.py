@@ -1,9 +1,9 @@
 """Logs and snapshots that a release wrote must keep their meaning.
 
 Each file in ``stored/`` is a zlib-compressed MessagePack map: the ``entries`` of a random log with every type of
-record, and the ``snapshot`` and ``digests`` that they led to. Version 0.2.0 wrote those of levels 1 and 2, and 0.3.0
-that of level 3. Never regenerate them: a failure here means that stored data would not load, or that nodes of two
-versions would diverge.
+record, and the ``snapshot`` and ``digests`` that they led to. Version 0.2.0 wrote those of levels 1 and 2, 0.3.0 that
+of level 3, and 0.4.0 that of level 4. Never regenerate them: a failure here means that stored data would not load, or
+that nodes of two versions would diverge.
 """
 
 import zlib
@@ -27,7 +27,7 @@ def read(level):
     return msgspec.msgpack.decode(zlib.decompress(data))
 
 
-@pytest.fixture(params=[1, 2, 3])
+@pytest.fixture(params=[1, 2, 3, 4])
 def stored(request):
     return read(request.param)
 
@@ -62,6 +62,17 @@ def test_the_records_that_level_3_added_are_loaded():
     # A restore left it uncertain whether these two commands were executed.
     uncertain = [(commands[name].state, commands[name].maybe_applied) for name in ("s8", "s9")]
     assert uncertain == [(CommandState.COMMITTED, True), (CommandState.IN_DOUBT, True)]
+
+
+def test_the_records_that_level_4_added_are_loaded():
+    stored = read(4)
+    records = [codec.decode(data) for _, _, kind, _, data in stored["entries"] if kind == EntryKind.OUTBOX]
+    assert any(each.follow_up_id for each in records if type(each) is codec.Enqueue)
+    outbox, applier = empty()
+    applier.adopt(applier.prepare(stored["snapshot"]), stored["entries"][-1][0])
+    assert (outbox.level, "cards" in outbox.strengthened, bool(outbox.newer_endings)) == (4, True, True)
+    ended = [(outbox.commands[name].state, outbox.commands[name].maybe_applied) for name in ("naked", "declined")]
+    assert ended == [(CommandState.DEAD, False), (CommandState.FAILED, False)]
 
 
 def test_a_stored_log_leads_to_the_stored_snapshot(stored):

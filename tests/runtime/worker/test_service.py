@@ -94,6 +94,13 @@ async def test_exceptions_become_outcomes(error: BaseException, expected: tuple[
     assert (outcome.status, outcome.error, outcome.pause_ns) == expected
 
 
+@pytest.mark.parametrize("final", [False, True])
+async def test_worker_says_whether_a_rejection_is_final(final: bool) -> None:
+    async with service(outbox_of(raising(Permanent("declined", final=final)))) as resource:
+        outcome = await execute(resource)
+    assert (outcome.status, outcome.error, outcome.final) == (AttemptStatus.FAILED, "declined", final)
+
+
 @pytest.mark.parametrize("rejection", [StaleLeader, DuplicateGeneration, WrongCluster])
 async def test_rejected_token_reaches_the_leader(rejection: type[Exception]) -> None:
     outbox = outbox_of(raising(rejection("no")), "fenced")
