@@ -59,7 +59,7 @@ class _AvailableBytes:
         return self._stream.read(size) if size <= _GZIP_FIELD_BYTES else self._stream.read1(size)
 
 
-def open_source(source: str, stack: ExitStack) -> io.BufferedReader:
+def open_source(source: str, stack: ExitStack) -> IO[bytes]:
     """Open ``-`` or ``@FILE``. Raises :class:`UsageProblem`.
 
     Opening a named pipe waits for its writer, so call this outside the event loop, where a signal can interrupt it.

@@ -34,7 +34,7 @@ def _with_one_length(head: bytes) -> bytes:
 
     Lengths that differ are left for the parser to refuse.
     """
-    lengths = [each.strip() for line in _LENGTH.findall(head) for each in line.split(b",")]
+    lengths: list[bytes] = [each.strip() for line in _LENGTH.findall(head) for each in line.split(b",")]
     if len(lengths) < 2 or len(set(lengths)) > 1:
         return head
     return _LENGTH.sub(b"", head).rstrip(b"\r\n") + b"\r\nContent-Length: " + lengths[0] + b"\r\n\r\n"

@@ -156,7 +156,7 @@ async def test_a_restored_node_is_named_where_it_listens_now(tmp_path):
     async with single_node(tmp_path / "old") as http, http.cluster.client() as client:
         await client.backup(tmp_path / "backup")
     restore = ("snapshot", "restore", str(tmp_path / "backup"), str(tmp_path / "n1"), "--node", "n1")
-    assert (await asyncio.to_thread(run, *restore)).exit_code == 0
+    assert (await asyncio.to_thread(run, *restore, "--nodes", "n1=127.0.0.1:7001")).exit_code == 0
     peer, client = unused_address(), unused_address()
     file = like(tmp_path, node_tables(http.cluster.cluster_id, "n1", peer, client, {}))
     node = Server(load(file))

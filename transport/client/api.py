@@ -154,8 +154,8 @@ class Client(AdminClient):
     ) -> AsyncIterator[tuple[C, Answer | FencepostError]]:
         """Submit up to ``window`` commands at a time. Yields ``(command, answer or error)`` in completion order.
 
-        An error does not stop the loop. ``timeout_s`` applies to each command. If you leave the loop early, commands in
-        flight may still be executed.
+        ``timeout_s`` applies to each command. An error does not stop the loop, so leave it if no later command of a
+        lane may run before you have submitted the failed one again. Commands in flight may then still be executed.
         """
         return submit_window(lambda command: self._start(command, wait, timeout_s), commands, window=window)
 
