@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 
+from ..raft.backoff import backoff
 from ..raft.ports import Randomness
 
 
@@ -24,15 +25,15 @@ class Backoff:
         self._randomness = randomness
         self._first_s = first_s
         self._most_s = most_s
-        self._ceiling_s = first_s * 2
+        self._delays = 0
 
     def next_s(self) -> float:
-        ceiling_s = min(self._ceiling_s, self._most_s)
-        self._ceiling_s = min(self._ceiling_s * 2, self._most_s)
+        self._delays += 1
+        ceiling_s = backoff(self._first_s, self._most_s, self._delays)
         return jittered_s(self._randomness, self._first_s, max(ceiling_s, self._first_s))
 
     def reset(self) -> None:
-        self._ceiling_s = self._first_s * 2
+        self._delays = 0
 
 
 def jittered_s(randomness: Randomness, low_s: float, high_s: float) -> float:

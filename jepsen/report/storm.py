@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from ...raft.backoff import backoff
 from ...raft.core.errors import FencepostError, Outcome, ResourceUnavailable
 from ...raft.core.options import MILLISECOND, SECOND
 from ...raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
@@ -106,7 +107,7 @@ def bounds(pending: int) -> dict[str, int]:
     by_name = {spec.name: spec for spec in specs(RetryPolicy())}
     # After a refused connection, the leader backs off exponentially. It claims the endpoint again before each retry.
     claims, paused_s = 1, 0.0
-    while (paused_s := paused_s + min(CLAIM_RETRY_MIN_S * 2 ** (claims - 1), CLAIM_RETRY_MAX_S)) < 1.0:
+    while (paused_s := paused_s + backoff(CLAIM_RETRY_MIN_S, CLAIM_RETRY_MAX_S, claims - 1)) < 1.0:
         claims += 1
     # The batch size starts at ``slow_start`` and doubles with each batch, up to the batch limit.
     batches, carried, size = 0, 0, DispatchPolicy().slow_start

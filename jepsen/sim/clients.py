@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from ...raft.backoff import backoff
 from ...raft.core.command_state import CommandState
 from ...raft.core.errors import FencepostError, NotLeader, OutcomeUnknown
 from ...raft.core.errors import Outcome as OutcomeOf
@@ -73,7 +74,7 @@ class Client:
         self.asleep = False
         """While this is set, the client sends a job's first request, but hears no answer and does not retry."""
         self._invocation: Invocation | None = None
-        self._backoff_ns = BACKOFF_NS
+        self._retries = 0
 
     def latency_ns(self) -> int:
         return 200_000 + int(self.random() * 800_000)
@@ -138,7 +139,7 @@ class Client:
             raise AssertionError(f"{self.name} is still running {self.job}")
         self.job = job
         job.begun_ns = self.world.agenda.now_ns
-        self._backoff_ns = BACKOFF_NS
+        self._retries = 0
         self._request(job, at)
         return job
 
@@ -261,8 +262,8 @@ class Client:
             self._end(job, Fate.UNKNOWN, None)
         if job.once or self.asleep:
             return
-        pause_ns = int(self.random() * self._backoff_ns) + MILLISECOND
-        self._backoff_ns = min(2 * self._backoff_ns, BACKOFF_MAX_NS)
+        pause_ns = int(self.random() * backoff(BACKOFF_NS, BACKOFF_MAX_NS, self._retries)) + MILLISECOND
+        self._retries += 1
         self.world.outside.call_after_ns(pause_ns, self._request, job)
 
     def _end(self, job: Job, fate: Fate, answer: Answer | Reply | None) -> None:

@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple, Protocol, TypeVar
 
+from ...raft.backoff import backoff
 from ...raft.core.errors import Outcome, ResourceUnavailable
 
 T = TypeVar("T")
@@ -116,4 +117,4 @@ async def _after(lost: str, request: Awaitable[T]) -> T:
 
 async def _pause(number: int) -> None:
     """Sleep before the next try. The delay grows exponentially with ``number``, up to a limit."""
-    await asyncio.sleep(min(0.01 * 2**number, 0.5))
+    await asyncio.sleep(backoff(0.01, 0.5, number))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Hashable, Sequence
 from typing import Any, NamedTuple, Protocol
 
+from ...raft.backoff import backoff
 from ...raft.core.errors import ConfigurationError, NotFound, StaleLeader, WrongCluster
 from ...raft.metadata import BYTES_MAX
 from ...raft.outbox.codec import PAYLOAD_BYTES_MAX, TIME_NS_MAX
@@ -219,4 +220,4 @@ class Table(Protocol):
 
 def poll_delay_s(empty_reads: int, poll_s: float) -> float:
     """The delay before the next read. The delay is short just after rows were found, and grows up to ``poll_s``."""
-    return min(poll_s, 0.001 * (1 << min(empty_reads, 30)))
+    return backoff(0.001, poll_s, empty_reads)

@@ -27,6 +27,7 @@ from ...raft.api.commands import (
     RetryCommand,
 )
 from ...raft.api.method import TIMEOUT_MAX_S, R, Request, Timed, to_wire
+from ...raft.backoff import backoff
 from ...raft.core.command_state import CommandState
 from ...raft.core.errors import FencepostError, NoEndpoint, OutcomeUnknown
 from ...raft.ports import Wait
@@ -83,7 +84,7 @@ class AdminClient:
         Raises :class:`NotFound`, :class:`NoLeader` or :class:`NoEndpoint`, and :class:`OutcomeUnknown` if the
         command is still under way at the timeout.
         """
-        query, limit_s, pause_s = GetCommand(id_text(operation_id)), self._limit_s(timeout_s), _POLL_MIN_S
+        query, limit_s, polls = GetCommand(id_text(operation_id)), self._limit_s(timeout_s), 0
         deadline = asyncio.get_running_loop().time() + limit_s
         command = await self.ask(query, timeout_s=limit_s)
         if wait is not True and wait != Wait.DONE:
@@ -91,8 +92,8 @@ class AdminClient:
         with suppress(TimeoutError):
             async with asyncio.timeout_at(deadline):
                 while command.state in _UNDER_WAY:
-                    await asyncio.sleep(pause_s)
-                    command, pause_s = await self.ask(query, timeout_s=limit_s), min(2 * pause_s, _POLL_MAX_S)
+                    await asyncio.sleep(backoff(_POLL_MIN_S, _POLL_MAX_S, polls))
+                    command, polls = await self.ask(query, timeout_s=limit_s), polls + 1
                 return command
         raise OutcomeUnknown(
             f"operation {query.id} has not ended within {limit_s:g} s; it was last seen as {command.state}",

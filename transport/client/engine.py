@@ -19,6 +19,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
+from ...raft.backoff import backoff
 from ...raft.core.errors import FencepostError, Outcome
 from ...raft.metadata import METADATA_LEVEL
 from ...raft.outbox.record import TERMINAL
@@ -288,9 +289,7 @@ class Engine:
             self.may_send()
             return
         request.tries += 1
-        at = self._now() + int(
-            jittered_s(self.options.randomness, 0.01, min(0.02 * 2 ** min(request.tries, 6), 0.5)) * _S
-        )
+        at = self._now() + int(jittered_s(self.options.randomness, 0.01, backoff(0.02, 0.5, request.tries)) * _S)
         self._delayed.append((at, request))
         self._wake_alarm.set(at)
 
