@@ -18,7 +18,7 @@ class Retryable(FencepostError):
     that outcome is unknown, which any ordinary exception reports.
 
     ``after_s`` is the pause that the target asked for, as with ``Retry-After``. This command waits at least that long,
-    and the resource's other commands are held back too, for up to a minute.
+    and so does its lane. If several lanes are asked to wait, the whole effect is held, for up to a minute.
     """
 
     code = "EFFECT_RETRYABLE"

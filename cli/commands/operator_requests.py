@@ -78,7 +78,7 @@ def cancel(session: Session, note: str, **selection: Any) -> None:
         "fencepost command retry --resource ledger --error 'HTTP 503' --yes",
     ),
     short_help="Skip the backoff of waiting commands.",
-    help="Try a waiting command now: skip its backoff, and let a resource that backs off send a probe. A pause, the "
+    help="Try a waiting command now: skip its backoff, and make it the next probe of an open breaker. A pause, the "
     "rate limit, a not-before time and the order of its lane still apply. The answer is 'unchanged' if there was no "
     "backoff. Filters select commands in retry-wait unless --state is given." + _SELECTION_HELP,
 )

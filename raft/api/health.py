@@ -26,7 +26,7 @@ class Health(Struct, kw_only=True):
 
     `checked_ns` is the time of the last call, and `stale` means that this was over a minute ago. The two rates cover
     the last minute. `oldest_id` is the first unfinished command that is due, and it has been due since `oldest_ns`.
-    `next_try_ns` is set while the whole resource waits. A source counts rows as attempts.
+    `next_try_ns` is set while a breaker holds that command. A source counts rows as attempts.
     """
 
     state: HealthState

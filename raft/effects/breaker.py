@@ -17,7 +17,7 @@ All of this only delays attempts, so none of it is replicated. Times are cluster
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -69,7 +69,7 @@ class Breakers:
 
     def __init__(self, policy: RetryPolicy) -> None:
         self.policy = policy
-        self._breakers: dict[str, _Breaker] = {}
+        self._breakers = defaultdict[str, _Breaker](_Breaker)
         self._answered_ns: dict[str, int] = {}
         self._failing: set[str | int] = set()
         """The lanes that have failed since any effect was answered. An outage may be spread over many effects."""
@@ -134,9 +134,10 @@ class Breakers:
 
     def _lines_with_room(self, queue: DispatchQueue, concurrency: int) -> list[SideLine]:
         """Calls that are likely to fail leave a quarter of the calls free, and at least one if there are several."""
-        self._side_calls = [each for each in self._side_calls if queue.is_taken(each)]
-        has_room = len(self._side_calls) < max(1, concurrency * 3 // 4)
-        return [line for line in queue.side_lines if has_room or not self._is_suspect(line)]
+        most = max(1, concurrency * 3 // 4)
+        if len(self._side_calls) >= most:
+            self._side_calls = [each for each in self._side_calls if queue.is_taken(each)]
+        return [line for line in queue.side_lines if len(self._side_calls) < most or not self._is_suspect(line)]
 
     def _is_suspect(self, line: SideLine) -> bool:
         return line.effect in self._breakers and (line.attempts != 0 or self._breakers[line.effect].is_open)
@@ -150,9 +151,8 @@ class Breakers:
             return 0
         # The pause grows only while probes use up attempts that count: a command's first attempt is cheap.
         doublings = breaker.probes if line.attempts > 0 or breaker.costly else 0
-        shortest_ns = min(PROBE_MIN_NS, self.policy.of(line.effect).backoff_max_ns)
         pause_ns = min(backoff(PROBE_MIN_NS, PROBE_MAX_NS, doublings), self.policy.of(line.effect).backoff_max_ns)
-        return max(breaker.held_until_ns, breaker.probed_ns + pause_ns, self._probed_ns + shortest_ns)
+        return max(breaker.held_until_ns, breaker.probed_ns + pause_ns, self._probed_ns + min(PROBE_MIN_NS, pause_ns))
 
     def _answered_since_failure(self, command: CommandRecord) -> bool:
         failure = next(row for row in reversed(command.history) if row.state != CommandState.DISPATCHED)
@@ -170,13 +170,10 @@ class Breakers:
             self._answered(effect, now_ns)
         for command, outcome in pairs:
             if outcome.error and is_transient_failure(outcome):
-                self._breaker(command.effect).failed_ns = now_ns
+                self._breakers[command.effect].failed_ns = now_ns
                 if command.effect not in counted and not self._answered_since_failure(command):
                     counted.add(command.effect)
                     self._failed(command, outcome, now_ns, naked)
-
-    def _breaker(self, effect: str) -> _Breaker:
-        return self._breakers.setdefault(effect, _Breaker())
 
     def _answered(self, effect: str, now_ns: int) -> None:
         self._answered_ns[effect], self._probed_ns = now_ns, 0
@@ -201,6 +198,7 @@ class Breakers:
             # A command's own retry time holds its lane. The effect is held for as long as two lanes are asked to wait.
             asked = (now_ns + outcome.pause_ns, lane)
             if lane != breaker.asked[1]:
+                # The default of ``backoff_max`` suits single commands. Only a value that the user chose cuts a hold.
                 is_set = policy.backoff_max_ns != RetryPolicy().backoff_max_ns
                 longest_ns = min(HOLD_MAX_NS, policy.backoff_max_ns) if is_set else HOLD_MAX_NS
                 until_ns = min(asked[0], breaker.asked[0], now_ns + longest_ns)
@@ -222,7 +220,7 @@ class Breakers:
         So the commands are retried alone: at once after an unexpected error, and after a second try in an outage.
         """
         for command in commands:
-            breaker = self._breaker(command.effect)
+            breaker = self._breakers[command.effect]
             breaker.alone_from = (breaker.alone_from or 2) if outage else 1
         if len(commands) > 1 or not outage:
             return len(commands) == 1
@@ -239,9 +237,9 @@ class Breakers:
         The shortest pause still applies. Otherwise retrying a thousand commands would send a thousand probes.
         """
         self._wanted = wanted
-        for breaker in self._breakers.values():
+        for effect, breaker in self._breakers.items():
             breaker.probes = 0
-            if end_holds:
+            if end_holds and (wanted is None or wanted.effect == effect):
                 breaker.held_until_ns, breaker.asked = 0, (0, "")
 
     def ready_at_ns(self, command: CommandRecord, now_ns: int) -> int:

@@ -204,6 +204,19 @@ class DispatchQueue:
             lanes=[self._describe(name) for name in islice(names, BLOCKED_LANES_SHOWN)],
         )
 
+    def obstacle(self, failing_since_ns: int, now_ns: int) -> CommandRecord | None:
+        """A command that keeps a due command of its lane waiting, because it is blocked or has been failing since
+        ``failing_since_ns`` or longer. The search is bounded.
+        """
+        for name in islice(chain(self._retrying, sorted(islice(self._blocked_lanes, EXAMINED_MAX))), EXAMINED_MAX):
+            head = next(iter(self._dead[name].values())) if name in self._dead else self._retrying.get(name)
+            head = head or self._lanes[name][0]
+            behind = next((each for each in self._lanes[name] if each is not head), None)
+            is_lasting = name in self._blocked_lanes or head.history[1].time_ns <= failing_since_ns
+            if behind and behind.not_before_ns <= now_ns and is_lasting:
+                return head
+        return None
+
     def _describe(self, name: str) -> BlockedLane:
         lane = self._lanes[name]
         if name in self._dead:

@@ -16,9 +16,11 @@ from ..logs import get_logger
 from ..outbox.codec import Activation
 from ..outbox.record import TERMINAL, CommandRecord
 from ..ports import Fence
+from ..values import suggested
 from .activation import ActivationState
 from .authority import Authority
 from .batch import checked_fence, text_of
+from .breaker import LATELY_NS
 from .context import EffectsContext
 from .dispatcher import Dispatcher
 from .explanations import in_words, oldest_due
@@ -200,14 +202,19 @@ class ResourceSession:
         unreachable = bool(self.last_error) and not self._is_active()
         oldest = oldest_due(self._context.machine.pending.get(self.name, {}).values(), now_ns)
         undefined = oldest.effect if oldest and oldest.effect not in self.resource.effects else ""
+        obstacle = self.dispatcher.queue.obstacle(now_ns - LATELY_NS, now_ns)
         if undefined and self.dispatcher.health.state is HealthState.OK:
             error = f"commands wait for the effect {undefined!r}, which the leader does not define"
             self.dispatcher.health.note_error(error, "define the effect and reload, or cancel the commands", now_ns)
+        elif obstacle and self.dispatcher.health.state is HealthState.OK:
+            error = f"lane {obstacle.lane!r} waits for {obstacle.operation_id!r} ({obstacle.state}): {obstacle.error}"
+            remedy = suggested("command show", obstacle.operation_id)
+            self.dispatcher.health.note_error(error.removesuffix(": "), remedy, now_ns)
         self.dispatcher.health.update(
             now_ns,
             paused=self.dispatcher.paused,
             failing=unreachable or (waiting and breakers.is_down(now_ns)),
-            held=bool(undefined) or breakers.holds_back(self.dispatcher.queue),
+            held=bool(undefined or obstacle) or breakers.holds_back(self.dispatcher.queue),
             waiting=waiting,
         )
 

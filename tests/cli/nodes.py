@@ -210,8 +210,8 @@ class Cluster:
     def add(self, state: str, *ids: str, payload: Any = None) -> None:
         """Submit commands and wait until they are in ``state``. The lane of each is the first letter of its id."""
         not_before_ns = 50_000 * _DAY_NS if state == "committed" else 0
-        # Make most dead letters with an expired deadline, because many failed attempts in a row would make the leader
-        # back off from the resource.
+        # Make most dead letters with an expired deadline, because many failed attempts in a row would open the
+        # circuit breaker.
         deadline_ns = 1 if state == "dead" and payload is None else 0
         self.held.update(ids if state == "dispatched" else ())
         for each in ids:

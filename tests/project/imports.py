@@ -50,7 +50,7 @@ def imports_of(source: str, module: str, *, is_package: bool) -> Iterator[Import
 COMPONENTS = (
     *("raft.core", "raft.outbox", "raft.node", "raft.effects", "raft.ports", "raft.measures"),
     *("raft.values", "raft.fsync", "raft.logs", "raft.handlers", "raft.coordination", "raft.principal", "raft.api"),
-    *("raft.forks", "raft.loop_thread"),
+    *("raft.backoff", "raft.forks", "raft.loop_thread"),
     *("raft.times", "raft.metadata", "raft.tracing", "raft.settings"),
     *("storage", "transport", "resources", "runtime", "cli", "jepsen"),
 )
@@ -65,6 +65,7 @@ MAY_IMPORT: dict[str, frozenset[str]] = {
     "raft.principal": frozenset({"raft.core"}),
     "raft.measures": frozenset(),
     "raft.values": frozenset(),
+    "raft.backoff": frozenset(),
     "raft.fsync": frozenset(),
     "raft.forks": frozenset(),
     "raft.loop_thread": frozenset(),
@@ -144,6 +145,7 @@ def _complaint_inside(found: Import, component: str) -> str | None:
     if target == component or (target in ("raft.values", "raft.metadata") and component != "raft.core"):
         return None
     if target in (
+        "raft.backoff",
         "raft.forks",
         "raft.loop_thread",
         "raft.fsync",

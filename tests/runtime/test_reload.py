@@ -284,6 +284,19 @@ async def test_broken_handler_is_reported_before_node_leads(alone, monkeypatch, 
     assert "definitions" not in (await alone.status()).readiness
 
 
+async def test_the_rate_of_the_file_holds_and_follows_a_reload(alone):
+    await alone.start(python("pay", more='rate = "1/h"'))
+    await alone.run("first", "pay", wait=Wait.COMMITTED)
+
+    async def waits_for_an_hour():
+        command = await alone.client.get("first")
+        return (command.earliest_try_ns or 0) - command.submitted_ns > 3000 * 10**9
+
+    await eventually_async(waits_for_an_hour, within_s=20, what="the command waits for the rate limit")
+    await alone.reload(python("pay", more='rate = "100/s"'))
+    await until(lambda: alone.handlers.calls == [("old", "first")])
+
+
 async def test_a_limit_on_unfinished_commands_follows_a_reload(alone):
     await alone.start(python("pay", more="max_pending = 1"))
     await alone.client.pause("pay")

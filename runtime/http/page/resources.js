@@ -32,7 +32,7 @@ function resource(row, cluster) {
     },
     control: pause ? resumeButton(cluster, row) : pauseButton(cluster, row),
     notes: health.next_try_ns
-      && h("p.muted", "All its commands wait. The next call is at ", time(health.next_try_ns), "."),
+      && h("p.muted", "Its circuit breaker is open. The next call is at ", time(health.next_try_ns), "."),
   });
 }
 

@@ -9,7 +9,7 @@ import pytest
 from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.token import FencingToken
 from fencepost.raft.effects.policy import RetryPolicy, began_ns, judge
-from fencepost.raft.effects.queue import EXAMINED_MAX, DispatchQueue
+from fencepost.raft.effects.queue import EXAMINED_MAX, DispatchQueue, SideLine
 from fencepost.raft.outbox.record import TERMINAL, CommandRecord, HistoryRow
 from fencepost.raft.outbox.transitions import AttemptVerdict
 from fencepost.raft.outbox.uncertainty import Doubt
@@ -22,6 +22,16 @@ def new_record(index: int, lane: str = "", effect: str = "credit") -> CommandRec
 
 def taken(queue: DispatchQueue, limit: int = 100) -> list[int]:
     return [each.index for each in queue.take(limit)]
+
+
+@pytest.mark.parametrize("side_first", [False, True])
+def test_command_that_is_in_two_lines_is_taken_once(side_first: bool) -> None:
+    queue, command, side = DispatchQueue(frozenset({"credit"})), new_record(1), SideLine("credit", 0, None)
+    queue.offer(command)
+    assert queue.take(1, lambda _: side) == []
+    queue.retried(command)
+    takes = [lambda: queue.take(1), lambda: queue.take(1, lambda _: side, side)]
+    assert [take() for take in (takes[::-1] if side_first else takes)] == [[command], []]
 
 
 def test_commands_without_lanes_start_in_log_order() -> None:

@@ -121,3 +121,9 @@ async def test_cookies_are_not_kept_and_a_user_in_the_url_is_sent(scripted):
     await send(scripted.url.replace("//", "//a:b@"), times=2)
     sent = [(each.headers["Cookie"], each.headers["Authorization"]) for each in scripted.requests]
     assert sent == [(None, "Basic YTpi")] * 2
+
+
+@pytest.mark.parametrize("value", ["86400", "9" * 30, "Fri, 01 Jan 2100 00:00:00 GMT"])
+async def test_retry_after_is_honoured_for_at_most_an_hour(scripted, value):
+    scripted.answer = lambda _: (429, {"Retry-After": value}, b"")
+    assert (await send(scripted.url)).pause_ns == 3600 * 10**9

@@ -1,10 +1,11 @@
-"""Backoff of a whole resource, Retry-After, rate limits and pauses, and the health that they show."""
+"""Breakers, Retry-After, rate limits and pauses in a cluster, and the health that they show."""
 
 from itertools import pairwise
 
 import pytest
 
-from fencepost.raft.effects.policy import DispatchPolicy, RetryPolicy
+from fencepost.raft.core.errors import ResourceUnavailable
+from fencepost.raft.effects.policy import DispatchPolicy, OnDead, RetryPolicy
 from fencepost.raft.handlers import Permanent, Retryable
 from fencepost.raft.outbox.codec import Command, encode
 from fencepost.raft.ports import Guarantee, SubmitRequest, Wait
@@ -20,7 +21,8 @@ class Provider(World):
     def __init__(self, **dispatch):
         self.fault, self.calls = lambda name: None, []
         policy = RetryPolicy(max_attempts=dispatch.pop("max_attempts", 1000))
-        spec = {"guarantee": Guarantee.KEYED, "batch_limit": 1, "concurrency": 8, "policy": policy}
+        spec = {"guarantee": Guarantee.KEYED, "concurrency": 8, "policy": policy}
+        spec["batch_limit"] = dispatch.pop("batch_limit", 1)
         super().__init__(ResourceSpec(effects={"credit": self._call}, dispatch=DispatchPolicy(**dispatch), **spec))
 
     def _call(self, attempt):
@@ -171,6 +173,15 @@ def test_rate_limit_counts_retries_and_holds_across_a_failover():
         assert world.calls[-1] - world.calls[0] < 7 * S
 
 
+def test_rate_limit_counts_each_command_of_a_batch():
+    with Provider(interval_ns=S // 20, burst=10, batch_limit=50) as world:
+        world.active_leader()
+        world.advance(1)
+        world.order(100)
+        assert 28 <= world.calls_in(1) <= 30
+        assert max(each.attempt for each in world.leader().machine.commands.values()) == 1
+
+
 def test_paused_resource_stays_paused_after_failover_and_restart():
     with Provider() as world:
         leader = world.active_leader()
@@ -206,6 +217,42 @@ def test_stalled_log_causes_no_burst_of_attempts_above_the_rate_limit():
         world.settle()
         assert len(world.calls) == 30
         assert max(sum(first <= each < first + S // 100 for each in world.calls) for first in world.calls) <= 3
+
+
+@pytest.mark.parametrize("blocked", [False, True])
+def test_resource_is_degraded_while_a_due_command_waits_behind_a_failed_one_although_others_succeed(blocked):
+    with Provider(max_attempts=1 if blocked else 9, on_dead=OnDead.BLOCK) as world:
+        world.fault = lambda name: name.startswith("bad") and Retryable("HTTP 429", after_s=600)
+        world.order(1, "bad", lane="k")
+        world.advance(11)
+        world.order(1)
+        world.advance(1)
+        assert world.health()["state"] == "ok"
+        world.order(1, "behind", lane="k")
+        world.advance(1)
+        assert world.health()["state"] == "degraded"
+        assert "lane 'k' waits for 'bad0'" in world.health()["last_error"]
+        world.reply(world.leader(), "command.discard" if blocked else "command.cancel", id="bad0")
+        world.advance(1)
+        assert world.health()["state"] == "ok"
+
+
+def test_command_that_takes_its_resource_down_ends_alone_while_an_outage_costs_no_attempts():
+    def connect(token, attempts):
+        if any(each.operation_id.startswith(culprits) for each in attempts):
+            raise ResourceUnavailable("the server closed the connection")
+
+    with World(ResourceSpec(policy=RetryPolicy(max_attempts=2, backoff_max_ns=S))) as world:
+        leader, culprits = world.active_leader(), ""
+        leader.resource.watch = connect
+        world.submit(leader, "poison", "a", "b", wait=Wait.COMMITTED)
+        world.advance(15)
+        assert {each.failures for each in leader.machine.commands.values()} == {0}
+        culprits = "poison"
+        for number in range(6):
+            world.done(leader, f"c{number}")
+            world.advance(0.5)
+        assert [leader.record(name).state for name in ("poison", "a", "b")] == ["in-doubt", "succeeded", "succeeded"]
 
 
 def test_a_resource_is_degraded_while_commands_wait_for_an_undefined_effect():
