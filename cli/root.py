@@ -74,6 +74,7 @@ node = FencepostGroup(
     help="Run one node, or check or reload its configuration.",
     examples=("fencepost node check-config n1.toml", "fencepost node start --config n1.toml"),
     lazy={
+        "init": ".commands.node:init",
         "start": ".commands.node:start",
         "check-config": ".commands.node:check_config",
         "reload": ".commands.reload:reload",

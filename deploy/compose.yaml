@@ -15,6 +15,8 @@ x-node: &node
   <<: *container
   command: [node, start, --config, /etc/fencepost/node.toml]
   environment:
+    # A node on an empty volume must not found the cluster again; `node init` founds it once.
+    FENCEPOST_CLUSTER_BOOTSTRAP: "false"
     FENCEPOST_NODE_DATA_DIR: /var/lib/fencepost/data
     FENCEPOST_NODE_PEER: 0.0.0.0:7001
     FENCEPOST_NODE_CLIENT: 0.0.0.0:7101

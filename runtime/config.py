@@ -30,6 +30,12 @@ class ClusterConfiguration:
         "wait to be added to an existing cluster; read only while the data directory is empty",
         default=False,
     )
+    bootstrap: bool = setting(
+        "bootstrap",
+        BOOL,
+        "found the cluster if the data directory is empty; if false, only `fencepost node init` does that",
+        default=True,
+    )
     incarnation: int = setting(
         "incarnation",
         count(1, 2**63 - 1),

@@ -10,7 +10,7 @@ from ..raft.core.errors import ConfigurationError
 from ..raft.settings import settings_of
 from .config import SECTIONS, NodeConfiguration
 
-_READ_ONCE = ("cluster.join", "cluster.incarnation", "cluster.initial_level")
+_READ_ONCE = ("cluster.join", "cluster.bootstrap", "cluster.incarnation", "cluster.initial_level")
 """These settings apply only to a new cluster or data directory, so changing them never calls for a restart."""
 
 

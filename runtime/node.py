@@ -67,6 +67,7 @@ class Server(ConfiguredNode):
             node_id=configuration.node.id,
             voters=configuration.voters,
             incarnation=configuration.cluster.incarnation,
+            may_format=configuration.cluster.bootstrap or configuration.cluster.join,
             disk=platform.disk,
             entropy=platform.entropy,
         )

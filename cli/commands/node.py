@@ -1,4 +1,4 @@
-"""``fencepost node start`` and ``fencepost node check-config``."""
+"""``fencepost node init|start|check-config``."""
 
 from __future__ import annotations
 
@@ -18,13 +18,50 @@ from ...runtime.definitions import check_definitions
 from ...runtime.telemetry import exporting_spans
 from ...runtime.tls import load_tls, tls_status
 from ...storage.directory.formatting import IDENTITY
+from ...storage.directory.identity import create_directory
 from ...storage.reader import load_identity
 from ..app import PATH, Session, run_async, schedule_exit, start_wait, subcommand
 from ..output import Column, Columns
 
+_config = click.option(
+    "--config",
+    "path",
+    required=True,
+    envvar="FENCEPOST_CONFIG",
+    metavar="FILE",
+    type=PATH,
+    help="The node's TOML file.",
+)
 _overrides = click.option(
     "--set", "overrides", multiple=True, metavar="SECTION.KEY=VALUE", help="Override one setting of the file."
 )
+
+
+@subcommand(
+    examples=(
+        "fencepost node init --config n1.toml",
+        "fencepost node init --config n1.toml --set node.data_dir=/var/lib/fencepost/n1",
+    ),
+    short_help="Make the data directory of a new cluster's node.",
+    help="Make the empty data directory of one node of a new cluster. A node needs this once if cluster.bootstrap is "
+    "false, which keeps a restart on an empty disk from founding the cluster again. Never run it for a node that has "
+    "lost its data.",
+)
+@_config
+@_overrides
+def init(session: Session, path: Path, overrides: tuple[str, ...]) -> None:
+    session.log_to_stderr("warning")
+    configuration = load(path, overrides=overrides)
+    cluster, node = configuration.cluster, configuration.node
+    made = create_directory(
+        node.data_dir,
+        cluster_id=cluster.id,
+        node_id=node.id,
+        voters=configuration.voters,
+        incarnation=cluster.incarnation,
+    )
+    body = {"directory": str(node.data_dir), "cluster_id": cluster.id, "node": node.id, "instance_id": made.instance_id}
+    session.render.show("NodeInit", body, ["directory", "cluster=cluster_id", "node"])
 
 
 @subcommand(
@@ -35,15 +72,7 @@ _overrides = click.option(
     help="Run one node until SIGINT or SIGTERM. Logs go to stderr: pretty on a terminal, JSON lines otherwise.",
     handles_hangup=True,
 )
-@click.option(
-    "--config",
-    "path",
-    required=True,
-    envvar="FENCEPOST_CONFIG",
-    metavar="FILE",
-    type=PATH,
-    help="The node's TOML file.",
-)
+@_config
 @_overrides
 @start_wait
 def start(session: Session, path: Path, overrides: tuple[str, ...], start_wait_ns: int) -> int:

@@ -71,9 +71,11 @@ spec:
       containers:
         - name: fencepost
           image: registry.example/fencepost:local # Replace with the image that you pushed.
-          args: [node, start, --config, /etc/fencepost/$(POD).toml]
+          args: [node, start, --config, /etc/fencepost/$(POD).toml, --start-wait, 9m]
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            # A pod on an empty volume must not found the cluster again. It waits, and `node init` founds it once.
+            - {name: FENCEPOST_CLUSTER_BOOTSTRAP, value: "false"}
             # Below the volume's root, which may contain lost+found.
             - {name: FENCEPOST_NODE_DATA_DIR, value: /var/lib/fencepost/data}
             - {name: FENCEPOST_NODE_PEER, value: "0.0.0.0:7001"}

@@ -184,6 +184,14 @@ class DirectoryOccupied(DirectoryMismatch):
     code = "DIRECTORY_OCCUPIED"
 
 
+class DirectoryEmpty(StorageError):
+    """The data directory holds no node, and the node may not found a cluster. Nothing was touched."""
+
+    code = "DIRECTORY_EMPTY"
+    outcome = Outcome.REFUSED
+    exit_code = 1
+
+
 class DirectoryUnfinished(StorageError):
     """A restore or a forced recovery of the directory was interrupted, and has to be run again."""
 

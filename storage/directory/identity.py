@@ -23,6 +23,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from ...raft.core.errors import (
+    DirectoryEmpty,
     DirectoryLocked,
     DirectoryMismatch,
     DirectoryOccupied,
@@ -106,19 +107,24 @@ class DataDirectory:
         incarnation: int = 1,
         disk: Disk | None = None,
         entropy: Callable[[int], bytes] = os.urandom,
+        may_format: bool = True,
         recovering: bool = False,
         reserve_bytes: int = RESERVE_BYTES,
     ) -> DataDirectory:
         """Lock the directory and check that it belongs to this node. Formats it if it is empty or missing.
 
         ``voters`` and ``incarnation`` apply only to a new directory. ``recovering`` allows an unfinished forced
-        recovery. ``reserve_bytes`` are set aside for a full disk (0: none). Raises DirectoryLocked,
+        recovery. ``reserve_bytes`` are set aside for a full disk (0: none).
+
+        Raises DirectoryEmpty (only without ``may_format``), DirectoryLocked,
         DirectoryOfOtherNode, DirectoryOfOtherCluster, DirectoryOccupied (foreign files), DirectoryUnfinished,
         StorageFormatUnknown (nothing was changed), StorageCorrupt (including IdentityMissing), StorageFull,
         StorageError.
         """
         root = Path(path).absolute()
         disk = RealDisk() if disk is None else disk
+        if not may_format:
+            _refuse_empty(disk, root)
         make_root(disk, root)
         _refuse_foreign(disk, root)
         lock = take_lock(disk, root)
@@ -195,6 +201,30 @@ class DataDirectory:
         self._lock.release()
 
 
+def create_directory(
+    path: str | os.PathLike[str], *, cluster_id: str, node_id: str, voters: Sequence[str], incarnation: int
+) -> Identity:
+    """Format an empty or missing directory without opening it.
+
+    Raises DirectoryOccupied if it is not empty, and otherwise the errors of :meth:`DataDirectory.open`.
+    """
+    root, disk = Path(path).absolute(), RealDisk()
+    make_root(disk, root)
+    _refuse_foreign(disk, root)
+    lock = take_lock(disk, root)
+    try:
+        refuse_unfinished(disk, root)
+        if _find_identity(disk, root) is not None:
+            raise DirectoryOccupied(
+                f"{root} is a data directory already; nothing was changed", next_step="start the node"
+            )
+        identity = Identity(cluster_id, incarnation, node_id, os.urandom(16).hex(), tuple(voters))
+        format_directory(disk, root, identity, os.urandom)
+        return identity
+    finally:
+        lock.release()
+
+
 def read_identity(disk: Disk, root: Path) -> Identity:
     """The identity of a directory, without opening it.
 
@@ -224,6 +254,15 @@ def make_root(disk: Disk, root: Path) -> None:
         for directory in reversed(missing):
             disk.make_directory(directory)
             disk.sync_directory(directory.parent)
+
+
+def _refuse_empty(disk: Disk, root: Path) -> None:
+    """Takes no lock, so that another process can fill the directory while a node waits for that."""
+    if read_optional(disk, root / IDENTITY) is None:
+        raise DirectoryEmpty(
+            f"{root} holds no node's data, and cluster.bootstrap is false",
+            next_step="for a new cluster, run `fencepost node init`; otherwise fencepost explain DIRECTORY_EMPTY",
+        )
 
 
 def _refuse_foreign(disk: Disk, root: Path) -> None:

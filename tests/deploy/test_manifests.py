@@ -39,6 +39,7 @@ class Host(NamedTuple):
     files: dict
     probes: tuple = ()
     health_check: tuple = ()
+    init: tuple = ()
 
 
 def entry_point():
@@ -49,13 +50,18 @@ def expand(line):
     return tool("bash", "-c", f"echo {line}").split()
 
 
+def init_command(steps, node):
+    return ("fencepost", *re.search(r"node init [^;\n]*", steps)[0].replace("$n", node).split())
+
+
 def systemd(steps):
     for node in ("n1", "n2", "n3"):
         unit = UNIT.read_text().replace("%i", node).replace("/opt/fencepost", sys.prefix)
         installs = re.findall(r"^install .* -t (\S+) (.*)", steps.replace("n1", node), re.MULTILINE)
         files = {f"{folder}/{Path(file).name}": file for folder, names in installs for file in expand(names)}
+        init = init_command(steps.replace("n1", node), node)
         variables = dict(re.findall(r"^Environment=(\w+)=(.*)", unit, re.MULTILINE))
-        yield Host(node, shlex.split(re.search(r"ExecStart=(.*)", unit)[1]), variables, files)
+        yield Host(node, shlex.split(re.search(r"ExecStart=(.*)", unit)[1]), variables, files, init=init)
 
 
 def compose(steps):
@@ -63,7 +69,8 @@ def compose(steps):
         if "profiles" not in service:
             files = {each.split(":")[1]: each.split(":")[0] for each in service["volumes"] if each.startswith(".")}
             check = service["healthcheck"]["test"][1:]
-            yield Host(name, entry_point() + service["command"], service["environment"], files, health_check=check)
+            command, init = entry_point() + service["command"], init_command(steps, name)
+            yield Host(name, command, service["environment"], files, health_check=check, init=init)
 
 
 def kubernetes(steps):
@@ -80,11 +87,11 @@ def kubernetes(steps):
         own = json.loads(json.dumps(container).replace("$(POD)", pod))
         variables = {each["name"]: each.get("value", pod) for each in own["env"]}
         name = f"{pod}.{spec['serviceName']}.{metadata['namespace']}.svc"
-        yield Host(name, entry_point() + own["args"], variables, files, urls)
+        yield Host(name, entry_point() + own["args"], variables, files, urls, init=init_command(steps, pod))
 
 
-def start(host, number, env, stack):
-    """Returns the process, and the command that runs the host's health check."""
+def start(host, number, env, stack, *, new=False):
+    """Returns the process, and the command that runs the host's health check. A ``new`` node is initialised."""
 
     def rooted(text):
         return re.sub(r"/(etc|var/lib)/fencepost", rf"{Path.cwd()}/{host.name}\g<0>", text)
@@ -96,8 +103,14 @@ def start(host, number, env, stack):
         shutil.copy(source, rooted(target))
     network = ("unshare", "--net", "sh", "-ec", JOIN_NETWORK.format(number=number, pid=os.getpid()), "sh")
     variables = env | {name: rooted(value) for name, value in host.variables.items()}
+    if new:
+        command = [*map(rooted, host.command), "--start-wait", "0s"]
+        refused = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=60, check=False)
+        assert (refused.returncode, "DIRECTORY_EMPTY" in refused.stderr) == (1, True), refused.stderr
     node = stack.enter_context(subprocess.Popen([*WITH_HOSTS, *network, *map(rooted, host.command)], env=variables))
     stack.callback(node.kill)
+    if new:
+        tool(*map(rooted, host.init), env=variables)
     return node, ["nsenter", "--target", str(node.pid), "--net", *map(rooted, host.health_check or ["true"])]
 
 
@@ -153,7 +166,7 @@ def test_the_deployment_forms_a_cluster_that_refuses_callers_without_credentials
         return stack.enter_context(httpx.Client(transport=transport, timeout=60))
 
     with ExitStack() as stack:
-        started = [start(host, number, env, stack) for number, host in enumerate(hosts.values(), 1)]
+        started = [start(host, number, env, stack, new=True) for number, host in enumerate(hosts.values(), 1)]
         nodes, checks = zip(*started, strict=True)
         stranger, admin = client(), client("cluster/tls/admin.crt", "cluster/tls/admin.key")
         for (address, host), check in zip(hosts.items(), checks, strict=True):

@@ -166,6 +166,7 @@ KINDS: dict[str, tuple[str, str]] = {
     "EntryList": ("`log tail`", "`items`"),
     "ClusterInit": ("`cluster init`", "`cluster_id`, `files`, `next`; `pages` with `--http` or `--tls`"),
     "Dev": ("`dev`", "`page`, `client`, `definitions`, `next`"),
+    "NodeInit": ("`node init`", "`directory`, `cluster_id`, `node`, `instance_id`"),
     "NodeConfiguration": ("`node check-config`", "the effective settings"),
     "Explanation": ("`explain CODE`", "code, title, outcome, exit_code, text"),
     "ExplanationList": ("`explain`", "`items`"),
