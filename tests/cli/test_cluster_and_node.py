@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import fencepost.runtime.process
-from fencepost.raft.core.errors import StorageFull
+from fencepost.raft.core.errors import DirectoryEmpty, StorageFull
 from fencepost.runtime.config import NodeConfiguration
 from fencepost.runtime.config_file import load
 from fencepost.storage.directory.identity import DataDirectory
@@ -148,3 +148,19 @@ def test_check_config_notices_another_nodes_data_directory(tmp_path: Path) -> No
     assert f"this file is for node {node_id} of cluster other" in result.stderr
     (directory / "identity").write_bytes(b"nothing of ours")
     assert "node.data_dir: " in run("node", "check-config", str(path)).stderr
+
+
+def test_node_init_makes_a_directory_once_which_then_opens_without_bootstrap(tmp_path: Path) -> None:
+    (tmp_path / "n1.toml").write_text(GOOD)
+    configuration = load(tmp_path / "n1.toml")
+    path, names = configuration.node.data_dir, {"cluster_id": configuration.cluster.id, "node_id": "n1"}
+    with pytest.raises(DirectoryEmpty):
+        DataDirectory.open(path, **names, voters=(), may_format=False)
+    assert not path.exists()
+    init = ("node", "init", "--config", f"{tmp_path}/n1.toml")
+    code, body = run_json(*init)
+    again = run(*init)
+    assert (code, again.exit_code, "DIRECTORY_OCCUPIED" in again.stderr) == (0, 2, True)
+    directory = DataDirectory.open(path, **names, voters=(), may_format=False)
+    directory.close()
+    assert (directory.instance_id, directory.voters, directory.boot) == (body["instance_id"], ("n1", "n2", "n3"), 1)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import shutil
 from collections.abc import Callable
 
@@ -153,3 +154,48 @@ async def test_a_second_process_over_a_copy_of_a_directory_is_refused(
     after = await cluster.leader()
     assert (after["node_id"], after["term"]) == (leader["node_id"], leader["term"])
     await asyncio.gather(other.stop(), cluster.stop())
+
+
+@pytest.mark.scenario("S21", "S56")
+async def test_wiped_majority_is_excluded_and_reported(make_cluster: Callable[..., LocalCluster]) -> None:
+    cluster = make_cluster()
+    cluster.start()
+    await cluster.caught_up(int((await cluster.ready())["commit_index"]))
+    for node in ("n2", "n3"):
+        cluster.kill(node)
+        shutil.rmtree(cluster.data_path(node))
+    cluster.start("n2", "n3")
+
+    async def reported():
+        ran = await fencepost("status", "--endpoints", endpoints(cluster), "-o", "json", cwd=cluster.folder)
+        return ran.code == 4 and len(warnings := json.loads(ran.stdout)["warnings"]) == 2 and warnings
+
+    warnings = await until(reported, within_s=30, what="both exclusions in the status")
+    assert [each.partition(":")[0] for each in warnings] == ["n2 is excluded", "n3 is excluded"]
+    await cluster.stop()
+    preview = ("cluster", "recover", "--unsafe", "--data-dir", str(cluster.data_path("n2")), "--dry-run")
+    ran = await fencepost(*preview, cwd=cluster.folder)
+    assert "n2 may lack the cluster's commands, so prefer another node" in ran.stdout
+
+
+async def test_node_restored_from_another_backup_is_refused(make_cluster: Callable[..., LocalCluster]) -> None:
+    cluster = make_cluster()
+    cluster.start("n1", "n2")
+    async with cluster.client(timeout_s=60) as client:
+        for name in ("early", "late"):
+            await client.submit(credit(name))
+            await client.backup(cluster.folder / name)
+    cluster.kill_all()
+    for node, file in (("n1", "early"), ("n2", "early"), ("n3", "late")):
+        shutil.rmtree(path := cluster.data_path(node), ignore_errors=True)
+        ran = await fencepost("snapshot", "restore", file, str(path), "--node", node, cwd=cluster.folder)
+        assert ran.code == 0, ran.stderr
+    cluster.start()
+
+    async def reported():
+        ran = await fencepost("status", "--endpoints", endpoints(cluster), "-o", "json", cwd=cluster.folder)
+        return ran.code == 0 and len((body := json.loads(ran.stdout))["warnings"]) == 2 and body
+
+    body = await until(reported, within_s=30, what="a leader and both conflicts")
+    assert all("n3 have different histories" in each and "backup at index" in each for each in body["warnings"])
+    assert body["nodes"][2]["leader"] is None
