@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -76,7 +77,8 @@ def save_backup(stage: Stage, name: str, saved: Callable[[Restore], None]) -> No
     call("snapshot.begin", begun)
 
 
-class Restore(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Restore:
     """A saved backup. Calling it restores the cluster, with the backups in ``odd`` for the nodes that it names."""
 
     file: BackupFile

@@ -7,6 +7,7 @@ import pytest
 from fencepost.jepsen.sim.node import DATA_DIRECTORY, peer_address
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.configuration import Change, ChangeKind
+from fencepost.runtime.http.metrics import scrape
 from fencepost.storage.backup.forced_recovery import force_recovery, recovered_configuration
 
 from .observers import SECOND, running_world
@@ -63,6 +64,8 @@ def test_wiped_majority_stays_excluded_after_the_survivor_has_stopped():
     with running_world() as world:
         wipe(world, "n2", "n3")
         assert (excluded(world), conflicts(world, "n1")) == (["n2", "n3"], ["n2", "n3"])
+        assert b"\nfencepost_history_conflicts 2.0\n" in scrape(world.node("n1"))[0]
+        assert b"\nfencepost_excluded 1.0\n" in scrape(world.node("n2"))[0]
         world.kill("n1")
         restart(world, "n2", "n3")
         for node in world.up():
