@@ -37,7 +37,7 @@ class HistoryKeeper:
         """The log's first entry was applied, and names the data directory of the cluster's first leader."""
         # A forced recovery keeps that entry, but begins a history of its own.
         if self._directory.incarnation == 1:
-            self.history.founded(f"founding by {founder}")
+            self.history.take_origin(f"founding by {founder}")
 
     def _changed(self, disconnect: bool) -> None:
         history, loop = self.history, self._loop

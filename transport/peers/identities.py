@@ -94,7 +94,7 @@ class PeerIdentities:
         self.history.check_origin(peer.node_id, peer.origin)
         self._check_process(peer.node_id, peer.instance_id, peer.boot, peer.process, dialled=dialled)
         self._check_level(peer)
-        self.history.adopt_origin(peer.node_id, peer.origin)
+        self.history.adopt_origin(peer.node_id, peer.origin, dialled=dialled)
         self._remember(peer.node_id, peer.instance_id)
         self.has_machine[peer.node_id] = not peer.no_machine
 

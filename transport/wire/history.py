@@ -5,7 +5,7 @@ recovered separately use the same indexes and terms for other entries, so they m
 
 **Origin.** Each data directory records the founding, backup or forced recovery that its log comes from, and nodes of
 different origins refuse each other. A node without an origin, because it is new or comes from an older version, takes
-that of its first peer.
+that of the first member that it meets.
 
 **Exclusion.** Refusing a wiped node is not enough, because a majority of wiped nodes would elect each other. So a node
 that a member knows under another instance excludes itself: it never votes, leads or connects again. This is stored in
@@ -58,6 +58,7 @@ class History:
         self.origin = origin
         self.excluded = excluded
         """Why this node is excluded; empty if it is not."""
+        self._admitted_origins = {origin} - {""}
         self._accepted_by = set(met)
         self._first_founder = first_founder
         self._configuration = configuration
@@ -86,18 +87,23 @@ class History:
                 next_step=_NEXT_STEP,
             )
 
-    def adopt_origin(self, peer: str, origin: str) -> None:
-        """Take the origin of an admitted peer if this node has none. A member takes it only from another member."""
-        members = self._configuration().members
-        if origin and not self.origin and (peer in members or not members):
-            self.origin = origin
-            self._changed(False)
+    def adopt_origin(self, peer: str, origin: str, *, dialled: bool) -> None:
+        """Take the origin of an admitted peer if this node has none, and the peer is a member.
 
-    def founded(self, origin: str) -> None:
-        """Take the origin that the log's first entry names. It overrides one that was taken from a peer."""
-        before, self.origin = self.origin, origin
-        if before != origin:
-            self._changed(bool(before))
+        A node that waits to join knows no members, and the peers in its file may be of any history. It takes the origin
+        of the cluster that has added it, which is the one that dials it.
+        """
+        if origin and not self.origin:
+            self._admitted_origins.add(origin)
+            members = self._configuration().members
+            if peer in members or not (members or dialled):
+                self.take_origin(origin)
+
+    def take_origin(self, origin: str) -> None:
+        """Set the origin, also in place of one that was taken from a peer, and drop the peers that have another."""
+        if origin != self.origin:
+            self.origin = origin
+            self._changed(bool(self._admitted_origins - {origin}))
 
     def accepted_by(self, peer: str) -> None:
         """Both ends have passed each other's checks."""

@@ -79,10 +79,18 @@ def test_node_takes_the_first_origin_of_a_member_and_admits_peers_without_one():
     assert node.history.conflicts() == {}
 
 
+def test_waiting_node_takes_the_origin_of_the_cluster_that_adds_it():
+    disconnects = []
+    node = n1(members=Configuration(()), changed=disconnects.append)
+    node.check_welcome("n3", structs.replace(welcome_to_peer(local_node("n3")), origin="restored by mistake"))
+    node.check_hello(hello("n2", origin="right"))
+    assert (node.history.origin, disconnects) == ("right", [True])
+
+
 def test_first_entry_overrides_the_origin_of_a_peer_and_disconnects():
     disconnects = []
     node = n1(changed=disconnects.append)
     node.check_hello(hello("n2", origin="first"))
     for origin in ("first", "second"):
-        node.history.founded(origin)
+        node.history.take_origin(origin)
     assert (node.hello_to("n2").origin, disconnects) == ("second", [False, True])
