@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, TypeVar, overload
 
-from ..raft.core.errors import ConfigurationError, FencepostError, TlsFailed
+from ..raft.core.errors import ConfigurationError, DirectoryEmpty, FencepostError, TlsFailed
 from ..raft.logs import get_logger
 from ..resources.common.secret_files import file_contents, read_secret, secret_files
 
@@ -94,4 +94,4 @@ def _is_unavailable(error: FencepostError) -> bool:
 def _may_pass(error: FencepostError) -> bool:
     # A certificate and its key may be unusable only because they are being replaced, one after the other.
     locked = isinstance(error.__cause__, BlockingIOError)
-    return locked or isinstance(error, TlsFailed | _SecretMissing) or _is_unavailable(error)
+    return locked or isinstance(error, TlsFailed | DirectoryEmpty | _SecretMissing) or _is_unavailable(error)

@@ -66,7 +66,13 @@ def reached(answers: Mapping[str, R | FencepostError]) -> list[R]:
 
 def best_informed(nodes: Sequence[Status]) -> Status:
     """The status of the node with the highest term. Ties go to the leader, then to the longest log."""
-    return max(nodes, key=lambda each: (each.term, each.role == "leader", each.last_index))
+    return max(_of_one_history(nodes) or nodes, key=lambda each: (each.term, each.role == "leader", each.last_index))
+
+
+def _of_one_history(nodes: Sequence[Status]) -> list[Status]:
+    """Leave out the nodes whose terms belong to another history: excluded ones, and those that a leader refuses."""
+    refused = {peer for each in nodes if each.confirmed for peer in each.history.conflicts}
+    return [each for each in nodes if not each.history.excluded and (each.confirmed or each.node_id not in refused)]
 
 
 def members_in(status: Status) -> list[str]:
@@ -86,7 +92,7 @@ def part_of(status: Status, newest: Status) -> str:
 
 def leader_of(answers: Answers) -> LeaderView | None:
     """The most recent leader that any node names, or None."""
-    nodes = reached(answers)
+    nodes = _of_one_history(reached(answers))
     claims = [each for each in nodes if each.leader]
     if not claims:
         return None

@@ -105,6 +105,22 @@ def test_commands_for_a_resource_that_is_not_defined_are_counted_and_named(node:
     assert (row["pending"], row["error"]) == (3, "legder: not defined here, and 1 waiting for it")
 
 
+@pytest.mark.parametrize(("excluded", "conflicts"), [("wiped", {}), ("", {"n3": "another backup"})])
+def test_higher_term_of_another_history_does_not_depose_the_leader(node: MakeStatus, excluded, conflicts) -> None:
+    answers = {
+        "n1:1": node("n1", "leader", 2, "n1", confirmed=True, history={"conflicts": conflicts}),
+        "n3:1": node("n3", "follower", 9, "", confirmed=False, history={"excluded": excluded}),
+    }
+    assert leader_of(answers).confirmed
+    assert ["HISTORY_CONFLICT" in each for each in warnings(answers)] == [True]
+
+
+def test_status_warns_of_a_node_without_the_state_machine_of_the_others(node: MakeStatus) -> None:
+    machines = {"n1": True, "n2": None, "n3": False}
+    answers = {f"{name}:1": node(name, "follower", 1, "", state_machine=has) for name, has in machines.items()}
+    assert ["state machine is missing on n3," in each for each in warnings(answers)] == [True]
+
+
 def test_a_leader_is_confirmed_by_a_majority_or_its_lease(node: MakeStatus) -> None:
     def leader(**answers: Any) -> tuple[Any, ...] | None:
         found = leader_of({f"{name}:1": answer for name, answer in answers.items()})

@@ -20,7 +20,9 @@ const BLOCKED_BECAUSE = {
 export function assess(body) {
   const nodes = body.nodes.toSorted((a, b) => a.node_id.localeCompare(b.node_id, "en", { numeric: true }));
   const up = nodes.filter((node) => !node.error).sort((a, b) => b.term - a.term || b.applied_index - a.applied_index);
-  const leader = up.find((node) => node.confirmed && node.term === up[0].term);
+  // The term of a node with another history says nothing about the leader.
+  const supersedes = (other, node) => other.term > node.term && !node.history?.conflicts?.[other.node_id];
+  const leader = up.find((node) => node.confirmed && !up.some((other) => supersedes(other, node)));
   const best = leader ?? up[0];
   const [resources, sources] = [best.resources, best.sources ?? {}].map((each) => withHealth(each, leader));
   const cluster = { ...body, nodes, up, leader, best, resources, sources };
