@@ -27,8 +27,7 @@ class HasDescriptor(Protocol):
 
 _WITHHELD: weakref.WeakSet[HasDescriptor] = weakref.WeakSet()
 _PER_PROCESS: weakref.WeakSet[PerProcess[object]] = weakref.WeakSet()
-_SIGNALS: dict[int, object] = {}
-"""For each signal, the handler that an event loop installed on behalf of :func:`handle_signal`."""
+_RESET_SIGNALS = threading.Event()
 _INHERITED: list[object] = []
 """The parent's objects, kept so that the child never frees them.
 
@@ -42,6 +41,14 @@ def withhold(owner: HasDescriptor) -> None:
     _WITHHELD.add(owner)
 
 
+def reset_signals_in_children() -> None:
+    """From now on, give children the default behaviour for every signal that an event loop of this process handles.
+
+    A program that only uses a client is left alone, so this is called once the process runs a node or handlers.
+    """
+    _RESET_SIGNALS.set()
+
+
 def handle_signal(number: signal.Signals, callback: Callable[[], object], *, at_once: bool = False) -> None:
     """Call ``callback`` on the running loop when this process gets the signal. Children get the default behaviour.
 
@@ -50,7 +57,7 @@ def handle_signal(number: signal.Signals, callback: Callable[[], object], *, at_
     asyncio.get_running_loop().add_signal_handler(number, (lambda: None) if at_once else callback)
     if at_once:
         signal.signal(number, lambda *_: callback())
-    _SIGNALS[number] = signal.getsignal(number)
+    reset_signals_in_children()
     # The command line blocks SIGHUP until it has a handler. One that has arrived meanwhile is delivered now.
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [number])
 
@@ -84,9 +91,19 @@ class PerProcess(Generic[T]):
             self._disown(value)
 
 
+def _signals_to_reset() -> list[int]:
+    def belongs_to_a_loop(handler: object) -> bool:
+        # asyncio installs a function of its own, and uvloop a method of the loop.
+        of_asyncio = getattr(handler, "__module__", "") == "asyncio.unix_events"
+        return of_asyncio or isinstance(getattr(handler, "__self__", None), asyncio.AbstractEventLoop)
+
+    numbers = signal.valid_signals() if _RESET_SIGNALS.is_set() else ()
+    return [number for number in numbers if belongs_to_a_loop(signal.getsignal(number))]
+
+
 def _before_fork() -> None:
     # A signal may reach the child before its handlers are reset. Blocking makes the kernel keep it until then.
-    _FORKING.mask = signal.pthread_sigmask(signal.SIG_BLOCK, list(_SIGNALS))
+    _FORKING.mask = signal.pthread_sigmask(signal.SIG_BLOCK, _signals_to_reset())
 
 
 def _after_fork() -> None:
@@ -106,11 +123,9 @@ def _after_fork_in_child() -> None:
 
 def _reset_signals() -> None:
     """An event loop's handler only writes the signal to a socket, which the parent's loop would take for its own."""
-    for number, handler in _SIGNALS.items():
-        if signal.getsignal(number) is handler:
-            signal.set_wakeup_fd(-1)
-            signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
-    _SIGNALS.clear()
+    for number in _signals_to_reset():
+        signal.set_wakeup_fd(-1)
+        signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
 
 
 def _replace_descriptors() -> None:

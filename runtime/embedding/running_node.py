@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from ...raft.core.errors import FencepostError, TransportError
+from ...raft.forks import reset_signals_in_children
 from ..config import NodeConfiguration
 from ..connection import LocalConnection
 from ..extensions import Extensions
@@ -26,6 +27,7 @@ class RunningNode:
 
     def __init__(self, configuration: NodeConfiguration, extensions: Extensions, *, timeout_s: float) -> None:
         """Open the data directory and read the log. Raises the same errors as :class:`Server`."""
+        reset_signals_in_children()
         event_loop = asyncio.get_running_loop()
         self.server = Server(configuration, extensions=extensions)
         machine = extensions.machine if isinstance(extensions.machine, EmbeddedMachine) else None

@@ -10,6 +10,7 @@ import msgspec
 from ...raft.core.errors import FenceError, ResourceUnavailable
 from ...raft.core.token import FencingToken
 from ...raft.effects.batch import storable
+from ...raft.forks import reset_signals_in_children
 from ...raft.logs import get_logger
 from ...raft.ports import Attempt, AttemptStatus, Found, Guarantee
 from ...resources.python.runner import HandlerRunner, Leader
@@ -38,6 +39,7 @@ class CallHandler:
     """Answers HTTP requests, whichever server has received them."""
 
     def __init__(self, outbox: Outbox, secrets: WorkerSecrets) -> None:
+        reset_signals_in_children()
         self._outbox = outbox
         self._secrets = secrets
         self._runners: dict[str, HandlerRunner] = {}

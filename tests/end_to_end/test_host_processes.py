@@ -39,7 +39,8 @@ class Counter:
 FORKS = """
 async def main():
     fork = multiprocessing.get_context("fork")
-    started = fork.Event()
+    started, signals = fork.Event(), []
+    asyncio.get_running_loop().add_signal_handler(15, signals.append, "SIGTERM")
     child = fork.Process(target=lambda: (started.set(), time.sleep(100)), daemon=True)
     async with Node(settings, Counter()) as node:
         reader, writer = await asyncio.open_connection(*client.split(":"))
@@ -48,7 +49,10 @@ async def main():
         started.wait()
     await asyncio.wait_for(reader.read(), 20)  # The connection ends although the child was forked with it.
     async with Node(settings, Counter(), start_wait_s=0) as node:
+        child.terminate()
+        child.join(20)
         assert (await node.propose(1)).result == 2
+    assert (child.exitcode, signals) == (-15, [])
 
 asyncio.run(main())
 """
@@ -170,7 +174,7 @@ def run_python(program, folder, **environment):
     assert done.returncode == 0, done.stderr
 
 
-def test_a_forked_child_keeps_neither_the_directory_nor_ports_nor_connections(tmp_path, addresses):
+def test_a_forked_child_shares_neither_directory_nor_sockets_nor_signals(tmp_path, addresses):
     run_python(COUNTER + FORKS, tmp_path, ADDRESSES=" ".join(addresses))
 
 

@@ -82,7 +82,7 @@ FOCUSED: dict[Mutant, Focus] = {
         "if not envelope.operation_id or envelope.retention is None:",
         "if True:",
     ): _focus("clients.subscribers"),
-    _mutant("proposals are not checked before the log", ClientService._propose, "check(body)", "pass"): _focus(
+    _mutant("proposals are not checked before the log", ClientService._propose, "body = check(body)", "pass"): _focus(
         "clients.garbage"
     ),
     _mutant(
