@@ -99,6 +99,7 @@ monkey.patch_all()
 import asyncio, os, time
 import gevent.pywsgi
 from fencepost import Command, Outbox, SyncClient, Worker
+from fencepost.raft.loop_thread import LoopThread
 
 def in_a_loop():
     return asyncio._get_running_loop() is not None  # Django refuses queries if this is true.
@@ -130,8 +131,12 @@ while not all(call.ready() for call in calls):
     gevent.sleep(0.001)
 assert all(call.get() for call in calls)
 
+background, ran = LoopThread("test"), []
+background.submit(asyncio.sleep(0)).result()
+background.start().call_soon_threadsafe(ran.append, "once")
 child = os.fork()
 assert all(echo(f"{child}-{n}") for n in range(30))
+assert ran == (["once"] if child else [])  # The child has a copy of the loop's greenlet, which must not run.
 if child:
     assert os.waitpid(child, 0)[1] == 0
     client.close()
