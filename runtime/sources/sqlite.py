@@ -77,12 +77,11 @@ CREATE TRIGGER IF NOT EXISTS fencepost_outbox_deleted AFTER DELETE ON fencepost_
 """
 MIGRATION = "".join(f"ALTER TABLE fencepost_outbox ADD COLUMN {name} TEXT;\n" for name in ADDED_COLUMNS)
 
-# The not-before time in Unix seconds. It is NULL or in the past for formats that only :mod:`.rows` can read, so that
-# such rows are never skipped.
-_DUE = """CASE WHEN substr(not_before, 5, 1) = '-' THEN (julianday(not_before) - 2440587.5) * 86400
-    ELSE CAST(not_before AS REAL) END"""
-_READY = f"""NOT (resource IN (SELECT value FROM json_each(:deferred))
-        AND coalesce({{due}}, 0) BETWEEN :horizon AND {LATEST_S})
+# The not-before time in Unix seconds. Formats that only rows.py can read give a past time, and are not skipped.
+_DUE = "coalesce((julianday(not_before) - 2440587.5) * 86400, CAST(not_before AS REAL))"
+# Comparing with the first deferred resource is much faster than searching the list, and is nearly always enough.
+_READY = f"""NOT (coalesce({{due}}, 0) BETWEEN :horizon AND {LATEST_S}
+        AND (resource IS json_extract(:deferred, '$[0]') OR resource IN (SELECT value FROM json_each(:deferred))))
     AND error IS NULL AND resource NOT IN (SELECT value FROM json_each(:paused))
     AND resource || char(10) || lane NOT IN (SELECT value FROM json_each(:paused))
     AND (lane = '' OR NOT EXISTS (SELECT 1 FROM fencepost_outbox r INDEXED BY fencepost_outbox_refused

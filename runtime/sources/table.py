@@ -149,11 +149,12 @@ def read_by_operation_id(text: str) -> str:
 def count_rows(ready: str, due: str, created: str, now: str) -> str:
     """The SQL for the numbers of a :class:`Survey`. The last three arguments are expressions for Unix seconds."""
     # The limit keeps the database from merging the subquery, and then computing each time once for every use.
-    return f"""SELECT count(*), coalesce(max({now} - CASE WHEN due > created THEN due ELSE created END)
-            FILTER (WHERE NOT later), 0), count(error), count(*) FILTER (WHERE later), min(due) FILTER (WHERE later),
+    later = f"error IS NULL AND due BETWEEN {now} AND {LATEST_S}"
+    return f"""SELECT count(*),
+        coalesce({now} - min(CASE WHEN due > {created} THEN due ELSE {created} END) FILTER (WHERE NOT ({later})), 0),
+        count(error), count(*) FILTER (WHERE {later}), min(due) FILTER (WHERE {later}),
         (SELECT id FROM fencepost_outbox o WHERE {ready} ORDER BY id LIMIT 1)
-    FROM (SELECT *, error IS NULL AND due BETWEEN {now} AND {LATEST_S} AS later FROM (
-        SELECT error, coalesce({due}, 0) AS due, {created} AS created FROM fencepost_outbox LIMIT {2**62}) a) b"""
+    FROM (SELECT error, created_at, coalesce({due}, 0) AS due FROM fencepost_outbox LIMIT {2**62}) AS times"""
 
 
 def needs_migration(name: str, added: Sequence[Sequence[Any]]) -> bool:
