@@ -73,6 +73,7 @@ bench: $(VENV)/dev.stamp
 	$(PY) -m benchmarks.effects
 	$(PY) -m benchmarks.leases
 	$(PY) -m benchmarks.sources
+	$(PY) -m benchmarks.scheduled
 	$(PY) -m benchmarks.growth
 	$(PY) -m benchmarks.backlog
 	$(PY) -m benchmarks.large

@@ -351,6 +351,7 @@ class WiredNode:
             resources=effects.status,
             readiness=self.readiness,
             sources=lambda: self.sources.status(),
+            now_ns=effects.shown_time_ns,
             waiting_reason=effects.waiting_reason,
             explanation=effects.explanation,
             earliest_try_ns=effects.earliest_try_ns,

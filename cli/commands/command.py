@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import re
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
 import click
@@ -20,7 +20,7 @@ from ...raft.values import suggested
 from ...transport.client.api import Client
 from ...transport.client.listing import Listing
 from ..app import Session, subcommand
-from ..output import Column
+from ..output import Column, Renderer
 from ..payload import time_option
 from .completers import effect_names, resource_names
 
@@ -28,7 +28,6 @@ POLL_S = 0.1
 
 
 _IDENTITY = ("id", "resource", "effect", "lane", "state", "index")
-LIST_COLUMNS = (*_IDENTITY, "attempt", "token", "submitted=submitted_ns", "error")
 _TIMES = (
     "submitted=submitted_ns",
     "due=not_before_ns",
@@ -55,6 +54,16 @@ _ATTEMPT = Column("attempt", lambda row: row.attempt or None)
 _HISTORY_COLUMNS = ("index", "time=time_ns", "state", _ATTEMPT, "token", "note")
 
 
+def list_columns(render: Renderer, rows: Sequence[CommandSummary]) -> list[Column | str]:
+    columns: list[Column | str] = [*_IDENTITY, "attempt", "token", "submitted=submitted_ns", "error"]
+    if render.format == "tsv":  # Scripts read these columns by position.
+        columns.append("due=not_before_ns")
+    elif any(row.scheduled for row in rows):
+        columns[columns.index("state")] = Column("state", lambda row: row.state + " (scheduled)" * row.scheduled)
+        columns.insert(-1, "due=not_before_ns")
+    return columns
+
+
 def _follow_up_text(link: FollowUpLink) -> str:
     return f"{link.id} (reports {link.ending} to {link.resource}.{link.effect}: {link.state})"
 
@@ -75,6 +84,7 @@ def filter_options(states: Collection[str], *, limit: int | None = None) -> Call
         click.option("--resource", help="Only this resource.", shell_complete=resource_names),
         click.option("--effect", help="Only this effect.", shell_complete=effect_names),
         click.option("--lane", help="Only this lane."),
+        click.option("--scheduled/--due", default=None, help="Only those not due yet. --due selects the others."),
         click.option("--search", metavar="TEXT", help="Only ids that contain this."),
         click.option("--error", metavar="TEXT", help="Only errors that contain this, in any letter case."),
         click.option(
@@ -115,7 +125,7 @@ def list_commands(session: Session, state: str | None, **filters: Any) -> None:
     more = following is not None
     footer = [f"more: --after-index {following}"] if more else []
     body = {"items": found, "next_after_index": following}
-    render.show("CommandList", body, LIST_COLUMNS, rows="items", footer=footer)
+    render.show("CommandList", body, list_columns(render, found), rows="items", footer=footer)
     if more and render.format in ("tsv", "jsonl"):
         # TSV and JSON lines have no footer, so print the hint as a notice.
         render.notice(footer[0])

@@ -21,7 +21,7 @@ from ...raft.api.commands import (
 from ...raft.core.errors import CommandInvalid, OutcomeUnknown, WrongState
 from ..app import Session, UsageProblem, confirm, dry_run_option, subcommand, yes_option
 from ..output import PARTLY_COMMITTED
-from .command import LIST_COLUMNS, filter_options, find_commands
+from .command import filter_options, find_commands, list_columns
 from .request_batch import MakeRequest, RequestBatch
 
 _STATES = {
@@ -183,7 +183,7 @@ def _run(
     if dry_run:
         body = {"action": verb, "dry_run": True, "matched": len(rows), "items": rows}
         footer = [f"would {verb} {_describe(rows)}; nothing was changed"]
-        session.render.show("CommandList", body, LIST_COLUMNS, rows="items", footer=footer)
+        session.render.show("CommandList", body, list_columns(session.render, rows), rows="items", footer=footer)
         return
     if rows and not yes:
         confirm(f"{verb.capitalize()} {_describe(rows)}")

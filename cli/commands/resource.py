@@ -11,7 +11,7 @@ from ..app import Session, confirm, dry_run_option, subcommand, yes_option
 from ..output import Column
 from . import health_notes
 from .completers import resource_names
-from .status_notes import guarantee_warnings
+from .status_notes import guarantee_warnings, pending_column, scheduled_lines
 
 RELEASE_TIMEOUT_S = 300.0
 """The timeout of ``resource release``, which deletes another cluster's records from the ledger and can be slow."""
@@ -55,10 +55,10 @@ def list_resources(session: Session) -> None:
     rows = [{"name": name, **to_wire(each)} for name, each in sorted(status.resources.items())]
     render, readings = session.render, health_notes.of_resources(status)
     labels = {each.name: each.label for each in readings}
-    columns: list[Column | str] = list(_LIST_COLUMNS)
+    columns: list[Column | str] = [pending_column(render) if each == "pending" else each for each in _LIST_COLUMNS]
     # Scripts read TSV columns by position, so in TSV the health column, which was added later, comes last.
     columns.insert(len(columns) if render.format == "tsv" else 3, Column("health", lambda row: labels[row["name"]]))
-    footer = list(health_notes.trouble_lines(readings, render))
+    footer = [*health_notes.trouble_lines(readings, render), *scheduled_lines(status.resources, render)]
     render.show("ResourceList", {"items": rows}, columns, rows="items", footer=footer)
     for warning in guarantee_warnings(status):
         render.warning(warning)

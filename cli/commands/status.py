@@ -39,8 +39,6 @@ _COLUMNS = (
     "applied",
     Column("snapshot", lambda row: row["snapshot_index"] or None),
     Column("resources", lambda row: " ".join(f"{name}:{state}" for name, state in row["activation"].items())),
-    "pending",
-    "note=error",
 )
 
 
@@ -71,7 +69,8 @@ async def status(session: Session, watch: bool, interval: int) -> None:
 def show(render: Renderer, answers: Answers, own_warnings: Sequence[str] = ()) -> None:
     warnings = [*notes.warnings(answers), *own_warnings]
     body = summarise(answers) | {"warnings": warnings}
-    render.show("Status", body, _COLUMNS, rows="nodes", footer=list(_footer(answers, render)))
+    columns = (*_COLUMNS, notes.pending_column(render), "note=error")
+    render.show("Status", body, columns, rows="nodes", footer=list(_footer(answers, render)))
     for warning in warnings:
         render.warning(warning)
 
@@ -102,7 +101,7 @@ def _row(endpoint: str, answer: Status | FencepostError, nodes: Sequence[Status]
             "endpoint": endpoint, "reachable": False, "node": None, "role": None, "part": None, "term": None,
             "leader": None, "commit": None, "applied": None, "snapshot_index": None, "activation": {},
             "pending": None, "error": failure_text(endpoint, answer), "resources": {}, "peers": {}, "disk": {},
-            "state_digest": None, "outbox": {}, "tls": {}, "history": {},
+            "state_digest": None, "outbox": {}, "tls": {}, "scheduled": None, "history": {},
         }  # fmt: skip
     return {
         "endpoint": endpoint,
@@ -119,6 +118,7 @@ def _row(endpoint: str, answer: Status | FencepostError, nodes: Sequence[Status]
         "last_index": answer.last_index,
         "activation": {name: each.activation for name, each in answer.resources.items()},
         "pending": sum(each.pending for each in answer.resources.values()) + sum(answer.undefined.values()),
+        "scheduled": sum(each.scheduled for each in answer.resources.values()),
         "error": "; ".join(notes.node_notes(answer)) or None,
         "resources": answer.resources,
         "peers": answer.peers,
@@ -156,7 +156,8 @@ def _footer(answers: Answers, render: Renderer) -> Iterator[str]:
     yield from notes.tls_lines(nodes, render)
     yield from health_notes.status_lines(newest, render)
     yield from notes.blocked_lane_lines(newest.resources)
-    yield from notes.source_lines(newest.sources)
+    yield from notes.scheduled_lines(newest.resources, render)
+    yield from notes.source_lines(newest.sources, render)
 
 
 def _last_election(nodes: Sequence[Status]) -> Election | None:

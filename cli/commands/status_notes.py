@@ -10,7 +10,7 @@ from ...raft.api.method import to_wire
 from ...raft.api.status import BlockedLane, ResourceStatus, SourceStatus, Status
 from ...raft.settings import format_duration
 from ...raft.values import suggested
-from ..output import Renderer, retention_text
+from ..output import Column, Renderer, retention_text
 from .cluster_view import Answers, best_informed, members_in, reached
 
 _REASONS = {
@@ -120,11 +120,31 @@ def tls_lines(nodes: Sequence[Status], render: Renderer) -> Iterator[str]:
         yield f"TLS: {mode}; next certificate expiry: {first}, {render.time(expires_s * 10**9)}"
 
 
-def source_lines(sources: Mapping[str, SourceStatus]) -> Iterator[str]:
+def _scheduled_text(status: ResourceStatus | SourceStatus, render: Renderer) -> str:
+    return f"{status.scheduled:,} scheduled, the next is due {render.time(status.next_due_ns)}"
+
+
+def scheduled_lines(resources: Mapping[str, ResourceStatus], render: Renderer) -> Iterator[str]:
+    return (f"resource {name}: {_scheduled_text(each, render)}" for name, each in resources.items() if each.scheduled)
+
+
+def pending_column(render: Renderer) -> Column:
+    """A table shows the scheduled commands apart. In TSV, which scripts read, the column stays their plain sum."""
+
+    def read(row: Mapping[str, Any]) -> Any:
+        pending, scheduled = row["pending"], row["scheduled"]
+        return f"{pending - scheduled} + {scheduled} scheduled" if scheduled and render.format == "table" else pending
+
+    return Column("pending", read)
+
+
+def source_lines(sources: Mapping[str, SourceStatus], render: Renderer) -> Iterator[str]:
     for name, each in sources.items():
         line = f"source {name}: {'no leader reports it' if each.state == 'follower' else each.state}"
         if each.backlog is not None:
             line += f", backlog {each.backlog:,}, oldest {_span(each.oldest_s or 0)}, refused {each.refused:,}"
+        if each.scheduled:
+            line += f", {_scheduled_text(each, render)}"
         yield line if each.health else f"{line}: {each.last_error}".removesuffix(": ")
         for row in each.refused_rows:
             yield f"  row {row.id}, lane {row.lane!r}: {row.error[:_ERROR_LENGTH_MAX]!r}"

@@ -88,7 +88,7 @@ groups:
         expr: min by (job, resource) (fencepost_oldest_pending_seconds) > 600
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "A command for {{ $labels.resource }} has been pending for over ten minutes"}
+        annotations: {summary: "A command for {{ $labels.resource }} has been due for over ten minutes"}
       - alert: FencepostCertificateExpiring
         expr: fencepost_certificate_expiry_timestamp_seconds - time() < 30 * 86400
         for: 5m
@@ -117,4 +117,4 @@ groups:
         expr: max by (job, source) (fencepost_source_oldest_seconds) > 300
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "A row of source {{ $labels.source }} has waited for over five minutes"}
+        annotations: {summary: "A row of source {{ $labels.source }} has been due for over five minutes"}

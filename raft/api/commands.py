@@ -31,6 +31,9 @@ class CommandSummary(Struct, kw_only=True):
     finished_ns: Int64 | None
     result: Any
     error: str | None
+    not_before_ns: Int64 | None = None
+    scheduled: bool = False
+    """Whether the command is unfinished and its not-before time is still ahead."""
 
     @property
     def value(self) -> Any:
@@ -69,7 +72,6 @@ class CommandDetail(CommandSummary, kw_only=True):
     """
 
     payload: str
-    not_before_ns: Int64 | None
     deadline_ns: Int64 | None
     next_try_ns: Int64 | None
     cancel_asked_ns: Int64 | None = None
@@ -123,7 +125,8 @@ class CommandPage(QueryReply):
 class ListCommands(Query[CommandPage], kw_only=True):
     """List commands. `search` matches a substring of the id and `error` a substring of the error, ignoring case.
 
-    `since_ns` (inclusive) and `until_ns` (exclusive) limit the time of submission.
+    `since_ns` (inclusive) and `until_ns` (exclusive) limit the time of submission. `scheduled` selects or leaves out
+    the commands that are not due yet.
     """
 
     state: CommandState | None = None
@@ -138,6 +141,7 @@ class ListCommands(Query[CommandPage], kw_only=True):
     order: Literal["oldest", "newest"] = "oldest"
     limit: int = 100
     after_index: int = 0
+    scheduled: bool | None = None
 
     @property
     def wanted_states(self) -> tuple[CommandState, ...]:
@@ -154,6 +158,7 @@ class ListCommands(Query[CommandPage], kw_only=True):
             row.state in (self.wanted_states or (row.state,))
             and self.effect in ("", row.effect)
             and self.search in row.id
+            and self.scheduled in (None, row.scheduled)
             and self.admits(row.submitted_ns, row.error or "")
         )
 

@@ -78,6 +78,10 @@ class ResourceStatus(Struct, kw_only=True):
     required: bool
     token: Token | None
     pending: int
+    """All unfinished commands, including the `scheduled` ones."""
+    scheduled: int = 0
+    """The commands whose not-before time is still ahead. The first of them is due at `next_due_ns`."""
+    next_due_ns: int | None = None
     backlog: BacklogStatus | None = None
     in_flight: int
     blocked_lanes: BlockedLanes | UnsetType = UNSET

@@ -21,6 +21,7 @@ from ..core.events import Role, RoleChange, TransferBegun, TransferEnded
 from ..core.on_end import OnEndByEffect
 from ..core.token import FencingToken
 from ..logs import get_logger
+from ..outbox.backlog import Backlog
 from ..outbox.changes import Changes
 from ..outbox.codec import OutcomeRow, Retention
 from ..outbox.machine import OutboxMachine
@@ -231,6 +232,7 @@ class EffectsCoordinator:
         counts, managed = self._machine.counts.get(name, {}), self._managed[name]
         session, token = self._tenure.session(name) if self._tenure else None, self.token
         missing = capabilities(resource).missing_effects if session else ()
+        scheduled, next_due_ns = self._machine.backlogs.get(name, Backlog()).not_yet_due(self.shown_time_ns())
         return ResourceStatus(
             kind=resource.kind,
             guarantee=resource.guarantee.value,
@@ -242,6 +244,8 @@ class EffectsCoordinator:
             required=managed.definition.activation.required,
             token=None if token is None else Token.of(token),
             pending=len(self._machine.pending.get(name, ())),
+            scheduled=scheduled,
+            next_due_ns=next_due_ns,
             backlog=backlog_status(self._machine, name, managed.definition.dispatch.limits),
             in_flight=session.dispatcher.in_flight if session else 0,
             blocked_lanes=session.dispatcher.queue.blocked_lanes() if session else BlockedLanes(0, []),
@@ -293,6 +297,10 @@ class EffectsCoordinator:
     def now_ns(self) -> int:
         """The current cluster time. On a follower, this is the time of the last applied entry."""
         return self._node_loop.cluster_time_ns() if self._tenure else self._machine.cluster_time_ns
+
+    def shown_time_ns(self) -> int:
+        """The time against which commands are shown as due. A follower's cluster time stands still while it is idle."""
+        return self.now_ns() if self._tenure else max(self.now_ns(), self._clock.time_ns())
 
     def limits(self, name: str) -> Limits | None:
         managed = self._managed.get(name)

@@ -8,6 +8,7 @@ from itertools import islice
 from ..core.command_state import CommandState
 from ..core.options import SECOND
 from ..outbox.record import CommandRecord
+from ..outbox.state import OutboxState
 from .policy import began_ns
 
 SCANNED_MAX = 20_000
@@ -32,8 +33,12 @@ def own_reason(command: CommandRecord, now_ns: int) -> str:
     return ""
 
 
-def oldest_due(pending: Iterable[CommandRecord], now_ns: int) -> CommandRecord | None:
-    return next((each for each in islice(pending, SCANNED_MAX) if each.not_before_ns <= now_ns), None)
+def oldest_due(state: OutboxState, resource: str, now_ns: int) -> CommandRecord | None:
+    """The first unfinished command that is due. The scan passes only scheduled ones, which ``max_pending`` bounds."""
+    pending = state.pending.get(resource)
+    if not pending or state.backlogs[resource].not_yet_due(now_ns)[0] == len(pending):
+        return None
+    return next((each for each in pending.values() if each.not_before_ns <= now_ns), None)
 
 
 def pause_warnings(pending: Iterable[CommandRecord], horizon_ns: int, now_ns: int) -> list[str]:

@@ -200,7 +200,7 @@ class ResourceSession:
         self._backlog_watch.check()
         breakers, waiting = self.dispatcher.breakers, bool(self._context.machine.pending.get(self.name))
         unreachable = bool(self.last_error) and not self._is_active()
-        oldest = oldest_due(self._context.machine.pending.get(self.name, {}).values(), now_ns)
+        oldest = oldest_due(self._context.machine, self.name, now_ns)
         undefined = oldest.effect if oldest and oldest.effect not in self.resource.effects else ""
         obstacle = self.dispatcher.queue.obstacle(now_ns - LATELY_NS, now_ns)
         if undefined and self.dispatcher.health.state is HealthState.OK:
@@ -220,7 +220,7 @@ class ResourceSession:
 
     def health(self, now_ns: int) -> Health:
         health = self.dispatcher.health.reading(now_ns)
-        if oldest := oldest_due(self._context.machine.pending.get(self.name, {}).values(), now_ns):
+        if oldest := oldest_due(self._context.machine, self.name, now_ns):
             health.oldest_id, health.oldest_ns = oldest.operation_id, max(oldest.submitted_ns, oldest.not_before_ns)
             if self.dispatcher.breakers.ready_at_ns(oldest, now_ns) and not self.dispatcher.paused:
                 health.next_try_ns = self._ready_at_ns(oldest, now_ns)

@@ -132,6 +132,7 @@ class ListQuery(ReadQuery, frozen=True):
     error: Annotated[str, Meta(description="A part of the error, in any letter case.")] | None = None
     since: Annotated[QueryTime, Meta(description="Submitted at this time or later.")] | None = None
     until: Annotated[QueryTime, Meta(description="Submitted before this time.")] | None = None
+    scheduled: Annotated[bool, Meta(description="Only, or without, commands that are not due yet.")] | None = None
     order: Literal["oldest", "newest"] = "oldest"
     limit: Annotated[int, Meta(ge=1, le=api.LIST_LIMIT_MAX)] = 100
     cursor: Annotated[str, Meta(pattern="^[0-9]{1,18}$", description="A page's next_cursor.")] | None = None

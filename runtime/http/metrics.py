@@ -14,6 +14,7 @@ from ...raft.api.health import HealthState
 from ...raft.api.status import ResourceStatus, SourceStatus
 from ...raft.core.events import Role
 from ...raft.effects.activation import ActivationState
+from ...raft.effects.explanations import oldest_due
 from ...raft.measures import Seconds
 from ...raft.node.admission import UNDEFINED
 from ...raft.ports import FenceMode
@@ -196,11 +197,12 @@ def _commands(out: _Scrape, node: WiredNode) -> None:
     )
     out.gauge("retention_commands", "How many finished commands are kept; 0 is no limit.").add(retention.ended_max)
     ages_ns: Counter[str] = Counter()
-    for resource, pending in machine.pending.items():
-        first = next(iter(pending.values()), None)
-        age_ns = 0 if first is None else node.clock.time_ns() - first.submitted_ns
+    now_ns = node.clock.time_ns()
+    for resource in machine.pending:
+        first = oldest_due(machine, resource, now_ns)
+        age_ns = 0 if first is None else now_ns - max(first.submitted_ns, first.not_before_ns)
         ages_ns[label(resource)] = max(ages_ns[label(resource)], age_ns)
-    oldest = out.gauge("oldest_pending_seconds", "Wall-clock age of the oldest command without an outcome.")
+    oldest = out.gauge("oldest_pending_seconds", "How long the oldest command without an outcome has been due.")
     for resource, age_ns in ages_ns.items():
         oldest.add(age_ns / 1e9, resource=resource)
 
@@ -215,6 +217,16 @@ def _health(out: _Scrape, subject: str, statuses: Mapping[str, ResourceStatus | 
                 states.add(health.state is state, state=state.value, **{subject: name})
             stale.add(health.stale, **{subject: name})
             errors.add(health.error_rate, **{subject: name})
+
+
+def _scheduled(out: _Scrape, subject: str, unit: str, statuses: Mapping[str, ResourceStatus | SourceStatus]) -> None:
+    counts = out.gauge(f"{subject}_scheduled_{unit}", f"The {subject}'s {unit} that are not due yet.")
+    times = out.gauge(f"{subject}_next_due_timestamp_seconds", f"When the first of the scheduled {unit} is due.")
+    for name, status in statuses.items():
+        if status.scheduled is not None:
+            counts.add(status.scheduled, **{subject: name})
+        if status.next_due_ns:
+            times.add(status.next_due_ns / 1e9, **{subject: name})
 
 
 def _resources(out: _Scrape, node: WiredNode) -> None:
@@ -232,6 +244,7 @@ def _resources(out: _Scrape, node: WiredNode) -> None:
     full.add(node.service.admission.refused[UNDEFINED], resource=ELSEWHERE)
     statuses = node.effects.status()
     _health(out, "resource", statuses)
+    _scheduled(out, "resource", "commands", statuses)
     for name, status in statuses.items():
         paused.add(status.pause is not None, resource=name)
         if backlog := status.backlog:
@@ -254,11 +267,12 @@ def _resources(out: _Scrape, node: WiredNode) -> None:
 def _sources(out: _Scrape, node: WiredNode) -> None:
     relayed = out.counter("source_relayed", "Rows that this node has committed to the log.")
     backlog = out.gauge("source_backlog_rows", "Rows in the outbox table, as the leader last counted.")
-    oldest = out.gauge("source_oldest_seconds", "Age of the oldest row in the outbox table.")
+    oldest = out.gauge("source_oldest_seconds", "How long the oldest row in the outbox table has been due.")
     refused = out.gauge("source_refused_rows", "Rows in the outbox table that have an error.")
     up = out.gauge("source_up", "On the leader: 1 while it can relay the source.")
     statuses = node.sources.status()
     _health(out, "source", statuses)
+    _scheduled(out, "source", "rows", statuses)
     for name, status in statuses.items():
         if status.state != "follower":
             up.add(status.state == "active", source=name)

@@ -59,10 +59,11 @@ _FIRST, _LAST = -(2**63) + 1, 2**63 - 1
 # qualify names from outside the table, which a new column of the same name would otherwise shadow.
 _NAMES = "(SELECT json_array_elements_text($1::text::json))"
 """Names are passed as a subquery because PostgreSQL hashes a subquery, but would scan an array for every row."""
-_DUE = "date_part('epoch', not_before)"
-_NEVER = "NULL::float8"
+_NEVER = "NULL::timestamptz"
+"""Stands for ``not_before`` in a table that lacks the column."""
 # "id + 0" keeps the planner from choosing the primary key, here and below.
-_READY = f"""(resource IN {_NAMES.replace("$1", "$2")} AND {{due}} BETWEEN $3 AND {LATEST_S}) IS NOT TRUE
+_READY = f"""({{due}} BETWEEN (SELECT to_timestamp($3)) AND to_timestamp({LATEST_S})
+        AND resource IN {_NAMES.replace("$1", "$2")}) IS NOT TRUE
     AND error IS NULL AND resource NOT IN {_NAMES}
     AND resource || chr(10) || lane NOT IN {_NAMES}
     AND (SELECT 1 FROM fencepost_outbox r WHERE r.error IS NOT NULL AND r.lane <> ''
@@ -126,7 +127,7 @@ _RETRY_UNDEFINED = f"""UPDATE fencepost_outbox SET error = NULL WHERE id = ANY(A
 # "IS TRUE" makes the planner hash the names. With the statistics of an empty table it would join them in a loop.
 _FIRST_IDS = f"""SELECT {{}}, min(id + 0) FROM fencepost_outbox
     WHERE (lane IN {_NAMES}) IS TRUE AND id NOT IN (SELECT unnest($2::bigint[])) GROUP BY 1"""
-_SURVEY = count_rows(_READY, "{due}", "date_part('epoch', created_at)", "$4::float8")
+_SURVEY = count_rows(_READY, "date_part('epoch', {due})", "date_part('epoch', created_at)", "$4::float8")
 
 
 @cache
@@ -134,7 +135,7 @@ def _read(text: str, migrated: bool) -> str:
     texts = {name: text.format(name) for name in Row._fields}
     added_texts = "".join(f", {texts[name]}" for name in ADDED_COLUMNS if migrated)
     return _READ.format(
-        **texts, due=_DUE if migrated else _NEVER, added=_ADDED if migrated else "", added_texts=added_texts
+        **texts, due="not_before" if migrated else _NEVER, added=_ADDED if migrated else "", added_texts=added_texts
     )
 
 
@@ -256,7 +257,7 @@ class PostgresTable:
     async def survey(self, skipped: Skipped, now_ns: int) -> Survey:
         [(migrated, *doubts)] = await self._connection.fetch(f"SELECT {_IS_MIGRATED}, {_DOUBTS}")
         await self._verify(*doubts)
-        query = _SURVEY.format(due=_DUE if migrated else _NEVER)
+        query = _SURVEY.format(due="not_before" if migrated else _NEVER)
         [counts] = await self._connection.fetch(query, *_skip(skipped), now_ns / 1e9)
         listing = read_refused(await self._connection.text_format())
         shown = await self._connection.decode(await self._connection.fetch(listing)) if counts[2] else []

@@ -53,10 +53,12 @@ def test_list_can_show_the_newest_commands_first(filled: Cluster) -> None:
     assert ids(filled, "--newest", "--after-index", str(first["next_after_index"])) == ["op-2", "op-1", "op-0"]
 
 
-def test_listing_newest_first_fails_if_the_leader_would_ignore_the_option(cluster: Cluster) -> None:
+def test_listing_fails_if_the_leader_would_ignore_an_option(cluster: Cluster) -> None:
     cluster.tap.rewrite["status"] = lambda status: status | {"supported_level": 1}
     result = run("command", "list", "--newest", "--endpoints", cluster.endpoints)
     assert (result.stdout, "lists only the oldest first" in result.stderr) == ("", True)
+    result = run("command", "cancel", "--due", "--yes", "--endpoints", cluster.endpoints)
+    assert (result.stdout, "does not say which commands are scheduled" in result.stderr) == ("", True)
 
 
 @pytest.mark.parametrize("ignored", [set(), {"search", "error", "since_ns", "until_ns"}], ids=["current", "older node"])

@@ -6,6 +6,7 @@ import re
 from pathlib import Path
 
 from fencepost import Command, Wait
+from fencepost.runtime.http.metrics import scrape
 
 from .nodes import LEDGER, Cluster
 from .running import run, run_json
@@ -42,6 +43,37 @@ def test_pausing_a_resource_reports_commands_in_flight_and_fails_the_health_chec
     assert run("resource", "resume", "bank", *to).exit_code == 0
     assert not cluster.client.resume("bank").changed
     assert run("check", "health", *to).exit_code == 0
+
+
+def test_scheduled_commands_are_shown_apart_from_pending_ones(tmp_path: Path) -> None:
+    due_ns = 4_070_908_800 * 10**9
+    with Cluster(tmp_path, definitions=LEDGER) as cluster:
+        to = ("--endpoints", cluster.endpoints)
+        cluster.client.pause("ledger")
+        for name, not_before_ns in (("later", due_ns + 10**15), ("next", due_ns), ("gone", due_ns - 1), ("now", 0)):
+            cluster.client.submit(Command(name, "ledger", "credit", "", {}, not_before_ns), wait=Wait.COMMITTED)
+        cluster.client.cancel("gone")
+        for words in (("status",), ("resource", "list")):
+            shown = run(*words, *to).stdout
+            assert "1 + 2 scheduled" in shown
+            assert "resource ledger: 2 scheduled, the next is due in " in shown
+            assert "scheduled" not in run(*words, "-o", "tsv", *to).stdout
+        ledger = run_json("status", *to)[1]["resources"]["ledger"]
+        assert (ledger["pending"], ledger["scheduled"], ledger["next_due_ns"]) == (3, 2, due_ns)
+        assert ledger["health"]["oldest_id"] == "now"
+        assert re.search(r"^next .* committed \(scheduled\) .* in ", run("command", "list", *to).stdout, re.MULTILINE)
+        for flag, expected in (("--scheduled", ["later", "next"]), ("--due", ["gone", "now"])):
+            assert [row["id"] for row in run_json("command", "list", flag, *to)[1]["items"]] == expected
+
+        def gauges() -> dict[str, float]:
+            lines = scrape(cluster.nodes["n1"])[0].decode().splitlines()
+            return {each.partition("{")[0]: float(each.split()[-1]) for each in lines if '{resource="ledger"}' in each}
+
+        cluster.client.cancel("now")
+        found = cluster.do(gauges)
+        assert found["fencepost_oldest_pending_seconds"] == 0
+        assert found["fencepost_resource_scheduled_commands"] == 2
+        assert found["fencepost_resource_next_due_timestamp_seconds"] == due_ns / 1e9
 
 
 def test_status_warns_of_a_backlog_near_its_limit(tmp_path: Path) -> None:

@@ -31,13 +31,19 @@ class Listing(AsyncIterator[CommandSummary]):
         query, rows = self._query, list[CommandSummary]()
         while self._left > 0 and not rows:
             query.limit = int(min(self._left, LIST_LIMIT_MAX))
-            # Version 0.1.0 ignores the order. The leader may change between pages, so check before each.
-            if query.order == "newest" and (await self._client.status(timeout_s=self._timeout_s)).supported_level < 2:
-                raise LevelTooLow(f"the leader lists only the oldest first; upgrade it to {FIRST_VERSIONS[2]} or later")
+            # Older versions ignore these options. The leader may change between pages, so check before each.
+            if query.order == "newest":
+                await self._require(2, "lists only the oldest first")
+            if query.scheduled is not None:
+                await self._require(4, "does not say which commands are scheduled")
             page = await self._client.ask(query, timeout_s=self._timeout_s)
             rows, query.after_index = [row for row in page.commands if query.matches(row)], page.next_after
             self._left = self._left - len(rows) if page.next_after else 0
         return rows
+
+    async def _require(self, level: int, lack: str) -> None:
+        if (await self._client.status(timeout_s=self._timeout_s)).supported_level < level:
+            raise LevelTooLow(f"the leader {lack}; upgrade it to {FIRST_VERSIONS[level]} or later")
 
     async def __anext__(self) -> CommandSummary:
         if not self._rows:

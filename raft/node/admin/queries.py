@@ -66,6 +66,7 @@ class NodeQueries:
     resources: Callable[[], dict[str, api.ResourceStatus]]
     readiness: Callable[[dict[str, api.ResourceStatus]], dict[str, api.Check]]
     """Returns the readiness checks, given the resources' statuses as ``resources`` returns them."""
+    now_ns: Callable[[], int]
     waiting_reason: Callable[[CommandRecord], str]
     explanation: Callable[[CommandRecord], str]
     earliest_try_ns: Callable[[CommandRecord], int | None]
@@ -228,7 +229,6 @@ class NodeQueries:
             **asdict(self._summary(command)),
             payload=command.payload.decode("utf-8", "replace"),
             metadata=dict(command.metadata),
-            not_before_ns=command.not_before_ns or None,
             deadline_ns=command.deadline_ns or None,
             next_try_ns=command.next_try_ns or None,
             cancel_asked_ns=command.cancel_ns or None,
@@ -269,7 +269,12 @@ class NodeQueries:
             finished_ns=command.finished_ns or None,
             result=json_or_text(command.result),
             error=command.error or None,
+            not_before_ns=command.not_before_ns or None,
+            scheduled=self._is_scheduled(command),
         )
+
+    def _is_scheduled(self, command: CommandRecord) -> bool:
+        return bool(command.not_before_ns) and command.state not in TERMINAL and command.not_before_ns > self.now_ns()
 
     def _may_have_been_applied(self, command: CommandRecord) -> bool:
         term = self.loop.raft.current_term
@@ -289,7 +294,9 @@ class NodeQueries:
                 next_after = last
                 break
             last, scanned = index, scanned + cost
-            if command is not None and request.admits(command.submitted_ns, command.error):
+            if command is None or not request.admits(command.submitted_ns, command.error):
+                continue
+            if request.scheduled in (None, self._is_scheduled(command)):
                 found.append(self._summary(command))
                 size += len(command.result) + len(command.error)
         return CommandPage(found, next_after)

@@ -20,6 +20,7 @@ export function sample(cluster) {
   const before = samples.at(-3) ?? samples[0];
   now.rate = before ? Math.max(0, now.commands - before.commands) / (now.at - before.at) : null;
   for (const field of ["pending", "in_doubt", "dead"]) now[field] = sum(cluster.resources, field);
+  now.pending -= sum(cluster.resources, "scheduled");
   if (samples.push(now) > SAMPLES_KEPT) samples.shift();
 }
 

@@ -11,6 +11,11 @@ const PAGE_ROWS = 50;
 const SELECTED_MAX = 1000;
 const SCANS_MAX = 20;
 const PENDING = [...ACTIVE, "in-doubt"];
+/** The tabs that are not states, and their filters. */
+const GROUPS = new Map([
+  ["pending", { state: PENDING, scheduled: "false" }],
+  ["scheduled", { state: PENDING, scheduled: "true" }],
+]);
 const RECENT_MINUTES = { "5 minutes": 5, hour: 60, day: 1440 };
 
 /** The selected rows by id. The list is not refreshed while there are any. */
@@ -19,7 +24,7 @@ export const selection = new Map();
 async function find(cluster, { search, state, resource, effect, lane, error, since, until, cursor }, limit) {
   const query = {
     search, resource, effect, lane, error, since, until,
-    state: state === "pending" ? PENDING : state, order: "newest", consistency: cluster.consistency,
+    state, order: "newest", consistency: cluster.consistency, ...GROUPS.get(state),
   };
   const rows = [];
   // A node scans a bounded number of commands per request, so a short page need not be the last.
@@ -48,10 +53,12 @@ export const commandsView = {
 };
 
 function stateCounts({ resources }, { state = "", ...filters }) {
-  const counted = resources.filter((each) => each.name === (filters.resource ?? each.name)).map((each) => each.states);
+  const shown = resources.filter((each) => each.name === (filters.resource ?? each.name));
+  const counted = shown.map((each) => each.states);
+  const scheduled = sum(shown, "scheduled");
   const known = counted.length > 0 && counted.every(Boolean); // Older nodes do not count.
-  const tab = (name, states) => {
-    const total = known ? states.reduce((all, each) => all + sum(counted, each), 0) : null;
+  const tab = (name, states, extra = 0) => {
+    const total = known ? states.reduce((all, each) => all + sum(counted, each), extra) : null;
     const address = href("commands", name ? { ...filters, state: name } : filters);
     return h(`a.card.${total ? STATE_TONES[name] ?? "" : ""}`,
       { href: address, "aria-current": name === state && "true" },
@@ -60,7 +67,8 @@ function stateCounts({ resources }, { state = "", ...filters }) {
   const states = Object.keys(STATE_TONES);
   return h("div",
     h("div.counts", { role: "group", "aria-label": "State" },
-      tab("", states), tab("pending", PENDING), states.map((each) => tab(each, [each]))),
+      tab("", states), tab("pending", PENDING, -scheduled), scheduled > 0 && tab("scheduled", [], scheduled),
+      states.map((each) => tab(each, [each]))),
     Object.keys(filters).some((name) => name !== "resource")
       && h("small", "These counts ignore every filter except the resource."));
 }
@@ -116,7 +124,7 @@ function list(cluster, rows) {
     table(rows, {
       "Id.wide": (row) => h("div.choice", box(`Select ${row.id}`, [row]),
         h("div", commandLink(row.id), row.error && h("small", shorten(row.error)))),
-      State: stateBadge,
+      State: (row) => [stateBadge(row), row.scheduled && h("small", "scheduled for ", time(row.not_before_ns))],
       "Effect.whole": (row) => [muted(row.resource, " / "), row.effect],
       Submitted: (row) => time(row.submitted_ns),
       Lane: (row) => code(row.lane),

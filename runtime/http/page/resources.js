@@ -19,6 +19,7 @@ function resource(row, cluster) {
   const { name, health, pause } = row;
   const age = (nanoseconds) => duration((cluster.received - nanoseconds / 1e6) / 1000);
   const measured = health.attempts_per_s !== undefined && !health.stale;
+  const due = row.pending - (row.scheduled ?? 0);
   return card(row, {
     id: `resource-${name}`,
     title: link(name, "commands", { resource: name }),
@@ -27,18 +28,25 @@ function resource(row, cluster) {
       "Calls/s": measured ? rate(health.attempts_per_s) : "–",
       Errors: measured ? percent(health.error_rate) : "–",
       Running: count(row.in_flight),
-      Pending: row.pending ? link(count(row.pending), "commands", { resource: name, state: "pending" }) : "0",
+      Pending: due ? link(count(due), "commands", { resource: name, state: "pending" }) : "0",
       Oldest: health.oldest_id ? link(age(health.oldest_ns), "command", { id: health.oldest_id }) : "–",
     },
     control: pause ? resumeButton(cluster, row) : pauseButton(cluster, row),
-    notes: health.next_try_ns
-      && h("p.muted", "Its circuit breaker is open. The next call is at ", time(health.next_try_ns), "."),
+    notes: [
+      health.next_try_ns
+        && h("p.muted", "Its circuit breaker is open. The next call is at ", time(health.next_try_ns), "."),
+      scheduled(row, link(plural(row.scheduled, "command"), "commands", { resource: name, state: "scheduled" })),
+    ],
   });
 }
+
+const scheduled = (row, what) => row.scheduled > 0
+  && h("p.muted", what, " scheduled. The next is due at ", time(row.next_due_ns), ".");
 
 const percent = (share) => (share > 0 && share < 0.01 ? "<1%" : `${Math.round(100 * share)}%`);
 
 function source(row) {
+  const due = row.backlog && row.backlog - (row.scheduled ?? 0);
   return card(row, {
     id: `source-${row.name}`,
     title: row.name,
@@ -46,15 +54,15 @@ function source(row) {
     figures: {
       Relayed: count(row.relayed),
       Refused: count(row.refused),
-      Backlog: count(row.backlog),
-      Oldest: duration(row.backlog ? row.oldest_s : null),
+      Backlog: count(due),
+      Oldest: duration(due ? row.oldest_s : null),
     },
-    notes: row.refused_rows.length > 0 && table(row.refused_rows, {
+    notes: [scheduled(row, plural(row.scheduled, "row")), row.refused_rows.length > 0 && table(row.refused_rows, {
       "Refused row": (each) => `#${each.id}`,
       Command: (each) => code(each.operation_id),
       Lane: (each) => code(each.lane),
       "Error.wide": (each) => shorten(each.error),
-    }),
+    })],
   });
 }
 

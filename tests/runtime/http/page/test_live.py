@@ -8,6 +8,7 @@ import pytest_asyncio
 from playwright.async_api import expect
 from prometheus_client.parser import text_string_to_metric_families
 
+from fencepost import Command, Wait
 from fencepost.jepsen.cluster.local import node_command
 from fencepost.raft.core.errors import LeaseLost
 
@@ -215,3 +216,16 @@ stage.Stage._healthy = lambda self: sorted(healthy(self), key=lambda node: not l
         if demo.returncode is None:
             demo.kill()
             await demo.communicate()
+
+
+async def test_scheduled_commands_have_their_own_tab_and_due_time(page, site):
+    reminder = Command("reminder", "mail", "send", "", b"{}", not_before_ns=4_070_952_000 * 10**9)
+    await site.client.submit(reminder, wait=Wait.COMMITTED)
+    await visit(page, site, "cluster")
+    await shows(page, "1 command scheduled. The next is due at 2099-01-01")
+    await page.get_by_role("link", name="1 command", exact=True).click()
+    await shows(page, "scheduled for 2099-01-01", ".list")
+    await page.get_by_role("link", name="pending").click()
+    await shows(page, "always-in-doubt", ".list")
+    await expect(page.locator(".list")).not_to_contain_text("reminder")
+    await site.client.cancel("reminder")
