@@ -30,7 +30,7 @@ class SourceHealth:
             state = HealthState.FAILING
             if errors:
                 tracker.note_error(*progress.failure, now_ns)
-        elif trouble := survey and _trouble(survey, progress.holding):
+        elif trouble := _trouble(survey, progress.holding):
             state = HealthState.DEGRADED
             if trouble[0] != tracker.last_error:
                 tracker.note_error(*trouble, now_ns)
@@ -44,9 +44,10 @@ class SourceHealth:
         return health
 
 
-def _trouble(survey: Survey, holding: str) -> tuple[str, str] | None:
-    if holding and survey.backlog > survey.scheduled + survey.refused:
+def _trouble(survey: Survey | None, holding: str) -> tuple[str, str] | None:
+    # The application may have deleted the rows that were held back.
+    if holding and (not survey or survey.backlog > survey.scheduled + survey.refused):
         return f"due rows wait in the table, because {holding}", HOLDING_REMEDY
-    for row_id, *_, error in survey.refused_rows:
+    for row_id, *_, error in survey.refused_rows if survey else ():
         return f"row {row_id} was refused: {error}".encode("utf-8", "backslashreplace").decode(), REFUSED_REMEDY
     return None
