@@ -20,6 +20,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from operator import attrgetter
 
 from ..backoff import backoff
 from ..core.command_state import CommandState
@@ -39,6 +40,8 @@ HOLD_MAX_NS = 60 * SECOND
 """The longest that ``Retry-After`` holds an effect. A longer delay may concern only some customers."""
 STRIKES = 3
 """A command is blamed for an apparent outage once it has caused this many, alone, while others were answered."""
+
+_EFFECT, _ERROR = attrgetter("effect"), attrgetter("error")
 
 
 @dataclass(slots=True)
@@ -77,8 +80,8 @@ class Breakers:
         """Like ``_Breaker.probed_ns``, for all effects. It makes the effects of a target that is down share probes."""
         self._wanted: CommandRecord | None = None
         self._side_is_next = False
-        self._side_calls: list[CommandRecord] = []
-        """The first command of each call that was taken from a side line and may still be running."""
+        self._side_calls: list[tuple[SideLine, CommandRecord]] = []
+        """The line and the first command of each call that is likely to fail and may still be running."""
 
     def take(self, queue: DispatchQueue, limit: int, concurrency: int, now_ns: int) -> list[CommandRecord]:
         """The commands for the next call, at most ``limit``. If there are none, :meth:`due_ns` says when to ask."""
@@ -100,7 +103,7 @@ class Breakers:
         alone = is_probe or 0 < breaker.alone_from <= line.attempts
         commands = queue.take(1 if alone else limit, self._line_of, line, newest=newest)
         if commands and self._is_suspect(line):
-            self._side_calls.append(commands[0])
+            self._side_calls.append((line, commands[0]))
         if commands and is_probe:
             breaker.probes += 1
             breaker.probed_ns = self._probed_ns = now_ns
@@ -136,8 +139,19 @@ class Breakers:
         """Calls that are likely to fail leave a quarter of the calls free, and at least one if there are several."""
         most = max(1, concurrency * 3 // 4)
         if len(self._side_calls) >= most:
-            self._side_calls = [each for each in self._side_calls if queue.is_taken(each)]
-        return [line for line in queue.side_lines if len(self._side_calls) < most or not self._is_suspect(line)]
+            self._side_calls = [each for each in self._side_calls if queue.is_taken(each[1])]
+        if len(self._side_calls) < most:
+            return list(queue.side_lines)
+        # These calls may hang for long. So each other effect still gets one call, and so does a first attempt at an
+        # effect that has only retries running, unless that is the last call.
+        effects = {line.effect for line, _ in self._side_calls}
+        is_last = len(self._side_calls) + 1 >= concurrency
+        untried = {line.effect for line, _ in self._side_calls if line.attempts <= 0 or is_last}
+        return [
+            line
+            for line in queue.side_lines
+            if not self._is_suspect(line) or line.effect not in (effects if line.attempts > 0 else untried)
+        ]
 
     def _is_suspect(self, line: SideLine) -> bool:
         return line.effect in self._breakers and (line.attempts != 0 or self._breakers[line.effect].is_open)
@@ -164,12 +178,15 @@ class Breakers:
         self, commands: Sequence[CommandRecord], outcomes: Sequence[AttemptOutcome], now_ns: int, *, naked: bool
     ) -> None:
         """Record the outcomes of a call. It counts once for each effect, however many commands it had."""
-        pairs = list(zip(commands, outcomes, strict=True))
-        counted = {command.effect for command, outcome in pairs if outcome.status in ANSWERED}
-        for effect in sorted(counted):
+        if not self._breakers and outcomes[0].status in ANSWERED and not any(map(_ERROR, outcomes)):
+            for effect in set(map(_EFFECT, commands)):  # This is the common case, so it is kept cheap.
+                self._answered_ns[effect] = now_ns
+            return
+        counted = {each.effect for each, outcome in zip(commands, outcomes, strict=True) if outcome.status in ANSWERED}
+        for effect in counted:
             self._answered(effect, now_ns)
-        for command, outcome in pairs:
-            if outcome.error and is_transient_failure(outcome):
+        for command, outcome in zip(commands, outcomes, strict=True):
+            if is_transient_failure(outcome):
                 self._breakers[command.effect].failed_ns = now_ns
                 if command.effect not in counted and not self._answered_since_failure(command):
                     counted.add(command.effect)

@@ -210,6 +210,19 @@ def test_probes_that_time_out_leave_calls_for_other_effects(concurrency, longest
     assert max(target.wait_of("mail") for _ in range(40)) <= longest_s
 
 
+@pytest.mark.parametrize(("concurrency", "effect", "backlog"), [(16, "mail", 500), (2, "mail", 500), (8, "text", 8)])
+def test_probes_that_hang_keep_no_likelier_command_from_being_probed(concurrency, effect, backlog):
+    target = Target(concurrency=concurrency)
+    target.submit("bad", backlog, "text")
+    target.run(1)
+    target.failure_ns = 90 * S
+    target.run(40)
+    target.failure_ns = 10 * MS
+    target.submit("bad", 1, effect)
+    target.run(0.1)
+    assert target.wait_of(effect) < 1
+
+
 @pytest.mark.parametrize("place", [0, 500, 1000])
 def test_command_among_failing_ones_runs_at_once_if_the_target_has_lately_answered(place):
     target = Target()
