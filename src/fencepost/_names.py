@@ -27,6 +27,7 @@ from .raft.core.errors import (
     DuplicateGeneration as DuplicateGeneration,
     FenceError as FenceError,
     FencepostError as FencepostError,
+    FieldUnknown as FieldUnknown,
     HandshakeRefused as HandshakeRefused,
     LeadershipLost as LeadershipLost,
     LeaseLost as LeaseLost,
