@@ -273,7 +273,7 @@ def _check(value: Any, path: Path = ()) -> None:
 
 def _check_depth(value: Any) -> None:
     """Check only the depth of parsed JSON, level by level. This is many times as fast as :func:`_check`."""
-    level = [[value]]
+    level: list[Any] = [[value]]
     for _ in range(DEPTH_MAX + 1):
         members = chain.from_iterable(each.values() if isinstance(each, dict) else each for each in level if each)
         level = [each for each in members if type(each) in (dict, list)]

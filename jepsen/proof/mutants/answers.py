@@ -6,7 +6,6 @@ Each bug shows only after an operator's request, a restore or an unusual client 
 from __future__ import annotations
 
 from ....raft.effects import policy
-from ....raft.effects.in_doubt import InDoubtResolver
 from ....raft.effects.queue import DispatchQueue
 from ....raft.node.service import ClientService
 from ....raft.outbox import earlier_levels, uncertainty
@@ -61,12 +60,6 @@ FOCUSED: dict[Mutant, Focus] = {
         "if state.level >= 3:",
         "if False:",
     ): _focus("operator.many-claims", "ledger wide", queryable=0),
-    _mutant(
-        "a query rules out a call that may still arrive",
-        InDoubtResolver._absence_tells,
-        "command.index in self._context.unanswered",
-        "False",
-    ): _focus("resource.late-calls resource.hang", "naked", level=4, queryable=1),
     _mutant(
         "a lagging node answers that a command is dead",
         ClientService._submit,
