@@ -1,8 +1,8 @@
 """Waiting, at the start of a server, for what may be right a moment later.
 
 The process that is being replaced may still hold the directory and the ports, and an agent may not have written a
-secret or a certificate yet. So the start waits for a while. If a port or a file is still unavailable after that, the
-process exits with code 1, after which a supervisor starts it again.
+secret or a certificate yet. A new node's directory may still await ``node init``. So the start waits for a while. If a
+port or a file is still unavailable after that, the process exits with code 1, after which a supervisor starts it again.
 """
 
 from __future__ import annotations

@@ -139,6 +139,7 @@ class History:
     def _exclude(self, reason: str) -> None:
         if not self.excluded:
             self.excluded = reason
+            self._conflicts.clear()
             self._changed(True)
             self.log_exclusion()
 
