@@ -78,6 +78,10 @@ KINDS: dict[str, tuple[str, str]] = {
         "`lines`, `submitted`, a count per outcome, `conflicts`, `resumed`, `stopped`, `problems`, "
         "`reroutes` (switches between nodes), `longest_reroute_s`",
     ),
+    "BulkCheck": (
+        "`submit --bulk --dry-run`",
+        "`lines`, `valid`, `repeated`, `refused`, `conflicts`, `stopped`, `problems`",
+    ),
     "BulkProgress": ("`submit --bulk`, stderr", "`ended`, `total`, a count per outcome"),
     "OperationId": ("`submit`, stderr", "`id`, before anything is sent"),
     "Command": ("`command show`", "the command, its `payload`, `waiting_reason`, and with `--history` its `history`"),

@@ -77,7 +77,7 @@ MAY_IMPORT: dict[str, frozenset[str]] = {
         {"raft.api", "raft.coordination", "raft.outbox", "raft.core", "raft.ports", "raft.measures", "raft.principal"}
     ),
     "raft.effects": frozenset({"raft.api", "raft.outbox", "raft.core", "raft.ports", "raft.measures", "raft.handlers"}),
-    "storage": frozenset({"raft.core", "raft.ports"}),
+    "storage": frozenset({"raft.core", "raft.ports", "raft.measures"}),
     "transport": frozenset(
         {"raft.api", "raft.coordination", "raft.core", "raft.ports", "raft.outbox", "raft.principal"}
     ),

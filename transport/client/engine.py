@@ -22,7 +22,6 @@ from typing import TYPE_CHECKING, Any
 from ...raft.backoff import backoff
 from ...raft.core.errors import FencepostError, Outcome
 from ...raft.metadata import METADATA_LEVEL
-from ...raft.outbox.record import TERMINAL
 from ...raft.ports import Answer, AnswerStatus, Wait
 from ...raft.ports.clients import COMMIT_NOTICE, DONE_WITH_NOTICE, NOTICE_LEVEL
 from ..alarm import NEVER, Alarm
@@ -396,4 +395,4 @@ class Engine:
 
 
 def _lacks_outcome(request: Request, answer: Answer) -> bool:
-    return request.wait == _UNTIL_DONE and not request.proposal and not answer.code and answer.state not in TERMINAL
+    return request.wait == _UNTIL_DONE and not request.proposal and not answer.code and answer.state != "succeeded"

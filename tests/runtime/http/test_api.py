@@ -3,8 +3,6 @@
 import asyncio
 import gzip
 import json
-import sqlite3
-from contextlib import closing
 from urllib.parse import quote
 
 import pytest
@@ -17,18 +15,13 @@ from fencepost.transport.http import connection as http_connection
 
 from ...own_network import in_own_network
 from ...waiting import eventually_async
-from .world import CREDIT, JSON, WAITS, batch, events_until, problem, single_node, submit
+from .world import CREDIT, JSON, WAITS, batch, events_until, ledger, problem, single_node, submit
 
 
 @pytest_asyncio.fixture
 async def http(tmp_path):
     async with single_node(tmp_path) as client:
         yield client
-
-
-def ledger(http):
-    with closing(sqlite3.connect(http.cluster.folder / "ledger.db")) as database:
-        return [cents for (cents,) in database.execute("SELECT cents FROM entries")]
 
 
 async def reaches(http, key, state):

@@ -7,8 +7,7 @@ import pytest
 from fencepost import Command, Wait
 
 from . import world
-from .test_api import ledger
-from .world import CREDIT, batch, single_node
+from .world import CREDIT, batch, ledger, single_node
 
 CENTS = list(range(1, 31))
 

@@ -3,8 +3,9 @@
 import asyncio
 import json
 import secrets
+import sqlite3
 import ssl
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 
 import httpx
 
@@ -85,6 +86,11 @@ async def ready(http):
         return (await http.get("readyz")).is_success
 
     await eventually_async(look, within_s=30, what="readiness")
+
+
+def ledger(http):
+    with closing(sqlite3.connect(http.cluster.folder / "ledger.db")) as database:
+        return [cents for (cents,) in database.execute("SELECT cents FROM entries")]
 
 
 def submit(http, key, command=CREDIT, **query):
