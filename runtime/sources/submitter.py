@@ -15,6 +15,8 @@ from ..connection import LocalConnection
 from .table import Row
 from .window import Window
 
+_WAIT_S, _WAITS_MAX = 0.05, 5
+
 
 class Submission(NamedTuple):
     command: Command
@@ -44,6 +46,7 @@ class BatchSubmitter:
         The rows are appended to the log together and in order. A failure can therefore lose only the last rows, and
         resubmitting the batch preserves the order.
         """
+        await self._wait_for_room([each.command for _, each in batch if isinstance(each, Submission)])
         if not self._leading():
             return None
         outcome, now_ns = Outcome([], []), self.now_ns()
@@ -91,6 +94,15 @@ class BatchSubmitter:
                 busy.add((row.resource, row.lane))
                 self.window.hold(by_id[row.operation_id], now_ns, answer.detail)
         return outcome
+
+    async def _wait_for_room(self, commands: list[Command]) -> None:
+        """Wait briefly while a busy resource makes room. A pause costs more, since reads must scan past its rows."""
+        excess = len(commands) + 1
+        for _ in range(_WAITS_MAX):
+            before, excess = excess, self.window.excess(commands, self.now_ns())
+            if not 0 < excess < before:
+                return
+            await asyncio.sleep(_WAIT_S)
 
     async def resume(self, anyway: bool) -> bool:
         return self.window.resume(self.now_ns(), anyway=anyway)

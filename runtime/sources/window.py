@@ -9,6 +9,8 @@ each lane starts with a small limit that grows as the lane finishes commands, as
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from ...raft.core.options import SECOND
 from ...raft.node.admission import Admission
 from ...raft.outbox.backlog import load_of
@@ -67,6 +69,13 @@ class Window:
             return True
         loads[resource] = total
         return False
+
+    def excess(self, commands: Iterable[Command], now_ns: int) -> int:
+        """How many due commands of a batch would not be admitted now. Changes nothing."""
+        trial, loads = Window(self._admission), dict[str, int]()
+        trial._grown = self._grown
+        due = (each for each in commands if each.not_before_ns <= now_ns)
+        return sum(not trial.admits(each, loads, now_ns, more=False) for each in due)
 
     def hold(self, command: Command, now_ns: int, reason: str) -> None:
         """Skip the rows of the command's resource: all of them if it is due, and otherwise the scheduled ones."""

@@ -76,6 +76,12 @@ def test_new_leader_relays_nothing_while_unfinished_commands_are_at_the_limit(cl
     assert cluster.relay(rows[-100:], **times) == 0
 
 
+def test_counting_the_rows_that_do_not_fit_pauses_nothing(cluster):
+    cluster.relay(["stuck"] * 1995)
+    rows = [Command("", "cards", "charge", "stuck", b"{}", time) for time in [0] * 8 + [NEXT_WEEK]]
+    assert (cluster.window.excess(rows, NOW), cluster.window.skipped) == (3, Skipped([], []))
+
+
 def test_a_long_lane_that_was_submitted_directly_leaves_room_for_other_lanes(cluster):
     for _ in range(30_000):
         cluster.commit(Command("", "cards", "charge", "stuck", b"{}"))
