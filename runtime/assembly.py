@@ -352,6 +352,7 @@ class WiredNode:
             readiness=self.readiness,
             sources=lambda: self.sources.status(),
             now_ns=effects.shown_time_ns,
+            lacks_effect=effects.lacks_effect,
             waiting_reason=effects.waiting_reason,
             explanation=effects.explanation,
             earliest_try_ns=effects.earliest_try_ns,

@@ -31,6 +31,7 @@ from ...raft.outbox.codec import (
 from ...raft.outbox.operation_id import time_in_id_ns
 from ...raft.outbox.record import FINAL, CommandRecord
 from ...raft.outbox.transitions import AttemptVerdict, Finding
+from ...raft.outbox.uncertainty import LOOKED_AHEAD
 from .ledger import Ledger
 from .observed import ObservedNode
 from .property import Property
@@ -371,12 +372,20 @@ def _after_cancel(replay: Replay, entry: Entry, made: Cancel, operation: Command
     # product makes use of that from feature level 3.
     since = was.token.term if was.token and level >= 4 else operation.term
     inactive = level >= 3 and _active_token(replay, operation.resource).term < since
-    if heard and (timed or of_this_leader or inactive):
+    behind = level >= 4 and not was.attempt and _is_behind_scheduled(replay, operation)
+    if heard and (timed or of_this_leader or inactive or behind):
         return cancelled
     if level >= 4:
         return doubtful
     behind_the_fence = was.token is None or was.token < made.token
     return cancelled if made.absent and behind_the_fence else unwanted
+
+
+def _is_behind_scheduled(replay: Replay, operation: CommandRecord) -> bool:
+    """Whether a scheduled command that was never dispatched comes earlier in the lane."""
+    first = list(replay.machine.pending[operation.resource].values())[:LOOKED_AHEAD]
+    ahead = [each for each in first if each.lane == operation.lane and each.lane_position < operation.lane_position]
+    return bool(operation.lane) and any(each.not_before_ns > each.submitted_ns and not each.attempt for each in ahead)
 
 
 def _is_open_to(made: Resolve, was: RuleState) -> bool:

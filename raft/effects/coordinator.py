@@ -306,6 +306,11 @@ class EffectsCoordinator:
         managed = self._managed.get(name)
         return None if managed is None else managed.definition.dispatch.limits
 
+    def lacks_effect(self, command: CommandRecord) -> bool:
+        """Whether this node defines the command's resource, but not its effect."""
+        managed = self._managed.get(command.resource)
+        return managed is not None and command.effect not in managed.resource.effects
+
     def has_resource(self, name: str) -> bool:
         return name in self._managed
 

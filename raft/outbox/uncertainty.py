@@ -6,7 +6,7 @@ Cancel, expiry, redrive, the dispatcher and the replies to clients all use :func
 from __future__ import annotations
 
 from enum import IntEnum
-from itertools import pairwise
+from itertools import islice, pairwise, takewhile
 from typing import NamedTuple
 
 from ..core.command_state import CommandState
@@ -21,6 +21,9 @@ from .transitions import TRANSITIONS, Trigger
 
 UNRECORDED = "an attempt may have been applied without a record, for example before a restore"
 """The history note of a command that may have run without a record. It is replicated, so it cannot be reworded."""
+
+LOOKED_AHEAD = 256
+"""How many unfinished commands are searched for a scheduled one. Cancel entries depend on it, so it cannot change."""
 
 _MARKABLE = TRANSITIONS[Trigger.UNCERTAIN]
 
@@ -105,7 +108,18 @@ def may_have_been_applied(
         fenced = earlier_levels.is_fenced(state, command) or earlier_levels.was_fenced(state, command)
     else:
         fenced = state.fenced_terms.get(command.resource, 0) >= last_term
-    return Doubt.EARLIER_LEADER if fenced else Doubt.NONE
+    return Doubt.EARLIER_LEADER if fenced and not _is_behind_scheduled(state, command) else Doubt.NONE
+
+
+def _is_behind_scheduled(state: OutboxState, command: CommandRecord) -> bool:
+    """Whether the command's lane has not got past a scheduled command, whose attempts are all on record."""
+    backlog = state.backlogs.get(command.resource)
+    if not command.lane or command.attempt or backlog is None or not backlog.scheduled:
+        return False
+    ahead = takewhile(lambda each: each is not command, islice(state.pending[command.resource].values(), LOOKED_AHEAD))
+    return any(
+        each.lane == command.lane and each.not_before_ns > each.submitted_ns and not each.attempt for each in ahead
+    )
 
 
 def _may_have_been_redriven(command: CommandRecord, start: IncarnationStart) -> bool:

@@ -35,7 +35,7 @@ from ...outbox.listing import Filter, scan
 from ...outbox.machine import OutboxMachine
 from ...outbox.record import TERMINAL, CommandRecord
 from ...outbox.revival import may_be_revived
-from ...outbox.uncertainty import incarnation_start, may_have_been_applied
+from ...outbox.uncertainty import Doubt, incarnation_start, may_have_been_applied
 from ...values import json_or_text
 from ..loop import RaftLoop
 
@@ -67,6 +67,7 @@ class NodeQueries:
     readiness: Callable[[dict[str, api.ResourceStatus]], dict[str, api.Check]]
     """Returns the readiness checks, given the resources' statuses as ``resources`` returns them."""
     now_ns: Callable[[], int]
+    lacks_effect: Callable[[CommandRecord], bool]
     waiting_reason: Callable[[CommandRecord], str]
     explanation: Callable[[CommandRecord], str]
     earliest_try_ns: Callable[[CommandRecord], int | None]
@@ -279,7 +280,11 @@ class NodeQueries:
     def _may_have_been_applied(self, command: CommandRecord) -> bool:
         term = self.loop.raft.current_term
         start = incarnation_start(self.machine, self.incarnation, term, self.loop.cluster_time_ns())
-        return bool(may_have_been_applied(self.machine, command, term, start))
+        doubt = may_have_been_applied(self.machine, command, term, start)
+        if self.machine.level < 4 and doubt is Doubt.EARLIER_LEADER and not command.attempt:
+            # Earlier releases show a command with an unknown effect as never started, and their clusters keep that.
+            return not self.lacks_effect(command)
+        return bool(doubt)
 
     @serves(ListCommands)
     def command_list(self, request: ListCommands) -> CommandPage:

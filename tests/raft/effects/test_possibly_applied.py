@@ -136,13 +136,14 @@ def test_operator_can_resolve_a_waiting_command_whose_resource_was_removed(level
         assert world.reply(new, "command.resolve", id="a", **FAILED)["state"] == "dead"
 
 
-def test_command_may_have_been_applied_although_the_new_leader_lacks_its_effect():
+def test_command_may_have_been_applied_although_the_new_leader_lacks_its_effect(level):
     with World() as world:
         old = world.active_leader()
         world.submit(old, "a", effect="renamed", wait=Wait.COMMITTED)
         world.until(lambda: "a" in old.machine.commands)
         assert not world.reply(old, "command.get", id="a")["may_have_been_applied"]
-        assert world.reply(fail_over(world, old), "command.get", id="a")["may_have_been_applied"]
+        new = fail_over(world, old)
+        assert world.reply(new, "command.get", id="a")["may_have_been_applied"] is (new.machine.level >= 4)
 
 
 @pytest.mark.parametrize(

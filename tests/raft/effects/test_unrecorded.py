@@ -237,3 +237,21 @@ def test_restored_command_is_in_doubt_if_a_faster_clock_could_have_made_it_due(l
         new = lose_the_next_seconds(world)
         world.reply(new, "cluster.upgrade")
         world.until(lambda: new.record("a").state == "in-doubt")
+
+
+def test_after_a_failover_only_commands_that_could_start_may_have_been_applied():
+    with World() as world:
+        old = world.lead("n1")
+        world.reply(old, "resource.pause", name="ledger")
+        world.submit(old, "due", lane="k")
+        scheduled = Command("scheduled", "ledger", "credit", "k", b"{}", old.loop.cluster_time_ns() + 600 * S)
+        old.process.loop.call_soon(old.service.submit, world.connection, [SubmitRequest(900, 1, encode(scheduled))])
+        world.submit(old, "behind", lane="k")
+        world.until(lambda: "behind" in old.machine.commands)
+        world.settle_log()
+        world.kill("n1")
+        new = world.active_leader()
+        names = ("due", "scheduled", "behind")
+        assert [name for name in names if world.reply(new, "command.get", id=name)["may_have_been_applied"]] == ["due"]
+        did = [world.reply(new, "command.cancel", id=name)["did"] for name in reversed(names)]
+        assert did == ["cancelled", "cancelled", "requested"]
