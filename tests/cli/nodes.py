@@ -24,6 +24,8 @@ from fencepost.runtime.config_file import load
 from fencepost.runtime.extensions import Extensions
 from fencepost.runtime.node import Server
 
+from ..in_process import start
+
 CLUSTER = "c-test"
 THREE = ("n1", "n2", "n3")
 TOKEN = {"incarnation": "1", "term": "1"}
@@ -137,15 +139,13 @@ class Cluster:
         self._run(poll())
 
     def start(self, *names: str) -> None:
-        async def start(name: str) -> None:
-            parts = self._parts() if self._handlers else None
-            node = self.nodes[name] = Server(load(self.folder / f"{name}.toml"), extensions=parts)
-            handler = node.gate.handler
-            node.gate.handler = lambda *caller: _Tapped(self.tap, name, handler(*caller))
-            await node.start()
-
         for name in names:
-            self._run(start(name))
+            configuration, parts = load(self.folder / f"{name}.toml"), self._parts() if self._handlers else None
+            self.nodes[name] = self._run(start(configuration, campaign=False, extensions=parts, prepare=self._tap))
+
+    def _tap(self, node: Server) -> None:
+        handler = node.gate.handler
+        node.gate.handler = lambda *caller: _Tapped(self.tap, node.configuration.node.id, handler(*caller))
 
     def stop(self, *names: str) -> None:
         for name in names:

@@ -12,8 +12,8 @@ from fencepost.cli.commands.member_file import shared_tables
 from fencepost.raft.core.errors import ConfigurationError
 from fencepost.runtime.cluster_files import node_tables
 from fencepost.runtime.config_file import load
-from fencepost.runtime.node import Server
 
+from ..in_process import running
 from ..runtime.config_helpers import GOOD, LEDGER
 from ..runtime.http.world import single_node
 from .nodes import Cluster, unused_address
@@ -159,11 +159,7 @@ async def test_a_restored_node_is_named_where_it_listens_now(tmp_path):
     assert (await asyncio.to_thread(run, *restore, "--nodes", "n1=127.0.0.1:7001")).exit_code == 0
     peer, client = unused_address(), unused_address()
     file = like(tmp_path, node_tables(http.cluster.cluster_id, "n1", peer, client, {}))
-    node = Server(load(file))
-    try:
-        await node.start()
+    async with running(load(file), campaign=False):
         words = ("member", "config", "n2", "127.0.0.1:7002", "--like", str(file), "--out", str(tmp_path / "n2.toml"))
         assert (await asyncio.to_thread(run, *words, "--endpoints", client)).exit_code == 0
-    finally:
-        await node.close()
     assert load(tmp_path / "n2.toml").peers == {"n1": peer}

@@ -17,7 +17,7 @@ from fencepost.resources.postgres.settings import Settings
 from fencepost.resources.sqlite import connection as sqlite_connection
 from fencepost.runtime.definitions import check_definitions
 
-from ..runtime.server_resources_helpers import configured
+from ..in_process import configured
 from ..servers.postgres import postgres, postgres_server
 from .sql_databases import db, lite, pg
 from .subjects import SqliteSubject, attempt, token

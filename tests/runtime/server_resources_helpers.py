@@ -4,56 +4,37 @@ from __future__ import annotations
 
 import asyncio
 import os
-from pathlib import Path
 from typing import Any
 
-from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.raft.api.method import to_wire
 from fencepost.raft.outbox.codec import Command
 from fencepost.resources.common.audit import check_ledger
 from fencepost.runtime.config import NodeConfiguration
-from fencepost.runtime.config_file import load
-from fencepost.runtime.node import Server
 from fencepost.transport.client.api import Client
 
+from ..in_process import running
 from ..waiting import eventually_async
-
-
-def configured(folder: Path, resource: str) -> NodeConfiguration:
-    peer = free_peer_addresses(["n1"])["n1"]
-    host, _, port = peer.rpartition(":")
-    path = folder / "n1.toml"
-    path.write_text(
-        f'[cluster]\nid = "alone"\n[node]\nid = "n1"\ndata_dir = "n1"\npeer = "{peer}"\n'
-        f'client = "{host}:{int(port) + 100}"\n[raft]\nheartbeat = "20ms"\nelection_timeout = "200ms"\n[peers]\n'
-        + resource
-    )
-    return load(path)
 
 
 async def submit_all(configuration: NodeConfiguration) -> dict[str, Any]:
     """Submit a hundred commands in ten lanes, and return the resource's status afterwards."""
-    node = Server(configuration)
-    try:
-        await node.start()
-        async with Client([configuration.node.client]) as client:
-            commands = [
-                Command(f"op{index}", "ledger", "credit", f"lane{index % 10}", b'{"account":"a","cents":1}')
-                for index in range(100)
-            ]
-            for answer in await asyncio.gather(*(client.submit(command, timeout_s=30) for command in commands)):
-                assert answer.state == "succeeded"
+    async with running(configuration) as node, Client([configuration.node.client]) as client:
+        commands = [
+            Command(f"op{index}", "ledger", "credit", f"lane{index % 10}", b'{"account":"a","cents":1}')
+            for index in range(100)
+        ]
+        for answer in await asyncio.gather(*(client.submit(command, timeout_s=30) for command in commands)):
+            assert answer.state == "succeeded"
 
-            settings = configuration.resources["ledger"]
-            if "read_ledger" in vars(type(settings)):
-                ledger = await settings.read_ledger(os.environ)
-                assert (len(ledger.operations), check_ledger(ledger)) == (100, [])
+        settings = configuration.resources["ledger"]
+        if "read_ledger" in vars(type(settings)):
+            ledger = await settings.read_ledger(os.environ)
+            assert (len(ledger.operations), check_ledger(ledger)) == (100, [])
 
-            async def active() -> dict[str, Any] | None:
-                status: dict[str, Any] = to_wire(node.effects.status()["ledger"])
-                return status if status["activation"] == "active" else None
+        async def active() -> dict[str, Any] | None:
+            status: dict[str, Any] = to_wire(node.effects.status()["ledger"])
+            return status if status["activation"] == "active" else None
 
-            return await eventually_async(active, within_s=5, what="the resource is active")
-    finally:
+        status = await eventually_async(active, within_s=5, what="the resource is active")
         await node.drain()
-        await node.close()
+        return status

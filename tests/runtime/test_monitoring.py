@@ -17,16 +17,16 @@ from prometheus_client.parser import text_string_to_metric_families
 from structlog.testing import capture_logs
 
 from fencepost.jepsen.cluster.local import free_peer_addresses
+from fencepost.jepsen.cluster.servers import free_port
 from fencepost.raft.core.errors import OperationIdExpired
 from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Wait
 from fencepost.runtime.config import NodeConfiguration
-from fencepost.runtime.config_file import load
-from fencepost.runtime.node import Server
 from fencepost.runtime.operation_ids import new_operation_id
 from fencepost.transport.client.api import Client
 
 from ..cli.running import run_json
+from ..in_process import configured, running
 from ..waiting import eventually_async
 
 LEDGER = """
@@ -38,15 +38,8 @@ effects.credit.sql = "INSERT INTO entries VALUES (:account, :cents)"
 """
 
 
-def configured(folder: Path, *, peers: str = "", node: str = "", more: str = "") -> NodeConfiguration:
-    """Configure a node with a long election timeout, so that no stall deposes it. Tests start the election."""
-    peer, client, http = free_peer_addresses(["peer", "client", "http"]).values()
-    (folder / "n1.toml").write_text(
-        f'[cluster]\nid = "alone"\n[node]\nid = "n1"\ndata_dir = "n1"\npeer = "{peer}"\nclient = "{client}"\n'
-        f'http = "{http}"\n{node}\n[raft]\nheartbeat = "20ms"\nelection_timeout = "30s"\n[peers]\n{peers}\n'
-        f"{LEDGER}{more}"
-    )
-    return load(folder / "n1.toml")
+def monitored(folder: Path, more: str = "", **settings: Any) -> NodeConfiguration:
+    return configured(folder, LEDGER + more, http=f"127.0.0.1:{free_port()}", **settings)
 
 
 def credit(operation_id: str, cents: int = 1) -> Command:
@@ -64,38 +57,33 @@ def samples(text: str) -> dict[tuple[str, tuple[str, ...]], float]:
 
 @pytest.mark.requirement(66, 70, 95, 96, 99, 100)
 async def test_leader_is_ready_and_reports_metrics(tmp_path: Path) -> None:
-    configuration = configured(tmp_path)
-    node = Server(configuration)
+    configuration = monitored(tmp_path)
     with capture_logs() as logs:
-        try:
-            await node.start()
-            node.loop.campaign()
-            async with (
-                Client([configuration.node.client]) as client,
-                httpx.AsyncClient(base_url=f"http://{configuration.node.http}", trust_env=False) as http,
-            ):
+        async with (
+            running(configuration) as node,
+            Client([configuration.node.client]) as client,
+            httpx.AsyncClient(base_url=f"http://{configuration.node.http}", trust_env=False) as http,
+        ):
 
-                async def ready() -> object:
-                    return (await http.get("/readyz")).status_code == 200
+            async def ready() -> object:
+                return (await http.get("/readyz")).status_code == 200
 
-                await eventually_async(ready, within_s=10, what="/readyz")
-                leader = await http.get("/leader")
-                assert leader.json() == {"leader": "n1", "term": 1, "address": configuration.node.client}
-                assert (await http.get("/readyz/resource.ledger")).json()["ready"] is True
-                await client.submit(credit("good"), wait=Wait.DONE)
-                assert (await client.submit(credit("good"), wait=Wait.DONE)).replayed
-                bad = await client.submit(credit("bad", 0), wait=Wait.DONE)
-                assert bad.state == "failed"
-                for name in ("misspelt", "made-up"):
-                    await client.submit(credit(name)._replace(resource=name), wait=Wait.COMMITTED)
-                scraped = samples((await http.get("/metrics")).text)
-                # A draining node is not ready, although it leads and its resources are active.
-                node.service.stop_admitting()
-                leaving = await http.get("/readyz")
-                assert leaving.status_code == 503
-                assert [name for name, each in leaving.json()["checks"].items() if not each["ok"]] == ["admitting"]
-        finally:
-            await node.close()
+            await eventually_async(ready, within_s=10, what="/readyz")
+            leader = await http.get("/leader")
+            assert leader.json() == {"leader": "n1", "term": 1, "address": configuration.node.client}
+            assert (await http.get("/readyz/resource.ledger")).json()["ready"] is True
+            await client.submit(credit("good"), wait=Wait.DONE)
+            assert (await client.submit(credit("good"), wait=Wait.DONE)).replayed
+            bad = await client.submit(credit("bad", 0), wait=Wait.DONE)
+            assert bad.state == "failed"
+            for name in ("misspelt", "made-up"):
+                await client.submit(credit(name)._replace(resource=name), wait=Wait.COMMITTED)
+            scraped = samples((await http.get("/metrics")).text)
+            # A draining node is not ready, although it leads and its resources are active.
+            node.service.stop_admitting()
+            leaving = await http.get("/readyz")
+            assert leaving.status_code == 503
+            assert [name for name, each in leaving.json()["checks"].items() if not each["ok"]] == ["admitting"]
     assert scraped["fencepost_role", ("leader",)] == 1
     assert scraped["fencepost_role", ("follower",)] == 0
     assert scraped["fencepost_term", ()] == 1
@@ -150,114 +138,94 @@ def check_line(line: Mapping[str, Any]) -> tuple[str, str, str]:
 @pytest.mark.requirement(66)
 async def test_node_without_quorum_is_live_but_not_ready(tmp_path: Path) -> None:
     others = free_peer_addresses(["n2", "n3"])
-    configuration = configured(tmp_path, peers="\n".join(f'{name} = "{each}"' for name, each in others.items()))
-    node = Server(configuration)
-    try:
-        await node.start()
-        node.loop.campaign()
-        async with httpx.AsyncClient(base_url=f"http://{configuration.node.http}", trust_env=False) as http:
-            assert (await http.get("/livez")).status_code == 200
-            ready = await http.get("/readyz")
-            assert (ready.status_code, ready.headers["content-type"]) == (503, "application/problem+json")
-            assert ready.json()["checks"]["leader"]["ok"] is False
-            assert (await http.get("/leader")).json()["code"] == "NO_LEADER"
-            scraped = samples((await http.get("/metrics")).text)
-            assert scraped["fencepost_has_leader", ()] == 0
-            assert scraped["fencepost_peer_connected", ("n2",)] == 0
-    finally:
-        await node.close()
+    configuration = monitored(tmp_path, peers=others)
+    async with (
+        running(configuration),
+        httpx.AsyncClient(base_url=f"http://{configuration.node.http}", trust_env=False) as http,
+    ):
+        assert (await http.get("/livez")).status_code == 200
+        ready = await http.get("/readyz")
+        assert (ready.status_code, ready.headers["content-type"]) == (503, "application/problem+json")
+        assert ready.json()["checks"]["leader"]["ok"] is False
+        assert (await http.get("/leader")).json()["code"] == "NO_LEADER"
+        scraped = samples((await http.get("/metrics")).text)
+        assert scraped["fencepost_has_leader", ()] == 0
+        assert scraped["fencepost_peer_connected", ("n2",)] == 0
 
 
 @pytest.mark.parametrize(("setting", "written"), [("unsuccessful", {"bad"}), ("none", set())])
 async def test_command_log_can_be_limited_to_failures_or_disabled(
     tmp_path: Path, setting: str, written: set[str]
 ) -> None:
-    configuration = configured(tmp_path, node=f'log_commands = "{setting}"')
-    node = Server(configuration)
+    configuration = monitored(tmp_path, log_commands=setting)
     with capture_logs() as logs:
-        try:
-            await node.start()
-            node.loop.campaign()
-            async with Client([configuration.node.client]) as client:
-                await client.submit(credit("good"), wait=Wait.DONE)
-                await client.submit(credit("bad", 0), wait=Wait.DONE)
-        finally:
-            await node.close()
+        async with running(configuration), Client([configuration.node.client]) as client:
+            await client.submit(credit("good"), wait=Wait.DONE)
+            await client.submit(credit("bad", 0), wait=Wait.DONE)
     assert {line["id"] for line in logs if line["event"] == "command finished"} == written
     assert json.dumps(logs, default=str)  # Every field can be written as JSON.
 
 
 @pytest.mark.requirement(103)
 async def test_fence_mode_is_shown_changed_and_exported(tmp_path: Path) -> None:
-    configuration = configured(tmp_path)
-    node = Server(configuration)
+    configuration = monitored(tmp_path)
     with capture_logs():  # The CLI runs in this process, so log lines must be kept out of its output.
-        await modes_of(node, configuration, tmp_path)
+        await modes_of(configuration, tmp_path)
 
 
-async def modes_of(node: Server, configuration: NodeConfiguration, tmp_path: Path) -> None:
-    try:
-        await node.start()
-        node.loop.campaign()
-        async with Client([configuration.node.client]) as client:
-            await client.submit(credit("first"), wait=Wait.DONE)
+async def modes_of(configuration: NodeConfiguration, tmp_path: Path) -> None:
+    async with running(configuration), Client([configuration.node.client]) as client:
+        await client.submit(credit("first"), wait=Wait.DONE)
 
-            async def mode(*words: str) -> tuple[int, Any]:
-                return await asyncio.to_thread(
-                    run_json, "resource", "mode", "ledger", *words, "--endpoints", configuration.node.client
-                )
+        async def mode(*words: str) -> tuple[int, Any]:
+            return await asyncio.to_thread(
+                run_json, "resource", "mode", "ledger", *words, "--endpoints", configuration.node.client
+            )
 
-            code, body = await mode()
-            assert (code, body["mode"], body["observed_ns"]) == (0, "off", None)
-            assert (await mode("enforce"))[0] == 6
-            code, body = await mode("observe")
-            assert (code, body["mode"], body["guarded"]) == (0, "observe", ["entries"])
-            with closing(sqlite3.connect(tmp_path / "ledger.db")) as beside, beside:
-                beside.execute("INSERT INTO entries VALUES ('x', 1)")
-            assert (await mode())[1]["unfenced"] == 1
-            async with httpx.AsyncClient(base_url=f"http://{configuration.node.http}", trust_env=False) as http:
-                scraped = samples((await http.get("/metrics")).text)
-            assert scraped["fencepost_fence_mode", ("observe", "ledger")] == 1
-            assert scraped["fencepost_unfenced_total", ("ledger",)] == 1
-            assert scraped["fencepost_would_reject_total", ("ledger",)] == 1
-            assert (await mode("enforce"))[0] == 6  # By default, enforcing requires a day without unfenced writes.
-            code, body = await mode("enforce", "--after", "0s")
-            assert (code, body["mode"]) == (0, "enforce")
-            with closing(sqlite3.connect(tmp_path / "ledger.db")) as beside, pytest.raises(sqlite3.IntegrityError):
-                beside.execute("INSERT INTO entries VALUES ('x', 1)")
-            assert (await client.submit(credit("second"), wait=Wait.DONE)).state == "succeeded"
-            assert (await mode("observe"))[0] == 6
-    finally:
-        await node.close()
+        code, body = await mode()
+        assert (code, body["mode"], body["observed_ns"]) == (0, "off", None)
+        assert (await mode("enforce"))[0] == 6
+        code, body = await mode("observe")
+        assert (code, body["mode"], body["guarded"]) == (0, "observe", ["entries"])
+        with closing(sqlite3.connect(tmp_path / "ledger.db")) as beside, beside:
+            beside.execute("INSERT INTO entries VALUES ('x', 1)")
+        assert (await mode())[1]["unfenced"] == 1
+        async with httpx.AsyncClient(base_url=f"http://{configuration.node.http}", trust_env=False) as http:
+            scraped = samples((await http.get("/metrics")).text)
+        assert scraped["fencepost_fence_mode", ("observe", "ledger")] == 1
+        assert scraped["fencepost_unfenced_total", ("ledger",)] == 1
+        assert scraped["fencepost_would_reject_total", ("ledger",)] == 1
+        assert (await mode("enforce"))[0] == 6  # By default, enforcing requires a day without unfenced writes.
+        code, body = await mode("enforce", "--after", "0s")
+        assert (code, body["mode"]) == (0, "enforce")
+        with closing(sqlite3.connect(tmp_path / "ledger.db")) as beside, pytest.raises(sqlite3.IntegrityError):
+            beside.execute("INSERT INTO entries VALUES ('x', 1)")
+        assert (await client.submit(credit("second"), wait=Wait.DONE)).state == "succeeded"
+        assert (await mode("observe"))[0] == 6
 
 
 async def test_retention_setting_applies_and_is_reported(tmp_path: Path) -> None:
-    configuration = configured(tmp_path, more='[outbox]\nretention = "10m"\nretention_count = 5\n')
+    configuration = monitored(tmp_path, more='[outbox]\nretention = "10m"\nretention_count = 5\n')
     assert configuration.outbox.retention_ns == 600_000_000_000
     # Bypass the file's minimum of ten minutes, to keep the test short.
     configuration = replace(configuration, outbox=replace(configuration.outbox, retention_ns=200_000_000))
-    node = Server(configuration)
     with capture_logs():
-        try:
-            await node.start()
-            node.loop.campaign()
-            async with (
-                Client([configuration.node.client]) as client,
-                httpx.AsyncClient(base_url=f"http://{configuration.node.http}", trust_env=False) as http,
-            ):
-                name = new_operation_id()
+        async with (
+            running(configuration),
+            Client([configuration.node.client]) as client,
+            httpx.AsyncClient(base_url=f"http://{configuration.node.http}", trust_env=False) as http,
+        ):
+            name = new_operation_id()
+            await client.submit(credit(name), wait=Wait.DONE)
+
+            async def forgotten() -> object:
+                return (await client.call("status", {}))["outbox"]["forgotten"]
+
+            await eventually_async(forgotten, within_s=10, what="it is forgotten")
+            status = await asyncio.to_thread(run_json, "status", "--endpoints", configuration.node.client)
+            scraped = samples((await http.get("/metrics")).text)
+            with pytest.raises(OperationIdExpired):
                 await client.submit(credit(name), wait=Wait.DONE)
-
-                async def forgotten() -> object:
-                    return (await client.call("status", {}))["outbox"]["forgotten"]
-
-                await eventually_async(forgotten, within_s=10, what="it is forgotten")
-                status = await asyncio.to_thread(run_json, "status", "--endpoints", configuration.node.client)
-                scraped = samples((await http.get("/metrics")).text)
-                with pytest.raises(OperationIdExpired):
-                    await client.submit(credit(name), wait=Wait.DONE)
-        finally:
-            await node.close()
     code, body = status
     assert code == 0
     outbox = body["outbox"]

@@ -15,11 +15,12 @@ from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.raft.core.errors import NoLeader
 from fencepost.raft.core.events import Role
 from fencepost.raft.outbox.codec import Command
-from fencepost.runtime.config import NodeConfiguration
+from fencepost.runtime.cluster_files import client_address, node_tables
 from fencepost.runtime.config_file import load
 from fencepost.runtime.node import Server
 from fencepost.transport.client.api import Client
 
+from ..in_process import configured, running, start
 from ..waiting import eventually_async
 from .elections import CALM_S, electing
 
@@ -32,18 +33,6 @@ effects.credit.sql = "INSERT INTO entries VALUES (:account, :cents)"
 """
 
 
-def configured(folder: Path, data_dir: str = "n1") -> NodeConfiguration:
-    """Configure a single node that leads once told to campaign. Its election timeout is too long to expire."""
-    peer = free_peer_addresses(["n1"])["n1"]
-    host, _, port = peer.rpartition(":")
-    path = folder / f"{data_dir}.toml"
-    path.write_text(
-        f'[cluster]\nid = "alone"\n[node]\nid = "n1"\ndata_dir = "{data_dir}"\npeer = "{peer}"\n'
-        f'client = "{host}:{int(port) + 100}"\n[raft]\nheartbeat = "20ms"\nelection_timeout = "30s"\n[peers]\n' + LEDGER
-    )
-    return load(path)
-
-
 def credit(operation_id: str) -> Command:
     return Command(operation_id, "ledger", "credit", "", b'{"account":"a","cents":1}')
 
@@ -51,26 +40,20 @@ def credit(operation_id: str) -> Command:
 @pytest.mark.scenario("S49")
 @pytest.mark.requirement(68)
 async def test_draining_leader_refuses_new_commands_and_answers_repeats(tmp_path: Path) -> None:
-    configuration = configured(tmp_path)
-    node = Server(configuration)
-    try:
-        await node.start()
-        node.loop.campaign()
-        async with Client([configuration.node.client]) as client:
-            assert not (await client.submit(credit("before"))).replayed
-            await node.drain()
-            with pytest.raises(NoLeader):
-                await client.submit(credit("after"), timeout_s=0.5)
-            assert (await client.submit(credit("before"))).replayed
-    finally:
-        await node.close()
+    configuration = configured(tmp_path, LEDGER)
+    async with running(configuration) as node, Client([configuration.node.client]) as client:
+        assert not (await client.submit(credit("before"))).replayed
+        await node.drain()
+        with pytest.raises(NoLeader):
+            await client.submit(credit("after"), timeout_s=0.5)
+        assert (await client.submit(credit("before"))).replayed
 
 
 async def test_nodes_on_copies_of_one_directory_are_different_fence_holders(tmp_path: Path) -> None:
     """Both nodes have the same node id, instance id and boot count, but a resource must still tell them apart."""
-    Server(configured(tmp_path)).directory.close()
+    Server(configured(tmp_path, LEDGER)).directory.close()
     shutil.copytree(tmp_path / "n1", tmp_path / "copy")
-    nodes = [Server(configured(tmp_path, data_dir)) for data_dir in ("n1", "copy")]
+    nodes = [Server(configured(tmp_path, LEDGER, data_dir=data_dir)) for data_dir in ("n1", "copy")]
     try:
         assert nodes[0].directory.instance_id == nodes[1].directory.instance_id
         assert nodes[0].directory.boot == nodes[1].directory.boot
@@ -93,20 +76,17 @@ class Servers:
         self.nodes: dict[str, Server] = {}
 
     def write(self, name: str, peers: Iterable[str], *, join: bool = False) -> None:
-        host, _, port = self.peers[name].rpartition(":")
-        others = "".join(f'{peer} = "{self.peers[peer]}"\n' for peer in peers if peer != name)
+        peer, known = self.peers[name], {each: self.peers[each] for each in peers}
         (self.folder / f"{name}.toml").write_text(
-            f'[cluster]\nid = "several"\njoin = {str(join).lower()}\n'
-            f'[node]\nid = "{name}"\ndata_dir = "{name}"\npeer = "{self.peers[name]}"\n'
-            f'client = "{host}:{int(port) + 100}"\n[raft]\nheartbeat = "50ms"\nelection_timeout = "{CALM_S}s"\n'
-            f'[snapshots]\nentries = 50\nretained = 10\nchunk = "1KiB"\n[storage]\nsegment = "64KiB"\n'
-            f"[peers]\n{others}" + LEDGER
+            node_tables("several", name, peer, client_address(peer), known, join=join)
+            + f'[raft]\nheartbeat = "50ms"\nelection_timeout = "{CALM_S}s"\n'
+            + '[snapshots]\nentries = 50\nretained = 10\nchunk = "1KiB"\n[storage]\nsegment = "64KiB"\n'
+            + LEDGER
         )
 
     async def start(self, *names: str) -> None:
         for name in names:
-            node = self.nodes[name] = Server(load(self.folder / f"{name}.toml"))
-            await node.start()
+            self.nodes[name] = await start(load(self.folder / f"{name}.toml"), campaign=False)
 
     async def stop(self, *names: str) -> None:
         for name in names:

@@ -17,11 +17,12 @@ from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Wait
 from fencepost.resources.common.secret_files import file_contents
 from fencepost.runtime import reload
+from fencepost.runtime.cluster_files import client_address, node_tables
 from fencepost.runtime.config_file import load
-from fencepost.runtime.node import Server
 from fencepost.runtime.sources.sqlite import SCHEMA
 from fencepost.transport.client.api import Client
 
+from ..in_process import CALM_RAFT, start
 from ..waiting import eventually_async
 
 HANDLERS = """
@@ -52,12 +53,8 @@ class Alone:
 
     def __init__(self, folder: Path, peer: str) -> None:
         self.folder = folder
-        host, _, port = peer.rpartition(":")
-        self.address = f"{host}:{int(port) + 100}"
-        self.own = (
-            f'[cluster]\nid = "alone"\n[node]\nid = "n1"\ndata_dir = "n1"\npeer = "{peer}"\nclient = "{self.address}"\n'
-            'definitions = "shared.toml"\n[raft]\nheartbeat = "20ms"\nelection_timeout = "30s"\n'
-        )
+        self.address = client_address(peer)
+        self.own = node_tables("alone", "n1", peer, self.address, {}, shared="shared.toml") + CALM_RAFT
         self.node = None
         self.client = Client([self.address])
 
@@ -67,10 +64,7 @@ class Alone:
 
     async def start(self, definitions: str, *, lead: bool = True, overrides=()) -> None:
         self.write(definitions)
-        self.node = Server(load(self.folder / "n1.toml", overrides=overrides))
-        await self.node.start()
-        if lead:
-            self.node.loop.campaign()
+        self.node = await start(load(self.folder / "n1.toml", overrides=overrides), campaign=lead)
 
     async def reload(self, definitions: str, **options):
         self.write(definitions)

@@ -6,9 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from ..in_process import configured
 from ..servers.postgres import PostgresServer, postgres, postgres_server
 from ..servers.redis import RedisServer, redis, redis_server
-from .server_resources_helpers import configured, submit_all
+from .server_resources_helpers import submit_all
 
 __all__ = ["postgres", "postgres_server", "redis", "redis_server"]
 

@@ -6,11 +6,12 @@ from pathlib import Path
 
 import pytest
 
+from ..in_process import configured
 from ..resources.s3_subjects import S3Subject
 from ..servers.http_api import HttpApi, http_api, http_api_server
 from ..servers.s3 import S3Server, s3, s3_server
 from ..servers.scripted import scripted
-from .server_resources_helpers import configured, submit_all
+from .server_resources_helpers import submit_all
 
 __all__ = ["http_api", "http_api_server", "s3", "s3_server", "scripted"]
 

@@ -12,8 +12,8 @@ import httpx
 from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses
 from fencepost.raft.principal import make_token, token_hash
 from fencepost.runtime.config_file import load
-from fencepost.runtime.node import Server
 
+from ...in_process import CALM_RAFT, running
 from ...waiting import eventually_async
 
 LEDGER = """
@@ -23,9 +23,7 @@ path = "ledger.db"
 schema = "CREATE TABLE IF NOT EXISTS entries(cents CHECK (cents > 0))"
 effects.credit.sql = "INSERT INTO entries VALUES (:cents)"
 """
-CALM = LEDGER + '[raft]\nheartbeat = "20ms"\nelection_timeout = "30s"\n'
-"""A leader that stalls for one election timeout is deposed. The timeout is therefore long, and tests start the
-election themselves."""
+CALM = LEDGER + CALM_RAFT
 CREDIT = {"resource": "ledger", "effect": "credit", "payload": {"cents": 1}}
 WAITS = {**CREDIT, "not_before": "2099-01-01T00:00:00Z"}
 JSON = {"Content-Type": "application/json"}
@@ -70,15 +68,14 @@ async def single_node(folder, **settings):
 
     The client has the attributes ``node`` and ``cluster``.
     """
-    async with HttpCluster(folder, nodes=["n1"], definitions=CALM, **settings) as cluster, cluster.http("n1") as http:
-        http.cluster, http.node = cluster, Server(load(folder / "n1.toml"))
-        http.node.raft.election_deadline = 0
-        try:
-            await http.node.start()
-            await ready(http)
-            yield http
-        finally:
-            await http.node.close()
+    async with (
+        HttpCluster(folder, nodes=["n1"], definitions=CALM, **settings) as cluster,
+        cluster.http("n1") as http,
+        running(load(folder / "n1.toml")) as node,
+    ):
+        http.cluster, http.node = cluster, node
+        await ready(http)
+        yield http
 
 
 async def ready(http):
