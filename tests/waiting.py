@@ -1,8 +1,9 @@
-"""Polling helpers, for waiting on another process that offers no event."""
+"""Polls in real time for a condition that offers no event to wait for."""
 
 from __future__ import annotations
 
 import asyncio
+import inspect
 import time
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
@@ -28,13 +29,21 @@ def eventually(look: Callable[[], T | None], *, within_s: float, what: str) -> T
         time.sleep(INTERVAL_S)
 
 
-async def eventually_async(look: Callable[[], Awaitable[T | None]], *, within_s: float, what: str) -> T:
-    """Like `eventually`, for an async `look`."""
+async def eventually_async(
+    look: Callable[[], Awaitable[T | None] | T | None],
+    *,
+    within_s: float = 30,
+    what: str = "the condition",
+    interval_s: float = INTERVAL_S,
+) -> T:
+    """Like `eventually`, but the event loop runs meanwhile. `look` may be a plain or an async function."""
     deadline = time.monotonic() + within_s
     while True:
-        seen = await look()
+        seen = look()
+        if inspect.isawaitable(seen):
+            seen = await seen
         if seen:
             return seen
         if time.monotonic() >= deadline:
             raise AssertionError(f"{what}: not within {within_s} s; last seen: {seen!r}")
-        await asyncio.sleep(INTERVAL_S)
+        await asyncio.sleep(interval_s)

@@ -25,6 +25,7 @@ from fencepost.runtime.extensions import Extensions
 from fencepost.runtime.node import Server
 
 from ..in_process import start
+from ..waiting import eventually_async
 
 CLUSTER = "c-test"
 THREE = ("n1", "n2", "n3")
@@ -130,13 +131,7 @@ class Cluster:
         return self._run(act())
 
     def until(self, holds: Callable[[], Any], what: str) -> None:
-        async def poll() -> None:
-            deadline = self._loop.time() + 30
-            while not holds():
-                assert self._loop.time() < deadline, f"not within 30 s: {what}"
-                await asyncio.sleep(0.002)
-
-        self._run(poll())
+        self._run(eventually_async(holds, what=what, interval_s=0.002))
 
     def start(self, *names: str) -> None:
         for name in names:

@@ -49,10 +49,7 @@ def stored(folder: Path) -> int:
 
 
 async def kill_and_restart(cluster: LocalCluster, after: int, *, leader: bool) -> None:
-    async def far_enough() -> bool:
-        return stored(cluster.folder) >= after
-
-    await eventually_async(far_enough, within_s=60, what=f"{after} deliveries are stored")
+    await eventually_async(lambda: stored(cluster.folder) >= after, within_s=60, what=f"{after} deliveries are stored")
     leading = (await cluster.leader())["node_id"]
     victim = leading if leader else next(node for node in cluster.nodes if node != leading)
     cluster.kill(victim)

@@ -4,8 +4,7 @@ import asyncio
 
 import pytest
 
-from fencepost.jepsen.cluster.local import until
-
+from ..waiting import eventually_async
 from .support import LEDGER, credit, endpoints, fencepost
 
 pytestmark = [pytest.mark.servers, pytest.mark.endure]
@@ -41,7 +40,7 @@ async def test_archived_commands_survive_a_kill_and_a_restore_and_damage_is_repo
         return (await old.leader())["snapshot_index"] > 60
 
     assert await submit_all(old) == {False}
-    await until(snapshot_taken, within_s=60, what="a snapshot")
+    await eventually_async(snapshot_taken, within_s=60, what="a snapshot")
     old.kill("n1")
     assert await submit_all(old) == {True}
     await run("snapshot", "save", "online", "--endpoints", endpoints(old))

@@ -7,10 +7,11 @@ from collections.abc import Callable
 
 import pytest
 
-from fencepost.jepsen.cluster.local import LocalCluster, until
+from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Wait
 
+from ..waiting import eventually_async
 from .election_logs import elections, missed
 from .support import LEDGER, Load, audit, endless
 
@@ -52,7 +53,7 @@ async def test_large_snapshot_causes_no_election_timeout(make_cluster: Callable[
             status = await cluster.status(leader)
             return status is not None and status["first_index"] > 200
 
-        await until(compacted, within_s=60, what="compaction after a large snapshot")
+        await eventually_async(compacted, within_s=60, what="compaction after a large snapshot")
         async with Load(client, endless("beside"), window=4) as beside:
             cluster.start(late)
             await cluster.caught_up(int((await cluster.ready())["commit_index"]), late, within_s=120)

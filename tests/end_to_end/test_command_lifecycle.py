@@ -10,9 +10,10 @@ from typing import Any
 
 import pytest
 
-from fencepost.jepsen.cluster.local import LocalCluster, node_command, until
+from fencepost.jepsen.cluster.local import LocalCluster, node_command
 
 from ..cli.running import run
+from ..waiting import eventually_async
 from .support import CAMPAIGNS_FIRST, STEADY, fencepost
 
 pytestmark = pytest.mark.servers
@@ -163,11 +164,7 @@ async def test_command_lifecycle_survives_two_failovers(
     hang.write_text("p4 p5")
     await shell.pays("p4")
     await shell.pays("p5")
-
-    async def called() -> bool:
-        return {"p4", "p5"} <= set(calls.read_text().split())
-
-    await until(called, within_s=10, what="the calls")
+    await eventually_async(lambda: {"p4", "p5"} <= set(calls.read_text().split()), within_s=10, what="the calls")
     asked = await shell.types("command", "cancel", "p5")
     assert (asked["did"], asked["definite"]) == ("requested", False)
     await shell.loses_its_leader()

@@ -10,10 +10,11 @@ from collections.abc import Callable
 
 import pytest
 
-from fencepost.jepsen.cluster.local import LocalCluster, Status, node_command, until
+from fencepost.jepsen.cluster.local import LocalCluster, Status, node_command
 from fencepost.raft.core.errors import FencepostError
 from fencepost.raft.outbox.codec import Command
 
+from ..waiting import eventually_async
 from .support import Load, audit, credit, status_of, unfinished
 
 pytestmark = [pytest.mark.servers, pytest.mark.endure]
@@ -135,11 +136,11 @@ async def test_exception_in_a_request_handler_gives_the_client_an_error(
         plant(cluster, "n1", "client port")
         with pytest.raises(FencepostError):
             await client.submit(credit("during"), timeout_s=1)
-
-        async def logged() -> bool:
-            return any("planted into client port" in str(line) for line in cluster.log_lines("n1"))
-
-        await until(logged, within_s=20, what="the error in the log")
+        await eventually_async(
+            lambda: any("planted into client port" in str(line) for line in cluster.log_lines("n1")),
+            within_s=20,
+            what="the error in the log",
+        )
         plant(cluster, "n1", "")
         if not cluster.running():
             cluster.start()
@@ -201,7 +202,7 @@ async def test_leader_with_a_blocked_event_loop_is_replaced(
             status = await cluster.status(node)
             return status if status is not None and status["role"] == "follower" and status["leader"] else None
 
-        status = await until(awake, within_s=20, what="the blocked node as a follower")
+        status = await eventually_async(awake, within_s=20, what="the blocked node as a follower")
         assert status["longest_loop_lag_ms"] > blocked_s * 900
         await load.finished()
         assert not load.errors

@@ -7,12 +7,12 @@ import shutil
 
 import pytest
 
-from fencepost.jepsen.cluster.local import until
 from fencepost.raft.core.errors import OutcomeUnknown
 from fencepost.raft.ports import Wait
 from fencepost.raft.principal import PermissionDenied, Unauthenticated, token_hash
 from fencepost.transport.tls.credentials import Credentials
 
+from ..waiting import eventually_async
 from .support import command, credit, steady
 
 pytestmark = pytest.mark.endure
@@ -57,7 +57,7 @@ async def test_credentials_survive_restore_and_recovery_and_secrets_never_leak(m
     async def n3_is_cut_off():
         return not (await cluster.leader(besides=["n3"]))["peers"]["n3"]["connected"]
 
-    await until(n3_is_cut_off, within_s=30, what="the end of the link to n3")
+    await eventually_async(n3_is_cut_off, within_s=30, what="the end of the link to n3")
     await command(cluster, "snapshot save backup")
 
     async def check_access(operation_id):

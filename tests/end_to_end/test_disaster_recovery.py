@@ -9,11 +9,12 @@ from collections.abc import Callable
 
 import pytest
 
-from fencepost.jepsen.cluster.local import LocalCluster, until
+from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.raft.core.errors import FencepostError
 from fencepost.raft.core.token import FencingToken
 from fencepost.resources.common.audit import read_ledger
 
+from ..waiting import eventually_async
 from .support import LEDGER, credit, endpoints, fencepost, read_table, steady
 
 pytestmark = [pytest.mark.servers, pytest.mark.endure]
@@ -105,7 +106,7 @@ async def test_recovered_node_refuses_the_old_incarnation_and_accepts_a_new_memb
         lines = [cluster.log_lines(node) for node in (kept, "n4")]
         return all(any("has incarnation" in str(line.get("reason")) for line in each) for each in lines)
 
-    await until(told, within_s=20, what="the reason in the logs of the nodes of the old incarnation")
+    await eventually_async(told, within_s=20, what="the reason in the logs of the nodes of the old incarnation")
     added = await fencepost(
         "member", "add", "n5", address, "--endpoints", cluster.endpoints[survivor], cwd=cluster.folder
     )
@@ -148,7 +149,7 @@ async def test_a_second_process_over_a_copy_of_a_directory_is_refused(
             line["event"] == "directory_copied" and line["level"] == "error" for line in alarms
         )
 
-    await until(refused, within_s=20, what="an alarm about the copy")
+    await eventually_async(refused, within_s=20, what="an alarm about the copy")
     async with cluster.client() as client:
         assert (await client.submit(credit("on"))).state == "succeeded"
     after = await cluster.leader()
@@ -170,7 +171,7 @@ async def test_wiped_majority_is_excluded_and_reported(make_cluster: Callable[..
         ran = await fencepost("status", "--endpoints", endpoints(cluster), "-o", "json", cwd=cluster.folder)
         return ran.code == 4 and len(warnings := json.loads(ran.stdout)["warnings"]) == 2 and warnings
 
-    warnings = await until(reported, within_s=30, what="both exclusions in the status")
+    warnings = await eventually_async(reported, within_s=30, what="both exclusions in the status")
     assert [each.partition(":")[0] for each in warnings] == ["n2 is excluded", "n3 is excluded"]
     await cluster.stop()
     preview = ("cluster", "recover", "--unsafe", "--data-dir", str(cluster.data_path("n2")), "--dry-run")
@@ -196,6 +197,6 @@ async def test_node_restored_from_another_backup_is_refused(make_cluster: Callab
         ran = await fencepost("status", "--endpoints", endpoints(cluster), "-o", "json", cwd=cluster.folder)
         return ran.code == 0 and len((body := json.loads(ran.stdout))["warnings"]) == 2 and body
 
-    body = await until(reported, within_s=30, what="a leader and both conflicts")
+    body = await eventually_async(reported, within_s=30, what="a leader and both conflicts")
     assert all("n3 have different histories" in each and "backup at index" in each for each in body["warnings"])
     assert body["nodes"][2]["leader"] is None

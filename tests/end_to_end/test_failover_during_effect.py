@@ -9,10 +9,11 @@ from typing import Any
 
 import pytest
 
-from fencepost.jepsen.cluster.local import LocalCluster, node_command, until
+from fencepost.jepsen.cluster.local import LocalCluster, node_command
 from fencepost.raft.core.errors import FencepostError
 from fencepost.resources.common.audit import read_ledger
 
+from ..waiting import eventually_async
 from .support import CAMPAIGNS_FIRST, LEDGER, STEADY, audit, credit, unfinished
 
 pytestmark = pytest.mark.servers
@@ -75,7 +76,7 @@ async def test_effect_happens_once_if_the_leader_dies_before_during_or_after_the
             async def reached(marker=tmp_path / point):
                 return marker.exists() and marker.read_text()
 
-            pid = int(await until(reached, within_s=20, what="the moment of the kill"))
+            pid = int(await eventually_async(reached, within_s=20, what="the moment of the kill"))
             (leader,) = (node for node, process in cluster.processes.items() if process.pid == pid)
 
             async def dispatched(leader=leader, point=point):
@@ -83,7 +84,7 @@ async def test_effect_happens_once_if_the_leader_dies_before_during_or_after_the
 
             # The leader calls a fenced resource before the log entry that records the attempt has committed.
             # Wait for that entry, because otherwise the kill could lose it and the attempt would not be counted.
-            await until(dispatched, within_s=20, what="the attempt in the log")
+            await eventually_async(dispatched, within_s=20, what="the attempt in the log")
             followers = [node for node in cluster.nodes if node != leader]
             cluster.freeze(*followers)  # Otherwise a new leader could execute the command before the ledger is read.
             cluster.kill(leader)
@@ -117,7 +118,7 @@ async def test_a_frozen_leaders_late_write_is_refused(make_cluster: Callable[...
         async def dispatched() -> bool:
             return (await _state(cluster, node, "victim")).get("state") == "dispatched"
 
-        await until(dispatched, within_s=20, what="the effect under way")
+        await eventually_async(dispatched, within_s=20, what="the effect under way")
         cluster.freeze(node)
         assert [row.operation_id for row in read_ledger(cluster.folder / "ledger.db").operations] == []
         successor = await cluster.ready(besides=[node])
@@ -125,17 +126,17 @@ async def test_a_frozen_leaders_late_write_is_refused(make_cluster: Callable[...
         more = await client.submit(credit("more"))
         assert more.term == successor["term"]
         cluster.thaw(node)
-
-        async def refused() -> bool:
-            return bool(read_ledger(cluster.folder / "ledger.db").refusals)
-
-        await until(refused, within_s=20, what="the refusal of the late write")
+        await eventually_async(
+            lambda: bool(read_ledger(cluster.folder / "ledger.db").refusals),
+            within_s=20,
+            what="the refusal of the late write",
+        )
 
         async def follows() -> dict[str, Any] | None:
             status = await cluster.status(node)
             return status if status is not None and status["leader"] == successor["node_id"] else None
 
-        status = await until(follows, within_s=20, what="the old leader as a follower")
+        status = await eventually_async(follows, within_s=20, what="the old leader as a follower")
         assert status["role"] == "follower"
         assert status["resources"]["ledger"]["activation"] == "follower"
         await cluster.caught_up(int((await cluster.ready())["commit_index"]))

@@ -207,10 +207,9 @@ async def test_a_hangup_during_the_imports_becomes_a_reload(make_cluster):
 
 
 async def logged(cluster, event, times=1):
-    async def look():
-        return sum(line["event"] == event for line in cluster.log_lines("n1")) >= times
-
-    await eventually_async(look, within_s=30, what=event)
+    await eventually_async(
+        lambda: sum(line["event"] == event for line in cluster.log_lines("n1")) >= times, within_s=30, what=event
+    )
 
 
 async def test_a_node_waits_for_a_secret_and_can_be_stopped_meanwhile(make_cluster, addresses):

@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.jepsen.cluster.local import LocalCluster, until
+from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.storage.reader import read_log
 
+from ..waiting import eventually_async
 from .support import credit, endpoints, fencepost, steady
 
 pytestmark = pytest.mark.servers
@@ -96,7 +97,7 @@ async def test_node_of_another_cluster_at_a_peer_address_is_refused(
             current = await ours.status(status["node_id"])
             return current is not None and theirs.cluster_id in current["peers"]["n3"]["last_error"]
 
-        await until(told, within_s=20, what="the reason in the status of our leader")
+        await eventually_async(told, within_s=20, what="the reason in the status of our leader")
         after = await theirs.ready()
         assert (after["node_id"], after["term"]) == (leader["node_id"], leader["term"])
         # A client that expects our cluster's id also refuses to submit to the other cluster's n3.

@@ -98,10 +98,7 @@ async def test_an_operator_gets_through_a_provider_outage_without_restarting_a_n
         return await command(cluster, line, code)
 
     async def holds(condition):
-        async def look():
-            return condition()
-
-        await eventually_async(look, within_s=60 + 10 * PHASE_S, what="the provider's state")
+        await eventually_async(condition, within_s=60 + 10 * PHASE_S, what="the provider's state")
 
     async with await asyncio.start_server(provider.connection, "127.0.0.1", 0) as server:
         cluster = make_cluster(**steady(""))

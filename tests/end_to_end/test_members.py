@@ -8,11 +8,12 @@ from typing import Any
 
 import pytest
 
-from fencepost.jepsen.cluster.local import LocalCluster, until
+from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.raft.core.errors import FencepostError, Outcome
 from fencepost.raft.outbox.codec import Command
 from fencepost.transport.client.api import Client
 
+from ..waiting import eventually_async
 from .members_helpers import SMALL
 from .support import LEDGER, Load, Ran, audit, credit, endless, endpoints, fencepost, status_of, steady, unfinished
 
@@ -109,7 +110,7 @@ async def _all_compacted(cluster: LocalCluster) -> None:
         found = await cluster.statuses()
         return len(found) == len(cluster.nodes) and all(status["first_index"] > 1 for status in found.values())
 
-    await until(look, within_s=20, what="a log that begins behind a snapshot, everywhere")
+    await eventually_async(look, within_s=20, what="a log that begins behind a snapshot, everywhere")
 
 
 @pytest.mark.scenario("S21", "S56")
@@ -128,11 +129,11 @@ async def test_a_wiped_node_is_refused_under_its_old_name_and_replaced_under_a_n
         cluster.kill(wiped)
         shutil.rmtree(cluster.data_path(wiped))
         cluster.start(wiped)
-
-        async def refused() -> bool:
-            return any("wiped or replaced" in line["reason"] for line in logged(cluster, wiped, "node_excluded"))
-
-        await until(refused, within_s=20, what="the reason in the log of the wiped node")
+        await eventually_async(
+            lambda: any("wiped or replaced" in line["reason"] for line in logged(cluster, wiped, "node_excluded")),
+            within_s=20,
+            what="the reason in the log of the wiped node",
+        )
         assert (await cluster.ready())["term"] == first["term"]
         # The wiped node must not count toward a majority, because it may have lost entries that it acknowledged.
         cluster.kill(other)

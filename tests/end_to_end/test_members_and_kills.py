@@ -9,10 +9,11 @@ from typing import Any
 
 import pytest
 
-from fencepost.jepsen.cluster.local import LocalCluster, until
+from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.raft.core.errors import FencepostError
 from fencepost.transport.client.api import Client
 
+from ..waiting import eventually_async
 from .members_helpers import SMALL
 from .support import FAST, LEDGER, Load, audit, endless
 
@@ -56,7 +57,7 @@ async def finish(client: Client, part: str | None, method: str, node: str) -> No
             return False
         return (await members(client)).get(node) == part
 
-    await until(look, within_s=60, what=f"{method} {node}")
+    await eventually_async(look, within_s=60, what=f"{method} {node}")
 
 
 @pytest.mark.scenario("S24", "S25")

@@ -70,10 +70,7 @@ async def started(cluster, *rows):
 
 
 async def called(outside, count):
-    async def look():
-        return len(outside.headers) == count
-
-    await eventually_async(look, within_s=30, what=f"{count} requests")
+    await eventually_async(lambda: len(outside.headers) == count, within_s=30, what=f"{count} requests")
 
 
 async def test_metadata_and_traces_arrive_from_every_submission_path(tmp_path, outside):

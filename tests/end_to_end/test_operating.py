@@ -7,11 +7,12 @@ import subprocess
 import pytest
 
 from fencepost import Node, NodeSettings
-from fencepost.jepsen.cluster.local import free_peer_addresses, node_command, until
+from fencepost.jepsen.cluster.local import free_peer_addresses, node_command
 from fencepost.raft.outbox.codec import Command
 from fencepost.raft.ports import Wait
 from fencepost.runtime.cluster_files import client_address
 
+from ..waiting import eventually_async
 from .operator_shell import HANDLER, shell
 from .support import LEDGER, credit, fencepost, status_of, steady
 
@@ -30,7 +31,7 @@ async def eventually(run, line, text):
         ran = await run(line)
         return ran if text in ran.stdout + ran.stderr else None
 
-    return await until(look, within_s=60, what=text)
+    return await eventually_async(look, within_s=60, what=text)
 
 
 @pytest.mark.endure

@@ -8,11 +8,12 @@ from contextlib import ExitStack
 import httpx
 import pytest
 
-from fencepost.jepsen.cluster.local import node_command, until
+from fencepost.jepsen.cluster.local import node_command
 from fencepost.transport.address import parse_address
 
 from ..own_network import in_own_network
 from ..transport.listener_helpers import HELLO, bodies
+from ..waiting import eventually_async
 from .support import FAST, LEDGER, credit, fencepost
 
 pytestmark = pytest.mark.servers
@@ -80,7 +81,7 @@ async def test_a_node_serves_and_stops_while_its_log_is_not_read(make_cluster, r
         metrics = get(http, "/metrics").text
         return float(metrics.split("\nfencepost_log_lines_dropped_total ")[1].split()[0])
 
-    await until(dropped, within_s=30, what="dropped lines in the metrics")
+    await eventually_async(dropped, within_s=30, what="dropped lines in the metrics")
     assert await cluster.stop() == {"n1": 0}
 
 
@@ -103,11 +104,11 @@ async def test_copy_of_a_running_follower_exits_and_the_original_stays_a_member(
         # A supervisor restarts the node on the copied directory while the original node is down.
         cluster.kill(follower)
         copy.start()
-
-        async def refused():
-            return "only the process at its configured address" in copy.log_path(follower).read_text()
-
-        await until(refused, within_s=30, what="the refusal of the restarted copy")
+        await eventually_async(
+            lambda: "only the process at its configured address" in copy.log_path(follower).read_text(),
+            within_s=30,
+            what="the refusal of the restarted copy",
+        )
         cluster.start(follower)
         assert (await client.submit(credit("after-its-restart"))).state == "succeeded"
     assert await copy.exit_code(follower, within_s=30) == 2

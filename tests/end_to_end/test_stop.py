@@ -8,10 +8,11 @@ from collections.abc import Callable
 
 import pytest
 
-from fencepost.jepsen.cluster.local import LocalCluster, until
+from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.errors import FencepostError
 
+from ..waiting import eventually_async
 from .support import Load, audit, credit, steady, unfinished
 
 pytestmark = pytest.mark.servers
@@ -62,7 +63,7 @@ async def test_stop_during_startup_leaves_a_usable_directory(make_cluster: Calla
         async def spoke(node: str = node) -> bool:
             return bool(cluster.log_path(node).read_bytes())
 
-        await until(spoke, within_s=20, what=f"the first line of {node}'s log")
+        await eventually_async(spoke, within_s=20, what=f"the first line of {node}'s log")
         (code,) = (await cluster.stop(node, within_s=HARD_DEADLINE_S)).values()
         # The node exits cleanly, or dies of the signal before it has opened anything.
         assert code in (0, 128 + signal.SIGTERM, -signal.SIGTERM)
@@ -91,7 +92,7 @@ async def test_stopping_leader_finishes_running_effects(make_cluster: Callable[.
                     return False
                 return bool(found["state"] == CommandState.DISPATCHED)
 
-            await until(under_way, within_s=20, what="the slow effect under way")
+            await eventually_async(under_way, within_s=20, what="the slow effect under way")
             assert await cluster.stop(leader) == {leader: 0}
             await load.finished()
             await slow
@@ -123,7 +124,7 @@ async def test_endless_effect_does_not_block_a_stop(make_cluster: Callable[..., 
             status = await cluster.status(leader)
             return status is not None and status["resources"]["ledger"]["in_flight"] == 1
 
-        await until(under_way, within_s=20, what="the effect under way")
+        await eventually_async(under_way, within_s=20, what="the effect under way")
         cluster.signal(signal.SIGTERM, leader)
         assert await cluster.exit_code(leader, within_s=HARD_DEADLINE_S) == 0
         answer.cancel()

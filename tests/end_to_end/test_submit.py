@@ -9,10 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses, until
+from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses
 from fencepost.raft.core.errors import FencepostError
 
 from ..cli.running import run
+from ..waiting import eventually_async
 from .support import Ran, endpoints, fencepost, read_table, start_fencepost, steady
 
 pytestmark = pytest.mark.servers
@@ -161,7 +162,7 @@ async def test_unanswered_submission_has_an_unknown_outcome(cluster: LocalCluste
                 return False
             return True
 
-        await until(taken, within_s=20, what="the command in the log")
+        await eventually_async(taken, within_s=20, what="the command in the log")
     cluster.freeze(*cluster.nodes)
     _, stderr = await slow.communicate()
     assert slow.returncode == 5, stderr

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import pytest
 
-from fencepost.jepsen.cluster.local import node_command, until
+from fencepost.jepsen.cluster.local import node_command
 from fencepost.raft.core.level import FIRST_VERSIONS, SUPPORTED_LEVEL
 from fencepost.transport.tls.credentials import NodeCredentials
 
@@ -21,6 +21,7 @@ from ..deploy.files import tool
 from ..project.tree import ROOT
 from ..transport.certificates import Pki
 from ..transport.tls_helpers import greet
+from ..waiting import eventually_async
 from .support import CAMPAIGNS_FIRST, LEDGER, STEADY, audit, command, on_every_node, unfinished
 
 pytestmark = pytest.mark.endure
@@ -98,7 +99,7 @@ async def replace(cluster, node, program, *, snapshot_from):
         status = await cluster.leader()
         return status["first_index"] > stopped_at + 1 and status["commit_index"]
 
-    index = await until(compacted, within_s=60, what="compaction")
+    index = await eventually_async(compacted, within_s=60, what="compaction")
     known = len(cluster.log_lines(node))
     cluster.commands[node] = program
     cluster.start(node)
@@ -115,14 +116,13 @@ async def lead(cluster, node):
             await asyncio.gather(transfer, return_exceptions=True)
         return False
 
-    await until(leads, within_s=60, what=f"{node} as the leader")
+    await eventually_async(leads, within_s=60, what=f"{node} as the leader")
 
 
 async def logged(cluster, node, text, after=0):
-    async def look():
-        return text in str(cluster.log_lines(node)[after:])
-
-    await until(look, within_s=60, what=f"{text!r} in the log of {node}")
+    await eventually_async(
+        lambda: text in str(cluster.log_lines(node)[after:]), within_s=60, what=f"{text!r} in the log of {node}"
+    )
 
 
 async def digests_agree(cluster):
@@ -133,7 +133,7 @@ async def digests_agree(cluster):
         assert not any(digest["differences"] for digest in digests)
         return sum(digest["agreed_index"] > since for digest in digests) == 3
 
-    await until(look, within_s=120, what="a comparison of state digests")
+    await eventually_async(look, within_s=120, what="a comparison of state digests")
 
 
 async def upgrade(cluster, level, old, new):

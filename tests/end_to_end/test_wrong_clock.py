@@ -4,8 +4,9 @@ import time
 
 import pytest
 
-from fencepost.jepsen.cluster.local import node_command, until
+from fencepost.jepsen.cluster.local import node_command
 
+from ..waiting import eventually_async
 from .support import credit, steady
 
 pytestmark = [pytest.mark.servers, pytest.mark.scenario("S33")]
@@ -27,8 +28,8 @@ async def test_ids_and_deadlines_survive_a_leader_with_a_wrong_clock(make_cluste
         timed = credit("timed")._replace(not_before_ns=time.time_ns() + 10**8, deadline_ns=time.time_ns() + 600 * 10**9)
         assert (await client.submit(timed)).state == "succeeded"
         assert (await client.submit(credit("first"))).replayed
-
-    async def alarm():
-        return any(line["event"] == "clock_skew" and line["nodes"] == ["n1"] for line in cluster.log_lines("n1"))
-
-    await until(alarm, within_s=30, what="the skew alarm")
+    await eventually_async(
+        lambda: any(line["event"] == "clock_skew" and line["nodes"] == ["n1"] for line in cluster.log_lines("n1")),
+        within_s=30,
+        what="the skew alarm",
+    )

@@ -47,12 +47,11 @@ def test_read_model_resumes_after_a_restart_and_after_compaction(tmp_path, monke
     monkeypatch.setattr(model, "rebuild", lambda *arguments: rebuilds.append(1) or rebuild(*arguments))
 
     async def catch_up(cluster, green):
-        async def found():
-            return model.find("n3", "green") == green
-
         await cluster.start("n3")
         following = asyncio.create_task(model.follow(cluster.nodes["n3"], cluster.machines["n3"]))
-        await eventually_async(found, within_s=20, what=f"{green} in the read model")
+        await eventually_async(
+            lambda: model.find("n3", "green") == green, within_s=20, what=f"{green} in the read model"
+        )
         await cluster.stop("n3")
         await following
 

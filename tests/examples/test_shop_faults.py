@@ -93,10 +93,7 @@ async def balancer(address, ports):
 
 
 async def until(look, what):
-    async def looking():
-        return look()
-
-    return await eventually_async(looking, within_s=WITHIN_S, what=what)
+    return await eventually_async(look, within_s=WITHIN_S, what=what)
 
 
 async def commands(client, **filters):

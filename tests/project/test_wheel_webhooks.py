@@ -10,10 +10,11 @@ import asyncpg
 import pytest
 
 from fencepost.jepsen.cluster.keyed_api import read_calls
-from fencepost.jepsen.cluster.local import LocalCluster, until
+from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.jepsen.cluster.servers import ApiServer, PostgresServer
 
 from ..servers.program import require, shared_folder
+from ..waiting import eventually_async
 from .wheel_fixtures import owner, wheel
 
 __all__ = ["owner", "wheel"]
@@ -87,11 +88,7 @@ async def test_every_value_arrives_once_and_unchanged(owner, data_folder):
         submitters = [await submit(cluster, program, resource) for resource in ("database", "api")]
         for each in submitters:
             each.stdin.write("".join(lines[:200]).encode())
-
-        async def under_way():
-            return len(read_calls(api.log_path)) >= 20
-
-        await until(under_way, within_s=60, what="the first deliveries")
+        await eventually_async(lambda: len(read_calls(api.log_path)) >= 20, within_s=60, what="the first deliveries")
         await run(cluster, program, "snapshot", "save", "halfway")
         cluster.kill(leader)
         for each in submitters:

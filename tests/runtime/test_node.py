@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
@@ -100,12 +100,6 @@ class Servers:
     def leader(self) -> Server | None:
         return next((node for node in self.nodes.values() if node.loop.holds_lease()), None)
 
-    async def until(self, holds: Callable[[], object]) -> None:
-        async def look() -> object:
-            return holds()
-
-        await eventually_async(look, within_s=20, what="it")
-
     async def __aenter__(self) -> Servers:
         await self._held.enter_async_context(electing(self.nodes.values))
         return self
@@ -138,14 +132,16 @@ async def test_a_node_joins_from_a_snapshot_and_the_logs_membership_overrides_th
             async with cluster.client() as client:
                 async for _, answer in client.submit_many([credit(f"op{number}") for number in range(120)]):
                     assert not isinstance(answer, Exception)
-                await cluster.until(lambda: all(node.loop.raft.log.first_index > 1 for node in cluster.nodes.values()))
+                await eventually_async(
+                    lambda: all(node.loop.raft.log.first_index > 1 for node in cluster.nodes.values())
+                )
                 await cluster.start("n4")
                 assert cluster.nodes["n4"].loop.raft.configuration.members == ()
                 added = await client.call(
                     "member.add", {"node": "n4", "address": cluster.peers["n4"]}, leader=True, idempotent=False
                 )
                 assert added["configuration"]["voters"] == ["n1", "n2", "n3", "n4"]
-                await cluster.until(lambda: min(map(applied, cluster.nodes.values())) >= added["index"])
+                await eventually_async(lambda: min(map(applied, cluster.nodes.values())) >= added["index"])
                 assert [line for line in logs if line["event"] == "state restored"]
                 assert (await client.submit(credit("op7"))).replayed
                 # After a restart with the old file, the cluster still has four members.
@@ -161,13 +157,13 @@ async def test_a_node_joins_from_a_snapshot_and_the_logs_membership_overrides_th
                 (warning,) = [line for line in logs if line["event"] == "peers_differ_from_membership"]
                 assert warning["cluster"] == sorted({*first, "n4"} - {follower})
                 assert not (await client.submit(credit("after"))).replayed
-                await cluster.until(lambda: len({applied(node) for node in cluster.nodes.values()}) == 1)
+                await eventually_async(lambda: len({applied(node) for node in cluster.nodes.values()}) == 1)
                 assert len({node.machine.state_hash() for node in cluster.nodes.values()}) == 1
                 # A removed node is not admitted again.
                 await client.call("member.remove", {"node": "n4"}, leader=True, idempotent=False)
-                await cluster.until(lambda: all("n4" not in cluster.nodes[name].transport.links() for name in first))
+                await eventually_async(lambda: all("n4" not in cluster.nodes[name].transport.links() for name in first))
                 rafts = [cluster.nodes[name].loop.raft for name in first]
-                await cluster.until(lambda: {raft.committed_configuration().retired for raft in rafts} == {("n4",)})
+                await eventually_async(lambda: {raft.committed_configuration().retired for raft in rafts} == {("n4",)})
                 assert not (await client.submit(credit("without"))).replayed
 
 
@@ -178,7 +174,7 @@ async def test_stopping_leader_hands_over_first(tmp_path: Path) -> None:
         for name in names:
             cluster.write(name, names)
         await cluster.start(*names)
-        await cluster.until(cluster.leader)
+        await eventually_async(cluster.leader)
         leader = cluster.leader()
         assert leader is not None
         name, term = leader.directory.node_id, leader.loop.raft.current_term
@@ -201,12 +197,12 @@ async def test_node_with_other_initial_voters_is_refused_until_reset(tmp_path: P
         cluster.write("n3", names)
         cluster.write("n2", ("n2", "n3", "n4"))
         await cluster.start(*names)
-        await cluster.until(cluster.leader)
+        await eventually_async(cluster.leader)
         two = cluster.nodes["n2"]
         for name in ("n1", "n3"):
-            await cluster.until(partial(says, cluster.nodes[name], "n2", f"n2, n3, n4, and node {name} with others"))
+            await eventually_async(partial(says, cluster.nodes[name], "n2", f"n2, n3, n4, and node {name} with others"))
             assert "n2" not in cluster.nodes[name].directory.known_instances()
-        await cluster.until(lambda: says(two, "n3", "n1, n2, n3, and node n2 with others"))
+        await eventually_async(lambda: says(two, "n3", "n1, n2, n3, and node n2 with others"))
         async with cluster.client() as client:
             assert not (await client.submit(credit("before"))).replayed
             assert two.loop.raft.log.last_index == 0
@@ -215,9 +211,9 @@ async def test_node_with_other_initial_voters_is_refused_until_reset(tmp_path: P
             cluster.write("n2", names)
             await cluster.start("n2")
             two = cluster.nodes["n2"]
-            await cluster.until(lambda: says(two, "n3", "and node n2 with others"))
+            await eventually_async(lambda: says(two, "n3", "and node n2 with others"))
             await cluster.stop("n2")
             shutil.rmtree(tmp_path / "n2")
             await cluster.start("n2")
-            await cluster.until(lambda: len({applied(node) for node in cluster.nodes.values()}) == 1)
+            await eventually_async(lambda: len({applied(node) for node in cluster.nodes.values()}) == 1)
             assert not (await client.submit(credit("after"))).replayed

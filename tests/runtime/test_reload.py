@@ -81,13 +81,6 @@ class Alone:
         return sys.modules["reloaded_handlers"]
 
 
-async def until(holds):
-    async def look():
-        return holds()
-
-    await eventually_async(look, within_s=20, what="the change")
-
-
 @pytest.fixture
 async def alone(tmp_path, monkeypatch):
     (tmp_path / "reloaded_handlers.py").write_text(HANDLERS)
@@ -108,7 +101,7 @@ async def test_a_changed_resource_finishes_its_running_calls_while_other_resourc
     monkeypatch.setattr(reload, "DRAIN_WAIT_S", 0)
     await alone.start(python("pay") + python("mail"))
     await alone.run("slow", "pay", b'"slow"', wait=Wait.COMMITTED)
-    await until(lambda: alone.handlers.calls)
+    await eventually_async(lambda: alone.handlers.calls)
     mail, before = alone.node.resources["mail"], await alone.status()
 
     result = await alone.reload(python("pay", "new") + python("mail"))
@@ -148,11 +141,11 @@ async def test_retry_after_a_reload_waits_for_a_timed_out_handler_that_still_run
     slow = 'timeout = "50ms"\nbackoff_max = "100ms"\n'
     await alone.start(python("pay", more=slow))
     await alone.run("slow", "pay", b'"slow"', wait=Wait.COMMITTED)
-    await until(lambda: alone.handlers.calls)
+    await eventually_async(lambda: alone.handlers.calls)
     await alone.reload(python("pay", "new", more=slow))
     (operation,) = alone.node.machine.pending["pay"].values()
     attempt = operation.attempt
-    await until(lambda: operation.attempt > attempt + 1 or operation.state == "succeeded")
+    await eventually_async(lambda: operation.attempt > attempt + 1 or operation.state == "succeeded")
     alone.handlers.release.set()
     assert await alone.run("slow", "pay", b'"slow"') == "old"
     assert alone.handlers.calls == [("old", "slow")]
@@ -203,9 +196,9 @@ async def test_a_new_source_starts_and_relays_rows_of_an_effect_that_is_added_la
     source = '[sources.shop]\nkind = "sqlite"\npath = "shop.db"\n'
     await alone.start(python("pay"))
     assert (await alone.reload(python("pay") + source)).added == ["sources.shop"]
-    await until(lambda: alone.handlers.calls == [("old", "order")])
+    await eventually_async(lambda: alone.handlers.calls == [("old", "order")])
     await alone.reload(python("pay", "new", "undo") + source)
-    await until(lambda: alone.handlers.calls == [("old", "order"), ("new", "refund")])
+    await eventually_async(lambda: alone.handlers.calls == [("old", "order"), ("new", "refund")])
     await alone.reload(python("pay"))
     assert (await alone.status()).sources == {}
 
@@ -228,12 +221,12 @@ async def test_a_changed_secret_file_is_used_and_an_empty_one_is_not(alone):
         )
         await alone.run("1", "api")
         token.write_text("")
-        await until(lambda: alone.node.reloader.status().problems)
+        await eventually_async(lambda: alone.node.reloader.status().problems)
         assert "token is empty; the previous secret is still in use" in (await alone.status()).configuration.problems[0]
         await alone.run("2", "api")
         adapter = alone.node.resources["api"]
         token.write_text("Bearer two")
-        await until(lambda: alone.node.resources["api"] is not adapter)
+        await eventually_async(lambda: alone.node.resources["api"] is not adapter)
         await alone.run("3", "api")
     assert [sorted(each) for each in seen] == [
         [f"authorization: bearer {n}", "x-key: k1"] for n in ("one", "one", "two")
@@ -258,7 +251,7 @@ async def test_a_secret_file_is_not_used_while_it_is_being_written(alone, monkey
     async with alone.node.reloader._lock:  # No look at the file is in progress.
         token.write_text("ne")
         monkeypatch.setattr(reload, "file_contents", read_while_writing)
-    await until(lambda: applied)
+    await eventually_async(lambda: applied)
     assert applied == ["new-token"]
 
 
@@ -274,7 +267,7 @@ async def test_broken_handler_is_reported_before_node_leads(alone, monkeypatch, 
     assert [each["event"] for each in logs if each["log_level"] == "error"] == ["definition_unusable"]
 
     (alone.folder / "renamed_module.py").touch()
-    await until(lambda: not alone.node.reloader.status().problems)
+    await eventually_async(lambda: not alone.node.reloader.status().problems)
     assert "definitions" not in (await alone.status()).readiness
 
 
@@ -288,7 +281,7 @@ async def test_the_rate_of_the_file_holds_and_follows_a_reload(alone):
 
     await eventually_async(waits_for_an_hour, within_s=20, what="the command waits for the rate limit")
     await alone.reload(python("pay", more='rate = "100/s"'))
-    await until(lambda: alone.handlers.calls == [("old", "first")])
+    await eventually_async(lambda: alone.handlers.calls == [("old", "first")])
 
 
 async def test_a_limit_on_unfinished_commands_follows_a_reload(alone):

@@ -13,6 +13,7 @@ from fencepost.transport.peers.link import PeerLimits
 from fencepost.transport.peers.network import PeerTransport
 from fencepost.transport.wire.handshake import LocalNode
 
+from ..waiting import eventually_async
 from .memory import MemoryNetwork
 from .samples import local_node
 from .world import DEADLINE_S, Changes, Lines, Proxy, unused_address
@@ -163,12 +164,7 @@ class SocketCluster:
 
 async def until(holds: Callable[[], Any], what: str) -> None:
     """Poll a condition on every loop iteration. Use this for a transport's internal state, which signals no changes."""
-    try:
-        async with asyncio.timeout(DEADLINE_S):
-            while not holds():  # noqa: ASYNC110 - nothing announces it
-                await asyncio.sleep(0)
-    except TimeoutError:
-        raise AssertionError(f"{what} did not come to hold") from None
+    await eventually_async(holds, within_s=DEADLINE_S, what=what, interval_s=0)
 
 
 def transport_of(

@@ -173,11 +173,7 @@ async def test_an_answer_that_the_request_is_still_in_progress_is_not_a_failure(
     first, second = await open_http(), await open_http()
     order = {"do": "hold", "cents": 1}
     under_way = asyncio.create_task(run(first, order))
-
-    async def held() -> bool:
-        return (http_api.folder / "held").exists()
-
-    await eventually_async(held, within_s=30, what="the API holds the request")
+    await eventually_async(lambda: (http_api.folder / "held").exists(), within_s=30, what="the API holds the request")
     busy = await run(second, order)
     assert (busy.status, busy.pause_ns) == (UNKNOWN, 2 * SECOND)
     assert "in progress with the same key" in busy.error

@@ -50,11 +50,9 @@ async def test_a_node_whose_snapshot_fails_goes_on_and_names_the_cause(tmp_path,
         node = cluster.nodes["n1"]
         for name in ["bad", *"aaaaaa"]:
             await node.propose(Add(name, 1))
-
-        async def look():
-            return node.status.snapshot_error
-
-        error = await eventually_async(look, within_s=20, what="the failure of a snapshot")
+        error = await eventually_async(
+            lambda: node.status.snapshot_error, within_s=20, what="the failure of a snapshot"
+        )
         assert error.startswith(f"{machine.__name__}.snapshot()")
         assert cause in error
         async with cluster.client() as client:

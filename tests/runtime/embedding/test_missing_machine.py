@@ -65,11 +65,9 @@ async def test_plain_node_leaves_the_directory_of_an_embedded_one_intact(tmp_pat
     async with counting(tmp_path, snapshot_entries=entries) as cluster:
         node = cluster.nodes["n1"]
         await node.propose(Add("a", 5))
-
-        async def has_snapshot():
-            return not entries or node._started.server.raft.snapshot
-
-        await eventually_async(has_snapshot, within_s=20, what="a snapshot")
+        await eventually_async(
+            lambda: not entries or node._started.server.raft.snapshot, within_s=20, what="a snapshot"
+        )
         await cluster.stop("n1")
         with pytest.raises(StateMachineMissing, match=found):
             async with Node(cluster.settings_of("n1")) as plain:

@@ -159,10 +159,9 @@ async def test_linearizable_reads_need_a_quorum_and_stale_reads_do_not(tmp_path:
             await cluster.nodes[follower].read(lambda: 1, consistency="fresh")
 
         # A follower that has caught up with its leader can say how stale its state is at most.
-        async def knows_its_age() -> bool:
-            return cluster.nodes[follower].status.age_s is not None
-
-        await eventually_async(knows_its_age, within_s=20, what="how old the state may be")
+        await eventually_async(
+            lambda: cluster.nodes[follower].status.age_s is not None, within_s=20, what="how old the state may be"
+        )
 
         # Without a quorum, linearizable reads fail. Only an explicitly stale read succeeds.
         await cluster.stop(*[name for name in THREE if name != follower], hand_over=False)
@@ -170,11 +169,9 @@ async def test_linearizable_reads_need_a_quorum_and_stale_reads_do_not(tmp_path:
             await cluster.nodes[follower].read(lambda: 1, timeout=0.3)
         stale = cluster.nodes[follower].read(lambda: cluster.machines[follower].values["a"], consistency="stale")
         assert await stale == 20
-
-        async def follows_nobody() -> bool:
-            return not cluster.nodes[follower].status.leader
-
-        await eventually_async(follows_nobody, within_s=20, what="the loss of the leader")
+        await eventually_async(
+            lambda: not cluster.nodes[follower].status.leader, within_s=20, what="the loss of the leader"
+        )
         assert cluster.nodes[follower].status.age_s is None, "it follows nobody, and nobody knows"
         with pytest.raises((NoLeader, OutcomeUnknown)):
             await cluster.nodes[follower].propose(Add("a", 1), timeout=0.5)
@@ -250,11 +247,9 @@ async def test_leadership_is_reported_only_after_an_entry_of_the_new_term_is_app
 
         following = asyncio.create_task(follow())
         await cluster.transfer_leadership(follower)
-
-        async def leads() -> Leadership | None:
-            return next((each for each in heard if each.leads), None)
-
-        new = await eventually_async(leads, within_s=20, what="its own leadership told")
+        new = await eventually_async(
+            lambda: next((each for each in heard if each.leads), None), within_s=20, what="its own leadership told"
+        )
         assert new.term > led.term
         assert new.leader == follower
         assert not led.holds(), "a leadership that has ended never holds again"
@@ -362,11 +357,9 @@ async def test_uncommitted_proposal_is_unknown_after_close(tmp_path: Path) -> No
         log = raft.log
         before = log.last_index
         tasks = [asyncio.create_task(node.propose(Add("a", 1))) for _ in range(5)]
-
-        async def appended() -> bool:
-            return log.last_index == before + 5
-
-        await eventually_async(appended, within_s=20, what="five entries that nobody can commit")
+        await eventually_async(
+            lambda: log.last_index == before + 5, within_s=20, what="five entries that nobody can commit"
+        )
         await cluster.stop(leader, hand_over=False)
         answers = await asyncio.gather(*tasks, return_exceptions=True)
         assert [type(answer) for answer in answers] == [OutcomeUnknown] * 5

@@ -190,11 +190,7 @@ async def test_effect_runs_once_across_nodes_and_leaders(tmp_path: Path) -> None
         handle = await outbox.submit(send, Mail("held", 5), id="m")
         await handle.committed()
         waiting = asyncio.create_task(handle.result())
-
-        async def begun() -> bool:
-            return bool(post.calls)
-
-        await eventually_async(begun, within_s=20, what="the first attempt")
+        await eventually_async(lambda: bool(post.calls), within_s=20, what="the first attempt")
         await cluster.stop(leader, hand_over=False)
         post.gate.set()
         sent = await waiting
@@ -231,11 +227,7 @@ async def test_errors_report_the_outcome(tmp_path: Path) -> None:
         node = cluster.nodes["n1"]._running
         await node.submissions.submit(Command("old", "mail", "send", "", b'{"to":5}'), 1, None)
         machine = node.server.machine
-
-        async def retried() -> bool:
-            return machine.commands["old"].attempt > 1
-
-        await eventually_async(retried, within_s=20, what="another attempt")
+        await eventually_async(lambda: machine.commands["old"].attempt > 1, within_s=20, what="another attempt")
         assert machine.commands["old"].history[2].note.startswith("its payload does not fit Mail on this node")
 
 

@@ -26,8 +26,8 @@ async def test_a_forgotten_command_is_removed_from_the_files_of_an_idle_node(tmp
         folder = Path(cluster.settings_of(await cluster.leader()).data_dir)
         await outbox.submit(send, Mail("still needed", 5), id="later", not_before=datetime.now(UTC) + timedelta(days=1))
         await (await outbox.submit(send, Mail("a private address", 5), id="now")).result()
-
-        async def purged() -> bool:
-            return is_on_disk(folder, b"still needed") and not is_on_disk(folder, b"a private address")
-
-        await eventually_async(purged, within_s=60, what="the purge")
+        await eventually_async(
+            lambda: is_on_disk(folder, b"still needed") and not is_on_disk(folder, b"a private address"),
+            within_s=60,
+            what="the purge",
+        )

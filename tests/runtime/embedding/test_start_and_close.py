@@ -28,11 +28,11 @@ async def delayed(node):
     """Begin to enter the node, and return that task once the node has logged that it waits."""
     with capture_logs() as logs:
         entering = asyncio.create_task(node.__aenter__())
-
-        async def look():
-            return entering.done() or any(line["event"] == "start_delayed" for line in logs)
-
-        await eventually_async(look, within_s=20, what="the node waits")
+        await eventually_async(
+            lambda: entering.done() or any(line["event"] == "start_delayed" for line in logs),
+            within_s=20,
+            what="the node waits",
+        )
     assert not entering.done(), entering.exception()
     return entering
 

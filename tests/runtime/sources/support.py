@@ -98,12 +98,5 @@ class Shop:
         return await eventually_async(look, within_s=30, what=f"a source with {expected}")
 
 
-async def until(condition, within_s=30):
-    async def look():
-        return condition()
-
-    await eventually_async(look, within_s=within_s, what="the condition")
-
-
 only_postgres = pytest.mark.parametrize("shop", [pytest.param("postgres", marks=pytest.mark.endure)], indirect=True)
 only_sqlite = pytest.mark.parametrize("shop", ["sqlite"], indirect=True)

@@ -16,8 +16,9 @@ from fencepost.runtime.sources.table import ADDED_COLUMNS, Row
 from fencepost.testing import enqueued, enqueued_async
 
 from ...cli.running import run
+from ...waiting import eventually_async
 from ..guards import drivers
-from .support import only_postgres, only_sqlite, until
+from .support import only_postgres, only_sqlite
 
 DUE = datetime(2031, 1, 31, 12, 0, 0, 250_000, UTC)
 DUE_NS = 1_927_627_200_250_000_000
@@ -146,7 +147,7 @@ async def test_an_old_table_works_and_is_migrated_under_a_running_relay(shop):
         with TracerProvider().get_tracer("shop").start_as_current_span("checkout"):
             enqueue(shop.connection, "cards", "charge", 1)
         shop.execute("COMMIT")
-        await until(lambda: shop.charged == [1] and not shop.errors())
+        await eventually_async(lambda: shop.charged == [1] and not shop.errors())
 
         done = await asyncio.to_thread(run, "source", "init", "shop", "--config", str(shop.folder / "n1.toml"))
         assert "Added the columns" in done.stdout
@@ -158,7 +159,7 @@ async def test_an_old_table_works_and_is_migrated_under_a_running_relay(shop):
         shop.insert(4, metadata='{"user": null}')
         shop.execute("COMMIT")
         await shop.status(backlog=0, refused=0, relayed=5)
-        await until(lambda: shop.charged == [1, 4])
+        await eventually_async(lambda: shop.charged == [1, 4])
         waiting = await shop.client.call("command.get", {"id": "a"})
         assert (waiting["state"], waiting["metadata"]) == ("committed", {"user": TEXT})
         assert waiting["not_before_ns"] // 10**9 == int(due.timestamp())
@@ -185,4 +186,4 @@ async def test_migration_refuses_a_table_with_its_own_metadata_column(shop):
             await table.create()
     shop.insert(1)
     async with shop.node():
-        await until(lambda: shop.charged == [1])
+        await eventually_async(lambda: shop.charged == [1])

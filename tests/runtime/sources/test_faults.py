@@ -17,7 +17,7 @@ from fencepost.jepsen.cluster.servers import free_port
 from fencepost.jepsen.proof.mutants.preludes import DELETES_BEFORE_COMMIT, SKIPS_LOWER_IDS
 
 from ...waiting import eventually_async
-from .support import only_postgres, only_sqlite, until
+from .support import only_postgres, only_sqlite
 
 pytestmark = pytest.mark.endure
 
@@ -67,7 +67,7 @@ class Run:
         """Add a last command to every lane, and wait until all of these commands have taken effect."""
         last = tuple(self.insert(lane) for lane in LANES)
         count = f"SELECT count(DISTINCT number) FROM charges WHERE number IN {last}"
-        await until(lambda: self.shop.execute(count).fetchone() == (len(LANES),), within_s=180)
+        await eventually_async(lambda: self.shop.execute(count).fetchone() == (len(LANES),), within_s=180)
 
     async def depose_under_load(self, transactions, *, kill):
         cluster, work = self.cluster, iter(range(transactions))
@@ -125,7 +125,7 @@ async def wrong_lanes(shop, transactions, prelude=""):
             await run.commit_late()
         await run.drain()
         if not prelude:
-            await until(lambda: not shop.errors())
+            await eventually_async(lambda: not shop.errors())
     charged = defaultdict(list)
     for lane, number in shop.execute("SELECT lane, number FROM charges ORDER BY id"):
         charged[lane].append(number)
@@ -167,7 +167,7 @@ async def test_a_leader_frozen_between_commit_and_delete_repeats_nothing(shop):
         run = Run(shop, cluster)
         run.insert("a")
         cluster.start()
-        await until(lambda: marker.exists() and marker.read_text(), within_s=60)
+        await eventually_async(lambda: marker.exists() and marker.read_text(), within_s=60)
         [frozen] = [node for node, process in cluster.processes.items() if str(process.pid) == marker.read_text()]
         await run.drain()
         successor = await cluster.leader(besides=[frozen])
@@ -203,7 +203,7 @@ async def test_a_source_exports_metrics_and_its_node_stops_cleanly(shop):
     async with LocalCluster(shop.folder / "cluster", nodes=["n1"], **options) as cluster:
         cluster.start()
         await cluster.leader()
-        await until(lambda: [metric(name) for name in ("up", "backlog_rows", "refused_rows")] == [1, 3, 1])
+        await eventually_async(lambda: [metric(name) for name in ("up", "backlog_rows", "refused_rows")] == [1, 3, 1])
         assert metric("oldest_seconds") >= 86_400
         assert metric("relayed_total") == 0
         assert await cluster.stop() == {"n1": 0}

@@ -9,7 +9,8 @@ from fencepost.runtime.sources.table import Owner, Skipped
 
 from ...cli.running import run
 from ...servers.postgres import login_role, read_only
-from .support import Shop, only_postgres, until
+from ...waiting import eventually_async
+from .support import Shop, only_postgres
 
 pytestmark = only_postgres
 
@@ -37,16 +38,16 @@ async def test_relay_keeps_working_during_a_schema_migration(shop, migration):
     async with shop.node():
         shop.insert(1)
         await shop.status(relayed=1, backlog=0)
-        await until(lambda: shop.charged)
+        await eventually_async(lambda: shop.charged)
         shop.execute(migration)
         shop.insert(2, effect="chrage")
         shop.insert(3)
         shop.insert(4, lane="b")
         assert (await shop.status(relayed=2, backlog=2, refused=1))["refused_rows"][0]["lane"] == "a"
-        await until(lambda: 4 in shop.charged)
+        await eventually_async(lambda: 4 in shop.charged)
         shop.execute("UPDATE fencepost_outbox SET effect = 'charge', error = NULL")
         await shop.status(state="active", backlog=0)
-        await until(lambda: len(shop.charged) == 4)
+        await eventually_async(lambda: len(shop.charged) == 4)
     assert shop.charged == [1, 4, 2, 3]
 
 
@@ -158,7 +159,7 @@ async def test_a_row_that_cannot_be_converted_holds_up_only_its_lane(postgres, s
         legacy.insert('"5 €"', lane="é")
         async with legacy.node():
             await legacy.status(state="active", relayed=1, backlog=2, refused=1)
-            await until(lambda: legacy.charged == ["5 €"])
+            await eventually_async(lambda: legacy.charged == ["5 €"])
         assert "cannot be converted to UTF-8" in legacy.execute("SELECT max(error) FROM fencepost_outbox").fetchone()[0]
 
 
@@ -179,7 +180,7 @@ async def test_init_reports_an_outbox_table_later_in_the_search_path_and_can_cre
         assert '"North".fencepost_outbox is ready' in (await init("--schema", "North")).stdout
         shop.execute('SET search_path = "North"')
         shop.insert(1)
-        await until(lambda: shop.charged == [1])
+        await eventually_async(lambda: shop.charged == [1])
 
 
 async def test_a_role_named_fencepost_uses_the_applications_outbox(postgres, shop):

@@ -20,7 +20,8 @@ from ...cli.running import run
 from ...project.documents import blocks
 from ...project.tree import ROOT
 from ...servers.postgres import pgbouncer
-from .support import Shop, only_postgres, only_sqlite, until
+from ...waiting import eventually_async
+from .support import Shop, only_postgres, only_sqlite
 
 BOOKS = """
 [resources.books]
@@ -55,7 +56,7 @@ async def test_bad_row_blocks_only_its_lane_until_repaired(shop):
         shop.execute("COMMIT")
         await shop.status(state="active", backlog=16, refused=8, relayed=2)
         assert shop.errors() == [each for code, _ in cases for each in (code, None)]
-        await until(lambda: shop.charged == [-2, -1, 0])
+        await eventually_async(lambda: shop.charged == [-2, -1, 0])
         shown = (await asyncio.to_thread(run, "status", "--endpoints", shop.endpoint)).stdout
         assert "source shop: active, backlog 16" in shown
         assert "chrage" in shown
@@ -70,7 +71,7 @@ async def test_bad_row_blocks_only_its_lane_until_repaired(shop):
             """UPDATE fencepost_outbox SET error = NULL, effect = 'charge', operation_id = id,
             payload = lane WHERE error IS NOT NULL"""
         )
-        await until(lambda: len(shop.charged) == 19)
+        await eventually_async(lambda: len(shop.charged) == 19)
         assert all(shop.charged.index(lane, 3) < shop.charged.index(100 + lane) for lane in range(8))
         assert (await shop.status(backlog=0, refused=0, oldest_s=0))["health"]["state"] == "ok"
 
@@ -82,9 +83,9 @@ async def test_bad_rows_without_lane_block_nothing(shop):
     shop.insert(1, lane="")
     async with shop.node():
         assert len((await shop.status(backlog=13, refused=13))["refused_rows"]) == 10
-        await until(lambda: shop.charged == [1])
+        await eventually_async(lambda: shop.charged == [1])
         shop.execute("UPDATE fencepost_outbox SET effect = 'charge', error = NULL WHERE id = 12")
-        await until(lambda: shop.charged == [1, 0])
+        await eventually_async(lambda: shop.charged == [1, 0])
 
 
 @only_sqlite
@@ -102,10 +103,10 @@ async def test_values_are_exact_and_a_repeated_row_is_replayed(shop):
     async with shop.node():
         for payload in (text, canonical):
             shop.insert(payload, operation_id="once")
-            await until(lambda: not shop.errors())
+            await eventually_async(lambda: not shop.errors())
         assert (await shop.client.call("command.get", {"id": "once"}))["payload"] == canonical
         shop.insert(1)
-        await until(lambda: 1 in shop.charged)
+        await eventually_async(lambda: 1 in shop.charged)
     assert len(shop.charged) == 2
 
 
@@ -129,7 +130,7 @@ async def test_order_survives_a_refusal_and_a_partly_committed_batch(shop, monke
     monkeypatch.setattr(BatchSubmitter, "submit", interrupted)
     shop.fill(5)
     async with shop.node():
-        await until(lambda: 6 in shop.charged)
+        await eventually_async(lambda: 6 in shop.charged)
     assert [row.id for row in outcomes[1].committed] == [1, 2] if busy else outcomes[1] is None
     assert shop.charged == [1, 2, 3, 4, 5, 6]
 
@@ -150,7 +151,7 @@ async def test_two_relays_deliver_once_and_in_order(shop):
     async with shop.node(f"[sources.twin]\n{shop.keys}"):
         for number in range(50):
             shop.insert(number)
-        await until(lambda: 49 in shop.charged and not shop.errors())
+        await eventually_async(lambda: 49 in shop.charged and not shop.errors())
     assert shop.charged == list(range(50))
 
 
@@ -160,7 +161,7 @@ async def test_refused_rows_are_retried_once_their_effect_is_defined(shop):
     async with shop.node():
         await shop.status(refused=1)
     async with shop.node(BOOKS.format(keys=shop.keys)):
-        await until(lambda: shop.execute("SELECT id FROM books").fetchall() == [("early",)])
+        await eventually_async(lambda: shop.execute("SELECT id FROM books").fetchall() == [("early",)])
 
 
 @pytest.mark.endure
@@ -171,12 +172,12 @@ async def test_the_backlog_of_a_stalled_resource_stays_in_the_source_table(shop,
     shop.execute("UPDATE fencepost_outbox SET payload = '{}'")
     shop.insert(1)
     async with shop.node(BOOKS.format(keys=shop.keys)):
-        await until(lambda: shop.charged)
+        await eventually_async(lambda: shop.charged)
         health = (await shop.status(backlog=40, relayed=51))["health"]
         assert health["state"] == "degraded"
         assert health["last_error"].startswith(f"due rows wait in the table, because {'lane' if lane else 'resource'}")
         shop.execute("CREATE TABLE books(id text)")
-        await until(lambda: shop.execute("SELECT count(*) FROM books").fetchone() == (90,))
+        await eventually_async(lambda: shop.execute("SELECT count(*) FROM books").fetchone() == (90,))
         assert (await shop.status(backlog=0))["health"]["state"] == "ok"
 
 
@@ -186,11 +187,13 @@ async def test_rows_for_a_resource_at_its_limit_of_unfinished_commands_wait_and_
     shop.execute("UPDATE fencepost_outbox SET payload = '{}', operation_id = id")
     shop.insert(1)
     async with shop.node(BOOKS.format(keys=shop.keys + "\nmax_pending = 20")):
-        await until(lambda: shop.charged)
+        await eventually_async(lambda: shop.charged)
         health = (await shop.status(backlog=10, relayed=21, refused=0))["health"]
         assert (health["state"], "limit of 20 (max_pending)" in health["last_error"]) == ("degraded", True)
         shop.execute("CREATE TABLE books(id text)")
-        await until(lambda: shop.execute("SELECT id FROM books").fetchall() == [(str(n),) for n in range(1, 31)])
+        await eventually_async(
+            lambda: shop.execute("SELECT id FROM books").fetchall() == [(str(n),) for n in range(1, 31)]
+        )
 
 
 @pytest.mark.endure
@@ -207,11 +210,11 @@ async def test_scheduled_rows_beyond_the_limit_hold_up_only_their_lanes_and_run_
     book("same-batch", "4")
     book("due", "x")
     async with shop.node(BOOKS.format(keys=shop.keys + "\nmax_pending = 4")):
-        await until(lambda: booked() == ["due"])
+        await eventually_async(lambda: booked() == ["due"])
         book("later-batch", "5")
         book("soon", "y", (datetime.now(UTC) + timedelta(seconds=0.5)).isoformat())
         book("after-soon", "y")
-        await until(lambda: len(booked()) >= 3)
+        await eventually_async(lambda: len(booked()) >= 3)
         assert booked() == ["due", "soon", "after-soon"]
         status = await shop.status(backlog=4, scheduled=2, next_due_ns=4_070_908_800 * 10**9)
         assert status["health"]["state"] == "ok"
@@ -220,7 +223,7 @@ async def test_scheduled_rows_beyond_the_limit_hold_up_only_their_lanes_and_run_
         shop.execute("UPDATE fencepost_outbox SET not_before = NULL WHERE operation_id = 'reminder-5'")
         book("last-4", "4")
         book("last-5", "5")
-        await until(lambda: len(booked()) == 8)
+        await eventually_async(lambda: len(booked()) == 8)
     assert [each for each in booked() if each in ("same-batch", "last-4")] == ["same-batch", "last-4"]
     assert [each for each in booked() if "5" in each or "later" in each] == ["reminder-5", "later-batch", "last-5"]
 
@@ -249,7 +252,9 @@ async def test_stuck_lanes_leave_room_for_the_other_rows_of_their_resource(shop,
     shop.execute("UPDATE fencepost_outbox SET effect = 'stuck' WHERE id < 600 AND id % 100 = 1")
     stuck = '[resources.books.effects.stuck]\nsql = "INSERT INTO missing VALUES (1)"\n'
     async with shop.node(BOOKS.format(keys=shop.keys) + stuck):
-        await until(lambda: shop.execute("SELECT id FROM books").fetchall() == [(str(n),) for n in range(601, 701)])
+        await eventually_async(
+            lambda: shop.execute("SELECT id FROM books").fetchall() == [(str(n),) for n in range(601, 701)]
+        )
         await shop.status(backlog=600 - 2 * 50 - 4 * window.LANE_COMMANDS_FIRST)
 
 
@@ -266,7 +271,7 @@ async def test_expired_id_is_refused_and_blocks_its_lane(shop, monkeypatch):
     shop.insert(2)
     shop.insert(3, operation_id="01800000-0001-7000-8000-000000000000", lane="b")
     async with shop.node():
-        await until(lambda: shop.errors() == ["OPERATION_ID_EXPIRED", None] and shop.charged == [3])
+        await eventually_async(lambda: shop.errors() == ["OPERATION_ID_EXPIRED", None] and shop.charged == [3])
 
 
 @only_sqlite
@@ -277,7 +282,7 @@ async def test_an_open_write_transaction_does_not_hold_up_committed_rows(shop, m
         await shop.status(state="active")
         shop.fill(5)
         shop.execute("BEGIN IMMEDIATE")
-        await until(lambda: len(shop.charged) == 5)
+        await eventually_async(lambda: len(shop.charged) == 5)
         shop.execute("ROLLBACK")
         await shop.status(backlog=0, relayed=5)
     assert shop.charged == [1, 2, 3, 4, 5]
@@ -295,7 +300,7 @@ async def test_rows_are_relayed_from_databases_that_are_not_in_utf8(postgres, tm
             SELECT t, 'cards', 'charge', t FROM unnest(ARRAY[E'"\xe9"', E'"\xc3\xa9"']) t""")
         async with shop.node():
             await shop.status(backlog=2 - len(expected), refused=2 - len(expected))
-            await until(lambda: sorted(shop.charged) == sorted(expected))
+            await eventually_async(lambda: sorted(shop.charged) == sorted(expected))
 
 
 @only_postgres
@@ -320,10 +325,10 @@ async def test_relay_keeps_working_when_its_table_is_restored_or_truncated(shop)
     async with shop.node():
         await shop.status(relayed=2, backlog=0)
         shop.execute("INSERT INTO fencepost_outbox OVERRIDING SYSTEM VALUE TABLE backup")
-        await until(lambda: 3 in shop.charged)
+        await eventually_async(lambda: 3 in shop.charged)
         shop.execute("TRUNCATE fencepost_outbox, fencepost_source RESTART IDENTITY")
         shop.insert(4)
-        await until(lambda: 4 in shop.charged)
+        await eventually_async(lambda: 4 in shop.charged)
     assert shop.charged == [1, 2, 3, 4]
 
 
@@ -334,13 +339,13 @@ async def test_locked_rows_cause_no_delay_and_keep_lane_order(shop):
     holder = shop.connect()
     holder.execute("BEGIN; SELECT FROM fencepost_outbox FOR UPDATE")
     async with shop.node():
-        await until(lambda: shop.charged)
+        await eventually_async(lambda: shop.charged)
         shop.insert(4, lane="b")
         shop.insert(2)
-        await until(lambda: 2 in shop.charged)
+        await eventually_async(lambda: 2 in shop.charged)
         await shop.status(backlog=3, relayed=2)
         holder.execute("UPDATE fencepost_outbox SET effect = 'charge' WHERE id = 2; COMMIT")
-        await until(lambda: len(shop.charged) == 4)
+        await eventually_async(lambda: len(shop.charged) == 4)
         await shop.status(backlog=0, relayed=4)
     assert shop.charged == [1, 2, 3, 4]
 
@@ -358,7 +363,7 @@ async def test_a_database_outage_does_not_depose_the_leader_or_reveal_the_passwo
         finally:
             await postgres.start()
         shop.insert(2, on=shop.connect())
-        await until(lambda: shop.charged == [1, 2])
+        await eventually_async(lambda: shop.charged == [1, 2])
         assert (await shop.client.call("status", {}))["term"] == term
     assert str(postgres.port) in status["last_error"]
     assert "hunter2" not in status["last_error"] + caplog.text
@@ -382,7 +387,7 @@ async def test_a_missing_table_is_reported_and_the_printed_migration_creates_it(
         script((await asyncio.to_thread(run, *init, "--sql")).stdout)
         shop.insert(1)
         assert (await asyncio.to_thread(run, *init)).exit_code == 0
-        await until(lambda: shop.charged == [1])
+        await eventually_async(lambda: shop.charged == [1])
 
 
 @only_postgres
@@ -445,5 +450,5 @@ async def test_the_manuals_examples_of_enqueuing_produce_commands_that_are_execu
     shop.execute("CREATE TABLE orders(id integer)")
     subprocess.run([sys.executable, "-c", APPLICATION, shop.url], cwd=shop.folder, check=True)
     async with shop.node():
-        await until(lambda: len(shop.charged) >= 3)
+        await eventually_async(lambda: len(shop.charged) >= 3)
     assert sorted(each["order"] for each in shop.charged) == [1, 2, 3]

@@ -178,17 +178,13 @@ async def test_an_effect_that_the_worker_lacks_is_reported_and_its_commands_wait
     new.effect("refund", resource="shop", payload=Any)(echo)
     with closing(Worker(outbox_of(echo), secret=SECRET)) as first, closing(Worker(new, secret=SECRET)) as second:
         copies = [first.asgi()]
-
-        async def deployed() -> bool:
-            return not resource.missing_effects
-
         async with served(lambda *request: copies[-1](*request)) as url, leader(url) as resource:
             await resource.claim(token(1), "n1")
             assert resource.missing_effects == {"refund"}
             outcome = await execute(resource, effect="refund")
             assert (outcome.status, "no effect 'refund' yet" in outcome.error) == (AttemptStatus.NOT_ATTEMPTED, True)
             copies.append(second.asgi())
-            await eventually_async(deployed, within_s=30, what="the next description")
+            await eventually_async(lambda: not resource.missing_effects, within_s=30, what="the next description")
             assert (await execute(resource, effect="refund")).status is AttemptStatus.SUCCEEDED
 
 

@@ -208,11 +208,7 @@ async def test_incomplete_requests_and_idle_connections_time_out(monkeypatch: py
 async def test_idle_connections_cannot_block_a_health_probe() -> None:
     async with serving(connections_max=3) as server:
         idle = [await asyncio.open_connection(*parse_address(server.address)) for _ in range(3)]
-
-        async def all_in() -> object:
-            return len(server.open) == 3
-
-        await eventually_async(all_in, within_s=5, what="three connections")
+        await eventually_async(lambda: len(server.open) == 3, within_s=5, what="three connections")
         assert (await send(server, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"))[0].status == 200
         assert len(server.open) <= 3
         for _, writer in idle:

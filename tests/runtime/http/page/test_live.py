@@ -83,12 +83,9 @@ async def test_commands_are_searched_paged_and_filtered_and_refreshes_keep_the_f
 
 
 async def test_repeated_attempts_are_collapsed_in_a_commands_history(page, site):
-    async def retried():
-        return site.provider.calls.count("unlucky") >= 3
-
     site.provider.statuses["unlucky"] = 503
     await site.charge("unlucky")
-    await eventually_async(retried, within_s=30, what="three attempts")
+    await eventually_async(lambda: site.provider.calls.count("unlucky") >= 3, within_s=30, what="three attempts")
     del site.provider.statuses["unlucky"]
     await site.reaches("unlucky", "succeeded")
     last = site.provider.calls.count("unlucky")
