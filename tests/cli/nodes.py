@@ -25,6 +25,7 @@ from fencepost.runtime.extensions import Extensions
 from fencepost.runtime.node import Server
 
 from ..in_process import start
+from ..ledger import sqlite_ledger
 from ..waiting import eventually_async
 
 CLUSTER = "c-test"
@@ -32,14 +33,9 @@ THREE = ("n1", "n2", "n3")
 TOKEN = {"incarnation": "1", "term": "1"}
 """The token of the first leader."""
 
-LEDGER = """
-[resources.ledger]
-kind = "sqlite"
-path = "ledger.db"
-schema = "CREATE TABLE IF NOT EXISTS entries(cents NOT NULL)"
-effects.credit.sql = "INSERT INTO entries VALUES (1)"
-effects.debit.sql = "INSERT INTO entries VALUES (NULL)"
-"""
+LEDGER = (
+    sqlite_ledger(constraint="NOT NULL", cents="1") + 'effects.debit.sql = "INSERT INTO entries(cents) VALUES (NULL)"\n'
+)
 """A credit succeeds and a debit fails, whatever the payload."""
 
 _DAY_NS = 86_400 * 10**9

@@ -12,16 +12,11 @@ import pytest
 
 from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses, node_command
 
+from ..ledger import sqlite_ledger
 from ..waiting import eventually
 from .running import run, run_json
 
-LEDGER = """
-[resources.ledger]
-kind = "sqlite"
-path = "app.db"
-schema = "CREATE TABLE IF NOT EXISTS entries(cents INTEGER)"
-effects.credit.sql = "INSERT INTO entries VALUES (:cents)"
-"""
+LEDGER = sqlite_ledger("app.db")
 SOURCE = """
 [sources.{name}]
 kind = "sqlite"
@@ -100,7 +95,7 @@ def test_dev_creates_source_tables_and_reloads_its_definitions(dev, tmp_path):
         node.wait_until_it_says("was not reloaded")
         assert node.submit("credit", 2) == "succeeded"
 
-        debit = 'effects.debit.sql = "INSERT INTO entries VALUES (-:cents)"'
+        debit = 'effects.debit.sql = "INSERT INTO entries(cents) VALUES (-:cents)"'
         save(file, LEDGER + debit + SOURCE.format(name="first") + SOURCE.format(name="second"))
         node.wait_until_it_says("Reloaded")
         sql(file.parent / "second.db", enqueue.format("debit", 3))

@@ -32,18 +32,12 @@ from fencepost.storage.snapshots.store import FileSnapshotStore
 from fencepost.transport.client.api import Client
 
 from ..cli.running import environment, run
+from ..ledger import sqlite_ledger
 from ..waiting import eventually_async
 
 NODES = ("n1", "n2", "n3")
 
-LEDGER = """
-[resources.ledger]
-kind = "sqlite"
-path = "ledger.db"
-# No unique key: the table itself keeps nothing from standing in it twice.
-schema = "CREATE TABLE IF NOT EXISTS entries(operation TEXT, lane TEXT, cents INTEGER)"
-[resources.ledger.effects.credit]
-sql = "INSERT INTO entries VALUES (:operation_id, :lane, :cents)"
+LEDGER = f"""{sqlite_ledger()}
 [resources.ledger.effects.paced]
 sql = "INSERT INTO entries VALUES (:operation_id, :lane, :cents)"
 think = "5ms"

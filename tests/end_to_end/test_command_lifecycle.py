@@ -13,6 +13,7 @@ import pytest
 from fencepost.jepsen.cluster.local import LocalCluster, node_command
 
 from ..cli.running import run
+from ..ledger import sqlite_ledger
 from ..waiting import eventually_async
 from .support import CAMPAIGNS_FIRST, STEADY, fencepost
 
@@ -35,7 +36,7 @@ async def pay(context: EffectContext, payload: object) -> dict[str, int]:
         await asyncio.sleep(600)
     return {"attempt": context.attempt}
 '''
-RESOURCES = """
+RESOURCES = f"""{sqlite_ledger()}
 [resources.bank]
 kind = "python"
 handler = "bank:pay"
@@ -44,12 +45,7 @@ allow_duplicates = true
 max_attempts = 2
 backoff = "20ms"
 on_dead = "block"
-effects.pay = {}
-[resources.ledger]
-kind = "sqlite"
-path = "ledger.db"
-schema = "CREATE TABLE IF NOT EXISTS entries(operation TEXT, lane TEXT, cents INTEGER)"
-effects.credit.sql = "INSERT INTO entries VALUES (:operation_id, :lane, :cents)"
+effects.pay = {{}}
 """
 
 

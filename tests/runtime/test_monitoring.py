@@ -27,15 +27,10 @@ from fencepost.transport.client.api import Client
 
 from ..cli.running import run_json
 from ..in_process import configured, running
+from ..ledger import sqlite_ledger
 from ..waiting import eventually_async
 
-LEDGER = """
-[resources.ledger]
-kind = "sqlite"
-path = "ledger.db"
-schema = "CREATE TABLE IF NOT EXISTS entries(account, cents CHECK (cents > 0))"
-effects.credit.sql = "INSERT INTO entries VALUES (:account, :cents)"
-"""
+LEDGER = sqlite_ledger(constraint="CHECK (cents > 0)")
 
 
 def monitored(folder: Path, more: str = "", **settings: Any) -> NodeConfiguration:
@@ -188,7 +183,7 @@ async def modes_of(configuration: NodeConfiguration, tmp_path: Path) -> None:
         code, body = await mode("observe")
         assert (code, body["mode"], body["guarded"]) == (0, "observe", ["entries"])
         with closing(sqlite3.connect(tmp_path / "ledger.db")) as beside, beside:
-            beside.execute("INSERT INTO entries VALUES ('x', 1)")
+            beside.execute("INSERT INTO entries(cents) VALUES (1)")
         assert (await mode())[1]["unfenced"] == 1
         async with httpx.AsyncClient(base_url=f"http://{configuration.node.http}", trust_env=False) as http:
             scraped = samples((await http.get("/metrics")).text)
@@ -199,7 +194,7 @@ async def modes_of(configuration: NodeConfiguration, tmp_path: Path) -> None:
         code, body = await mode("enforce", "--after", "0s")
         assert (code, body["mode"]) == (0, "enforce")
         with closing(sqlite3.connect(tmp_path / "ledger.db")) as beside, pytest.raises(sqlite3.IntegrityError):
-            beside.execute("INSERT INTO entries VALUES ('x', 1)")
+            beside.execute("INSERT INTO entries(cents) VALUES (1)")
         assert (await client.submit(credit("second"), wait=Wait.DONE)).state == "succeeded"
         assert (await mode("observe"))[0] == 6
 

@@ -21,16 +21,11 @@ from fencepost.runtime.node import Server
 from fencepost.transport.client.api import Client
 
 from ..in_process import configured, running, start
+from ..ledger import sqlite_ledger
 from ..waiting import eventually_async
 from .elections import CALM_S, electing
 
-LEDGER = """
-[resources.ledger]
-kind = "sqlite"
-path = "ledger.db"
-schema = "CREATE TABLE IF NOT EXISTS entries(account, cents)"
-effects.credit.sql = "INSERT INTO entries VALUES (:account, :cents)"
-"""
+LEDGER = sqlite_ledger()
 
 
 def credit(operation_id: str) -> Command:

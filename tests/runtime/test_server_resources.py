@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from ..in_process import configured
+from ..ledger import sqlite_ledger
 from ..servers.postgres import PostgresServer, postgres, postgres_server
 from ..servers.redis import RedisServer, redis, redis_server
 from .server_resources_helpers import submit_all
@@ -17,13 +18,7 @@ pytestmark = pytest.mark.servers
 
 
 async def test_node_executes_commands_on_a_sqlite_resource(tmp_path: Path) -> None:
-    resource = """[resources.ledger]
-kind = "sqlite"
-path = "ledger.db"
-schema = "CREATE TABLE IF NOT EXISTS entries (cents)"
-effects.credit.sql = "INSERT INTO entries VALUES (:cents)"
-"""
-    status = await submit_all(configured(tmp_path, resource))
+    status = await submit_all(configured(tmp_path, sqlite_ledger()))
     assert (status["kind"], status["guarantee"]) == ("sqlite", "fenced")
 
 

@@ -9,6 +9,7 @@ import pytest
 from fencepost import Command, ConfigurationError, FencepostError, NoEndpoint, NoLeader, OutcomeUnknown
 from fencepost.testing import Cluster, simulate
 
+from ...ledger import sqlite_ledger
 from .support import Add, Counters
 
 
@@ -37,10 +38,8 @@ async def test_the_test_cluster_can_partition_and_restart_nodes_on_real_ports():
 
 
 async def test_the_test_clusters_configuration_can_define_resources():
-    config = '[resources.ledger]\nkind = "sqlite"\npath = "ledger.db"\nschema = "CREATE TABLE IF NOT EXISTS e(c)"\n'
-    config += 'effects.credit.sql = "INSERT INTO e VALUES (:c)"\n'
-    async with Cluster(1, config=config) as cluster, cluster.client() as client:
-        assert (await client.submit(Command("one", "ledger", "credit", "", b'{"c": 1}'))).state == "succeeded"
+    async with Cluster(1, config=sqlite_ledger()) as cluster, cluster.client() as client:
+        assert (await client.submit(Command("one", "ledger", "credit", "", b'{"cents": 1}'))).state == "succeeded"
         assert (cluster.folder / "ledger.db").exists()
         with pytest.raises(ConfigurationError, match="no node 'n9'"):
             cluster.partition("n9")

@@ -34,6 +34,7 @@ from fencepost import (
 from fencepost.raft.outbox.codec import Command
 from tests.waiting import eventually_async
 
+from ...ledger import sqlite_ledger
 from .support import Add, Counters, Mail, Post, Sent, calm, counting, mailing
 
 
@@ -333,18 +334,14 @@ async def test_a_declared_retry_overrides_the_configuration_file_for_that_effect
 
 
 async def test_outbox_submits_to_configured_resources(tmp_path: Path) -> None:
-    config = (
-        '[resources.ledger]\nkind = "sqlite"\npath = "l.db"\nschema = "CREATE TABLE IF NOT EXISTS e(c INTEGER)"\n'
-        'effects.credit.sql = "INSERT INTO e(c) VALUES (:c)"\n'
-    )
-    cluster = counting(tmp_path, config=config)
+    cluster = counting(tmp_path, config=sqlite_ledger())
     file = cluster.config_file("n1")
     post = Post()
     outbox, send = mailing(post)
     credit = outbox.declare("credit", resource="ledger", payload=dict[str, int])
     async with Node(file, Counters(), outbox=outbox) as node:
         assert (await node.propose(Add("a", 2))).result == 2
-        assert await (await outbox.submit(credit, {"c": 1})).result() == {"rows": 1}
+        assert await (await outbox.submit(credit, {"cents": 1})).result() == {"rows": 1}
         assert await (await outbox.submit(send, Mail("a", 1))).result() == Sent("a 1", 1)
         assert sorted(node.status.resources) == ["ledger", "mail"]
     twice = Outbox()

@@ -14,15 +14,10 @@ from fencepost.raft.principal import make_token, token_hash
 from fencepost.runtime.config_file import load
 
 from ...in_process import CALM_RAFT, running
+from ...ledger import sqlite_ledger
 from ...waiting import eventually_async
 
-LEDGER = """
-[resources.ledger]
-kind = "sqlite"
-path = "ledger.db"
-schema = "CREATE TABLE IF NOT EXISTS entries(cents CHECK (cents > 0))"
-effects.credit.sql = "INSERT INTO entries VALUES (:cents)"
-"""
+LEDGER = sqlite_ledger(constraint="CHECK (cents > 0)")
 CALM = LEDGER + CALM_RAFT
 CREDIT = {"resource": "ledger", "effect": "credit", "payload": {"cents": 1}}
 WAITS = {**CREDIT, "not_before": "2099-01-01T00:00:00Z"}
