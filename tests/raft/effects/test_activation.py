@@ -11,7 +11,7 @@ from fencepost.raft.effects.activation import StageClock
 from fencepost.raft.effects.authority import Authority
 from fencepost.raft.ports import AnswerStatus, Guarantee, Wait
 
-from ..node.world import ELECTION_S, ResourceSpec, World
+from ..node.world import ELECTION_S, ONE, ResourceSpec, World
 from .activation_helpers import activation
 
 
@@ -296,7 +296,7 @@ def test_resource_that_belongs_to_another_cluster_loses_no_command_and_affects_n
 
 @pytest.mark.parametrize("guarantee", [Guarantee.FENCED, Guarantee.KEYED, Guarantee.NAKED])
 def test_outage_before_a_command_is_sent_neither_fails_it_nor_puts_it_in_doubt(guarantee: Guarantee) -> None:
-    with World(ResourceSpec(guarantee=guarantee), seed=18) as world:
+    with World(ResourceSpec(guarantee=guarantee), seed=18, voters=ONE) as world:
         leader = world.active_leader()
         leader.resource.executes_fail = ResourceUnavailable("refused to connect", outcome=Outcome.RETRY)
         (request,) = world.submit(leader, "a", lane="l")

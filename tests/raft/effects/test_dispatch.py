@@ -11,7 +11,7 @@ from fencepost.raft.effects.policy import RetryPolicy
 from fencepost.raft.handlers import Permanent, Retryable
 from fencepost.raft.ports import AnswerStatus, Attempt, Guarantee, Wait
 
-from ..node.world import ResourceSpec, World
+from ..node.world import ONE, ResourceSpec, World
 from .dispatch_helpers import executed, hold, script
 
 SECOND = 1_000_000_000
@@ -296,7 +296,7 @@ def test_lane_keeps_its_order_through_failures() -> None:
 @pytest.mark.scenario("S52")
 def test_dead_letter_does_not_block_its_lane_by_default() -> None:
     faults: dict[str, list[Exception]] = {"a": [Retryable("503")] * 99, "b": [Permanent("400")]}
-    with World(ResourceSpec(effects=script(faults)), seed=10) as world:
+    with World(ResourceSpec(effects=script(faults)), seed=10, voters=ONE) as world:
         leader = world.active_leader()
         requests = world.submit(leader, "a", "b", "c", lane="k")
         assert world.answer(requests[2], within_s=10.0).state == "succeeded"

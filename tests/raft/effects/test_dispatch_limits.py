@@ -13,7 +13,7 @@ from fencepost.raft.effects.policy import RetryPolicy
 from fencepost.raft.handlers import Retryable
 from fencepost.raft.ports import AnswerStatus, Guarantee, Wait
 
-from ..node.world import POLICY, ResourceSpec, World
+from ..node.world import ONE, POLICY, ResourceSpec, World
 from .dispatch_helpers import executed, hold, script
 
 
@@ -79,7 +79,7 @@ def test_calls_to_unreachable_resource_stay_bounded_across_failovers() -> None:
 @pytest.mark.parametrize("guarantee", [Guarantee.FENCED, Guarantee.KEYED])
 @pytest.mark.parametrize("error", [ZeroDivisionError("bug"), ConnectionError()])
 def test_handler_that_always_raises_causes_no_retry_storm(guarantee: Guarantee, error: Exception) -> None:
-    with World(ResourceSpec(guarantee=guarantee), seed=17) as world:
+    with World(ResourceSpec(guarantee=guarantee), seed=17, voters=ONE) as world:
         leader = world.active_leader()
         leader.resource.executes_fail = error
         world.submit(leader, "a", wait=Wait.COMMITTED)
@@ -145,7 +145,7 @@ def test_large_results_are_split_over_several_entries() -> None:
 
 
 def test_batches_are_filled_up_to_their_limit() -> None:
-    with World(ResourceSpec(batch_limit=8), seed=19) as world:
+    with World(ResourceSpec(batch_limit=8), seed=19, voters=ONE) as world:
         leader = world.active_leader()
         world.done(leader, *[f"c{number}" for number in range(50)])
         sizes = [len(batch) for batch in leader.resource.batches]

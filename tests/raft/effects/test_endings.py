@@ -8,7 +8,7 @@ from fencepost.raft.effects.policy import DispatchPolicy, OnDead, RetryPolicy
 from fencepost.raft.handlers import Retryable
 from fencepost.raft.ports import Guarantee
 
-from ..node.world import ResourceSpec, World
+from ..node.world import ONE, ResourceSpec, World
 
 QUICK = {"backoff_ns": SECOND // 20, "backoff_max_ns": SECOND // 5}
 
@@ -38,7 +38,7 @@ def blocked(leader):
 @pytest.mark.parametrize("error", [RecursionError("deep"), Unprintable(), ValueError("\udc80")], ids=type)
 @pytest.mark.parametrize("lane", ["", "k"])
 def test_only_the_command_that_makes_execute_raise_becomes_a_dead_letter(error, lane):
-    with World(ResourceSpec(queryable=True)) as world:
+    with World(ResourceSpec(queryable=True), voters=ONE) as world:
         leader = world.active_leader()
         poison(leader, error)
         world.submit(leader, "a", "bad", "b", lane=lane)
@@ -50,7 +50,7 @@ def test_only_the_command_that_makes_execute_raise_becomes_a_dead_letter(error, 
 
 @pytest.mark.parametrize("guarantee", [Guarantee.FENCED, Guarantee.KEYED])
 def test_raising_command_ends_in_doubt_if_resource_cannot_be_queried(guarantee):
-    with World(ResourceSpec(guarantee=guarantee, policy=RetryPolicy(max_attempts=1))) as world:
+    with World(ResourceSpec(guarantee=guarantee, policy=RetryPolicy(max_attempts=1)), voters=ONE) as world:
         leader = world.active_leader()
         poison(leader, KeyError("x"))
         world.submit(leader, "a", "bad", "b", lane="k")
@@ -75,7 +75,7 @@ def test_unavailable_error_counts_as_a_commands_failure_if_other_commands_succee
 )
 def test_outage_does_not_count_against_the_retry_limit(error, down):
     spec = ResourceSpec(policy=RetryPolicy(max_attempts=1, **QUICK))
-    with World(spec) as world:
+    with World(spec, voters=ONE) as world:
         leader = world.active_leader()
         leader.resource.executes_fail, spec.store.down = error, down
         requests = world.submit(leader, "a", "b")
@@ -128,7 +128,7 @@ def test_retries_end_at_the_attempt_limit_or_without_a_limit_at_the_retry_horizo
 
 
 def test_status_counts_all_blocked_lanes_and_lists_only_ten():
-    with World() as world:
+    with World(voters=ONE) as world:
         leader = world.active_leader()
         for number in range(25):
             world.submit(leader, f"c{number}", lane=f"k{number}", effect="misspelt")

@@ -10,7 +10,7 @@ from fencepost.raft.handlers import Permanent, Retryable
 from fencepost.raft.outbox.codec import Command, encode
 from fencepost.raft.ports import Guarantee, SubmitRequest, Wait
 
-from ..node.world import ResourceSpec, World
+from ..node.world import ONE, THREE, ResourceSpec, World
 
 S = 1_000_000_000
 
@@ -18,12 +18,13 @@ S = 1_000_000_000
 class Provider(World):
     """A keyed API that takes 8 calls at once. ``fault(id)`` returns the exception to raise for a call, if any."""
 
-    def __init__(self, **dispatch):
+    def __init__(self, voters=THREE, **dispatch):
         self.fault, self.calls = lambda name: None, []
         policy = RetryPolicy(max_attempts=dispatch.pop("max_attempts", 1000))
         spec = {"guarantee": Guarantee.KEYED, "concurrency": 8, "policy": policy}
         spec["batch_limit"] = dispatch.pop("batch_limit", 1)
-        super().__init__(ResourceSpec(effects={"credit": self._call}, dispatch=DispatchPolicy(**dispatch), **spec))
+        spec["dispatch"] = DispatchPolicy(**dispatch)
+        super().__init__(ResourceSpec(effects={"credit": self._call}, **spec), voters=voters)
 
     def _call(self, attempt):
         self.calls.append(self.now_ns)
@@ -67,7 +68,7 @@ def test_failing_resource_gets_one_trial_call_at_a_time_and_recovers():
 
 @pytest.mark.parametrize(("count", "lane"), [(1, ""), (20, "k")])
 def test_one_bad_command_or_lane_delays_no_other(count, lane):
-    with Provider() as world:
+    with Provider(voters=ONE) as world:
         world.fault = lambda name: name.startswith("bad") and Retryable("HTTP 503", after_s=1)
         world.order(count, "bad", lane=lane)
         world.advance(10.2)
@@ -78,7 +79,7 @@ def test_one_bad_command_or_lane_delays_no_other(count, lane):
 
 
 def test_new_command_is_used_as_the_trial_call_while_old_commands_keep_failing():
-    with Provider() as world:
+    with Provider(voters=ONE) as world:
         world.fault = lambda name: name.startswith("bad") and Retryable("HTTP 503")
         world.order(30, "bad")
         world.advance(10)
@@ -87,7 +88,7 @@ def test_new_command_is_used_as_the_trial_call_while_old_commands_keep_failing()
 
 
 def test_rejected_commands_cause_no_resource_backoff_but_appear_in_the_health_report():
-    with Provider() as world:
+    with Provider(voters=ONE) as world:
         world.fault = lambda name: Permanent("HTTP 404")
         world.order(100)
         assert world.calls_in(1) == 100
@@ -106,7 +107,7 @@ def test_retry_after_response_to_several_commands_also_delays_the_effects_other_
 
 @pytest.mark.parametrize("lane", ["", "k"])
 def test_manual_retry_skips_the_backoff_and_queues_the_command_once(lane):
-    with Provider() as world:
+    with Provider(voters=ONE) as world:
         world.fault = lambda name: Retryable("HTTP 429", after_s=30)
         world.order(1, lane=lane)
         world.advance(1)
@@ -141,7 +142,7 @@ def test_manual_retry_waits_while_the_resource_is_paused_and_survives_a_failover
 
 
 def test_manually_retried_command_is_tried_next_at_a_failing_resource_and_many_retries_cause_few_calls():
-    with Provider() as world:
+    with Provider(voters=ONE) as world:
         world.fault = lambda name: Retryable("HTTP 503")
         world.order(100)
         world.advance(10)
@@ -174,7 +175,7 @@ def test_rate_limit_counts_retries_and_holds_across_a_failover():
 
 
 def test_rate_limit_counts_each_command_of_a_batch():
-    with Provider(interval_ns=S // 20, burst=10, batch_limit=50) as world:
+    with Provider(interval_ns=S // 20, burst=10, batch_limit=50, voters=ONE) as world:
         world.active_leader()
         world.advance(1)
         world.order(100)
@@ -221,7 +222,7 @@ def test_stalled_log_causes_no_burst_of_attempts_above_the_rate_limit():
 
 @pytest.mark.parametrize("blocked", [False, True])
 def test_resource_is_degraded_while_a_due_command_waits_behind_a_failed_one_although_others_succeed(blocked):
-    with Provider(max_attempts=1 if blocked else 9, on_dead=OnDead.BLOCK) as world:
+    with Provider(max_attempts=1 if blocked else 9, on_dead=OnDead.BLOCK, voters=ONE) as world:
         world.fault = lambda name: name.startswith("bad") and Retryable("HTTP 429", after_s=600)
         world.order(1, "bad", lane="k")
         world.advance(11)
@@ -242,7 +243,7 @@ def test_command_that_takes_its_resource_down_ends_alone_while_an_outage_costs_n
         if any(each.operation_id.startswith(culprits) for each in attempts):
             raise ResourceUnavailable("the server closed the connection")
 
-    with World(ResourceSpec(policy=RetryPolicy(max_attempts=2, backoff_max_ns=S))) as world:
+    with World(ResourceSpec(policy=RetryPolicy(max_attempts=2, backoff_max_ns=S)), voters=ONE) as world:
         leader, culprits = world.active_leader(), ""
         leader.resource.watch = connect
         world.submit(leader, "poison", "a", "b", wait=Wait.COMMITTED)
@@ -256,7 +257,7 @@ def test_command_that_takes_its_resource_down_ends_alone_while_an_outage_costs_n
 
 
 def test_a_resource_is_degraded_while_commands_wait_for_an_undefined_effect():
-    with Provider() as world:
+    with Provider(voters=ONE) as world:
         world.order(1, effect="refund")
         world.advance(1)
         assert world.health()["state"] == "degraded"

@@ -11,7 +11,7 @@ from fencepost.raft.effects.policy import RetryPolicy
 from fencepost.raft.outbox.codec import Retention
 from fencepost.raft.ports import Wait
 
-from ..node.world import ResourceSpec, SimNode, World
+from ..node.world import ONE, ResourceSpec, SimNode, World
 from .operator_requests_helpers import executed, failing
 
 S = 1_000_000_000
@@ -32,7 +32,7 @@ def forgotten(world: World, leader: SimNode, *operation_ids: str) -> None:
 
 
 def test_resource_deletes_its_records_of_commands_that_are_past_retention() -> None:
-    with World(ResourceSpec(prunable=True), retention=WINDOW) as world:
+    with World(ResourceSpec(prunable=True), retention=WINDOW, voters=ONE) as world:
         leader = world.active_leader()
         world.done(leader, "a", "b")
         world.advance(1)

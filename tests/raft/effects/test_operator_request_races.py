@@ -17,7 +17,7 @@ from fencepost.raft.outbox.codec import Command, encode
 from fencepost.raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Guarantee, SubmitRequest, Wait
 
 from ..node.gated_resource import QueryableResource
-from ..node.world import ResourceSpec, SimNode, World
+from ..node.world import ONE, ResourceSpec, SimNode, World
 from .operator_requests_helpers import S, executed, failing, unanswered
 
 DONE: dict[str, Any] = {"as": "done"}
@@ -166,7 +166,7 @@ def test_cancelled_commands_are_not_dispatched() -> None:
 
 def test_attempt_age_counts_from_the_first_unanswered_attempt() -> None:
     policy = RetryPolicy(max_attempts=2, backoff_ns=S, backoff_max_ns=S)
-    with World(ResourceSpec(effects=failing({"a": 2}), policy=policy, guarantee=Guarantee.KEYED)) as world:
+    with World(ResourceSpec(effects=failing({"a": 2}), policy=policy, guarantee=Guarantee.KEYED), voters=ONE) as world:
         leader = world.active_leader()
         ages: list[int] = []
         leader.resource.watch = lambda token, attempts: ages.extend(attempt.age_ns for attempt in attempts)

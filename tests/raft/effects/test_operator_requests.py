@@ -12,7 +12,7 @@ from fencepost.raft.effects.policy import DispatchPolicy, OnDead, RetryPolicy
 from fencepost.raft.outbox.codec import Command, Retention, encode
 from fencepost.raft.ports import Attempt, Guarantee, SubmitRequest, Wait
 
-from ..node.world import ResourceSpec, SimNode, World
+from ..node.world import ONE, ResourceSpec, SimNode, World
 from .operator_requests_helpers import S, executed, failing, unanswered
 
 POLICY = RetryPolicy(max_attempts=2, backoff_ns=10_000_000, backoff_max_ns=10_000_000)
@@ -114,7 +114,7 @@ def test_cancel_after_failover_does_not_hide_an_applied_effect(queryable: bool) 
 
 
 def test_cancel_is_recorded_without_a_guarantee_if_the_query_to_the_resource_hangs() -> None:
-    with World(ResourceSpec(queryable=True)) as world:
+    with World(ResourceSpec(queryable=True), voters=ONE) as world:
         leader = world.active_leader()
         leader.resource.hang_queries = True
         unanswered(world, leader)
@@ -174,7 +174,7 @@ def test_a_scheduled_command_outlives_its_leader() -> None:
 
 @pytest.mark.parametrize("away", [False, True])
 def test_deadline_expires_on_idle_cluster(away: bool) -> None:
-    with World() as world:
+    with World(voters=ONE) as world:
         leader = world.active_leader()
         if away:
             world.specs[0].store.down = True
@@ -259,7 +259,7 @@ def blocked_by_dead_letter(world: World) -> SimNode:
 
 @pytest.mark.scenario("S52")
 def test_discarding_a_dead_letter_unblocks_its_lane() -> None:
-    with World(blocking()) as world:
+    with World(blocking(), voters=ONE) as world:
         leader = blocked_by_dead_letter(world)
         world.reply(leader, "command.discard", id="a", note="of no use")
         world.until(lambda: leader.record("b").state is CommandState.SUCCEEDED)
@@ -287,7 +287,7 @@ def by_position(*, queryable: bool) -> ResourceSpec:
 
 @pytest.mark.scenario("S52")
 def test_redrive_of_a_possibly_applied_command_needs_the_operators_confirmation() -> None:
-    with World(by_position(queryable=False)) as world:
+    with World(by_position(queryable=False), voters=ONE) as world:
         leader = dead_letter_with_unanswered_attempt(world)
         command = leader.record("a")
         refused = world.error(leader, "command.redrive", id="a")
@@ -321,7 +321,7 @@ def test_redrive_needs_no_confirmation_if_query_says_not_applied() -> None:
 
 
 def test_redrive_resolves_as_succeeded_if_query_says_applied() -> None:
-    with World(by_position(queryable=True)) as world:
+    with World(by_position(queryable=True), voters=ONE) as world:
         leader = dead_letter_with_unanswered_attempt(world)
         command = leader.record("a")
         first = world.specs[0].store.first  # Pretend that an operator applied "a" manually.
@@ -335,7 +335,7 @@ def test_redrive_resolves_as_succeeded_if_query_says_applied() -> None:
 
 @pytest.mark.scenario("S52")
 def test_resolving_a_dead_letter_as_done_unblocks_its_lane() -> None:
-    with World(blocking()) as world:
+    with World(blocking(), voters=ONE) as world:
         leader = blocked_by_dead_letter(world)
         denied: dict[str, Any] = {"as": "failed", "note": "looked"}
         with pytest.raises(WrongState, match="already"):
@@ -416,7 +416,7 @@ def test_possibly_applied_command_is_not_repeated_past_the_horizon() -> None:
 def test_redrive_restarts_the_horizon() -> None:
     """If the horizon did not restart, an old dead letter would go in doubt as soon as it is redriven."""
     spec = ResourceSpec(effects=failing({"a": 3}), policy=POLICY, guarantee=Guarantee.KEYED)
-    with World(spec) as world:
+    with World(spec, voters=ONE) as world:
         leader = world.active_leader()
         sent: list[Attempt] = []
         leader.resource.watch = lambda _, attempts: sent.extend(attempts)
@@ -431,7 +431,7 @@ def test_redrive_restarts_the_horizon() -> None:
 
 
 def test_operator_can_make_the_leader_claim_a_resources_fence_again() -> None:
-    with World() as world:
+    with World(voters=ONE) as world:
         leader = world.active_leader()
         world.specs[0].store.fences.clear()
         assert world.reply(leader, "resource.claim", name="ledger")["resource"] == "ledger"

@@ -8,7 +8,7 @@ from fencepost.raft.handlers import Permanent
 from fencepost.raft.ports import Guarantee, Wait
 from fencepost.runtime.assembly import Settings
 
-from ..node.world import ResourceSpec, World
+from ..node.world import ONE, ResourceSpec, World
 from .operator_requests_helpers import executed, failing, unanswered
 
 FAILED = {"as": "failed", "note": "checked"}
@@ -176,7 +176,7 @@ def test_rejection_after_an_unanswered_attempt_is_a_failure_only_if_it_is_final(
     def decline(attempt):
         raise Permanent("card_declined", final=final)
 
-    with World(ResourceSpec(effects={"credit": decline}, guarantee=Guarantee.KEYED)) as world:
+    with World(ResourceSpec(effects={"credit": decline}, guarantee=Guarantee.KEYED), voters=ONE) as world:
         leader = world.active_leader()
         unanswered(world, leader)
         world.reply(leader, "resource.resume", name="ledger")

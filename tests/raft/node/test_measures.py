@@ -12,7 +12,7 @@ from fencepost.raft.handlers import Permanent, Retryable
 from fencepost.raft.node.events import RECENT_EVENTS_KEPT
 from fencepost.raft.ports import Attempt, Guarantee, Wait
 
-from .world import ELECTION_S, ResourceSpec, SimNode, World
+from .world import ELECTION_S, ONE, ResourceSpec, SimNode, World
 
 
 def happened(node: SimNode) -> list[tuple[str, Any]]:
@@ -198,7 +198,7 @@ def test_events_record_a_transfer_and_its_failure() -> None:
 
 
 def test_oldest_events_are_dropped() -> None:
-    with World(seed=10) as world:
+    with World(seed=10, voters=ONE) as world:
         node = world.active_leader()
         for number in range(RECENT_EVENTS_KEPT + 5):
             node.effects.stale_refusals["ledger"] = number + 1

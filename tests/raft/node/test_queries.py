@@ -9,11 +9,11 @@ import pytest
 from fencepost.raft.node.admin import queries
 from fencepost.raft.ports import Wait
 
-from .world import ResourceSpec, SimNode, World
+from .world import ONE, ResourceSpec, SimNode, World
 
 
 def test_command_with_unknown_effect_waits_and_says_why() -> None:
-    with World(seed=19) as world:
+    with World(seed=19, voters=ONE) as world:
         leader = world.active_leader()
         world.answer(world.submit(leader, "odd", effect="debit", wait=Wait.COMMITTED)[0])
         world.answer(world.submit(leader, "lost", resource="elsewhere", wait=Wait.COMMITTED)[0])

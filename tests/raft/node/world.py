@@ -28,6 +28,9 @@ from fencepost.storage.log.recovery import Recovered, load_log
 
 from .gated_resource import GatedResource, PrunableResource, QueryableResource
 
+THREE = ("n1", "n2", "n3")
+ONE = ("n1",)
+"""Faster voters for a test that involves no follower. With these, ``World.settle`` checks no other node."""
 ELECTION_S = 0.3
 OPTIONS = Options(
     election_timeout=300 * MILLISECOND, heartbeat_interval=50 * MILLISECOND, stall_bound=300 * MILLISECOND
@@ -172,7 +175,7 @@ class World(sim_world.World):
     def __init__(
         self,
         *specs: ResourceSpec,
-        voters: tuple[str, ...] = ("n1", "n2", "n3"),
+        voters: tuple[str, ...] = THREE,
         seed: int = 0,
         options: Options = OPTIONS,
         skews: Mapping[str, int] | None = None,
