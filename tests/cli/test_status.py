@@ -66,7 +66,7 @@ def test_no_leader_exits_with_4_and_no_endpoint_with_3(leaderless: Cluster) -> N
 def test_differing_definitions_are_a_warning(tmp_path: Path) -> None:
     with Cluster(tmp_path, THREE, down=("n3",)) as cluster:
         file = tmp_path / "n3.toml"
-        file.write_text(file.read_text().replace("VALUES (1)", "VALUES (2)"))
+        file.write_text(file.read_text().replace(":lane, 1)", ":lane, 2)"))
         cluster.start("n3")
         result = run("status", "--endpoints", cluster.endpoints)
         assert result.exit_code == 0
