@@ -131,12 +131,17 @@ while not all(call.ready() for call in calls):
     gevent.sleep(0.001)
 assert all(call.get() for call in calls)
 
-background, ran = LoopThread("test"), []
+async def tick():
+    while True:
+        ticked_in.add(os.getpid())
+        await asyncio.sleep(0.001)
+
+background, ticked_in, parent = LoopThread("test"), set(), os.getpid()
+background.submit(tick())
 background.submit(asyncio.sleep(0)).result()
-background.start().call_soon_threadsafe(ran.append, "once")
 child = os.fork()
 assert all(echo(f"{child}-{n}") for n in range(30))
-assert ran == (["once"] if child else [])  # The child has a copy of the loop's greenlet, which must not run.
+assert ticked_in == {parent}  # The child has a copy of the loop's greenlet, which must not run.
 if child:
     assert os.waitpid(child, 0)[1] == 0
     client.close()

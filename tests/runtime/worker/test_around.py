@@ -18,7 +18,7 @@ from .serving import execute, outbox_of, service
 
 @asynccontextmanager
 async def in_process(outbox: Outbox, guarantee: str = "keyed") -> AsyncIterator[Any]:
-    resource = outbox._resources("cluster")["shop"]
+    resource = outbox._definition("shop", "cluster").resource
     await resource.open()
     try:
         yield resource
