@@ -9,6 +9,7 @@
 #   make outbox    100,000 commands, as many source transactions, and 20,000 shop orders, under faults; build/outbox.json
 #   make soak      like prove, with new seeds for an hour
 #   make bench     against the raw disk, etcd, pgqueuer and DBOS; waits for a quiet machine
+#   make mutate    generated faults in the modules that this branch changed; lists those that no test catches
 #   make pictures  the pictures in docs/pictures; needs chromium
 #   make coverage  the test suite with a report of what it does not reach
 
@@ -23,7 +24,7 @@ OUTBOX_ARGS ?=
 # The tests start hundreds of processes, each of which would otherwise compile the source again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test verify fix prove endure outbox soak bench pictures coverage clean
+.PHONY: demo test verify fix prove endure outbox soak bench mutate pictures coverage clean
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/runtime.stamp
@@ -77,6 +78,9 @@ bench: $(VENV)/dev.stamp
 	$(PY) -m benchmarks.growth
 	$(PY) -m benchmarks.backlog
 	$(PY) -m benchmarks.large
+
+mutate: $(VENV)/dev.stamp
+	$(PY) -m tests.project.mutate $(ARGS)
 
 pictures: $(VENV)/dev.stamp
 	$(PY) -m tests.runtime.http.page.pictures
