@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from ...raft.core.configuration import Configuration
 from ...raft.core.errors import StorageCorrupt
+from ...raft.outbox.codec import encode
 from ...raft.ports import Guarantee
 from ...storage.directory.identity import DataDirectory
 from ...storage.log.store import FileLogStore
@@ -193,8 +194,9 @@ def _check_clients(properties: Properties) -> None:
 def _check_asked_for(properties: Properties, jobs: list[Job]) -> None:
     """Every command appended during this run was requested by a client."""
     ledger = properties.ledger
+    submitted = set(map(encode, ledger.world.submitted.values()))
     for entry in unrequested(jobs, ledger.slice(ledger.adopted_to + 1, ledger.last_index)):
-        if entry.term in ledger.leaderships:
+        if entry.term in ledger.leaderships and entry.data not in submitted:
             raise PropertyViolated("history", f"no client requested {entry}")
 
 

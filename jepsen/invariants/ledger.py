@@ -98,7 +98,7 @@ class Ledger:
         for entry in entries:
             if entry.kind == EntryKind.NO_OP:
                 self.no_ops.setdefault(entry.term, entry.index)
-            elif _is_outbox(entry, REDRIVE) and isinstance(redrive := decode(entry.data), Redrive):
+            elif is_outbox(entry, REDRIVE) and isinstance(redrive := decode(entry.data), Redrive):
                 self.redriven.add(redrive.operation_id)
             elif is_submission(entry):
                 command = decode(entry.data)
@@ -122,7 +122,7 @@ class Ledger:
         ledger.forced_index = kept_index + 1 if forced else 0
         ledger.lost_commands = [self.commands[index] for index in self.first_index.values() if index > kept_index]
         ledger.unknowable = {command.operation_id for command in ledger.lost_commands}
-        lost = (decode(each.data) for each in self.slice(kept_index + 1, self.last_index) if _is_outbox(each, REDRIVE))
+        lost = (decode(each.data) for each in self.slice(kept_index + 1, self.last_index) if is_outbox(each, REDRIVE))
         ledger.unknowable |= {each.operation_id for each in lost if isinstance(each, Redrive)}
         # A forced recovery can commit entries that the old cluster had overwritten. The state of any command may then
         # be wrong.
@@ -141,10 +141,10 @@ class Ledger:
 
 
 def is_submission(entry: Entry) -> bool:
-    return _is_outbox(entry, SUBMIT)
+    return is_outbox(entry, SUBMIT)
 
 
-def _is_outbox(entry: Entry, kind: int) -> bool:
+def is_outbox(entry: Entry, kind: int) -> bool:
     return entry.kind == EntryKind.OUTBOX and entry.data[1:2] == bytes((kind,))
 
 

@@ -48,6 +48,7 @@ from .one_change_in_flight import OneChangeInFlight
 from .outbox_rules import OutboxRules
 from .property import HOOKS, DiskFate, Property
 from .reads import Reads
+from .requests import CancelHolds, SubmissionOrder
 from .snapshot_equals_replay import SnapshotEqualsReplay
 from .state_machine_safety import StateMachineSafety
 from .throttling import PauseHolds, RateHolds
@@ -85,6 +86,8 @@ NODE_PROPERTIES: tuple[type[Property], ...] = (
     TrueAnswers,
     PauseHolds,
     RateHolds,
+    CancelHolds,
+    SubmissionOrder,
 )
 RESOURCE_PROPERTIES: tuple[type[Property], ...] = (
     TokenOrder,

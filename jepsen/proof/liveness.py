@@ -7,8 +7,10 @@ has the whole log and the configuration is not joint.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from ...raft.core.backlog_limits import Limits
 from ...raft.core.command_state import CommandState
 from ...raft.core.level import SUPPORTED_LEVEL
 from ...raft.core.options import MILLISECOND, SECOND
@@ -27,6 +29,8 @@ LEADER_WITHIN_NS = 40 * SECOND
 graceful shutdowns (3 s).
 """
 ALIVE_WITHIN_NS = 120 * SECOND
+LIMITS_FOR_NS = 20 * SECOND
+"""How long backlog limits stay after healing. Commands in doubt and blocked lanes could fill a backlog for ever."""
 POLL_NS = 100 * MILLISECOND
 
 
@@ -46,6 +50,7 @@ class Liveness:
         """Run until the cluster has recovered. Raises :class:`Violation` on timeout."""
         world = self._world
         began_ns = world.now_ns
+        world.later(LIMITS_FOR_NS, self._lift_limits)
         self._until(self._no_leader, LEADER_WITHIN_NS)
         self._load.stop()
         self._until(self._why_not_recovered)
@@ -59,6 +64,13 @@ class Liveness:
         self._until(self._why_not_recovered)
         self._stage.retire()
         world.note("alive")
+
+    def _lift_limits(self) -> None:
+        for resource in self._world.resources.values():
+            if resource.spec.dispatch.limits != Limits():
+                resource.spec = resource.spec._replace(dispatch=replace(resource.spec.dispatch, limits=Limits()))
+                for name in self._world.names:
+                    self._world.define(name, resource.name, resource.spec)
 
     def _until(self, problem: Callable[[], str], within_ns: int = ALIVE_WITHIN_NS) -> None:
         """Run until ``problem`` returns an empty string."""
@@ -99,7 +111,17 @@ class Liveness:
         configuration = leader.raft.committed_configuration()
         if configuration.is_joint or configuration != leader.raft.configuration:
             return f"the configuration {configuration} is not left"
-        return self._not_caught_up(leader) or self._open_commands(leader)
+        return self._not_caught_up(leader) or self._open_commands(leader) or self._open_submissions()
+
+    def _open_submissions(self) -> str:
+        if self._world.database is not None and (rows := self._world.database.operation_ids()):
+            return f"rows are still in the table: {rows}"
+        for client in self._stage.pipelining:
+            if waiting := set(client.submitted).difference(self._stage.properties.ledger.first_index):
+                return f"a client's commands are not committed: {sorted(waiting)}"
+            if client.hang_up():
+                return "a client is still connected"
+        return ""
 
     def _ask(self, leader: SimNode, method: str, **parameters: Any) -> None:
         if self._operator.job is None:

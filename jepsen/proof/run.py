@@ -117,6 +117,9 @@ class Run:
         if holders:
             stage.contenders.serve_all()
         self.load.settings = self.load.settings._replace(think_ns=QUIET_THINK_NS)
+        # Other faults seldom leave a leader in peace for as long as a healthy command may have to wait.
+        for fault in [fault for fault in plan.faults if fault.kind == "resource.partly-broken"][:1]:
+            KINDS[fault.kind].inject(stage, fault.parameters)
         self.liveness.check_stability(plan.quiet_ns)
         self._final_scan()
         if stage.contenders.restore_after_ns:

@@ -41,6 +41,8 @@ class Focus(NamedTuple):
     hard_state: str = ""
     nodes: int = 3
     """The number of nodes; 0 lets the seed choose."""
+    faults: int | None = None
+    """The most faults, for kinds that submit many commands."""
 
 
 NO_FOCUS = Focus(nodes=0)
@@ -67,7 +69,7 @@ DISASTERS = ("cluster.restore", "cluster.force", "cluster.lose-volumes", "cluste
 EXTRAS = {
     "operator.backlog": 0.12,
     "operator.lagging-node": 0.06,
-    "operator.pause": 0.08,
+    "operator.pause": 0.15,
     "operator.reload": 0.12,
     "operator.many-claims": 0.06,
     "clients.garbage": 0.1,
@@ -76,6 +78,10 @@ EXTRAS = {
     "cluster.upgrade": 0.7,
     **dict(zip(DISASTERS, (0.08, 0.08, 0.04, 0.04), strict=True)),
     "operator.retry": 0.12,
+    "operator.different-files": 0.2,
+    "clients.rows": 0.3,
+    "clients.pipeline": 0.3,
+    "resource.partly-broken": 0.3,
 }
 """The share of runs that get one extra fault of each of these kinds. Such a fault waits for an active leader."""
 HORIZON_S = 20
@@ -84,6 +90,7 @@ HORIZON_S = 20
 DIRECTED = {
     **{name: Focus(name, {"holders": HOLDERS * (name in HOLDER_KINDS), "think_ms": 300}) for name in KINDS},
     **{name: Focus(hard_state=name) for name in sorted(INITIAL_STATES)},
+    **{name: Focus(name, faults=3) for name in ("clients.rows", "clients.pipeline", "resource.partly-broken")},
     "observed.stale-holder": Focus("holder.pause", {"holders": HOLDERS}),
     "observed.upgrade": Focus("cluster.upgrade", {"level": 1}),
 }
@@ -114,10 +121,11 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
     for needed in INITIAL_STATES[hard_state].needs if hard_state else ():
         if needed not in settings["resources"].split():
             settings["resources"] += f" {needed}"
-    faults = _faults(content, focus.kinds.split() or _subset(content), safety_ns, scale.pace_ns)
+    faults = _faults(content, focus.kinds.split() or _subset(content), safety_ns, scale.pace_ns)[: focus.faults]
     if focus is NO_FOCUS:
         faults += _extras(stream(seed, "extra faults"), safety_ns, disasters=not holders)
         faults = tuple(sorted(faults, key=lambda fault: fault.at_ns))
+    settings["source"] = int(any(fault.kind == "clients.rows" for fault in faults))
     if settings["skew_s"] or any(fault.kind.startswith("clock.") for fault in faults):
         # The cluster measures horizons and rate limits in cluster time, but the checks use true time. Turn both
         # features off if the plan makes clocks wrong.
@@ -202,4 +210,5 @@ def _settings(random: Random) -> dict[str, Any]:
         "level": random.choice((1, 2, *[SUPPORTED_LEVEL] * 6)),
         "horizon_s": random.choice((0, HORIZON_S, HORIZON_S)),
         "rate": random.choice((0, 10)),
+        "max_pending": random.choice((0, 0, 8, 24)),
     }

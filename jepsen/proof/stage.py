@@ -12,8 +12,10 @@ from ...raft.core.events import Role, RoleChange
 from ...raft.core.options import MILLISECOND, SECOND
 from ...raft.ports import Wait
 from ..invariants import DiskFate, Properties, all_properties
+from ..invariants.waiting import BoundedWait
 from ..sim.clients import Client
 from ..sim.disk import SimDisk
+from ..sim.pipelining import PipeliningClient
 from .contenders import Contenders
 from .damage import clear_faults, rot_somewhere
 from .fault_checks import FaultChecks
@@ -61,6 +63,7 @@ class Stage:
         self.tally: Tally = previous.tally if previous else Tally(self.properties.ledger)
         if previous is None:
             self.properties.add(self.tally)
+            self.properties.add(BoundedWait(self.properties.ledger))
         world.hooks.add(self.fault_checks)
         self.subscribers: Subscribers = previous.subscribers if previous else Subscribers(world)
         self.disaster: Disaster | None = None
@@ -68,6 +71,7 @@ class Stage:
         """A fault that runs the world by itself once the fault phase has ended. It may set ``disaster``."""
         self.others: list[Client] = previous.others if previous else []
         """Clients that faults created, each for a single job."""
+        self.pipelining: list[PipeliningClient] = []
         self.sleepers: list[Client] = []
         """Clients that missed an answer, and retry only at the end of the run."""
         self.rolled_back: dict[str, None] = {}
@@ -197,6 +201,10 @@ class Stage:
         client = Client(self.world, f"other{len(self.others)}")
         self.others.append(client)
         return client
+
+    def pipelining_client(self) -> PipeliningClient:
+        self.pipelining.append(PipeliningClient(self.world, self.new_id()))
+        return self.pipelining[-1]
 
     def wake_sleepers(self) -> None:
         for client in self.sleepers:
@@ -402,6 +410,8 @@ class Stage:
             procedure.ended = True
         for client in (*self.others, *self.sleepers):
             client.abandon()
+        for pipelining in self.pipelining:
+            pipelining.die()
         world.hooks.remove(self.fault_checks)
         world.run_for(disaster.down_ns)
         recovery = disaster.recover(world)

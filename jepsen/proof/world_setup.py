@@ -6,6 +6,7 @@ import hashlib
 from collections.abc import Callable
 from dataclasses import replace
 
+from ...raft.core.backlog_limits import Limits
 from ...raft.core.level import SUPPORTED_LEVEL
 from ...raft.core.on_end import OnEnd, OnEndByEffect
 from ...raft.core.options import MILLISECOND, SECOND, Options
@@ -53,9 +54,15 @@ def failing(share: float) -> Callable[[Attempt], bytes]:
 
 
 def specs(
-    names: str, share: float, on_dead: str = "continue", queryable: bool = False, horizon_ns: int = 0, rate: int = 0
+    names: str,
+    share: float,
+    on_dead: str = "continue",
+    queryable: bool = False,
+    horizon_ns: int = 0,
+    rate: int = 0,
+    max_pending: int = 0,
 ) -> list[ResourceSpec]:
-    effects = {"credit": failing(share), "settle": failing(share)}
+    effects = dict.fromkeys(("credit", "settle", "refund"), failing(share))
     known = {
         "ledger": ResourceSpec(
             "ledger", effects, batch_limit=7, policy=POLICY, activation=ACTIVATION, settings=LATENCIES
@@ -67,6 +74,8 @@ def specs(
         "naked": ResourceSpec("naked", effects, Guarantee.NAKED, 3, 1, POLICY, ACTIVATION, LATENCIES),
     }
     dispatch = DispatchPolicy(on_dead=OnDead(on_dead), interval_ns=SECOND // rate if rate else 0, burst=BURST)
+    if max_pending:
+        dispatch = replace(dispatch, limits=Limits(max_pending))
     known = {
         name: spec._replace(dispatch=dispatch, queryable=queryable and spec.guarantee is Guarantee.FENCED)
         for name, spec in known.items()
@@ -115,7 +124,9 @@ def world_of(plan: Plan) -> World:
             bool(settings.get("queryable", 0)),
             int(settings.get("horizon_s", 0)) * SECOND,
             int(settings.get("rate", 0)),
+            int(settings.get("max_pending", 0)),
         ),
+        source=bool(settings.get("source", 0)),
         application=Application,
         level=int(settings.get("level", SUPPORTED_LEVEL)),
         on_end=on_end_of(settings),

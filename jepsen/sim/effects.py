@@ -11,7 +11,7 @@ from ...raft.core.token import FencingToken
 from ...raft.effects.runtime import Completion, carry
 from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
 from .loop import SimLoop
-from .resource import NO_TOKEN, OutsideResource, Request
+from .resource import NO_TOKEN, OutsideResource, Request, ResourceSpec
 from .settings import tail_delay_ns
 
 
@@ -43,13 +43,16 @@ class ResourceClient:
     dedupes_by_place = False
     refusal_tells = True
 
-    def __init__(self, outside: OutsideResource, thread: SimLoop, node: str, boot: int, chance: Random) -> None:
-        spec = outside.spec
+    def __init__(
+        self, outside: OutsideResource, spec: ResourceSpec, thread: SimLoop, node: str, boot: int, chance: Random
+    ) -> None:
+        self.spec = spec
+        """The definition in this node's file."""
         self.name = spec.name
         self.guarantee = spec.guarantee
         self.batch_limit = spec.batch_limit
         self.concurrency = spec.concurrency
-        self.effects = outside.inner.effects
+        self.effects = frozenset(spec.effects)
         self.under_way = 0
         """The number of ``execute`` calls in flight."""
         self.closed = False
@@ -109,7 +112,9 @@ class ResourceClient:
             else:
                 answered.set_exception(error)
 
-        request = Request(kind, self._node, self._boot, token, holder, attempts, thread.agenda.now_ns, reply)
+        request = Request(
+            kind, self._node, self._boot, token, holder, attempts, thread.agenda.now_ns, reply, self.guarantee
+        )
         # Scheduled outside the process, so that the call arrives even if the process dies.
         self._outside.send(request, self._latency_ns())
         timeout = ResourceUnavailable(f"no answer within {settings.patience_ns / 1e9:g} s from resource {self.name!r}")

@@ -14,6 +14,7 @@ from .settings import DiskSettings
 
 if TYPE_CHECKING:
     from .node import SimNode
+    from .resource import ResourceSpec
 
 
 class Loss(Enum):
@@ -52,6 +53,12 @@ class Host:
         self.earlier_skews_ns: list[int] = []
         self._agenda = agenda
         self.chance = chance
+        self.file: dict[str, ResourceSpec | None] = {}
+        """The definitions that were edited on this machine, by resource. None stands for a removed one."""
+
+    def definition(self, spec: ResourceSpec) -> ResourceSpec | None:
+        """How this machine's file defines the resource."""
+        return self.file.get(spec.name, spec)
 
     def clock(self) -> SimClock:
         """The clock of a new process, with a random monotonic origin."""

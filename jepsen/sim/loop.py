@@ -31,6 +31,7 @@ class SimLoop(asyncio.AbstractEventLoop):
         self.hindered = False
         self.dead = False
         self.stopped = False
+        self.unwinds = False
         self._append = agenda.ready.append
         self._cost_ns = 0
         self._busy_until_ns = 0
@@ -127,12 +128,25 @@ class SimLoop(asyncio.AbstractEventLoop):
     def die(self) -> None:
         """Drop all callbacks and close all tasks."""
         self.dead = self.hindered = True
+        if self.unwinds:
+            self._unwind()
         self._backlog.clear()
         tasks, self._tasks = self._tasks, {}
         for task in tasks:
             coroutine = task.get_coro()
             if not task.done() and not getattr(coroutine, "cr_running", False):
                 coroutine.close()
+
+    def _unwind(self) -> None:
+        """Cancel the tasks and run them to their ends, since one that awaits in ``finally`` cannot be closed."""
+        ready = self._backlog
+        ready.extend(handle for handle in self.agenda.ready if handle.loop is self)
+        self._append, previous = ready.append, asyncio._get_running_loop()
+        asyncio._set_running_loop(self)
+        while ready or any(task.cancel() for task in self._tasks):
+            if ready and (handle := ready.popleft()).callback is not None:
+                handle.callback(*handle.arguments)
+        asyncio._set_running_loop(previous)
 
     def _await_free(self) -> None:
         if not self._awaited and not self.stopped and not self.dead:

@@ -72,6 +72,8 @@ class FakeResource:
         self.effects = frozenset(self._effects)
         self._cluster_id = cluster_id
         self._claimed: Fence | None = None
+        self.broken: dict[str, float] = {}
+        """The effects and lanes whose attempts all fail, each with its ``Retry-After`` in seconds."""
 
     async def open(self) -> None:
         pass
@@ -172,6 +174,20 @@ class FakeResource:
             store.fences[self.name] = StoredFence(self.name, self._cluster_id, token, holder)
             store.claims.append(ClaimRecord(len(store.claims) + 1, self.name, token, holder, len(store.operations), 0))
 
+    def _run(self, effect: Effect, attempt: Attempt) -> bytes:
+        for name in (attempt.effect, attempt.lane):
+            if name in self.broken:
+                raise Retryable("503", after_s=self.broken[name])
+        return effect(attempt)
+
+    def would_apply(self, attempt: Attempt) -> bool:
+        """Whether the attempt's effect would succeed. The effect is called, so it must be a pure function."""
+        try:
+            self._run(self._effects[attempt.effect], attempt)
+        except (Permanent, Retryable):
+            return False
+        return True
+
     def _apply(self, token: FencingToken, holder: str, attempt: Attempt) -> AttemptOutcome:
         store = self.store
         known = store.first.get((self.name, attempt.operation_id))
@@ -185,7 +201,7 @@ class FakeResource:
         if effect is None:
             return unknown_effect(attempt)
         try:
-            result = effect(attempt)
+            result = self._run(effect, attempt)
         except Permanent as error:
             return failed(error.message, final=error.final)
         except Retryable as error:

@@ -15,11 +15,13 @@ from ...raft.effects.definition import Definition
 from ...raft.node.apply.machines import Applier
 from ...raft.ports import Machine
 from ...runtime.assembly import Ports, Settings, WiredNode
+from ...runtime.sources.coordinator import Source
 from ...storage.directory.identity import DataDirectory
 from .clock import SimClock
 from .disk_workers import DiskWorker, LogWriter, SimRunner
 from .effects import QueryableClient, ResourceClient, SimRuntime
 from .process import Process
+from .table import SOURCE, SimTable
 from .transport import SimTransport
 
 if TYPE_CHECKING:
@@ -35,7 +37,7 @@ short.
 
 
 def client_address(name: str) -> str:
-    return f"client-of-{name}"
+    return f"client-of-{name}:1"
 
 
 def peer_address(name: str) -> str:
@@ -43,7 +45,7 @@ def peer_address(name: str) -> str:
 
 
 def node_at(address: str) -> str:
-    return address.removeprefix("client-of-")
+    return address.removeprefix("client-of-").removesuffix(":1")
 
 
 class SimNode(WiredNode):
@@ -85,6 +87,7 @@ class SimNode(WiredNode):
             runtime=lambda: SimRuntime(process.loop, self.effects_thread),
             definitions=self._definitions,
             machine=self.registers,
+            sources={SOURCE: Source("sqlite", partial(SimTable, world.database))} if world.database else {},
             log_writer=lambda store: LogWriter(store, process.thread(), host.sync_ns, on_sync=self._synced),
             core=partial(SimRaft, world, self),
             applier=partial(SimApplier, world, self),
@@ -99,28 +102,35 @@ class SimNode(WiredNode):
             initial_level=world.level,
         )
         super().__init__(ports, settings)
+        if world.database:
+            relays = SimRuntime(process.loop, process.thread(unwinds=True))
+            self.sources._runtime = relays  # type: ignore[assignment]  # In place of a real thread.
         self.disk_workers: list[DiskWorker] = [self.writer, *self.runners.values()]
 
     def _connect_resources(self) -> dict[str, ResourceClient]:
         return {
-            name: (QueryableClient if outside.spec.queryable else ResourceClient)(
-                outside, self.effects_thread, self.name, self.boot, self.host.chance
+            name: (QueryableClient if spec.queryable else ResourceClient)(
+                outside, spec, self.effects_thread, self.name, self.boot, self.host.chance
             )
             for name, outside in self._world.resources.items()
+            if (spec := self.host.definition(outside.spec))
         }
 
     def _definitions(self) -> dict[str, Definition]:
-        definitions = {}
+        """The resources in this machine's file, with new adapters."""
+        world, definitions = self._world, {}
         for name, client in self._connect_resources().items():
-            spec = self._world.resources[name].spec
-            on_end = {effect: each for (resource, effect), each in self._world.on_end.items() if resource == name}
-            definitions[name] = Definition(client, spec.policy, spec.dispatch, spec.activation, on_end)
+            if spec := self.host.definition(world.resources[name].spec):
+                on_end = {
+                    each: world.on_end[name, each] for each in sorted(client.effects) if (name, each) in world.on_end
+                }
+                definitions[name] = Definition(client, spec.policy, spec.dispatch, spec.activation, on_end)
         return definitions
 
     def reload(self, name: str, *, remove: bool = False) -> None:
         """Give a resource a new adapter, as a change of its definition does, or remove it."""
         if self.up:
-            changes = {name: None if remove else self._definitions()[name]}
+            changes = {name: None if remove else self._definitions().get(name)}
             self.process.loop.call_soon(self.reconfigure, self.settings, changes, {})
 
     def start(self) -> None:

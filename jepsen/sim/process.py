@@ -22,10 +22,11 @@ class Process:
         self.loop = self.thread()
         """The main thread."""
 
-    def thread(self) -> SimLoop:
-        """Start a thread."""
+    def thread(self, *, unwinds: bool = False) -> SimLoop:
+        """Start a thread. Set ``unwinds`` if its tasks await something while they clean up."""
         # SimLoop omits sockets, signals and subprocesses. For those, asyncio's abstract base class raises an error.
         loop = SimLoop(self.agenda, self.clock)  # type: ignore[abstract]
+        loop.unwinds = unwinds
         self._threads.append(loop)
         return loop
 

@@ -111,6 +111,8 @@ class Request:
     sent_ns: int
     reply: Callable[[Any, BaseException | None], None]
     """Sends ``(result, error)`` back to the caller. The reply may be lost on the way."""
+    guarantee: Guarantee | None = None
+    """The guarantee that the caller's file declares. A caller that declares ``naked`` sends no idempotency key."""
 
 
 NO_TOKEN = FencingToken(0, 0)
@@ -231,6 +233,11 @@ class OutsideResource:
         self._expected[request] = None
         self.outside.call_after_ns(latency_ns, self.arrive, request)
 
+    def serves(self, node: str) -> bool:
+        """Whether no fault affects this node's calls."""
+        slow = self.settings._replace(tail_max_ns=0) != self.spec.settings._replace(tail_max_ns=0)
+        return not (self.store.down or self.hanging or self.lost_answers or slow or node in self.unreached)
+
     def expects(self, operation_id: str) -> bool:
         """Whether a call with this operation id is in flight."""
         return any(each.operation_id == operation_id for request in self._expected for each in request.attempts)
@@ -289,6 +296,11 @@ class OutsideResource:
         while keys and keys[0][0] <= now_ns:
             store.first.pop((self.name, keys.popleft()[1]), None)
         before = len(store.effects)
+        if self.spec.guarantee is Guarantee.KEYED and request.guarantee is Guarantee.NAKED:
+            known, store.first = store.first, {}
+            outcomes = _run_now(self.inner.execute(request.token, request.holder, request.attempts))
+            store.first = known
+            return outcomes
         outcomes = _run_now(self.inner.execute(request.token, request.holder, request.attempts))
         if lifetime_ns := self.spec.key_lifetime_ns:
             keys.extend((now_ns + lifetime_ns, operation_id) for _, operation_id in store.effects[before:])

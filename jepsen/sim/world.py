@@ -20,7 +20,7 @@ from ...raft.core.on_end import OnEndByEffect
 from ...raft.core.options import MILLISECOND, SECOND, Options
 from ...raft.core.token import FencingToken
 from ...raft.node.loop import RaftLoop
-from ...raft.outbox.codec import Retention
+from ...raft.outbox.codec import Command, Retention
 from .agenda import Agenda, Handle, ProcessEnded
 from .clients import Client
 from .clock import SimClock
@@ -35,6 +35,7 @@ from .registers import Registers
 from .resource import OutsideResource, ResourceCall, ResourceSpec
 from .settings import DiskSettings, NetworkSettings
 from .streams import stream
+from .table import Database
 from .trace import Trace
 from .violation import Violation
 
@@ -65,6 +66,7 @@ class World:
         level: int = SUPPORTED_LEVEL,
         on_end: OnEndByEffect | None = None,
         application: Callable[[], Registers] = Registers,
+        source: bool = False,
     ) -> None:
         self.application = application
         """Makes a node's state machine for plain proposals."""
@@ -104,6 +106,10 @@ class World:
             )
             for spec in resources
         }
+        self.database = Database(stream(seed, "database")) if source else None
+        """The outbox table that every node has as its source, if any."""
+        self.submitted: dict[str, Command] = {}
+        """The commands of rows and of pipelining clients, by operation id and in the order of submission."""
         self.hosts: dict[str, Host] = {}
         self.clients_cut: dict[str, None] = {}
         """Nodes that are partitioned from all clients."""
@@ -179,6 +185,13 @@ class World:
         if node is None:
             raise AssertionError(f"{name} is down")
         return node
+
+    def define(self, name: str, resource: str, spec: ResourceSpec | None) -> None:
+        """Edit or remove a resource's definition in one node's file, and reload the file if the node is running."""
+        host = self.hosts[name]
+        host.file[resource] = spec
+        if host.node is not None:
+            host.node.reload(resource)
 
     # -- reports from nodes and resources -----------------------------------------------------------
 

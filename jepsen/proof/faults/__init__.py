@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from . import clients, clock, disk, histories, holders, membership, network, operators, process, resource
+from . import clients, clock, disk, features, histories, holders, membership, network, operators, process, resource
 from .kind import KINDS, Kind
 
 __all__ = [
@@ -11,6 +11,7 @@ __all__ = [
     "clients",
     "clock",
     "disk",
+    "features",
     "histories",
     "holders",
     "membership",

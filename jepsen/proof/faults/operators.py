@@ -20,11 +20,11 @@ from ..disaster import Disaster, Recovery, keep_disk, save_backup
 from ..stage import Stage
 from .kind import kind, lasting, number, one_of, target_node
 
-_BACKLOG = (number("which", 0, 999), number("count", 8, 24), number("pick", 0, 999))
+BACKLOG = (number("which", 0, 999), number("count", 8, 24), number("pick", 0, 999))
 _DOWN = one_of("down_s", 1, 10, 200)
 
 
-def _build_backlog(stage: Stage, leader: SimNode, resource: OutsideResource, count: int, pick: int) -> None:
+def build_backlog(stage: Stage, leader: SimNode, resource: OutsideResource, count: int, pick: int) -> None:
     """Slow a resource down and submit more than it can take. Many of the commands miss their deadlines."""
     random, now_ns = Random(pick), leader.loop.cluster_time_ns()
     stage.slow_resource(resource, 3 * SECOND, latency_min_ns=100 * MILLISECOND, latency_spread_ns=200 * MILLISECOND)
@@ -48,7 +48,7 @@ def _repeat(stage: Stage, every_ns: int, for_ns: int, act: Callable[[], object])
         stage.later(after_ns, act)
 
 
-def _operate(stage: Stage, for_ns: int) -> None:
+def operate(stage: Stage, for_ns: int) -> None:
     decisions = Decisions(stage.world, stage.other_client())
     _repeat(stage, 40 * MILLISECOND, for_ns, partial(decisions.act, cancels=0.1))
 
@@ -79,15 +79,15 @@ def ask_about_commands(stage: Stage, for_ns: int, name: str = "") -> None:
     _repeat(stage, 100 * MILLISECOND, for_ns, ask)
 
 
-@kind("operator.backlog", *_BACKLOG, lasting(2000, 5000))
+@kind("operator.backlog", *BACKLOG, lasting(2000, 5000))
 def backlog(stage: Stage, leader: SimNode, resource: OutsideResource, count: int, pick: int, for_ns: int) -> None:
     """An operator redrives, cancels and resolves commands while they are still queued behind others."""
-    _build_backlog(stage, leader, resource, count, pick)
-    _operate(stage, for_ns)
+    build_backlog(stage, leader, resource, count, pick)
+    operate(stage, for_ns)
     ask_about_commands(stage, for_ns)
 
 
-@kind("operator.lagging-node", *_BACKLOG, target_node("follower", "follower", "leader"))
+@kind("operator.lagging-node", *BACKLOG, target_node("follower", "follower", "leader"))
 def lagging_node(stage: Stage, leader: SimNode, name: str, resource: OutsideResource, count: int, pick: int) -> None:
     """Isolate a node from its peers while some commands are dead letters. The other nodes redrive those commands, while
     the isolated node keeps answering clients from its outdated state.
@@ -96,24 +96,25 @@ def lagging_node(stage: Stage, leader: SimNode, name: str, resource: OutsideReso
 
     def cut_off() -> None:
         stage.cut_for(for_ns, stage.links_of(name))
-        _operate(stage, for_ns)
+        operate(stage, for_ns)
         ask_about_commands(stage, for_ns, name)
 
-    _build_backlog(stage, leader, resource, count, pick)
+    build_backlog(stage, leader, resource, count, pick)
     stage.later(1500 * MILLISECOND, cut_off)
 
 
-@kind("operator.pause", *_BACKLOG, number("after_ms", 0, 1000), lasting(200, 8000))
+@kind("operator.pause", *BACKLOG, number("after_ms", 0, 1000), lasting(200, 8000))
 def pause(
     stage: Stage, leader: SimNode, resource: OutsideResource, count: int, pick: int, after_ms: int, for_ns: int
 ) -> None:
-    """Pause a busy resource for a while."""
-    _build_backlog(stage, leader, resource, count, pick)
+    """Pause a busy resource for a while, during which an operator intervenes."""
+    build_backlog(stage, leader, resource, count, pick)
     for method, after_ns in (("resource.pause", 0), ("resource.resume", for_ns)):
         stage.later(after_ms * MILLISECOND + after_ns, partial(stage.other_client().call, method, name=resource.name))
+    operate(stage, for_ns)
 
 
-@kind("operator.reload", *_BACKLOG, number("every_ms", 5, 600), lasting(600, 4000))
+@kind("operator.reload", *BACKLOG, number("every_ms", 5, 600), lasting(600, 4000))
 def reload(
     stage: Stage, leader: SimNode, resource: OutsideResource, count: int, pick: int, every_ms: int, for_ns: int
 ) -> None:
@@ -128,12 +129,12 @@ def reload(
                 # Use ``world.later``: ``stage.later`` would skip adding the resource back if the fault phase had ended.
                 world.later(random.randint(1, 500) * MILLISECOND, node.reload, resource.name)
 
-    _build_backlog(stage, leader, resource, count, pick)
+    build_backlog(stage, leader, resource, count, pick)
     _repeat(stage, max(every_ms * MILLISECOND, for_ns // 20), for_ns, reload_all)
-    _operate(stage, for_ns)
+    operate(stage, for_ns)
 
 
-@kind("operator.retry", *_BACKLOG, lasting(2000, 5000))
+@kind("operator.retry", *BACKLOG, lasting(2000, 5000))
 def retry(stage: Stage, leader: SimNode, resource: OutsideResource, count: int, pick: int, for_ns: int) -> None:
     """A busy resource loses its responses, so commands wait to be retried. An operator asks for immediate retries, and
     sends other requests too.
@@ -146,10 +147,10 @@ def retry(stage: Stage, leader: SimNode, resource: OutsideResource, count: int, 
         if waiting := [each for each in pending.values() if each.state is CommandState.RETRY_WAIT]:
             client.call("command.retry", once=True, id=random.choice(waiting).operation_id)
 
-    _build_backlog(stage, leader, resource, count, pick)
+    build_backlog(stage, leader, resource, count, pick)
     resource.lose_answers(count, told=True)
     _repeat(stage, 20 * MILLISECOND, for_ns, retry_one)
-    _operate(stage, for_ns)
+    operate(stage, for_ns)
 
 
 @kind("operator.many-claims", number("which", 0, 999))
@@ -203,20 +204,20 @@ def _prepare(stage: Stage, name: str, down_s: int, recover: Callable[[World], Re
     stage.disaster = Disaster(name, down_s * SECOND, recover)
 
 
-@kind("cluster.restore", *_BACKLOG, number("after_ms", 20, 1000), _DOWN)
+@kind("cluster.restore", *BACKLOG, number("after_ms", 20, 1000), _DOWN)
 def restore(
     stage: Stage, leader: SimNode, resource: OutsideResource, count: int, pick: int, after_ms: int, down_s: int
 ) -> bool:
     """Save a backup while commands are running. The fault is counted later, when the cluster is restored from the
     backup.
     """
-    _build_backlog(stage, leader, resource, count, pick)
+    build_backlog(stage, leader, resource, count, pick)
     saved = partial(_prepare, stage, "cluster.restore", down_s)
     stage.later(after_ms * MILLISECOND, save_backup, stage, leader.name, saved)
     return False
 
 
-@kind("cluster.force", *_BACKLOG, number("after_ms", 20, 1000), _DOWN, target_node("any"))
+@kind("cluster.force", *BACKLOG, number("after_ms", 20, 1000), _DOWN, target_node("any"))
 def force(
     stage: Stage,
     leader: SimNode,
@@ -236,6 +237,6 @@ def force(
         if node is not None and not stage.is_lost(name) and name not in stage.damaged and node.raft.commit_index:
             _prepare(stage, "cluster.force", down_s, keep_disk(stage, name))
 
-    _build_backlog(stage, leader, resource, count, pick)
+    build_backlog(stage, leader, resource, count, pick)
     stage.later(after_ms * MILLISECOND, keep)
     return False

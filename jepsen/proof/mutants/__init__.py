@@ -2,7 +2,20 @@
 
 from __future__ import annotations
 
-from . import answers, checkers, effects, follow_ups, invariants, outbox, protocol, resource, scopes, storage, transport
+from . import (
+    answers,
+    checkers,
+    effects,
+    features,
+    follow_ups,
+    invariants,
+    outbox,
+    protocol,
+    resource,
+    scopes,
+    storage,
+    transport,
+)
 from .mutant import Mutant, Trial
 
 MUTANTS: dict[str, Mutant] = {
@@ -15,6 +28,7 @@ MUTANTS: dict[str, Mutant] = {
         follow_ups,
         effects,
         answers,
+        features,
         resource,
         scopes,
         checkers,

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from ..plan import Parameters
 from ..schedule import Focus
-from . import answers, follow_ups, scopes
+from . import answers, features, follow_ups, scopes
 
 _LOST_ANSWERS = Focus("resource.answers-lost", {"resources": "naked", "think_ms": 100, "wishes": 0})
 _KILLED = Focus("process.kill-in-effect", {"resources": "naked", "think_ms": 100})
@@ -21,7 +21,9 @@ _SLOW_LINKS = {"delay_spread_us": 60_000}
 _RATED: Parameters = {"resources": "naked", "rate": 10, "skew_s": 0, "failing": 0, "wishes": 0, "delay_spread_us": 700}
 
 RARE = {
-    **{mutant.name: focus for mutant, focus in (scopes.FOCUSED | answers.FOCUSED | follow_ups.FOCUSED).items()},
+    **{
+        mutant.name: focus for part in (scopes, answers, follow_ups, features) for mutant, focus in part.FOCUSED.items()
+    },
     "votes in a joint configuration are counted among the new voters only": Focus(
         "network.partition", {"delay_spread_us": 700, "sync_spread_us": 100_000}, "joint-committed", nodes=5
     ),

@@ -153,7 +153,7 @@ def test_a_follower_refuses_with_the_leaders_address() -> None:
         follower = next(node for node in world.up() if node is not leader)
         answer = world.answer(world.submit(follower, "a")[0])
         assert (answer.status, answer.code) == (AnswerStatus.RETRY, "NOT_LEADER")
-        assert answer.detail == f"client-of-{leader.name}"
+        assert answer.detail == f"client-of-{leader.name}:1"
         answer = world.answer(world.propose(follower, b"x")[0])
         assert (answer.status, answer.code) == (AnswerStatus.RETRY, "NOT_LEADER")
 

@@ -1,0 +1,124 @@
+"""Uses of the outbox that are harmless alone. A run draws several, so that they meet each other and the faults."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from random import Random
+
+from ....raft.core.backlog_limits import Limits
+from ....raft.core.options import MILLISECOND, SECOND
+from ....raft.outbox.codec import Command
+from ....raft.ports import Guarantee
+from ...sim.node import SimNode
+from ...sim.resource import OutsideResource, ResourceSpec
+from ..stage import Stage
+from .kind import kind, lasting, number, one_of
+from .operators import BACKLOG, build_backlog, operate
+
+_STREAM = (number("which", 0, 999), number("pick", 0, 999))
+RETRY_AFTER_S = 12.0
+
+
+def _submit(stage: Stage, send: Callable[[Command], None], *fields: str, times: tuple[int, int] = (0, 0)) -> None:
+    """Submit a command with this resource, effect and lane, and record its place in the order of submission."""
+    submitted = stage.world.submitted
+    name, (resource, effect, lane) = f"stream-{len(submitted)}", fields
+    submitted[name] = Command(name, resource, effect, lane, b"{}", *times)
+    send(submitted[name])
+
+
+def _stream(
+    stage: Stage, send: Callable[[Command], None], resource: str, pick: int, scheduled: int, for_ns: int
+) -> None:
+    """Submit bursts in lanes that nobody else uses. They begin with ``scheduled`` commands that are due much later."""
+    random, lanes = Random(pick), ("", *(f"{stage.new_id()}.{lane}" for lane in "ab"))
+
+    def burst(far: int) -> None:
+        now_ns = max((node.loop.cluster_time_ns() for node in stage.world.up() if node.leads), default=0)
+        for _ in range(far):
+            _submit(stage, send, resource, "credit", "", times=(now_ns + random.choice((20, 80)) * SECOND, 0))
+        for _ in range(random.randint(1, 6)):
+            soon_ns = now_ns and now_ns + random.randint(50, 2000) * MILLISECOND
+            times = random.choice(((soon_ns, 0), (0, soon_ns), *[(0, 0)] * 8))
+            _submit(stage, send, resource, "credit", random.choice(lanes), times=times)
+
+    burst(scheduled)
+    for after_ns in random.sample(range(for_ns), 5):  # The second burst of a pair often finds the first unanswered.
+        stage.later(after_ns, burst, 0)
+        stage.later(after_ns + random.randint(1, 50) * MILLISECOND, burst, 0)
+
+
+@kind("clients.rows", *_STREAM, one_of("scheduled", 0, 12), one_of("percent", 0, 0, 30), lasting(2000, 12_000))
+def rows(stage: Stage, resource: OutsideResource, pick: int, scheduled: int, percent: int, for_ns: int) -> bool:
+    """The application inserts rows into its outbox table, while ``percent`` of the relay's transactions fail."""
+    database = stage.world.database
+    if database is None:
+        return False
+    database.failing = percent / 100
+    stage.world.later(for_ns, setattr, database, "failing", 0.0)
+    _stream(stage, database.insert, resource.name, pick, scheduled, for_ns)
+    return True
+
+
+@kind("clients.pipeline", *_STREAM, one_of("scheduled", 0, 0, 12), lasting(2000, 12_000))
+def pipeline(stage: Stage, resource: OutsideResource, pick: int, scheduled: int, for_ns: int) -> None:
+    """The real client submits commands without waiting for its earlier ones."""
+    _stream(stage, stage.pipelining_client().submit, resource.name, pick, scheduled, for_ns)
+
+
+@kind("resource.partly-broken", *_STREAM, one_of("part", "effect", "lanes", "retry-after"), lasting(8000, 12_000))
+def partly_broken(stage: Stage, resource: OutsideResource, pick: int, part: str, for_ns: int) -> None:
+    """One effect fails, or the lanes of some customers do, or one lane is told to retry much later. Healing does not
+    end this fault, and a run repeats it once nothing else is wrong.
+    """
+    world, random, send = stage.world, Random(pick), stage.pipelining_client().submit
+    lanes = [f"{stage.new_id()}.{lane}" for lane in range(1 if part == "retry-after" else random.randint(2, 24))]
+    effect = "refund" if part == "effect" else "credit"
+    for name in [effect] if part == "effect" else lanes:
+        resource.inner.broken[name] = RETRY_AFTER_S if part == "retry-after" else 0.0
+        world.later(for_ns, resource.inner.broken.pop, name, None)
+
+    def submit(incarnation: int, *fields: str) -> None:
+        if incarnation == world.incarnation:
+            _submit(stage, send, resource.name, *fields)
+
+    for fields in [*((effect, lane) for lane in lanes), *[("credit", "")] * 4]:
+        world.later(random.randrange(for_ns // 4), submit, world.incarnation, *fields)
+
+
+def _edited(spec: ResourceSpec, random: Random) -> ResourceSpec | None:
+    """A definition as it might stand in one node's file. None removes the resource."""
+    removed = random.choice(("credit", "settle"))
+    policies = (
+        replace(spec.dispatch, limits=Limits(random.choice((3, 1000)))),
+        replace(spec.dispatch, interval_ns=spec.dispatch.interval_ns + 100 * MILLISECOND),
+        replace(spec.dispatch, concurrency=1),
+    )
+    return random.choice(
+        (
+            None,
+            spec,
+            spec._replace(dispatch=random.choice(policies)),
+            spec._replace(effects=tuple(effect for effect in spec.effects if effect != removed)),
+            spec._replace(guarantee=Guarantee.NAKED) if spec.guarantee is Guarantee.KEYED else spec,
+        )
+    )
+
+
+@kind("operator.different-files", *BACKLOG, lasting(2000, 8000))
+def different_files(
+    stage: Stage, leader: SimNode, resource: OutsideResource, count: int, pick: int, for_ns: int
+) -> bool:
+    """Each node reloads its own definition of a busy resource. Then leadership moves, while an operator intervenes."""
+    world, random = stage.world, Random(pick)
+    if world.on_end and not leader.machine.on_end:
+        return False  # No follow-up is owed until a leader has recorded its definition.
+    build_backlog(stage, leader, resource, count, pick)
+    resource.lose_answers(random.randint(0, 3))
+    for name in world.names:
+        stage.later(random.randrange(SECOND), world.define, name, resource.name, _edited(resource.spec, random))
+        world.later(SECOND + for_ns, world.define, name, resource.name, resource.spec)
+    stage.later(random.randrange(for_ns // 2), stage.operator.transfer, pick)
+    operate(stage, for_ns)
+    return True

@@ -1,0 +1,56 @@
+"""Bugs that show only where two features meet, such as a backlog limit and a lane, or a cancellation and a retry."""
+
+from __future__ import annotations
+
+from ....raft.effects.breaker import Breakers
+from ....raft.effects.dispatcher import Dispatcher
+from ....raft.node.admission import Admission
+from ....runtime.sources.window import Window
+from ....transport.client.engine import Engine
+from ..schedule import Focus
+from .mutant import Mutant, mutants_of
+
+_mutant = mutants_of("effects")
+
+
+def _focus(kinds: str, faults: int = 2, **settings: int) -> Focus:
+    usual = {"think_ms": 3000, "skew_s": 0, "failing": 0, "rate": 0, "wishes": 0, "delay_spread_us": 700}
+    return Focus(kinds, {"resources": "ledger", "on_dead": "continue", **usual, **settings}, faults=faults)
+
+
+FOCUSED: dict[Mutant, Focus] = {
+    _mutant(
+        "a command is executed to find out whether it can be cancelled",
+        Dispatcher._execute,
+        " or any(each.cancel_ns for each in batch.commands)",
+        "",
+    )._replace(also=((Dispatcher._why_not_repeated, "if command.cancel_ns:", "if False:"),)): _focus(
+        "operator.pause membership.transfer", 6, level=3, queryable=0
+    ),
+    _mutant(
+        "a client sends a command before the earlier ones of its lane are committed",
+        Engine.start,
+        "lane is None or self._lanes.join(request, lane)",
+        "True",
+    ): _focus("clients.pipeline", max_pending=4),
+    _mutant(
+        "a row overtakes one that met a backlog limit",
+        Admission.admit,
+        "stopped[resource, command.lane] = reason",
+        "pass",
+    ): _focus("clients.rows", max_pending=4),
+    _mutant(
+        "one lane's Retry-After holds its effect",
+        Breakers._failed,
+        "if lane != breaker.asked[1]:",
+        "breaker.held_until_ns = asked[0]\n        if False:",
+    ): _focus("resource.partly-broken"),
+    _mutant(
+        "scheduled rows that find no room keep out due ones",
+        Window.hold,
+        "self._deferred[resource] = min(horizon_ns, self._deferred.get(resource, horizon_ns))",
+        "self.paused[resource] = -1, reason",
+    ): _focus("clients.rows", max_pending=8),
+}
+"""Each mutant, with the conditions that expose it."""
+MUTANTS = list(FOCUSED)

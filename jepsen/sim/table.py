@@ -1,0 +1,71 @@
+"""An application's outbox table. The relay runs its real SQL on a database in memory that all nodes share."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+import weakref
+from collections.abc import Callable
+from pathlib import Path
+from random import Random
+from typing import TypeVar
+
+from ...raft.core.errors import ResourceUnavailable
+from ...raft.core.options import SECOND
+from ...raft.outbox.codec import Command
+from ...runtime.sources.sqlite import SCHEMA, SqliteTable
+
+T = TypeVar("T")
+
+SOURCE = "shop"
+POLL_S = 0.5
+LATENCY_MAX_S = 0.01
+
+
+class Database:
+    def __init__(self, chance: Random) -> None:
+        self.chance = chance
+        self.failing = 0.0
+        """The share of transactions that fail. Half of those commit all the same."""
+        self.connection = sqlite3.connect(":memory:", check_same_thread=False)
+        weakref.finalize(self, self.connection.close)
+        self.connection.create_function("julianday", 0, lambda: 0)  # A run must not depend on the real time.
+        self.connection.executescript(SCHEMA)
+
+    def insert(self, command: Command) -> None:
+        times = [f"{at // SECOND}.{at % SECOND:09}" if at else None for at in command[5:7]]
+        with self.connection:
+            self.connection.execute(
+                "INSERT INTO fencepost_outbox (operation_id, resource, effect, lane, payload, not_before, deadline) "
+                "VALUES (?, ?, ?, ?, ?, ?, ?)",
+                (*command[:4], command.payload.decode(), *times),
+            )
+
+    def operation_ids(self) -> list[str]:
+        return [name for (name,) in self.connection.execute("SELECT operation_id FROM fencepost_outbox ORDER BY id")]
+
+
+class SimTable(SqliteTable):
+    """One connection to a :class:`Database`. Each transaction takes virtual time before and after it happens."""
+
+    def __init__(self, database: Database) -> None:
+        super().__init__(SOURCE, Path(SOURCE), poll_s=POLL_S)
+        self._database = database
+        self._version_checked = True
+
+    async def _transact(self, work: Callable[[sqlite3.Connection], T], *, write: bool, create: bool = False) -> T:
+        database = self._database
+        await asyncio.sleep(LATENCY_MAX_S * database.chance.random())
+        drawn = database.chance.random()
+        if drawn < database.failing / 2:
+            raise ResourceUnavailable("the database is unreachable")
+        with database.connection:
+            result = work(database.connection)
+        if write:
+            await asyncio.sleep(LATENCY_MAX_S * database.chance.random())
+        if drawn < database.failing:
+            raise ResourceUnavailable("the database did not answer")
+        return result
+
+    async def close(self) -> None:
+        pass
