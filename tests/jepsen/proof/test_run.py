@@ -68,7 +68,7 @@ def test_saved_plan_that_once_failed_now_passes(path: Path) -> None:
 
 @pytest.mark.parametrize("kind", DISASTERS)
 def test_cluster_continues_after_a_disaster(kind: str) -> None:
-    focus = Focus(kind, {"resources": "ledger naked", "think_ms": 2000})
+    focus = Focus(kind, {"resources": "ledger naked", "think_ms": 300})
     plan = plan_of(1, BRIEF, focus=focus)._replace(hard_state="", safety_ns=8 * SECOND)
     result, run = run_plan(plan._replace(faults=(plan.faults[0]._replace(at_ns=6 * SECOND),)))
     assert result.failure is None, result.failure and result.failure.text
