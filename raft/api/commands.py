@@ -72,6 +72,7 @@ class CommandDetail(CommandSummary, kw_only=True):
     """
 
     payload: str
+    not_before_ns: Int64 | None
     deadline_ns: Int64 | None
     next_try_ns: Int64 | None
     cancel_asked_ns: Int64 | None = None

@@ -80,9 +80,8 @@ class Backlog:
         """The load of the commands that are not scheduled, up to ``total_max``. A lane adds at most ``lane_max``."""
         if len(self.lanes) >= total_max:
             return total_max
-        return min(
-            sum([load if load < lane_max or not lane else lane_max for lane, load in self.lanes.items()]), total_max
-        )
+        loads = [load if load < lane_max or not lane else lane_max for lane, load in self.lanes.items()]
+        return min(sum(loads), total_max)
 
     def track(self, command: CommandRecord) -> None:
         """Add the command to ``attempted`` or remove it from there. Call this after the command's state has changed."""

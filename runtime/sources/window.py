@@ -22,8 +22,9 @@ LANE_COMMANDS_FIRST = 8
 RESOURCE_COMMANDS_MAX = 20_000
 SCHEDULED_SHARE = 0.5
 """Rows for the distant future may use this share of the limit on scheduled commands."""
-LOOKAHEAD_NS = 60 * SECOND
+LOOKAHEAD_S = 60
 """A row that is due within this time may use the rest. It is then in the log in time, without frequent scans."""
+LOOKAHEAD_NS = LOOKAHEAD_S * SECOND
 _GROWTH = 16
 _REFILL_NS = 3 * SECOND
 

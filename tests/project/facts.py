@@ -298,7 +298,7 @@ LIMITS = {
         ("runtime.sources.window:LANE_COMMANDS_FIRST", "A lane's first limit in a half-full resource", "Rows wait"),
         ("runtime.sources.window:RESOURCE_COMMANDS_MAX", "Unfinished commands per resource", "Rows wait"),
         ("raft.outbox.backlog:COMMAND_BYTES", "Payload that counts as one more command", ""),
-        ("runtime.sources.window:LOOKAHEAD_NS", "How early a waiting scheduled row may be taken", ""),
+        ("runtime.sources.window:LOOKAHEAD_S", "How early a waiting scheduled row may be taken", ""),
         ("runtime.sources.postgres:STATEMENT_TIMEOUT_S", "One PostgreSQL statement", "Retried"),
     ],
     "Access": [
