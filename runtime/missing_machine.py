@@ -17,7 +17,7 @@ from ..raft.core.quorum import VoteResult, vote_result
 from ..raft.core.step import Raft
 from ..raft.node.admin.transfer import TransferCalls
 from ..raft.node.apply.plain_log import PlainLog
-from .embedding.envelope import SNAPSHOT_MAGIC, decode_envelope
+from .embedding.envelope import SNAPSHOT_MAGIC, decode_envelope, unwrap
 
 
 class NoApplication(PlainLog):
@@ -63,7 +63,8 @@ class ProposalGuard:
         raft = self._raft
         if self._has_machine and all(self._peers.values()):
             return True
-        if raft.role is not Role.LEADER or decode_envelope(data) is None:
+        entry, _ = unwrap(data)  # A leader without the machine gets a forwarded command still wrapped.
+        if raft.role is not Role.LEADER or decode_envelope(entry) is None:
             return True
         machines = {**self._peers, raft.node_id: self._has_machine}
         lacking = [node for node in raft.configuration.members if machines.get(node) is False]
