@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Collection, Mapping
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec import structs
 
@@ -30,7 +30,9 @@ from ...raft.core.errors import (
 from ...raft.core.level import FIRST_VERSIONS, SUPPORTED_LEVEL, KnownLevels
 from ..address import dialable
 from .codec import Hello, Welcome
-from .history import History
+
+if TYPE_CHECKING:  # Clients load this module, and must start without the logging library.
+    from .history import History
 
 PEER_VERSION = 3
 """Version 2 added snapshots, leadership transfer, follower reads and replies on incoming connections. Version 3 added
