@@ -3,7 +3,7 @@
 When a target is down, more calls only add load and use up the commands' attempts. But a few bad commands fail in the
 same way, and must not stop the others. Only an answer, which is a success or a rejection, tells the two apart:
 
-- A breaker opens when several lanes fail in a row, and the next answer closes it. A command that fails again after
+- A breaker opens when several commands fail in a row, and the next answer closes it. A command that fails again after
   others were answered fails for its own reasons, so it does not count.
 - For a few seconds after its last answer, the target is not taken to be down. An open breaker then still lets each
   command try once. After that it lets through only *probes*: single commands, with pauses between them.
@@ -31,8 +31,8 @@ from .batch import ANSWERED, is_transient_failure
 from .policy import RetryPolicy
 from .queue import DispatchQueue, SideLine
 
-FAILING_LANES = 5
-"""A breaker opens when this many lanes fail in a row. Each command without a lane counts as a lane of its own."""
+FAILING_COMMANDS = 5
+"""A breaker opens when this many different commands fail in a row."""
 LATELY_NS = 5 * SECOND
 PROBE_MIN_NS = SECOND // 2
 PROBE_MAX_NS = 4 * SECOND
@@ -49,8 +49,8 @@ class _Breaker:
     """The state of one effect. It exists only while the effect has recent failures."""
 
     failed_ns: int = 0
-    failing: set[str | int] = field(default_factory=set)
-    """The lanes that have failed since the last answer. A command without a lane is listed by its index."""
+    failing: set[int] = field(default_factory=set)
+    """The indexes of the commands that have failed since the last answer."""
     is_open: bool = False
     down_from_ns: int = 0
     """From this time on, the open breaker lets through only probes."""
@@ -74,14 +74,14 @@ class Breakers:
         self.policy = policy
         self._breakers = defaultdict[str, _Breaker](_Breaker)
         self._answered_ns: dict[str, int] = {}
-        self._failing: set[str | int] = set()
-        """The lanes that have failed since any effect was answered. An outage may be spread over many effects."""
+        self._failing: set[int] = set()
+        """The commands that have failed since any effect was answered. An outage may be spread over many effects."""
         self._probed_ns = 0
         """Like ``_Breaker.probed_ns``, for all effects. It makes the effects of a target that is down share probes."""
         self._wanted: CommandRecord | None = None
         self._side_is_next = False
-        self._side_calls: list[tuple[SideLine, CommandRecord]] = []
-        """The line and the first command of each call that is likely to fail and may still be running."""
+        self._side_calls: dict[CommandRecord, SideLine] = {}
+        """The first command and the line of each call that is likely to fail and may still be running."""
 
     def take(self, queue: DispatchQueue, limit: int, concurrency: int, now_ns: int) -> list[CommandRecord]:
         """The commands for the next call, at most ``limit``. If there are none, :meth:`due_ns` says when to ask."""
@@ -103,7 +103,7 @@ class Breakers:
         alone = is_probe or 0 < breaker.alone_from <= line.attempts
         commands = queue.take(1 if alone else limit, self._line_of, line, newest=newest)
         if commands and self._is_suspect(line):
-            self._side_calls.append((line, commands[0]))
+            self._side_calls[commands[0]] = line
         if commands and is_probe:
             breaker.probes += 1
             breaker.probed_ns = self._probed_ns = now_ns
@@ -139,14 +139,14 @@ class Breakers:
         """Calls that are likely to fail leave a quarter of the calls free, and at least one if there are several."""
         most = max(1, concurrency * 3 // 4)
         if len(self._side_calls) >= most:
-            self._side_calls = [each for each in self._side_calls if queue.is_taken(each[1])]
+            self._side_calls = {first: line for first, line in self._side_calls.items() if queue.is_taken(first)}
         if len(self._side_calls) < most:
             return list(queue.side_lines)
         # These calls may hang for long. So each other effect still gets one call, and so does a first attempt at an
         # effect that has only retries running, unless that is the last call.
-        effects = {line.effect for line, _ in self._side_calls}
+        effects = {line.effect for line in self._side_calls.values()}
         is_last = len(self._side_calls) + 1 >= concurrency
-        untried = {line.effect for line, _ in self._side_calls if line.attempts <= 0 or is_last}
+        untried = {line.effect for line in self._side_calls.values() if line.attempts <= 0 or is_last}
         return [
             line
             for line in queue.side_lines
@@ -205,14 +205,14 @@ class Breakers:
 
     def _failed(self, command: CommandRecord, outcome: AttemptOutcome, now_ns: int, naked: bool) -> None:
         breaker, policy = self._breakers[command.effect], self.policy.of(command.effect)
-        lane = command.lane or command.index
-        for lanes in (breaker.failing, self._failing):
-            if len(lanes) < FAILING_LANES:
-                lanes.add(lane)
+        for failing in (breaker.failing, self._failing):
+            if len(failing) < FAILING_COMMANDS:
+                failing.add(command.index)
         if outcome.status != AttemptStatus.NOT_ATTEMPTED:
             breaker.costly |= policy.max_attempts == 1 or (naked and outcome.status == AttemptStatus.UNKNOWN)
         if outcome.pause_ns:
             # A command's own retry time holds its lane. The effect is held for as long as two lanes are asked to wait.
+            lane = command.lane or command.index
             asked = (now_ns + outcome.pause_ns, lane)
             if lane != breaker.asked[1]:
                 # The default of ``backoff_max`` suits single commands. Only a value that the user chose cuts a hold.
@@ -222,7 +222,7 @@ class Breakers:
                 breaker.held_until_ns = max(breaker.held_until_ns, until_ns)
             breaker.asked = max(asked, breaker.asked, key=lambda each: each[0])
         is_held = now_ns < breaker.held_until_ns
-        if not breaker.is_open and (is_held or FAILING_LANES in (len(breaker.failing), len(self._failing))):
+        if not breaker.is_open and (is_held or FAILING_COMMANDS in (len(breaker.failing), len(self._failing))):
             breaker.is_open, breaker.probes = True, 0
             breaker.down_from_ns = self._answered_ns.get(command.effect, -LATELY_NS) + LATELY_NS
         if is_held or breaker.costly:
@@ -272,8 +272,8 @@ class Breakers:
         return any(map(self._is_suspect, queue.side_lines))
 
     def is_down(self, now_ns: int) -> bool:
-        """Whether the latest calls of several lanes all failed, and the target has neither answered lately nor asked
-        for a pause.
+        """Whether the latest calls of several commands all failed, and the target has neither answered lately nor
+        asked for a pause.
         """
         answered = any(now_ns < each + LATELY_NS for each in self._answered_ns.values())
         return len(self._failing) > 1 and not answered and not any(self.is_held(e, now_ns) for e in self._breakers)

@@ -250,6 +250,9 @@ class DispatchQueue:
         """
         batch: list[CommandRecord] = []
         ready, room = self.side_lines.pop(line) if line else self._ready, BATCH_BYTES_MAX
+        if newest:
+            # A lane comes to the end of the line again with each of its commands, so the last item may be an old one.
+            ready.move_to_end(max(islice(reversed(ready), EXAMINED_MAX), key=self._position))
         for _ in range(limit + EXAMINED_MAX):
             if not ready or len(batch) >= limit or room <= 0:
                 break
@@ -292,6 +295,10 @@ class DispatchQueue:
     def _head(self, item: CommandRecord | str) -> CommandRecord | None:
         waiting = self._lanes.get(item) if isinstance(item, str) else (item,)
         return waiting[0] if waiting else None
+
+    def _position(self, item: CommandRecord | str) -> int:
+        head = self._head(item)
+        return head.lane_position if head else 0
 
     def is_taken(self, command: CommandRecord) -> bool:
         return command in self._taken

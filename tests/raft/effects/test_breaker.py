@@ -76,7 +76,9 @@ class Target:
         self.breakers.ended(commands, outcomes, self.now, naked=self.naked)
         for command, outcome in zip(commands, outcomes, strict=True):
             command.error = outcome.error
-            if outcome in (DONE, DECLINED):
+            if outcome == ERROR and command.attempt == self.breakers.policy.max_attempts:
+                self.enter(command, CommandState.DEAD)
+            elif outcome in (DONE, DECLINED):
                 self.enter(command, CommandState.SUCCEEDED if outcome == DONE else CommandState.FAILED)
                 self.waits[command] = (self.now - command.submitted_ns) / S
             else:
@@ -142,6 +144,15 @@ def test_commands_that_have_a_single_attempt_keep_it_in_an_outage(how):
     target.submit("bad", 200)
     assert target.run(20) <= 8 + 5 + 7
     assert target.wait_of() < 5
+
+
+@pytest.mark.parametrize("max_attempts", [1, 3])
+def test_outage_does_not_run_through_a_single_lane(max_attempts):
+    target = Target(max_attempts=max_attempts)
+    target.submit("bad", 200, lane="k")
+    target.run(2)
+    assert min(target.gaps(target.run(30))) >= 0.5
+    assert sum(each.state is CommandState.DEAD for each in target.commands) <= 15
 
 
 def test_backoff_max_bounds_the_pause_between_probes():
@@ -257,6 +268,32 @@ def test_retries_that_time_out_leave_calls_for_other_customers():
     target.run(1)
     target.failure_ns = 60 * S
     assert max(target.wait_of() for _ in range(20)) < 1
+
+
+def test_slow_retry_counts_as_one_call_however_often_its_command_has_failed():
+    target = Target()
+    slow = target.submit("bad")
+    while slow.attempt < 6:
+        target.run(0.05)
+    target.failure_ns = 60 * S
+    target.run(3)
+    target.failure_ns = 10 * MS
+    unlucky = target.submit("bad")
+    target.run(0.05)
+    target.failing = ()
+    target.run(1)
+    assert (slow.state, unlucky.state) == (CommandState.DISPATCHED, CommandState.SUCCEEDED)
+
+
+def test_lanes_whose_commands_die_one_by_one_do_not_take_every_probe():
+    target = Target(max_attempts=1)
+    for lane in "abcde":
+        target.submit("bad", 200, lane=lane)
+    target.run(20)
+    target.failure_ns = S
+    while not target.running:
+        target.run(0.1)
+    assert target.wait_of() <= 5
 
 
 # -- Retry-After ----------------------------------------------------------------------------------
