@@ -126,7 +126,7 @@ class Client(AdminClient):
         its answer has the ``code`` COMMAND_FAILED.
 
         Concurrent submissions to one lane run in the order of the calls, also if some have to be retried. If one of
-        them ends without being committed or refused, those that wait behind it fail too.
+        them times out, it loses its place: those submitted together with it fail too, and those with time left go on.
 
         Raises :class:`CommandInvalid` or :class:`OperationIdReused` (refused); :class:`NoEndpoint`, :class:`NoLeader`,
         :class:`Busy` or :class:`LeadershipLost` (not executed, safe to retry); or :class:`OutcomeUnknown` (may have

@@ -20,7 +20,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from ...raft.backoff import backoff
-from ...raft.core.errors import FencepostError, Outcome
+from ...raft.core.errors import FencepostError
 from ...raft.metadata import METADATA_LEVEL
 from ...raft.ports import Answer, AnswerStatus, Wait
 from ...raft.ports.clients import COMMIT_NOTICE, DONE_WITH_NOTICE, NOTICE_LEVEL
@@ -38,6 +38,7 @@ from .requests import (
     expiry_of,
     failure_of,
     held_back,
+    is_almost_over,
     no_endpoint,
     refusal_of,
     too_late,
@@ -323,7 +324,7 @@ class Engine:
             if request.future.done():
                 self._forget(request)
             elif request.deadline_ns <= now:
-                self._fail(request, expiry_of(request, self._lanes.first(request), self.endpoints))
+                self._expire(request, now)
             elif request.deadline_ns < next_at:
                 next_at = request.deadline_ns
         # While there is no leader the queue is never sent, so expired requests must be removed from it here.
@@ -349,13 +350,22 @@ class Engine:
         self._watch(NEVER)
         return future
 
+    def _expire(self, request: Request, now: int) -> None:
+        """End a request at its deadline, and the later ones of its lane whose time is almost up too.
+
+        Those were submitted together with it, so they must not slip through in their last moment and leave a gap in
+        the lane. A request with more time left may belong to another caller, and goes on.
+        """
+        error = expiry_of(request, self._lanes.first(request), self.endpoints)
+        behind = [each for each in self._lanes.behind(request) if is_almost_over(each, now)]
+        self._fail(request, error)
+        for each in behind:
+            self._fail(each, held_back(each, request, error))
+
     def _fail(self, request: Request, error: FencepostError) -> None:
-        """End a request with ``error``. If the caller may submit it again, the rest of its lane must not run first."""
-        behind = [] if error.outcome is Outcome.REFUSED else self._lanes.behind(request)
-        for each in [request, *behind]:
-            self._forget(each)
-            if not each.future.done():
-                each.future.set_exception(error if each is request else held_back(each, request, error))
+        self._forget(request)
+        if not request.future.done():
+            request.future.set_exception(error)
 
     def _forget(self, request: Request) -> None:
         """The request may still be in the send queue. ``_flush`` skips requests whose future is done."""

@@ -66,8 +66,12 @@ def too_late(request: Request, now_ns: int) -> bool:
 
     A retry that times out would turn a definite "not executed" into an unknown outcome.
     """
+    return not request.uncertain and is_almost_over(request, now_ns)
+
+
+def is_almost_over(request: Request, now_ns: int) -> bool:
     last_s = min(LAST_TRY_S, request.timeout_s / 5)
-    return not request.uncertain and now_ns > request.deadline_ns - int(last_s * 1_000_000_000)
+    return now_ns > request.deadline_ns - int(last_s * 1_000_000_000)
 
 
 def drop_trace(request: Request, address: str) -> FencepostError | None:

@@ -6,7 +6,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from fencepost import Busy, Command, CommandInvalid, OutcomeUnknown, Wait
+from fencepost import Busy, Client, Command, CommandInvalid, OutcomeUnknown, Wait
 from fencepost.raft.outbox.codec import decode_submission
 from fencepost.raft.ports import Answer, AnswerStatus
 from fencepost.transport import listener
@@ -64,20 +64,29 @@ async def test_a_lane_travels_in_one_frame_and_does_not_hold_up_others():
         await asyncio.gather(first, return_exceptions=True)
 
 
-@pytest.mark.parametrize(("script", "error"), [(BUSY, Busy), (silent, OutcomeUnknown)])
-async def test_commands_behind_one_that_timed_out_are_not_executed(script, error):
-    def only_first(node, connection, request):
-        return (script if decode_submission(request.data).operation_id == "a" else BUSY)(node, connection, request)
+class SetClock:
+    now_ns = 1
 
-    async with FakeNode(script=only_first) as node, client_of(node.address) as client:
+    def monotonic_ns(self):
+        return self.now_ns
+
+
+@pytest.mark.parametrize(("script", "error"), [(BUSY, Busy), (silent, OutcomeUnknown)])
+async def test_command_that_times_out_ends_only_those_behind_it_whose_time_is_almost_up(script, error):
+    clock = SetClock()
+    async with FakeNode(script=script) as node, Client([node.address], sweep_s=0.02, clock=clock) as client:
         await client.call("status", {})
-        first = asyncio.ensure_future(client.submit(step("a"), timeout_s=0.2))
+        first = asyncio.ensure_future(client.submit(step("a"), timeout_s=1))
         await node.changes.until(lambda: node.frames)
-        with pytest.raises(Busy, match="a is before it in its lane"):
-            await client.submit(step("b"))
-        assert isinstance(first.exception(), error)
+        together = asyncio.ensure_future(client.submit(step("b"), timeout_s=1.01))
+        patient = asyncio.ensure_future(client.submit(step("c"), timeout_s=60))
+        await client.call("status", {})
         node.script = done
-        assert (await client.submit(step("a"))).state == "succeeded"
+        clock.now_ns += 10**9
+        results = await asyncio.gather(first, together, patient, return_exceptions=True)
+    assert [type(each) for each in results] == [error, Busy, Answer]
+    assert "a is before it in its lane" in str(results[1])
+    assert "b" not in node.ledger.effects
 
 
 async def test_a_refused_command_lets_its_lane_go_on():
