@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from ...storage.log.records import MAGIC
-from ...storage.log.segments import HEADER_BYTES
+from ...storage.log.records import SECTOR_BYTES, header_at
+from ...storage.log.segments import HEADER_BYTES, decode_segment_header
 from ..sim.disk import NO_LIMIT, SimDisk
-
-SECTOR_BYTES = 512
 
 
 def rot_somewhere(disk: SimDisk, place: int, mask: int) -> bool:
@@ -37,11 +35,10 @@ def _rottable_bytes(disk: SimDisk, path: Path) -> int:
         return 0
     if path.suffix != ".log" or path != max(each for each in disk.files() if each.suffix == ".log"):
         return len(content)
-    last = 0
-    for offset in range(HEADER_BYTES, len(content), SECTOR_BYTES):
-        if content.startswith(MAGIC, offset):
-            last = offset
-    return last
+    # A recycled file still has records of its earlier use after the last one. They are invalid under the new salt.
+    seed = decode_segment_header(path, content, 0).seed
+    sectors = range(HEADER_BYTES, len(content), SECTOR_BYTES)
+    return max((offset for offset in sectors if header_at(content, seed, offset)), default=0)
 
 
 def clear_faults(disk: SimDisk) -> None:
