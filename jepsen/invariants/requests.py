@@ -6,7 +6,7 @@ from typing import Any
 
 from ...raft.core.entry import Entry
 from ...raft.core.token import FencingToken
-from ...raft.outbox.codec import CANCEL, Cancel, decode
+from ...raft.outbox.codec import CANCEL
 from ..sim.resource import OutsideResource, ResourceCall
 from .calls import effects_of, text
 from .ledger import Ledger, is_outbox
@@ -63,13 +63,13 @@ class CancelHolds(Property):
         """By operation id: the index of the request, the token of its leader, and the last attempt before it."""
 
     def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None:
-        for entry in entries:
-            if is_outbox(entry, CANCEL) and isinstance(cancel := decode(entry.data), Cancel):
-                command = node.node.machine.by_id.get(cancel.operation_id)
-                for row in command.history if command else ():
-                    if row.index == entry.index:  # A request that came too late leaves no row.
-                        token = FencingToken(self.ledger.incarnation, entry.term)
-                        self._requests[cancel.operation_id] = (entry.index, token, row.attempt)
+        for entry, changed in zip(entries, results, strict=True):
+            # A request that came too late changes no command.
+            for command in changed if is_outbox(entry, CANCEL) else ():
+                token = FencingToken(self.ledger.incarnation, entry.term)
+                for row in command.history:
+                    if row.index == entry.index:
+                        self._requests[command.operation_id] = (entry.index, token, row.attempt)
 
     def called(self, call: ResourceCall, resource: OutsideResource) -> None:
         for attempt in call.attempts:

@@ -117,7 +117,7 @@ class BoundedWait(Property):
             first = not row.lane or lane not in lanes
             lanes.add(lane)
             room = row.resource not in full and not (on_end and on_end.resource in full)
-            due = row.not_before_ns <= leader.loop.cluster_time_ns() and row.operation_id not in machine.by_id
+            due = row.not_before_ns <= leader.loop.cluster_time_ns() and row.operation_id not in self.ledger.first_index
             if not room:
                 self._rows[row.operation_id] = -REFILL_NS
             elif first and due and spec and row.effect in spec.effects:

@@ -114,7 +114,9 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
     hard_state = focus.hard_state or hard_state
     clients = shape.randint(2, CLIENTS_MAX)
     safety_ns = _around(shape, scale.safety_ns)
-    settings: dict[str, Any] = _settings(stream(seed, "settings")) | {"holders": holders} | dict(focus.settings)
+    settings: dict[str, Any] = _settings(stream(seed, "settings")) | {"holders": holders}
+    if focus is not NO_FOCUS:
+        settings |= {"max_pending": 0, **focus.settings}  # A limit would thin out the commands that a focus relies on.
     on_end = settings.get("on_end", focus is NO_FOCUS and seed % ON_END_EVERY == 3)
     settings["on_end"] = int(on_end and not hard_state and settings["level"] >= 3)
     quiet_ns = _around(shape, scale.quiet_heartbeats * settings["heartbeat_ms"] * MILLISECOND)

@@ -203,8 +203,9 @@ class Stage:
         return client
 
     def pipelining_client(self) -> PipeliningClient:
-        self.pipelining.append(PipeliningClient(self.world, self.new_id()))
-        return self.pipelining[-1]
+        client = PipeliningClient(self.world, self.new_id())  # type: ignore[abstract]  # As for any SimLoop.
+        self.pipelining.append(client)
+        return client
 
     def wake_sleepers(self) -> None:
         for client in self.sleepers:

@@ -1,0 +1,40 @@
+"""The checker finds effects out of the order of submission, lost submissions, and attempts after a cancellation."""
+
+from __future__ import annotations
+
+from fencepost.jepsen.invariants.requests import CancelHolds, SubmissionOrder
+from fencepost.jepsen.sim.resource import ResourceCall
+from fencepost.raft.outbox.codec import Command
+from fencepost.raft.ports import Wait
+
+from .scene import SECOND, Scene, scene
+
+
+def call_with(it: Scene, operation_id: str, **fields: int) -> ResourceCall:
+    call = it.call()
+    return call._replace(attempts=(call.attempts[0]._replace(operation_id=operation_id, **fields),))
+
+
+def test_effects_out_of_order_and_lost_submissions_are_found() -> None:
+    with scene() as it:
+        it.world.submitted |= {name: Command(name, "ledger", "credit", "lane", b"{}") for name in "abc"}
+        it.tell(SubmissionOrder, call_with(it, "c"))
+        it.ledger.redriven.add("a")
+        it.tell(SubmissionOrder, call_with(it, "a"))
+        with it.breaks(SubmissionOrder, "'b' was submitted before 'c'"):
+            it.tell(SubmissionOrder, call_with(it, "b"))
+        with it.breaks(SubmissionOrder, "never committed"):
+            it.of(SubmissionOrder).finished()
+
+
+def test_only_an_earlier_leader_or_a_redrive_may_follow_a_cancellation_with_an_attempt() -> None:
+    with scene() as it:
+        later_ns = it.leader.node.loop.cluster_time_ns() + 60 * SECOND
+        it.submit("a", wait=Wait.COMMITTED, not_before_ns=later_ns)
+        cancel = it.world.client().call("command.cancel", id="a")
+        it.world.run_until(lambda: cancel.done)
+        call = call_with(it, "a")
+        it.tell(CancelHolds, call._replace(token=call.token._replace(term=it.term - 1)))
+        it.tell(CancelHolds, call_with(it, "a", index=it.ledger.last_index + 1))
+        with it.breaks(CancelHolds, "after attempt 0, and attempt 1 followed"):
+            it.tell(CancelHolds, call)
