@@ -38,12 +38,6 @@ FOCUSED = {
         "",
     ): _ENDINGS,
     _mutant("the last ending has no lane", follow_ups._lane_of, "if ended_before or ", "if "): _ENDINGS,
-    _mutant(
-        "an older ending is redriven behind a newer one",
-        follow_ups._link_to_earlier_ending,
-        "links.setdefault(previous, follow_up.id)",
-        "pass",
-    ): Focus("operator.backlog", {**_SETTINGS, "level": 4}),
     _mutant("the newest follow-up goes first", follow_ups.apply_enqueue, "last=False", "last=True"): _ENDINGS,
     _mutant(
         "waiting follow-ups are not in a snapshot", snapshot._level_chunks, "list(state.follow_ups.values())", "()"

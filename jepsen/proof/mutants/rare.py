@@ -11,7 +11,7 @@ from . import answers, features, follow_ups, scopes
 _LOST_ANSWERS = Focus("resource.answers-lost", {"resources": "naked", "think_ms": 100, "wishes": 0})
 _KILLED = Focus("process.kill-in-effect", {"resources": "naked", "think_ms": 100})
 _REPEATS = Focus("resource.answers-lost", {"resources": "ledger", "think_ms": 100})
-_CANCELS = Focus("resource.slow resource.answers-lost", {"resources": "keyed", "wishes": 1, "think_ms": 100})
+_CANCELS = Focus("operator.backlog operator.retry", {"resources": "keyed", "wishes": 1, "level": 4})
 _DIVERGED = Focus("network.long-tail", {"snapshot_entries": 0, "window_entries": 2}, "long-old-suffix")
 _FAILED_SYNCS = Focus("disk.sync-fails disk.power-cut", {"snapshot_entries": 0, "segment_kib": 256})
 _POWER_CUTS = Focus("disk.power-cut", {"segment_kib": 4, "snapshot_entries": 8})
@@ -69,9 +69,7 @@ RARE = {
     "a known command is added again": Focus("clients.same-id", _SLOW_LINKS),
     "a dispatched naked command is retried after a failover": _KILLED,
     "a cancel does not wait for the running attempt": _CANCELS,
-    "a possibly applied command is cancelled at once": Focus(
-        "resource.down process.step-down clients.burst", {"resources": "ledger", "wishes": 1}
-    ),
+    "a possibly applied command is cancelled at once": _CANCELS,
     "authority is never revoked": Focus("process.block-effects process.step-down"),
     "an effect that needs a committed dispatch does not wait for it": _KILLED,
     "a failed lane head moves to the end of its lane": _FAILING_LANES,
