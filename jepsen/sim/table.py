@@ -25,6 +25,8 @@ LATENCY_MAX_S = 0.01
 class Database:
     def __init__(self, chance: Random) -> None:
         self.chance = chance
+        self.batch_rows = chance.choice((3, SqliteTable.batch_rows))
+        """Often tiny, so that a short run has rows beyond the relay's first batch."""
         self.failing = 0.0
         """The share of transactions that fail. Half of those commit all the same."""
         self.connection = sqlite3.connect(":memory:", check_same_thread=False)
@@ -51,6 +53,7 @@ class SimTable(SqliteTable):
     def __init__(self, database: Database) -> None:
         super().__init__(SOURCE, Path(SOURCE), poll_s=POLL_S)
         self._database = database
+        self.batch_rows = database.batch_rows
         self._version_checked = True
 
     async def _transact(self, work: Callable[[sqlite3.Connection], T], *, write: bool, create: bool = False) -> T:

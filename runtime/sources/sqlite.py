@@ -120,6 +120,8 @@ class _Connection(SqliteConnection):
 class SqliteTable:
     """A :class:`~.table.Table`, with a thread of its own."""
 
+    batch_rows = BATCH_ROWS
+
     def __init__(self, name: str, path: Path, *, poll_s: float) -> None:
         self._name = name
         self._path = path
@@ -188,7 +190,7 @@ class SqliteTable:
                 for found in cursor:
                     rows.append(Row(found[0], hash(found), *found[1:]))
                     size += len(found[5] or "")
-                    if size >= BATCH_BYTES or len(rows) == BATCH_ROWS:
+                    if size >= BATCH_BYTES or len(rows) == self.batch_rows:
                         self._after = found[0]
                         return rows, True
             self._after = database.execute("SELECT max(id) FROM fencepost_outbox").fetchone()[0] or 0

@@ -277,7 +277,7 @@ async def test_expired_id_is_refused_and_blocks_its_lane(shop, monkeypatch):
 @only_sqlite
 @pytest.mark.endure
 async def test_an_open_write_transaction_does_not_hold_up_committed_rows(shop, monkeypatch):
-    monkeypatch.setattr("fencepost.runtime.sources.sqlite.BATCH_ROWS", 2)
+    monkeypatch.setattr("fencepost.runtime.sources.sqlite.SqliteTable.batch_rows", 2)
     async with shop.node():
         await shop.status(state="active")
         shop.fill(5)
