@@ -17,6 +17,7 @@ from ...raft.core.options import MILLISECOND, SECOND
 from ...raft.effects.policy import OnDead
 from ...raft.outbox.record import TERMINAL
 from ..sim.clients import Client
+from ..sim.decisions import Decisions
 
 if TYPE_CHECKING:
     from ..sim.load import Load
@@ -43,6 +44,7 @@ class Liveness:
         self._stage = stage
         self._load = load
         self._operator = Client(world, "healing operator")
+        self._decisions = Decisions(world, self._operator)
 
     # -- recovery -----------------------------------------------------------------------------------
 
@@ -103,8 +105,10 @@ class Liveness:
         for name in leader.applier.cluster.pauses:
             self._ask(leader, "resource.resume", name=name)
             return f"resource {name} is paused"
-        wanted = [client.job for client in (*self._load.clients, *self._stage.others) if client.job is not None]
+        clients = (*self._load.clients, *self._stage.others, self._operator)
+        wanted = [client.job for client in clients if client.job is not None]
         if wanted or not self._load.at_rest:
+            self._resolve_cancelled(leader)
             return f"client requests are still pending: {wanted}"
         if self._stage.operator.busy:
             return "a membership change is in progress"
@@ -126,6 +130,15 @@ class Liveness:
     def _ask(self, leader: SimNode, method: str, **parameters: Any) -> None:
         if self._operator.job is None:
             self._operator.call(method, at=leader.name, once=True, **parameters)
+
+    def _resolve_cancelled(self, leader: SimNode) -> None:
+        """A cancellation can leave a command in doubt in any lane, also ahead of a client that waits for its outcome.
+        Only an operator can end that, unless the resource can be queried.
+        """
+        for name, resource in self._world.resources.items():
+            for command in () if resource.spec.queryable else leader.machine.pending.get(name, {}).values():
+                if command.state is CommandState.IN_DOUBT and command.cancel_ns and self._operator.job is None:
+                    self._decisions.act_on(leader, command, 0)
 
     def _not_caught_up(self, leader: SimNode) -> str:
         last = leader.raft.log.last_index

@@ -67,7 +67,9 @@ class Decisions:
         operations = [each for each in leader.machine.in_order[-60:] if each.state not in FINAL]
         if not operations:
             return
-        operation = operations[int(self._random() * len(operations))]
+        self.act_on(leader, operations[int(self._random() * len(operations))], cancels)
+
+    def act_on(self, leader: SimNode, operation: CommandRecord, cancels: float) -> None:
         request = self._decide(leader, operation, cancels)
         if request is not None:
             method, parameters = request

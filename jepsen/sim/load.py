@@ -149,8 +149,8 @@ class Load:
         lane = int(random() * (settings.lanes + 1))
         # A command in doubt blocks its lane, and a dead letter can too. A client that waited for completion in a
         # blocked lane would hang, so in lanes that can block, clients wait only for the commit. At a fenced resource,
-        # only a deadline can leave a command in doubt. Only the last lane of such a resource gets deadlines, so its
-        # other lanes never block.
+        # only a deadline or a cancellation can leave a command in doubt. Only the last lane of such a resource gets
+        # deadlines, and the operator resolves cancelled commands after healing.
         spec = world.resources[resource].spec
         blocks = spec.guarantee is not Guarantee.FENCED or spec.dispatch.on_dead is OnDead.BLOCK
         blocks = blocks or lane == settings.lanes
