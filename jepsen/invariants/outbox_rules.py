@@ -359,7 +359,7 @@ def _after_cancel(replay: Replay, entry: Entry, made: Cancel, operation: Command
     if was.state not in _FREE:
         return was
     if level >= 4 and made.absent:
-        return cancelled
+        return cancelled._replace(maybe_applied=False)
     fenced = _is_fenced(replay, operation)
     heard = was.all_attempts_settled(entry, fenced=fenced, level=level)
     if not fenced:

@@ -30,6 +30,9 @@ from .state_digest import command_hash_sum, follow_up_hash, sum_of
 _LAST_ENDINGS = (CommandState.SUCCEEDED, CommandState.CANCELLED)
 """The states that a command can never leave, so that it has no further follow-up."""
 _UNDELIVERED = (CommandState.DEAD, CommandState.FAILED, CommandState.CANCELLED)
+_WAITING = (CommandState.COMMITTED, CommandState.RETRY_WAIT)
+_RESUMED = "\n"
+"""In ``newer_endings``, this prefix and a command's id lead to its previous follow-up. No id has a line break."""
 
 
 class _Origin(msgspec.Struct):
@@ -47,6 +50,10 @@ def create_follow_ups(state: OutboxState, entry: Entry, changed: list[CommandRec
     its ``on_end``.
     """
     for command in dict.fromkeys(changed):
+        resumed = command.state in _WAITING and command.rows[-2].state in AT_REST
+        if resumed and state.level >= 4 and (previous := _previous_follow_up(state, command)):
+            # The command runs again, and its attempts may push the ending out of its history.
+            state.newer_endings[_RESUMED + command.operation_id] = previous
         on_end = state.on_end.get((command.resource, command.effect))
         if on_end is None or command.state not in on_end.states:
             continue
@@ -84,11 +91,18 @@ def _link_to_earlier_ending(state: OutboxState, command: CommandRecord, follow_u
     # Check two old links for each new one, so that the links of delivered follow-ups cannot pile up.
     for older_id in list(islice(links, 2)):
         newer_id = links.pop(older_id)
-        if _may_yet_be_delivered(state, older_id):
+        if _may_yet_be_delivered(state, newer_id if older_id.startswith(_RESUMED) else older_id):
             links[older_id] = newer_id
-    earlier = (_id_of(state, command, row) for row in reversed(command.rows[:-1]) if row.state in AT_REST)
-    if previous := next((each for each in earlier if _may_yet_be_delivered(state, each)), None):
+    if previous := _previous_follow_up(state, command):
         links.setdefault(previous, follow_up.id)
+
+
+def _previous_follow_up(state: OutboxState, command: CommandRecord) -> str:
+    """The id of the command's latest follow-up that may yet be delivered, or else empty. Uses up the noted id."""
+    earlier = [_id_of(state, command, row) for row in reversed(command.rows[:-1]) if row.state in AT_REST]
+    if noted := state.newer_endings.pop(_RESUMED + command.operation_id, ""):
+        earlier.append(noted)
+    return next((each for each in earlier if _may_yet_be_delivered(state, each)), "")
 
 
 def _may_yet_be_delivered(state: OutboxState, follow_up_id: str) -> bool:

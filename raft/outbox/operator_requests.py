@@ -41,6 +41,8 @@ def apply_cancel(state: OutboxState, entry: Entry, cancel: Cancel) -> list[Comma
         note = f"asked to be cancelled, and an attempt may have been applied: {cancel.note}".rstrip(": ")
     if trigger is not Trigger.CANCEL_LATER:
         command.error = note
+    if trigger is Trigger.CANCEL and state.level >= 4:
+        command.maybe_applied = False  # The leader's query has ruled out the unanswered attempts.
     finish_change(state, entry, command, after, command.attempt, command.token, note)
     return [command]
 

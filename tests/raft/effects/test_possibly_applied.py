@@ -106,6 +106,7 @@ def test_inherited_command_that_only_waited_in_a_batch_can_be_cancelled():
         world.reply(new, "resource.pause", name="ledger")
         world.advance(1)
         assert world.reply(new, "command.cancel", id="a")["did"] == "cancelled"
+        assert not world.reply(new, "command.get", id="a")["may_have_been_applied"]
 
 
 @pytest.mark.parametrize("dispatched", [False, True])

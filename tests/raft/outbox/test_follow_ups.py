@@ -7,6 +7,7 @@ import pytest
 from fencepost import CommandInvalid, OnEnd
 from fencepost.raft.core.on_end import ENDINGS
 from fencepost.raft.outbox import codec, follow_ups
+from fencepost.raft.outbox.bookkeeping import HISTORY_ROWS_MAX
 from fencepost.raft.outbox.codec import Cancel, Command, Definitions, Discard, Enqueue, Outcome, OutcomeRow, Resolve
 from fencepost.raft.outbox.follow_ups import find_command, follow_ups_of, origin_of
 from fencepost.raft.outbox.machine import OutboxMachine
@@ -212,6 +213,23 @@ def test_follow_up_stays_outdated_after_its_command_and_the_newer_follow_up_are_
     assert (restored.level, restored.state_digest()) == (4, script.machine.state_digest())
     script.machine = restored
     assert list(restored.commands) == [first.operation_id]
+    assert not redrive(script, first)
+
+
+def test_follow_up_is_outdated_although_many_attempts_have_pushed_its_ending_out_of_the_history():
+    script = script_with(level=4)
+    command = end(script, verdict=AttemptVerdict.DEAD, error="503")
+    [first] = enqueue(script)
+    deliver(script, first, AttemptVerdict.DEAD)
+    assert redrive(script, command)
+    for attempt in range(2, HISTORY_ROWS_MAX):
+        script.dispatch((command, attempt))
+        script.outcome(command, attempt, AttemptVerdict.NOT_ATTEMPTED)
+    for name in "bc":  # Other endings make the state machine drop the links that it no longer needs.
+        end(script, name, AttemptVerdict.FAILED, error="declined")
+    script.dispatch((command, HISTORY_ROWS_MAX))
+    script.outcome(command, HISTORY_ROWS_MAX, AttemptVerdict.SUCCEEDED)
+    deliver(script, enqueue(script)[-1], AttemptVerdict.SUCCEEDED)
     assert not redrive(script, first)
 
 
