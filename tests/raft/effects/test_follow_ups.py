@@ -81,11 +81,13 @@ def test_leader_keeps_follow_up_definitions_of_a_resource_that_it_lacks():
 
 
 def test_command_whose_effect_was_removed_still_gets_its_follow_up():
-    with shop(on_end={("ledger", "old"): TARGET}) as world:
+    with shop() as world:
         leader = world.lead("n1")
-        world.submit(leader, "a", effect="old", wait=Wait.COMMITTED)
-        world.on_end = {}
+        world.reply(leader, "resource.pause", name="ledger")
+        world.submit(leader, "a", wait=Wait.COMMITTED)
+        world.specs[0]._effects = ("renamed",)
         leader.reload("ledger")
+        world.until(lambda: leader.effects.status()["ledger"].effects == ["renamed"])
         world.advance(0.1)
         world.reply(leader, "command.cancel", id="a")
         world.until(lambda: delivered(world, leader) == [("a", "cancelled")])
