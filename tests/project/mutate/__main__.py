@@ -69,6 +69,10 @@ def run(copy: Path, arguments: list[str], timeout_s: float | None = None) -> tup
             with suppress(subprocess.TimeoutExpired):
                 status = process.wait(timeout_s)
         finally:
+            # An interrupt lets the fixtures stop their servers, which may have process groups of their own.
+            process.send_signal(signal.SIGINT)
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(SLACK_S)
             with suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
             process.wait()

@@ -46,6 +46,10 @@ def faults_of(source: str) -> list[Fault]:
         if any(_holds(each, line, column) for each in annotations):
             continue
         start = max((each.lineno for each in statements if _holds(each, line, column)), default=0)
+        # Coverage can miss the lines of a coroutine that follow an await which raised, so entering it must be enough.
+        for each in functions:
+            if start and isinstance(each, ast.AsyncFunctionDef) and _holds(each, line, column):
+                start = min(start, each.lineno + 1)
         faults.append(Fault(line, range(start, line + 1) if start else None, make))
     return sorted(faults, key=lambda fault: fault.line)
 
@@ -56,11 +60,14 @@ def _holds(node: ast.AST, line: int, column: int) -> bool:
 
 def _replacements(source: str) -> Iterator[tuple[tuple[int, int], Callable[[], str]]]:
     nodes = list(ast_nodes(get_ast(source)))
+    # Other numbers than 0 and 1 are units and sizes, for which one more or less makes no difference.
+    sizes = {node.start_pos for node in nodes if node.type == "number" and node.value not in ("0", "1")}
     for name in filter(OPERATORS.fullmatch, operator_names()):
         operator = get_operator(name)()
         starts = (start for node in nodes for start, _ in operator.mutation_positions(node))
         for occurrence, start in enumerate(starts):
-            yield start, partial(mutate_code, source, operator, occurrence)
+            if not (name == "core/NumberReplacer" and start in sizes):
+                yield start, partial(mutate_code, source, operator, occurrence)
 
 
 def _removals(source: str, statements: list[ast.stmt]) -> Iterator[tuple[tuple[int, int], Callable[[], str]]]:
