@@ -293,3 +293,42 @@ async def test_a_limit_on_unfinished_commands_follows_a_reload(alone):
     await alone.reload(python("pay", more="max_pending = 2"))
     await alone.run("second", "pay", wait=Wait.COMMITTED)
     assert (await alone.status()).resources["pay"].backlog.max_commands == 2
+
+
+async def test_refused_dry_run_leaves_no_error_in_the_status(alone):
+    await alone.start(python("pay"), lead=False)
+    with pytest.raises(ConfigurationError):
+        await alone.reload(python("pay", "missing"), dry_run=True)
+    assert (await alone.status()).configuration.reload_error == ""
+
+
+async def test_reload_that_repairs_one_resource_clears_only_its_problems(alone):
+    other = python("payout", "missing", more="required = false")
+    await alone.start(python("pay", "missing") + other, lead=False)
+    status = await alone.status()
+    assert (len(status.configuration.problems), status.readiness["definitions"].ok) == (2, False)
+    await alone.reload(python("pay") + other)
+    status = await alone.status()
+    assert [line.split(".")[1].split(":")[0] for line in status.configuration.problems] == ["payout"]
+    assert "definitions" not in status.readiness
+
+
+async def test_secret_file_that_a_reload_adds_is_watched_and_its_problem_ends_when_it_is_restored(alone):
+    token = alone.folder / "token"
+    token.write_text("one")
+    await alone.start(python("pay"), lead=False)
+    await alone.reload(
+        '[resources.api]\nkind = "http"\nurl = "http://127.0.0.1:1"\nauthorization_file = "token"\n'
+        'effects.run.path = "/charges"\n'
+    )
+    token.write_text("")
+    await eventually_async(lambda: alone.node.reloader.status().problems)
+    token.write_text("one")
+    await eventually_async(lambda: not alone.node.reloader.status().problems)
+
+
+async def test_reload_refuses_a_follow_up_for_a_resource_that_is_not_defined(alone):
+    await alone.start(python("pay"), lead=False)
+    with pytest.raises(ConfigurationError) as caught:
+        await alone.reload(python("pay", more='effects.run.on_end = { resource = "mial", effect = "run" }'))
+    assert "mial" in caught.value.tried[0]

@@ -402,3 +402,10 @@ def test_no_command_is_lost_or_runs_twice_whatever_fails(seed):
     for lane in "km":
         order = [each.index for each in target.waits if each.lane == lane]
         assert order == sorted(order)
+
+
+def test_retries_of_commands_that_failed_without_raising_stay_in_one_batch():
+    target = Target(batch=16)
+    target.submit("bad", 4)
+    target.run(0.5)
+    assert [len(commands) for _, commands in target.calls[:3]] == [4, 4, 4]

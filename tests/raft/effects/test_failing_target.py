@@ -265,3 +265,24 @@ def test_a_resource_is_degraded_while_commands_wait_for_an_undefined_effect():
         world.reply(world.leader(), "command.cancel", id="o0")
         world.advance(1)
         assert world.health()["state"] == "ok"
+
+
+def test_reload_does_not_end_the_pause_that_the_target_asked_for():
+    with Provider(voters=ONE) as world:
+        world.fault = lambda name: Retryable("HTTP 429", after_s=8)
+        world.order(100)
+        world.advance(1)
+        world.fault = lambda name: None
+        world.leader().reload("ledger")
+        assert world.calls_in(6) == 0
+        world.settle(within_s=5)
+
+
+def test_reload_keeps_the_health_of_a_failing_resource():
+    with Provider(voters=ONE) as world:
+        world.fault = lambda name: Retryable("HTTP 429", after_s=30)
+        world.order(2)
+        world.advance(1)
+        world.leader().reload("ledger")
+        world.advance(1)
+        assert (world.health()["last_error"], world.health()["error_rate"]) == ("HTTP 429", 1.0)
