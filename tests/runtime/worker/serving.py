@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from typing import Any
@@ -13,6 +15,8 @@ from fencepost.raft.ports import AttemptOutcome
 from fencepost.resources.service.adapter import ServiceEffect, ServiceResource
 from fencepost.transport.http.port import HttpPort
 
+from ...project.documents import blocks
+from ...project.tree import ROOT
 from ...resources.adapters import make_adapter
 from ...resources.subjects import attempt_of, token
 from .processes import SECRET
@@ -58,3 +62,9 @@ def outbox_of(handler: Any, guarantee: str = "keyed", **options: Any) -> Outbox:
 async def execute(resource: Any, payload: Any = None, operation_id: str = "a", **fields: Any) -> AttemptOutcome:
     (outcome,) = await resource.execute(token(1), "n1", [attempt_of(payload, operation_id, **fields)])
     return outcome
+
+
+def documented_call(**changes: Any) -> bytes:
+    page = blocks(ROOT / "docs/resources/service-protocol.md", ROOT)
+    example = next(block.text for block in page if block.language == "json")
+    return json.dumps({**json.loads(example), "time": int(time.time()), **changes}).replace("charge", "credit").encode()

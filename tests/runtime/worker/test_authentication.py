@@ -7,7 +7,6 @@ import json
 import time
 from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -16,18 +15,10 @@ from fencepost.raft.ports import AttemptStatus
 from fencepost.resources.service import protocol
 from fencepost.runtime.worker import secrets
 
-from ...project.documents import blocks
-from ...project.tree import ROOT
 from .processes import SECRET
-from .serving import execute, leader, outbox_of, served
+from .serving import documented_call, execute, leader, outbox_of, served
 
 NEW = "the-secret-that-replaces-it"
-
-
-def documented_call(**changes: Any) -> bytes:
-    page = blocks(ROOT / "docs/resources/service-protocol.md", ROOT)
-    example = next(block.text for block in page if block.language == "json")
-    return json.dumps({**json.loads(example), "time": int(time.time()), **changes}).replace("charge", "credit").encode()
 
 
 def post(body: bytes, *, signed: bytes | None = None, secret: str | None = SECRET, **environ: str) -> tuple[str, str]:

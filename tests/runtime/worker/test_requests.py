@@ -8,8 +8,7 @@ import pytest
 
 from fencepost import Worker
 
-from .serving import outbox_of
-from .test_authentication import documented_call
+from .serving import documented_call, outbox_of
 
 
 @pytest.fixture
