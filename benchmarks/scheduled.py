@@ -68,7 +68,8 @@ async def measure(kind: str, database: Any, keys: str, folder: Path, arguments: 
             for number in itertools.takewhile(lambda _: time.monotonic() < end, itertools.count()):
                 delays.append(await delay_s(database, client, f"due-{number}", number % 2 * 2))
             left = (await client.status()).sources["shop"].backlog
-    figures = f"first {delays[0]:.2f} s, median {median(delays):.2f} s, longest {max(delays):.2f} s"
+    later = delays[1:] or delays
+    figures = f"first {delays[0]:.2f} s, then median {median(later):.2f} s, longest {max(later):.2f} s"
     print(f"{kind}: {len(delays)} due rows, {figures}; {left:,} rows left in the table", flush=True)
 
 
