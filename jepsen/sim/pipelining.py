@@ -108,7 +108,7 @@ class PipeliningClient(SimLoop):
         if node is None:
             raise ConnectionRefusedError
         listener = ClientListener(client_address(node.name), node.service, node.identity)
-        listener.entered = lambda connection: None  # type: ignore[method-assign]  # No port limits or sweeps the connection.
+        listener.entered = lambda connection: None  # type: ignore[method-assign]  # The port needs no limits or timers.
         asyncio._set_running_loop(node.process.loop)
         theirs = Socket(self, node, node.process.loop, ClientConnection(listener))
         asyncio._set_running_loop(self)
