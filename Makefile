@@ -1,7 +1,8 @@
 # Needs Python 3.11 or newer with pip, and make. Everything else is installed into .venv.
 #
 #   make demo      the first five minutes: three processes, a frozen leader, a refused late write
-#   make test      the test suite
+#   make test      the quick tests of every folder, and the demo
+#   make test-all  the tests that `make test` leaves out, because they are slow or need more tools
 #   make verify    style, types, import directions; writes nothing
 #   make fix       format the code and regenerate docs/reference
 #   make prove     simulated clusters under faults: 1,000 seeds and every planted fault; build/prove.json
@@ -20,20 +21,27 @@ PIP := $(PY) -m pip --disable-pip-version-check --quiet
 ARGS ?=
 STORAGE_ARGS ?=
 OUTBOX_ARGS ?=
+STARTED := $(shell date +%s)
+TOOK = echo "make $@ took $$(($$(date +%s) - $(STARTED))) s"
 
 # The tests start hundreds of processes, each of which would otherwise compile the source again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test verify fix prove endure outbox soak bench mutate pictures coverage clean
+.PHONY: demo test test-all verify fix prove endure outbox soak bench mutate pictures coverage clean
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/runtime.stamp
 	$(VENV)/bin/fencepost demo $(ARGS)
 
-# Four at a time: those with real processes wait more than they compute.
-# By default xdist would run their files, which have few tests, all at the end.
-test: $(VENV)/dev.stamp
-	$(VENV)/bin/pytest -n 4 --dist loadfile --no-loadscope-reorder $(ARGS)
+test: $(VENV)/test.stamp
+	$(VENV)/bin/pytest -n 2 --dist loadfile --no-loadscope-reorder -m 'not slow and not endure' $(ARGS)
+	@$(TOOK)
+
+# Four at a time: these tests wait for other processes more than they compute.
+# By default xdist would run the files that have few tests all at the end.
+test-all: $(VENV)/dev.stamp
+	$(VENV)/bin/pytest -n 4 --dist loadfile --no-loadscope-reorder -m 'slow and not endure' $(ARGS)
+	@$(TOOK)
 
 # Caches are kept out of the tree, or not made, so that verifying leaves no trace.
 verify: $(VENV)/dev.stamp
@@ -42,6 +50,7 @@ verify: $(VENV)/dev.stamp
 	$(PY) -m mypy --cache-dir $(VENV)/mypy
 	$(VENV)/bin/lint-imports --no-cache
 	@$(PY) -B -m tests.project.size_report
+	@$(TOOK)
 
 fix: $(VENV)/dev.stamp
 	$(PY) -m ruff check --no-cache --fix .
@@ -92,15 +101,23 @@ coverage: $(VENV)/dev.stamp
 clean:
 	rm -rf $(VENV) build dist .coverage .pytest_cache .ruff_cache .mypy_cache .import_linter_cache src/*.egg-info
 
-# Two stamps, so that the demo does not wait for the test tools.
-$(VENV)/runtime.stamp: pyproject.toml
+$(PY):
 	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit("fencepost needs Python 3.11 or newer; $(PYTHON) is %d.%d. Choose one: make PYTHON=python3.11 demo" % sys.version_info[:2])'
 	@echo 'setting up $(VENV)'
 	@$(PYTHON) -m venv $(VENV)
-	@$(PIP) install --editable .
+
+# Each target installs only what it needs. Python compiles a module when it is first imported, which spares the many
+# that never are.
+$(VENV)/runtime.stamp: pyproject.toml | $(PY)
+	@$(PIP) install --no-compile --editable .
 	@touch $@
 
-$(VENV)/dev.stamp: $(VENV)/runtime.stamp
+$(VENV)/test.stamp: pyproject.toml | $(PY)
 	@echo 'adding the test tools to $(VENV)'
-	@$(PIP) install --editable '.[dev]'
-	@touch $@
+	@$(PIP) install --no-compile --editable '.[test]'
+	@touch $@ $(VENV)/runtime.stamp
+
+$(VENV)/dev.stamp: pyproject.toml | $(PY)
+	@echo 'adding all development tools to $(VENV)'
+	@$(PIP) install --no-compile --editable '.[dev]'
+	@touch $@ $(VENV)/test.stamp $(VENV)/runtime.stamp

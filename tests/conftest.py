@@ -6,6 +6,7 @@ import gc
 import importlib
 import logging
 import os
+import re
 import sys
 from collections import Counter
 from collections.abc import Iterator
@@ -22,6 +23,9 @@ ROOT = Path(__file__).resolve().parent.parent
 
 KEPT_VARIABLES = frozenset({"FENCEPOST_CONFORMANCE", "FENCEPOST_HISTORIES", "FENCEPOST_DATA", "FENCEPOST_CRASHSTATES"})
 """Variables that locate test data. All other FENCEPOST_* variables configure the program and are removed."""
+
+_LEFT_OUT = re.compile(r"^pytestmark = .*pytest\.mark\.(slow|endure)(?!\))", re.MULTILINE)
+"""A mark on a whole file. The lookahead excludes a mark on one parameter."""
 
 # Hypothesis uses fixed seeds and no time limits, so that results do not depend on chance or the machine's speed.
 hypothesis.settings.register_profile(
@@ -60,6 +64,13 @@ def pytest_configure() -> None:
         del os.environ[name]
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """`make test` does not import a file that it leaves out as a whole, so that file may need any tool."""
+    if "not slow" in config.option.markexpr and collection_path.match("test_*.py"):
+        return bool(_LEFT_OUT.search(collection_path.read_text(encoding="utf-8"))) or None
+    return None
+
+
 def import_own_share(config: pytest.Config) -> None:
     """Split the rewriting of assertions between xdist workers.
 
@@ -68,7 +79,7 @@ def import_own_share(config: pytest.Config) -> None:
     worker = getattr(config, "workerinput", None)
     if worker is None or sys.dont_write_bytecode or config.args != config.getini("testpaths"):
         return
-    paths = sorted(ROOT.glob("tests/**/test_*.py"))
+    paths = sorted(path for path in ROOT.glob("tests/**/test_*.py") if not pytest_ignore_collect(path, config))
     for path in paths[int(worker["workerid"].removeprefix("gw")) :: worker["workercount"]]:
         with suppress(Exception, pytest.skip.Exception):  # Collection will report the import error.
             importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
