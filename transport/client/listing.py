@@ -4,21 +4,26 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import AsyncIterator
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from ...raft.api.commands import LIST_LIMIT_MAX, CommandSummary, ListCommands
+from ...raft.api.method import R, Request
+from ...raft.api.status import Status
 from ...raft.core.level import FIRST_VERSIONS, LevelTooLow
 from ...raft.times import Duration
 
-if TYPE_CHECKING:
-    from .admin import AdminClient
+
+class _Client(Protocol):
+    async def status(self, *, timeout_s: Duration | None) -> Status: ...
+
+    async def ask(self, request: Request[R], *, timeout_s: Duration | None) -> R: ...
 
 
 class Listing(AsyncIterator[CommandSummary]):
     """At most ``limit`` commands that match ``query``. Each page is fetched when it is needed."""
 
     def __init__(
-        self, client: AdminClient, query: ListCommands, limit: int | None, timeout_s: Duration | None = None
+        self, client: _Client, query: ListCommands, limit: int | None, timeout_s: Duration | None = None
     ) -> None:
         self._client = client
         self._timeout_s = timeout_s

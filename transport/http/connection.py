@@ -26,18 +26,18 @@ import re
 from collections.abc import Callable
 from http import HTTPStatus
 from math import inf
-from typing import TYPE_CHECKING, Any, NoReturn, cast
+from typing import Any, NoReturn, Protocol, cast
 
 from starlette.requests import ClientDisconnect
-from starlette.types import Receive, Scope, Send
+from starlette.types import ASGIApp, Receive, Scope, Send
+from uvicorn import Config
 from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
+from uvicorn.server import ServerState
 
 from ...raft.logs import get_logger
+from ..tls.node import NodeTls
 from ..tls.server import ServerLayer
 from .messages import CONNECTION, HttpAnswer, problem
-
-if TYPE_CHECKING:
-    from .port import HttpPort
 
 HEAD_BYTES_MAX = 16 << 10
 """The size limit for the request line and headers of one request."""
@@ -106,12 +106,30 @@ class _Wire:
             self._write(data)
 
 
+class Port(Protocol):
+    """What a connection needs of the ``HttpPort`` that accepted it."""
+
+    app: ASGIApp
+    config: Config
+    state: ServerState
+    tls: NodeTls | None
+    public: bool
+    body_bytes_max: int
+    allowance: float
+
+    def entered(self, connection: HttpConnection) -> None: ...
+
+    def left(self, connection: HttpConnection) -> None: ...
+
+    def throttle(self, connection: HttpConnection) -> None: ...
+
+
 class HttpConnection(HttpToolsProtocol):
     """One connection. The application finds it in ``scope[CONNECTION]``."""
 
     tasks: set[asyncio.Task[Any]]
 
-    def __init__(self, port: HttpPort) -> None:
+    def __init__(self, port: Port) -> None:
         super().__init__(port.config, port.state, {})
         self.app, self.logger, self.access_log = self._serve, _SILENT, False
         self.port = port
