@@ -28,9 +28,10 @@ from ..alarm import NEVER, Alarm
 from ..backoff import jittered_s
 from ..wire.codec import Welcome, encode_propose, encode_submit
 from ..wire.handshake import check_welcome_to_client
-from .lanes import Lane, Lanes
+from .lanes import Lanes
 from .link import ClientLink, ClientOptions
 from .requests import (
+    Lane,
     Request,
     closed_error,
     closing_of,

@@ -9,13 +9,8 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from itertools import islice, takewhile
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from .requests import Request
-
-Lane = tuple[str, str]
-"""A resource and one of its lanes."""
+from .requests import Lane, Request
 
 RUN_MAX = 256
 """The most commands of one lane in a frame. A full backlog turns all of them away, so more would only be resent."""

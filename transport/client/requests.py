@@ -26,9 +26,11 @@ from ...raft.ports import Answer
 from ...raft.values import suggested
 from ..wire.codec import ErrorBody, error_of
 from .endpoints import Endpoints
-from .lanes import Lane
 from .link import ClientLink
 from .uncertainty import after_unknown
+
+Lane = tuple[str, str]
+"""A resource and one of its lanes."""
 
 LAST_TRY_S = 0.25
 """A request is not retried within this time of its deadline (or within a fifth of its timeout, if that is less)."""
