@@ -3,6 +3,7 @@
 The process that is being replaced may still hold the directory and the ports, and an agent may not have written a
 secret or a certificate yet. A new node's directory may still await ``node init``. So the start waits for a while. If a
 port or a file is still unavailable after that, the process exits with code 1, after which a supervisor starts it again.
+A start that is told not to wait reports them as the errors of configuration that they then are.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ class Patience:
         try:
             return await self._repeat(step)
         except (ConfigurationError, TlsFailed) as error:
-            if _is_unavailable(error) or "" in file_contents(secrets_of):
+            if self._within_s and (_is_unavailable(error) or "" in file_contents(secrets_of)):
                 error.exit_code = 1
             raise
 

@@ -219,9 +219,10 @@ async def logged(cluster, event, times=1):
 
 async def test_a_node_waits_for_a_secret_and_can_be_stopped_meanwhile(make_cluster, addresses):
     cluster = make_cluster(nodes=["n1"], definitions=FAST + NEEDS_A_SECRET % addresses[0])
-    command = [*node_command(), "node", "start", "--config", str(cluster.folder / "n1.toml"), "--start-wait", "0s"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60)
-    assert (done.returncode, "cannot read the file" in done.stderr) == (1, True)
+    command = [*node_command(), "node", "start", "--config", str(cluster.folder / "n1.toml"), "--start-wait"]
+    for wait, exit_code in (("0s", 2), ("1ms", 1)):
+        done = subprocess.run([*command, wait], capture_output=True, text=True, timeout=60)
+        assert (done.returncode, "cannot read the file" in done.stderr) == (exit_code, True)
 
     cluster.start()
     await logged(cluster, "start_delayed")
