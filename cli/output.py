@@ -19,7 +19,7 @@ from typing import IO, Any
 
 from msgspec import UNSET, Struct
 
-from ..raft.api.method import Token, to_wire
+from ..raft.api.method import to_wire
 from ..raft.core.errors import (
     ChangeRefused,
     ClientError,
@@ -32,6 +32,7 @@ from ..raft.core.errors import (
     TransferRefused,
     TransportError,
 )
+from ..raft.replies import Token
 from ..raft.settings import format_duration
 from ..raft.values import UNPRINTABLE, dumps
 

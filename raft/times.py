@@ -6,7 +6,7 @@ import math
 from datetime import UTC, datetime, timedelta
 
 from .core.errors import CommandInvalid, ConfigurationError
-from .core.options import SECOND
+from .core.units import SECOND
 
 Duration = float | timedelta
 """A number of seconds, or a ``timedelta``."""

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from importlib import metadata
 from typing import Protocol
 
-from ..raft.api.status import Check, ConfigurationStatus, Disk, Peer, ResourceStatus, RetentionWanted, Timing, Tls
+from ..raft.api.status import Check, ConfigurationStatus, Disk, Peer, RetentionWanted, Timing, Tls
 from ..raft.coordination.machine import CoordinationMachine
 from ..raft.core.configuration import Configuration
 from ..raft.core.errors import AcknowledgedLost
@@ -23,12 +23,14 @@ from ..raft.core.step import Raft
 from ..raft.effects.coordinator import EffectsCoordinator
 from ..raft.effects.definition import Definition
 from ..raft.effects.runtime import EffectsRuntime
+from ..raft.effects.status import ResourceStatus
 from ..raft.logs import get_logger
 from ..raft.node.access.gate import Gate
 from ..raft.node.admin.backup import BackupCalls
 from ..raft.node.admin.calls import require_leader
 from ..raft.node.admin.commands import CommandCalls
 from ..raft.node.admin.credentials import CredentialCalls
+from ..raft.node.admin.fences import FenceCalls, ModeCalls
 from ..raft.node.admin.levels import FeatureLevels
 from ..raft.node.admin.log import LogCalls
 from ..raft.node.admin.members import MemberCalls
@@ -370,7 +372,8 @@ class WiredNode:
         rows = RowCalls(lambda: self.sources, lambda: require_leader(loop, address))
         quorum = Quorum(self.leases, address, lambda: self.levels.require("a scope"))
         handlers = (
-            *(queries, effects, effects.modes, self.levels, self.handover, self.export, ports.machine),
+            *(FenceCalls(effects), ModeCalls(effects.managed, effects.runtime, effects.authority)),
+            *(queries, self.levels, self.handover, self.export, ports.machine),
             *ports.handlers,
             CommandCalls(loop, self.machine, lambda: effects.acting, address, self.levels.require, rows.find),
             rows,

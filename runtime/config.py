@@ -14,7 +14,7 @@ from typing import Any
 
 from ..raft import values
 from ..raft.core.level import SUPPORTED_LEVEL
-from ..raft.core.options import SECOND
+from ..raft.core.units import SECOND
 from ..raft.node.command_log import Lines
 from ..raft.settings import ADDRESS, BOOL, DURATION, NAME, PATH, PAUSE, choice, count, setting, size
 from ..resources.common.registration import ResourceSettings

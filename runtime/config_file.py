@@ -15,7 +15,7 @@ from typing import Any
 
 from ..raft.core.errors import ConfigurationError
 from ..raft.core.on_end import OnEnd
-from ..raft.core.options import SECOND
+from ..raft.core.units import SECOND
 from ..raft.outbox.operation_id import FUTURE_NS_MAX
 from ..raft.settings import (
     Document,

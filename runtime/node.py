@@ -8,7 +8,8 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
-from ..raft.core.options import SECOND, Options
+from ..raft.core.options import Options
+from ..raft.core.units import SECOND
 from ..raft.effects.runtime import LocalRuntime
 from ..raft.logs import get_logger
 from ..raft.node.command_log import Lines

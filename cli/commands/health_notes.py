@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from ...raft.api.health import Health, HealthState, Pause
 from ...raft.api.status import Status
+from ...raft.effects.status import Health, HealthState
+from ...raft.reports import Pause
 from ...raft.values import UNPRINTABLE, suggested
 from ..output import Renderer
 

@@ -19,8 +19,9 @@ from ...raft.api.members import (
     PromoteMember,
     RemoveMember,
 )
-from ...raft.api.method import Consistency, R, Request, to_wire
+from ...raft.api.method import R, Request, to_wire
 from ...raft.core.errors import FencepostError, NotCaughtUp, OutcomeUnknown
+from ...raft.reports import Consistency
 from ...raft.settings import parse_address, parse_name
 from ...transport.address import is_wildcard
 from ...transport.client.api import Client

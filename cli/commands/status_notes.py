@@ -7,7 +7,8 @@ from typing import Any
 
 from ...raft.api.cluster import Election
 from ...raft.api.method import to_wire
-from ...raft.api.status import BlockedLane, ResourceStatus, SourceStatus, Status
+from ...raft.api.status import SourceStatus, Status
+from ...raft.effects.status import BlockedLane, ResourceStatus
 from ...raft.settings import format_duration
 from ...raft.values import suggested
 from ..output import Column, Renderer, retention_text

@@ -15,9 +15,9 @@ from rich.table import Table
 from ...jepsen.cluster.local import QUESTION_TIMEOUT_S, LocalCluster, until
 from ...jepsen.cluster.network import LocalNetwork
 from ...raft.api.commands import CommandDetail, GetCommand
-from ...raft.api.method import Consistency
 from ...raft.api.status import GetStatus, Status
 from ...raft.core.errors import FencepostError
+from ...raft.reports import Consistency
 from ...resources.common.audit import read_ledger
 from ...resources.common.ledger import Refusal
 from ..app import in_background

@@ -15,7 +15,7 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any, TypeVar
 
-from ...raft.core.options import MILLISECOND, SECOND
+from ...raft.core.units import MILLISECOND, SECOND
 from ...raft.times import Duration, duration_ns
 from ...runtime.extensions import Platform
 from ..sim.agenda import Agenda, Handle

@@ -12,7 +12,7 @@ from ...raft.coordination.protocol import LeaseStatus, lease_key, session_hash
 from ...raft.coordination.state import Lease
 from ...raft.coordination.token import ScopeToken
 from ...raft.core.entry import Entry
-from ...raft.core.options import MILLISECOND
+from ...raft.core.units import MILLISECOND
 from ...transport.client.holder import Leader
 from ...transport.client.lease import DRIFT, LeaseState
 from ..sim.holders import Exchange

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from ...raft.core.entry import Entry
-from ...raft.core.options import SECOND
 from ...raft.core.token import FencingToken
+from ...raft.core.units import SECOND
 from ..sim.resource import OutsideResource
 from .ledger import Ledger
 from .observed import ObservedNode

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from ...raft.core.command_state import CommandState
 from ...raft.core.level import SUPPORTED_LEVEL
-from ...raft.core.options import MILLISECOND, SECOND
+from ...raft.core.units import MILLISECOND, SECOND
 from ...raft.effects.batch import attempt_of
 from ...raft.effects.policy import OnDead
 from ...raft.outbox.record import CommandRecord

@@ -10,7 +10,7 @@ from ...raft.api.cluster import UpgradeCluster
 from ...raft.coordination.token import ScopeToken
 from ...raft.core.errors import FencepostError, LeaseLost, Outcome, StaleLeader
 from ...raft.core.level import LevelTooLow
-from ...raft.core.options import SECOND
+from ...raft.core.units import SECOND
 from ...runtime.guards.tokens import check_scope
 from ...storage.backup.forced_recovery import force_recovery, recovered_configuration
 from ...transport.client.holder import Leader

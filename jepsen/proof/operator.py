@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ...raft.core.configuration import Change, ChangeKind, Configuration
 from ...raft.core.events import Transition
-from ...raft.core.options import MILLISECOND, SECOND
+from ...raft.core.units import MILLISECOND, SECOND
 from ..sim.node import peer_address
 
 if TYPE_CHECKING:

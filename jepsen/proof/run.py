@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from ...raft.core.options import MILLISECOND, SECOND
+from ...raft.core.units import MILLISECOND, SECOND
 from ...raft.ports import Guarantee, Wait
 from ..invariants import final_scan
 from ..sim.jobs import Kind

@@ -11,7 +11,7 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from ...raft.core.level import SUPPORTED_LEVEL
-from ...raft.core.options import MILLISECOND, SECOND
+from ...raft.core.units import MILLISECOND, SECOND
 from ..sim.streams import stream
 from .faults import KINDS
 from .faults.kind import log_uniform

@@ -9,7 +9,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 from ...raft.core.events import Role, RoleChange
-from ...raft.core.options import MILLISECOND, SECOND
+from ...raft.core.units import MILLISECOND, SECOND
 from ...raft.ports import Wait
 from ..invariants import DiskFate, Properties, all_properties
 from ..invariants.waiting import BoundedWait

@@ -6,7 +6,7 @@ import asyncio
 from dataclasses import dataclass
 
 from ...raft.core.errors import FencepostError, NotFound
-from ...raft.core.options import SECOND
+from ...raft.core.units import SECOND
 from ...runtime.connection import LocalConnection
 from ...runtime.embedding.following import follow
 from ...runtime.embedding.watch import Watch

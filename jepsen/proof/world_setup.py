@@ -9,7 +9,8 @@ from dataclasses import replace
 from ...raft.core.backlog_limits import Limits
 from ...raft.core.level import SUPPORTED_LEVEL
 from ...raft.core.on_end import OnEnd, OnEndByEffect
-from ...raft.core.options import MILLISECOND, SECOND, Options
+from ...raft.core.options import Options
+from ...raft.core.units import MILLISECOND, SECOND
 from ...raft.effects.policy import ActivationPolicy, DispatchPolicy, OnDead, RetryPolicy
 from ...raft.handlers import Permanent, Retryable
 from ...raft.outbox.codec import Retention

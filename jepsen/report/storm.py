@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from ...raft.backoff import backoff
 from ...raft.core.errors import FencepostError, Outcome, ResourceUnavailable
-from ...raft.core.options import MILLISECOND, SECOND
+from ...raft.core.units import MILLISECOND, SECOND
 from ...raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
 from ...raft.effects.resource_session import CLAIM_RETRY_MAX_S, CLAIM_RETRY_MIN_S
 from ...raft.handlers import Retryable

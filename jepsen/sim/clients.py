@@ -13,7 +13,7 @@ from ...raft.backoff import backoff
 from ...raft.core.command_state import CommandState
 from ...raft.core.errors import FencepostError, NotLeader, OutcomeUnknown
 from ...raft.core.errors import Outcome as OutcomeOf
-from ...raft.core.options import MILLISECOND, SECOND
+from ...raft.core.units import MILLISECOND, SECOND
 from ...raft.outbox.codec import Command, encode
 from ...raft.ports import Answer, AnswerStatus, ProposeRequest, SubmitRequest, Wait
 from ...transport.client.uncertainty import after_unknown

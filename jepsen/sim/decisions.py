@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from ...raft.core.command_state import CommandState
 from ...raft.core.errors import StorageError
-from ...raft.core.options import SECOND
+from ...raft.core.units import SECOND
 from ...raft.outbox.listing import Filter, scan
 from ...raft.outbox.record import FINAL, CommandRecord
 from .clients import Client

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from ...raft.core.options import SECOND
+from ...raft.core.units import SECOND
 from ...raft.effects.policy import OnDead
 from ...raft.ports import Guarantee, Wait
 from .clients import Client

@@ -11,7 +11,7 @@ import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from ...raft.core.options import MILLISECOND
+from ...raft.core.units import MILLISECOND
 from ...raft.outbox.codec import Command, encode
 from ...raft.ports import Wait
 from ...transport.client.engine import Engine

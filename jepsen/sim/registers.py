@@ -10,10 +10,11 @@ import json
 from collections.abc import Iterable
 from typing import Any
 
-from ...raft.api.method import Consistency, Query, QueryReply, method, serves
+from ...raft.api.method import Query, QueryReply, method, serves
 from ...raft.core.entry import Entry
 from ...raft.core.errors import StorageCorrupt
 from ...raft.principal import READ
+from ...raft.reports import Consistency
 
 
 class Register(QueryReply):

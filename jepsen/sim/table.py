@@ -11,7 +11,7 @@ from random import Random
 from typing import TypeVar
 
 from ...raft.core.errors import ResourceUnavailable
-from ...raft.core.options import SECOND
+from ...raft.core.units import SECOND
 from ...raft.outbox.codec import Command
 from ...runtime.sources.sqlite import SCHEMA, SqliteTable
 

@@ -17,8 +17,9 @@ from ...raft.core.errors import CommittedConflict, FencepostError, StateDiverged
 from ...raft.core.events import Role, RoleChange, Transition
 from ...raft.core.level import SUPPORTED_LEVEL
 from ...raft.core.on_end import OnEndByEffect
-from ...raft.core.options import MILLISECOND, SECOND, Options
+from ...raft.core.options import Options
 from ...raft.core.token import FencingToken
+from ...raft.core.units import MILLISECOND, SECOND
 from ...raft.node.loop import RaftLoop
 from ...raft.outbox.codec import Command, Retention
 from .agenda import Agenda, Handle, ProcessEnded

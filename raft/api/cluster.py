@@ -5,7 +5,9 @@ from __future__ import annotations
 from msgspec import Struct
 
 from ..principal import READ
-from .method import Consistency, Int64, Query, QueryReply, Timed, Token, change, method
+from ..replies import Int64, Token
+from ..reports import Consistency
+from .method import Query, QueryReply, Timed, change, method
 
 
 class Leader(Struct, omit_defaults=True):

@@ -8,7 +8,9 @@ from msgspec import UNSET, Struct, UnsetType, field
 
 from ..core.command_state import CommandState
 from ..principal import READ, SUBMIT, Principal
-from .method import Consistency, Int64, Query, QueryReply, Read, Timed, Token, View, change, method
+from ..replies import Int64, Token
+from ..reports import Consistency, Read
+from .method import Query, QueryReply, Timed, View, change, method
 
 LIST_LIMIT_MAX = 1000
 

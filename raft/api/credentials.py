@@ -7,7 +7,8 @@ from collections.abc import Sequence
 from msgspec import Struct
 
 from ..principal import OPERATE, Principal
-from .method import Consistency, Query, QueryReply, Timed, change, method
+from ..reports import Consistency
+from .method import Query, QueryReply, Timed, change, method
 
 
 class TokenName(Struct):

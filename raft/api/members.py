@@ -6,7 +6,8 @@ from msgspec import Struct
 
 from ..core.configuration import Configuration
 from ..principal import READ
-from .method import Consistency, Query, QueryReply, Timed, change, method
+from ..reports import Consistency
+from .method import Query, QueryReply, Timed, change, method
 
 
 class Membership(Struct):

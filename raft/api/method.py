@@ -8,7 +8,6 @@ a default.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from enum import StrEnum
 from functools import cache
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Generic, NamedTuple, Self, TypeVar, get_args
 
@@ -16,8 +15,8 @@ import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from ..core.errors import CommandInvalid, FrameInvalid, Outcome
-from ..core.token import FencingToken
 from ..principal import OPERATE, Principal
+from ..reports import Consistency, Read
 from ..values import ExactNumber
 
 if TYPE_CHECKING:
@@ -31,24 +30,9 @@ TIMEOUT_S = 30.0
 TIMEOUT_MAX_S = 3600.0
 _ENUMERATIONS = ("consistency", "state", "order")
 
-Int64 = Annotated[int, Meta(extra_json_schema={"format": "int64"})]
-
-Reply = Callable[[R | None, BaseException | None], None]
-"""The callback through which a handler sends its reply or error. It is called on the node's loop, now or later."""
 
 View = Callable[[dict[str, Any]], dict[str, Any]]
 """A function that removes from a reply whatever the caller may not see, or raises ``PermissionDenied``."""
-
-
-class Consistency(StrEnum):
-    """How recent the state that a read sees must be."""
-
-    LINEARIZABLE = "linearizable"
-    """Confirmed by a quorum after the read arrived."""
-    LEASE = "lease"
-    """Relies on the leader's lease if the node's options allow lease reads. Otherwise the same as LINEARIZABLE."""
-    STALE = "stale"
-    """The local state, without checking that it is current."""
 
 
 class Method(NamedTuple):
@@ -141,31 +125,12 @@ class Timed(Request[R], kw_only=True):
         return self.timeout_s or TIMEOUT_S
 
 
-class Read(Struct):
-    """How a query was served. ``age_s`` is null if the node has never heard from a leader."""
-
-    consistency: Consistency
-    applied_index: Int64
-    age_s: float | None
-
-
 class QueryReply(Struct, kw_only=True):
     read: Read | UnsetType = UNSET
 
 
 class Empty(Struct):
     pass
-
-
-class Token(Struct):
-    """A fencing token, as decimal strings."""
-
-    incarnation: str
-    term: str
-
-    @classmethod
-    def of(cls, token: FencingToken) -> Token:
-        return cls(str(token.incarnation), str(token.term))
 
 
 def method(name: str, right: str, consistency: Consistency | None = None, **flags: bool) -> Callable[[_Class], _Class]:

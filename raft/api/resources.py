@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from ..effects.status import Mode, Paused
 from ..principal import READ, Principal
-from .method import Method, Request, Timed, Token, change, method
+from ..replies import Token
+from .method import Method, Request, Timed, change, method
 
 
 class Fence(Struct):
@@ -39,19 +41,6 @@ class ClaimResource(Request[Claimed]):
     """Claim a resource's fence again, for example after the resource was restored from a backup."""
 
     name: str
-
-
-class Mode(Struct):
-    """A fence's mode and counters, as in ``ports.ModeReport``."""
-
-    mode: str
-    since_ns: int | None
-    observed_ns: int | None
-    unfenced: int
-    would_reject: int
-    last_unfenced_ns: int | None
-    guarded: list[str]
-    unguarded: list[str]
 
 
 class ResourceMode(Mode):
@@ -96,22 +85,6 @@ class ReleaseResource(Request[Release]):
 
     def rule(self) -> Method:
         return self.method if self.owner else Method(self.method.name, READ)
-
-
-class Paused(Struct):
-    """The reply to a pause or resume.
-
-    `in_flight` counts the attempts that are still running, and `in_flight_ids` lists the operation ids of the first
-    hundred.
-    """
-
-    resource: str
-    paused: bool
-    changed: bool
-    waiting: int
-    in_flight: int
-    in_flight_ids: list[str]
-    warnings: list[str]
 
 
 class PauseRequest(Timed[Paused]):

@@ -7,7 +7,9 @@ from typing import Annotated
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from ..principal import READ
-from .method import Consistency, Int64, Query, QueryReply, Read, Timed, change, method
+from ..replies import Int64
+from ..reports import Consistency, Read
+from .method import Query, QueryReply, Timed, change, method
 
 PAGE = 100
 PAGE_MAX = 1000

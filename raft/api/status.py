@@ -7,11 +7,11 @@ from typing import Any
 
 from msgspec import UNSET, Struct, UnsetType, field
 
+from ..effects.status import Health, ResourceStatus
 from ..principal import READ, Principal
+from ..reports import Clocks, Consistency
 from .cluster import Election
-from .health import Health, Pause
-from .method import Consistency, Query, QueryReply, Token, View, method
-from .resources import Mode
+from .method import Query, QueryReply, View, method
 
 
 class SnapshotProgress(Struct):
@@ -31,72 +31,6 @@ class Peer(Struct):
     match_index: int | UnsetType = UNSET
     replicating: bool | UnsetType = UNSET
     snapshot: SnapshotProgress | UnsetType | None = UNSET
-
-
-class BlockedLane(Struct):
-    """A blocked lane, the command that blocks it, and the number of commands waiting after that command."""
-
-    lane: str
-    reason: str
-    id: str
-    effect: str
-    attempt: int
-    error: str
-    waiting: int
-
-
-class BlockedLanes(Struct):
-    count: int
-    lanes: list[BlockedLane]
-
-
-class BacklogStatus(Struct, kw_only=True):
-    """A resource's unfinished commands. Commands scheduled for later are counted separately, with the same limits.
-
-    `used` is the largest fraction of any limit that is in use. At 0.75 `warning` is set, and at 1 new commands are
-    refused as BUSY.
-    """
-
-    commands: int
-    payload_bytes: int
-    scheduled: int
-    scheduled_bytes: int
-    max_commands: int
-    max_bytes: int
-    used: float
-    warning: bool
-
-
-class ResourceStatus(Struct, kw_only=True):
-    kind: str
-    guarantee: str
-    guarantee_reason: str
-    effects: list[str] | UnsetType = UNSET
-    missing_effects: list[str] | UnsetType = UNSET
-    """The resource's effects for which its workers have no handler. Only the leader reports this field."""
-    activation: str
-    required: bool
-    token: Token | None
-    pending: int
-    """All unfinished commands, including the `scheduled` ones."""
-    scheduled: int = 0
-    """The commands whose not-before time is still ahead. The first of them is due at `next_due_ns`."""
-    next_due_ns: int | None = None
-    backlog: BacklogStatus | None = None
-    in_flight: int
-    blocked_lanes: BlockedLanes | UnsetType = UNSET
-    dead: int
-    in_doubt: int
-    stale_refusals: int
-    fence_mode: Mode | None
-    last_error: str
-    health: Health | None = None
-    """Only the leader measures a resource's health. Other nodes report None."""
-    pause: Pause | None = None
-    reloading: bool = False
-    """Whether the resource is being drained or activated because its definition or secret has changed."""
-    states: dict[str, int] | None = None
-    """The number of remembered commands in each state."""
 
 
 class RefusedRow(Struct):
@@ -146,18 +80,6 @@ class Disk(Struct):
     segments: int
     sync_ms: float | None = None
     slow: bool = False
-
-
-class Clocks(Struct):
-    """How far the members' clocks disagree.
-
-    `skew_s` is each member's clock minus the majority's time, and `skewed` lists the members whose skew exceeds the
-    limit. `ahead_s` is how far cluster time is ahead of the majority's time.
-    """
-
-    skew_s: dict[str, float]
-    skewed: list[str]
-    ahead_s: float
 
 
 class Outbox(Struct):

@@ -20,12 +20,12 @@ from .configuration import (
 )
 from .entry import Entry, EntryKind
 from .events import Accepted, ChangeConfiguration, Refused, Role, Transition
-from .options import SECOND
 from .progress import Progress
 from .quorum import quorum_value
 from .replication import broadcast_append, send_heartbeat
 from .state import RaftState
 from .transfer import transfer_before_removal
+from .units import SECOND
 
 
 def handle_change_configuration(state: RaftState, event: ChangeConfiguration) -> None:

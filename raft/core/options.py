@@ -5,11 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from .errors import ConfigurationError
-
-MILLISECOND = 1_000_000
-"""Nanoseconds."""
-SECOND = 1_000_000_000
-"""Nanoseconds."""
+from .units import MILLISECOND, SECOND
 
 
 @dataclass(frozen=True, slots=True)

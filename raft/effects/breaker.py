@@ -24,7 +24,7 @@ from operator import attrgetter
 
 from ..backoff import backoff
 from ..core.command_state import CommandState
-from ..core.options import SECOND
+from ..core.units import SECOND
 from ..outbox.record import CommandRecord
 from ..ports import AttemptOutcome, AttemptStatus
 from .batch import ANSWERED, is_transient_failure

@@ -6,12 +6,12 @@ import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
-from ..api.health import Pause
 from ..core.on_end import OnEndByEffect
 from ..core.token import FencingToken
 from ..outbox.codec import OutcomeRow, Retention
 from ..outbox.machine import OutboxMachine
 from ..ports import Clock, Randomness, Resource
+from ..reports import Pause
 from .definition import Definition
 from .late_successes import LateSuccesses
 from .measures import ResourceMeasures

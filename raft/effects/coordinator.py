@@ -4,15 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import Any
 
 from msgspec import UNSET
 
-from ..api import resources as api
-from ..api.health import Pause
-from ..api.method import Reply, Token, serves
-from ..api.status import BlockedLanes, ResourceStatus
 from ..core.backlog_limits import Limits
 from ..core.command_state import CommandState
 from ..core.configuration import Configuration
@@ -26,21 +21,22 @@ from ..outbox.changes import Changes
 from ..outbox.codec import OutcomeRow, Retention
 from ..outbox.machine import OutboxMachine
 from ..outbox.record import CommandRecord
-from ..ports import Clock, Fence, Randomness, Resource, capabilities
+from ..ports import Clock, Randomness, Resource, capabilities
+from ..replies import Token
+from ..reports import Pause
 from ..values import suggested
 from .activation import ActivationState, StageClock
 from .authority import Authority
-from .batch import checked_fence, text_of
 from .context import EffectsContext
 from .definition import Definition
 from .explanations import own_reason, pause_warnings
 from .limits import backlog_status
-from .modes import ModeCalls, seen_mode
+from .modes import seen_mode
 from .proposing import NodeLoop
 from .replacements import Replacements
 from .runtime import EffectsRuntime, GuardedRuntime
+from .status import BlockedLanes, Paused, ResourceStatus
 from .tenure import Tenure
-from .timeouts import ANSWER_TIMEOUT_S, bounded
 
 _LOG = get_logger("fencepost.effects")
 
@@ -70,7 +66,7 @@ class EffectsCoordinator:
         self._incarnation = incarnation
         self._node_loop = node_loop
         self._machine = machine
-        self._runtime = GuardedRuntime(runtime, node_loop.guarded)
+        self.runtime = GuardedRuntime(runtime, node_loop.guarded)
         self._clock = clock
         self._loop = loop
         self._stages = StageClock()
@@ -90,14 +86,13 @@ class EffectsCoordinator:
             pauses=pauses,
             retention=retention,
             require_level=require_level,
-            runtime=self._runtime,
+            runtime=self.runtime,
             clock=clock,
             randomness=randomness,
             loop=loop,
             on_late=self._keep_late,
         )
-        self._managed = self._context.resources
-        self.modes = ModeCalls(self._managed, self._runtime, self._authority)
+        self.managed = self._context.resources
         self.replacements = Replacements(self._context, foreign_on_end)
         self.measures = self.replacements.measures
         self.stale_refusals = self._context.stale_refusals
@@ -115,7 +110,7 @@ class EffectsCoordinator:
     @property
     def resources(self) -> dict[str, Resource]:
         """The adapters that are in use."""
-        return {name: managed.resource for name, managed in self._managed.items()}
+        return {name: managed.resource for name, managed in self.managed.items()}
 
     # -- LoopObserver -----------------------------------------------------------------------------
 
@@ -229,7 +224,7 @@ class EffectsCoordinator:
         return {name: self._status(name, resource) for name, resource in self.resources.items()}
 
     def _status(self, name: str, resource: Resource) -> ResourceStatus:
-        counts, managed = self._machine.counts.get(name, {}), self._managed[name]
+        counts, managed = self._machine.counts.get(name, {}), self.managed[name]
         session, token = self._tenure.session(name) if self._tenure else None, self.token
         missing = capabilities(resource).missing_effects if session else ()
         scheduled, next_due_ns = self._machine.backlogs.get(name, Backlog()).not_yet_due(self.shown_time_ns())
@@ -264,7 +259,7 @@ class EffectsCoordinator:
 
         Returns the empty string for any other cause.
         """
-        managed = self._managed.get(command.resource)
+        managed = self.managed.get(command.resource)
         if managed is None:
             return f"this node has no resource {command.resource!r}"
         if command.effect not in managed.resource.effects:
@@ -303,18 +298,18 @@ class EffectsCoordinator:
         return self.now_ns() if self._tenure else max(self.now_ns(), self._clock.time_ns())
 
     def limits(self, name: str) -> Limits | None:
-        managed = self._managed.get(name)
+        managed = self.managed.get(name)
         return None if managed is None else managed.definition.dispatch.limits
 
     def lacks_effect(self, command: CommandRecord) -> bool:
         """Whether this node defines the command's resource, but not its effect."""
-        managed = self._managed.get(command.resource)
+        managed = self.managed.get(command.resource)
         return managed is not None and command.effect not in managed.resource.effects
 
     def has_resource(self, name: str) -> bool:
-        return name in self._managed
+        return name in self.managed
 
-    def pause_report(self, name: str, changed: bool) -> api.Paused:
+    def pause_report(self, name: str, changed: bool) -> Paused:
         """The reply to a pause or resume request that has just been applied: how it affects the resource's commands."""
         session = self._tenure.session(name) if self._tenure else None
         paused, pending = name in self._context.pauses(), self._machine.pending.get(name, {})
@@ -323,36 +318,7 @@ class EffectsCoordinator:
             now_ns = self._node_loop.cluster_time_ns()
             warnings = pause_warnings(pending.values(), session.dispatcher.retry_horizon_ns, now_ns)
         waiting = max(len(pending) - len(running), 0)
-        return api.Paused(name, paused, changed, waiting, len(running), running[:100], warnings)
-
-    @serves(api.GetFences)
-    def fences(self, request: api.GetFences, reply: Reply[api.Fences]) -> None:
-        status = self.status()
-        body: dict[str, api.Fence] = {}
-        if not self._managed:
-            reply(api.Fences({}), None)
-
-        def answered(name: str, fence: Fence | None, error: BaseException | None) -> None:
-            body[name] = api.Fence(
-                kind=status[name].kind,
-                guarantee=status[name].guarantee,
-                activation=status[name].activation,
-                token=None if fence is None else Token.of(fence.token),
-                holder="" if fence is None else fence.holder,
-                leader_token=status[name].token,
-                error="" if error is None else text_of(error),
-            )
-            if len(body) == len(status):
-                reply(api.Fences(dict(sorted(body.items()))), None)
-
-        for name, resource in self.resources.items():
-
-            async def ask(name: str = name, resource: Resource = resource) -> Fence | None:
-                async with bounded(ANSWER_TIMEOUT_S, f"resource {name!r} when asked for its fence"):
-                    await resource.open()
-                    return checked_fence(name, await resource.fence())
-
-            self._runtime.run(ask, partial(answered, name))
+        return Paused(name, paused, changed, waiting, len(running), running[:100], warnings)
 
     @property
     def acting(self) -> Tenure | None:
@@ -361,7 +327,7 @@ class EffectsCoordinator:
 
     # -- helpers -----------------------------------------------------------------------------------
 
-    def _authority(self) -> Authority | None:
+    def authority(self) -> Authority | None:
         return None if self._tenure is None else self._tenure.authority
 
     def _keep_late(self, resource: str, token: FencingToken, rows: list[OutcomeRow]) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from itertools import islice
 
 from ..core.command_state import CommandState
-from ..core.options import SECOND
+from ..core.units import SECOND
 from ..outbox.record import CommandRecord
 from ..outbox.state import OutboxState
 from .policy import began_ns

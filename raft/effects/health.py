@@ -6,13 +6,13 @@ from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from ..api.health import Health, HealthState
-from ..core.options import SECOND
+from ..core.units import SECOND
 from ..logs import get_logger
 from ..outbox.record import CommandRecord
 from ..ports import AttemptOutcome, AttemptStatus
 from ..values import suggested
 from .batch import is_transient_failure
+from .status import Health, HealthState
 
 _LOG = get_logger("fencepost.effects")
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from ..api.status import BacklogStatus
 from ..core.backlog_limits import Limits
 from ..logs import get_logger
 from ..outbox.backlog import Backlog
 from ..outbox.state import OutboxState
+from .status import BacklogStatus
 
 _LOG = get_logger("fencepost.effects")
 

@@ -20,9 +20,9 @@ from collections.abc import Callable
 from itertools import chain, islice
 from typing import NamedTuple
 
-from ..api.status import BlockedLane, BlockedLanes
 from ..core.command_state import CommandState
 from ..outbox.record import TERMINAL, CommandRecord
+from .status import BlockedLane, BlockedLanes
 
 _COMMITTED = CommandState.COMMITTED
 _RETRY_WAIT = CommandState.RETRY_WAIT

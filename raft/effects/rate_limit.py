@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ..core.options import SECOND
+from ..core.units import SECOND
 from .policy import DispatchPolicy
 
 LATENESS_NS = SECOND // 10

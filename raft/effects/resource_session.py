@@ -8,7 +8,6 @@ from functools import partial
 from itertools import takewhile
 from typing import Any
 
-from ..api.health import Health, HealthState
 from ..backoff import backoff
 from ..core.command_state import CommandState
 from ..core.errors import DuplicateGeneration, FencepostError, StaleLeader, WrongCluster
@@ -31,6 +30,7 @@ from .proposing import propose
 from .pruning import Pruner
 from .queue import due_of
 from .scans import Scan, in_slices
+from .status import Health, HealthState
 from .timeouts import ANSWER_TIMEOUT_S, bounded
 
 _LOG = get_logger("fencepost.effects")

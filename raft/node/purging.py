@@ -11,8 +11,8 @@ from __future__ import annotations
 from functools import partial
 
 from ..core.events import CompactLog, TakeSnapshot
-from ..core.options import SECOND
 from ..core.snapshot import is_sending_older_snapshot
+from ..core.units import SECOND
 from ..logs import get_logger
 from ..outbox.machine import OutboxMachine
 from ..ports import ErasableLog

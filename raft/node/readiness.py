@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from ..api.status import Check, ResourceStatus, resource_check
+from ..api.status import Check, resource_check
 from ..core.events import Role
+from ..effects.status import ResourceStatus
 from .loop import RaftLoop
 
 

@@ -11,9 +11,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from ..api.method import Consistency as Consistency
-from ..api.method import Read
 from ..core.errors import NotLeader
+from ..reports import Consistency, Read
 from .admin.calls import not_leader
 from .loop import RaftLoop
 from .runner import Completion

@@ -6,7 +6,7 @@ interval, a million of them would keep the node busy with snapshots and slow dow
 
 from __future__ import annotations
 
-from ..core.options import SECOND
+from ..core.units import SECOND
 from ..outbox.state import OutboxState
 from .loop import RaftLoop
 from .observers import LoopObserver

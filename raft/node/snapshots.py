@@ -25,7 +25,7 @@ from ..core.events import (
     StoreChunk,
 )
 from ..core.messages import Message
-from ..core.options import SECOND
+from ..core.units import SECOND
 from ..logs import get_logger
 from ..ports import SnapshotStore
 from .apply.machines import Applier, PreparedState

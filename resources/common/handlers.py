@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from ...raft.core.errors import ConfigurationError, FenceError
-from ...raft.core.options import SECOND
 from ...raft.core.token import FencingToken
+from ...raft.core.units import SECOND
 from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Found, Guarantee
 from ...raft.settings import BOOL, PAUSE, choice, count, setting
 from .adapter import LocalFenceAdapter

@@ -15,7 +15,7 @@ from typing import Any, ClassVar, NamedTuple
 from ...raft.core.backlog_limits import Limits
 from ...raft.core.errors import CheckFailed, ConfigurationError
 from ...raft.core.on_end import OnEnd
-from ...raft.core.options import SECOND
+from ...raft.core.units import SECOND
 from ...raft.ports import Guarantee, Resource
 from ...raft.settings import (
     BOOL,

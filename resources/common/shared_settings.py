@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 from urllib.parse import urlsplit
 
 from ...raft.core.errors import ConfigurationError
-from ...raft.core.options import SECOND
+from ...raft.core.units import SECOND
 from ...raft.settings import DURATION, PATH, TEXT, Kind, count, did_you_mean, setting, show
 from .registration import ResourceSettings
 from .secret_files import SecretFile

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
 
-from ...raft.core.options import SECOND
+from ...raft.core.units import SECOND
 from ...raft.ports import Guarantee, Resource
 from ...raft.settings import BOOL, DURATION, NAME, choice, count, setting, size
 from ..common.errors import misconfigured

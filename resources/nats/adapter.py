@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
-from ...raft.core.options import SECOND
 from ...raft.core.token import FencingToken
+from ...raft.core.units import SECOND
 from ...raft.metadata import trace_context
 from ...raft.ports import Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
 from ...raft.settings import format_duration

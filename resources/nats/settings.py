@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from ...raft.core.options import SECOND
+from ...raft.core.units import SECOND
 from ...raft.ports import Guarantee, Resource
 from ...raft.settings import DURATION, NAME, TEXT, count, setting
 from ..common.shared_settings import ServerSettings

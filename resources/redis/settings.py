@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from ...raft.core.options import SECOND
+from ...raft.core.units import SECOND
 from ...raft.ports import Guarantee, Resource
 from ...raft.settings import BOOL, DURATION, PAUSE, count, setting
 from ..common.ledger import Ledger

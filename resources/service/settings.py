@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from ...raft.core.options import SECOND
+from ...raft.core.units import SECOND
 from ...raft.ports import Resource
 from ...raft.settings import DURATION, setting
 from ..common.errors import misconfigured

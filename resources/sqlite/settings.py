@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ...raft.core.errors import ConfigurationError
-from ...raft.core.options import SECOND
+from ...raft.core.units import SECOND
 from ...raft.ports import Guarantee, Resource
 from ...raft.settings import BOOL, DURATION, PATH, SQL, count, setting
 from ..common.audit import read_ledger

@@ -19,7 +19,7 @@ import msgspec
 
 from ...raft.core.entry import Entry
 from ...raft.core.errors import CommandInvalid, FieldUnknown, SnapshotFailed, StorageCorrupt, StorageFormatUnknown
-from ...raft.core.options import SECOND
+from ...raft.core.units import SECOND
 from ...raft.logs import get_logger
 from ...raft.node.apply.machines import PreparingMachine
 from ...raft.node.apply.plain_log import PlainLog

@@ -15,7 +15,7 @@ from uuid import UUID
 from ...raft.api.cluster import TransferLeader
 from ...raft.api.members import Member, Membership
 from ...raft.core.errors import ConfigurationError, NoLeader, NotLeader, OutcomeUnknown, TransportError
-from ...raft.node.reads import Consistency
+from ...raft.reports import Consistency
 from ...raft.times import Duration, seconds
 from ...transport.client.api import TTL_S
 from ...transport.client.backup import Backup, save_from_node

@@ -12,12 +12,11 @@ from typing import Any, TypeVar, cast, overload
 from uuid import UUID
 
 from ...raft.api.commands import CommandDecision
-from ...raft.api.health import Health
-from ...raft.api.resources import Paused
 from ...raft.core.backlog_limits import Limits
 from ...raft.core.errors import ConfigurationError, FencepostError
 from ...raft.core.on_end import OnEnd
 from ...raft.effects.definition import Definition
+from ...raft.effects.status import Health, Paused
 from ...raft.handlers import EffectContext
 from ...raft.logs import get_logger
 from ...raft.metadata import check_metadata

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from ...raft.core.errors import ConfigurationError
-from ...raft.core.options import SECOND
+from ...raft.core.units import SECOND
 from ...raft.logs import get_logger
 from ...raft.node.command_log import Lines
 from ...raft.settings import format_duration

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, cast
 
-from ...raft.api.method import TIMEOUT_S, Consistency, Query, R, Request
+from ...raft.api.method import TIMEOUT_S, Query, R, Request
 from ...raft.core.command_state import CommandState
 from ...raft.core.errors import (
     Busy,
@@ -28,6 +28,7 @@ from ...raft.core.errors import (
 from ...raft.outbox.codec import Command, encode
 from ...raft.ports import Answer, AnswerStatus, RequestHandler, Wait
 from ...raft.principal import Certificate, Principal
+from ...raft.reports import Consistency
 from ...transport.client.api import Client
 from ...transport.client.uncertainty import after_unknown
 from ...transport.wire.codec import ErrorBody, error_of

@@ -13,10 +13,11 @@ from msgspec import Struct
 from starlette.responses import StreamingResponse
 
 from ...raft.api.cluster import Events, GetEvents, TransferLeader
-from ...raft.api.method import Int64, to_wire
+from ...raft.api.method import to_wire
 from ...raft.api.reload import Reloaded, ReloadNode
 from ...raft.api.status import GetStatus
 from ...raft.core.errors import CommandInvalid, FencepostError
+from ...raft.replies import Int64
 from .backend import Session
 from .routes import ApiRequest, Input, Route, encode, error_answer
 

@@ -18,13 +18,14 @@ from starlette.responses import StreamingResponse
 
 from ...raft import values
 from ...raft.api import commands as api
-from ...raft.api.method import Int64, QueryReply
+from ...raft.api.method import QueryReply
 from ...raft.core.command_state import CommandState
 from ...raft.core.errors import Busy, CommandInvalid, FencepostError, Outcome, TooLarge
 from ...raft.metadata import check_metadata, trace_context
 from ...raft.outbox import codec
 from ...raft.outbox.record import AT_REST, TERMINAL
 from ...raft.ports import Answer, Wait
+from ...raft.replies import Int64
 from ...raft.times import moment_ns
 from ...transport.http.messages import CONNECTION, JSON, idempotency_key
 from ..operation_ids import new_operation_id

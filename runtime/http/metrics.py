@@ -10,11 +10,11 @@ from itertools import accumulate
 from prometheus_client.core import CollectorRegistry, Metric
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 
-from ...raft.api.health import HealthState
-from ...raft.api.status import ResourceStatus, SourceStatus
+from ...raft.api.status import SourceStatus
 from ...raft.core.events import Role
 from ...raft.effects.activation import ActivationState
 from ...raft.effects.explanations import oldest_due
+from ...raft.effects.status import HealthState, ResourceStatus
 from ...raft.measures import Seconds
 from ...raft.node.admission import UNDEFINED
 from ...raft.ports import FenceMode

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ...raft.core.errors import ConfigurationError
-from ...raft.core.options import SECOND
+from ...raft.core.units import SECOND
 from ...raft.ports import FenceMode
 from ...raft.settings import (
     ADDRESS,

@@ -7,11 +7,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ...raft.api.method import Reply, serves
+from ...raft.api.method import serves
 from ...raft.api.sources import FindRows, WaitingRow, WaitingRows
 from ...raft.core.errors import Busy
 from ...raft.effects.batch import text_of
 from ...raft.outbox.codec import Command, check_command
+from ...raft.replies import Reply
 from .coordinator import Source, SourceCoordinator, refused_row
 from .health import REFUSED_REMEDY
 

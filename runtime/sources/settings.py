@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from ...raft.core.errors import ConfigurationError, FencepostError
-from ...raft.core.options import SECOND
+from ...raft.core.units import SECOND
 from ...raft.settings import BOOL, DURATION, PATH, TEXT, Document, choice, setting
 from ...resources.common.errors import library
 from ...resources.common.shared_settings import VARIABLE, ServerSettings

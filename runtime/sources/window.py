@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from ...raft.core.options import SECOND
+from ...raft.core.units import SECOND
 from ...raft.node.admission import Admission
 from ...raft.outbox.backlog import load_of
 from ...raft.outbox.codec import Command

@@ -10,9 +10,9 @@ from .raft.api.commands import (
     FollowUpLink as FollowUpLink,
     Transition as Transition,
 )
-from .raft.api.health import Health as Health, HealthState as HealthState
+from .raft.effects.status import Health as Health, HealthState as HealthState
 from .raft.api.members import Member as Member, Membership as Membership
-from .raft.api.resources import Paused as Paused
+from .raft.effects.status import Paused as Paused
 from .raft.api.status import Status as Status
 from .raft.coordination.token import ScopeToken as ScopeToken
 from .raft.core.command_state import CommandState as CommandState

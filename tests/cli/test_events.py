@@ -9,8 +9,8 @@ from typing import Any
 
 from fencepost.cli.commands.events import merged
 from fencepost.raft.api.cluster import Election, Events, Stage
-from fencepost.raft.api.method import Token
 from fencepost.raft.core.errors import NoEndpoint
+from fencepost.raft.replies import Token
 
 from .nodes import THREE, Cluster, unused_address
 from .running import run, run_json, start

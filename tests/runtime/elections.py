@@ -10,7 +10,8 @@ from contextlib import asynccontextmanager
 import pytest
 
 from fencepost.raft.core.events import Role
-from fencepost.raft.core.options import SECOND, Options
+from fencepost.raft.core.options import Options
+from fencepost.raft.core.units import SECOND
 from fencepost.runtime.node import Server
 
 from ..waiting import eventually_async

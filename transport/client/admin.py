@@ -42,8 +42,8 @@ from .search import PROBE
 if TYPE_CHECKING:
     from ...raft.api.members import Member, Membership
     from ...raft.api.reload import Reloaded
-    from ...raft.api.resources import Paused
     from ...raft.api.status import Status
+    from ...raft.effects.status import Paused
     from .backup import Backup
 
 _UNDER_WAY = (CommandState.COMMITTED, CommandState.DISPATCHED, CommandState.RETRY_WAIT)

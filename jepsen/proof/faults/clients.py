@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 from uuid import UUID
 
-from ....raft.core.options import MILLISECOND
+from ....raft.core.units import MILLISECOND
 from ....raft.ports import Wait
 from ...sim import garbage
 from ...sim.application import journal_entry

@@ -7,7 +7,7 @@ from dataclasses import replace
 from random import Random
 
 from ....raft.core.backlog_limits import Limits
-from ....raft.core.options import MILLISECOND, SECOND
+from ....raft.core.units import MILLISECOND, SECOND
 from ....raft.outbox.codec import Command
 from ....raft.ports import Guarantee
 from ...sim.node import SimNode

@@ -7,7 +7,7 @@ from functools import partial
 from random import Random
 
 from ....raft.core.command_state import CommandState
-from ....raft.core.options import MILLISECOND, SECOND
+from ....raft.core.units import MILLISECOND, SECOND
 from ....raft.outbox.record import FINAL
 from ....raft.outbox.state import EVENTS_KEPT
 from ....raft.ports import Guarantee, Wait

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ....raft.core.options import SECOND
 from ....raft.core.token import FencingToken
+from ....raft.core.units import SECOND
 from ....raft.outbox.codec import Command, Dispatch, DispatchRow, Outcome, OutcomeRow, digest
 from ....raft.outbox.transitions import AttemptVerdict
 from ....raft.ports import Attempt, Guarantee

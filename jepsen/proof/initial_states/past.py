@@ -9,8 +9,8 @@ from typing import NamedTuple
 from ....raft.core.configuration import Configuration, encode_configuration
 from ....raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from ....raft.core.events import Persist
-from ....raft.core.options import MILLISECOND, SECOND
 from ....raft.core.token import FencingToken
+from ....raft.core.units import MILLISECOND, SECOND
 from ....raft.node.apply.machines import Applier
 from ....raft.outbox.codec import Activation, OutboxEntry, encode
 from ....raft.outbox.machine import OutboxMachine

@@ -12,7 +12,7 @@ from ...api.method import Method, Request, View
 from ...coordination.machine import CoordinationMachine
 from ...core.errors import CommandInvalid, FencepostError, NotLeader
 from ...core.events import Role
-from ...core.options import SECOND
+from ...core.units import SECOND
 from ...outbox.codec import Command
 from ...ports import Answer, AnswerStatus, Connection, ProposeRequest, SubmitRequest
 from ...principal import (

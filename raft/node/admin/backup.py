@@ -12,12 +12,13 @@ from functools import partial
 from typing import Any
 
 from ...api.log import BeginSnapshot, Capture, EndSnapshot, NextPart, Part
-from ...api.method import Empty, Reply, serves
+from ...api.method import Empty, serves
 from ...core.configuration import encode_configuration
 from ...core.entry import Snapshot
 from ...core.errors import Busy, CommandInvalid, FencepostError, NotFound
 from ...core.snapshot import label_at
 from ...logs import get_logger
+from ...replies import Reply
 from ..loop import RaftLoop
 from ..reads import LocalReads
 from ..runner import BlockingRunner

@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, ParamSpec, TypeVar, cast
 
-from ...api.method import Reply
 from ...core.errors import FencepostError, NotLeader, OutcomeUnknown, all_errors
 from ...core.events import Refused
 from ...logs import get_logger
+from ...replies import Reply
 from ..loop import RaftLoop
 
 _P = ParamSpec("_P")

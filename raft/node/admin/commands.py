@@ -19,7 +19,7 @@ from ...api.commands import (
     ResolveCommand,
     RetryCommand,
 )
-from ...api.method import Reply, Token, serves
+from ...api.method import serves
 from ...api.resources import Claimed, ClaimResource
 from ...api.sources import FindRows, WaitingRows
 from ...core.command_state import CommandState
@@ -46,6 +46,7 @@ from ...outbox.revival import REVIVAL_LEVEL, why_final
 from ...outbox.transitions import TRANSITIONS, AttemptVerdict, Finding, Trigger
 from ...outbox.uncertainty import Doubt, incarnation_start, may_have_been_applied
 from ...ports import Answered, Found
+from ...replies import Reply, Token
 from ...values import suggested
 from ..loop import RaftLoop
 from ..waiters.proposals import ProposalSink

@@ -5,9 +5,10 @@ from __future__ import annotations
 import re
 
 from ...api import credentials as api
-from ...api.method import Reply, serves
+from ...api.method import serves
 from ...core.errors import CommandInvalid, NotFound, WrongState
 from ...principal import PEER, parse_roles, parse_serial
+from ...replies import Reply
 from ..apply.cluster import TOKENS_MAX, ClusterMachine, CreateToken, RevokeCertificate, RevokeToken, encode_change
 from .levels import FeatureLevels
 

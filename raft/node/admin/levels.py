@@ -8,13 +8,14 @@ from typing import Any
 import msgspec
 
 from ...api.cluster import Upgrade, UpgradeCluster
-from ...api.method import TIMEOUT_S, Reply, serves
+from ...api.method import TIMEOUT_S, serves
 from ...api.status import Peer
 from ...core.entry import Entry, EntryKind, Snapshot
 from ...core.errors import LeadershipLost, NotLeader, OutcomeUnknown
 from ...core.events import Refused
 from ...core.level import FIRST_VERSIONS, SUPPORTED_LEVEL, KnownLevels, LevelTooLow, UpgradeRefused
 from ...logs import get_logger
+from ...replies import Reply
 from ..apply.cluster import RaiseLevel, encode_change, level_entry
 from ..loop import RaftLoop
 from ..observers import LoopObserver

@@ -8,9 +8,10 @@ from functools import partial
 from msgspec import structs
 
 from ...api.log import PAGE_ENTRIES, GetEntries, LogPage
-from ...api.method import Reply, serves
+from ...api.method import serves
 from ...core.entry import Entry, EntryKind
 from ...core.errors import NotFound
+from ...replies import Reply
 from ..apply.cluster import CreateToken, RevokeCertificate, RevokeToken, decode_change, encode_change
 from ..loop import RaftLoop
 from ..runner import BlockingRunner

@@ -11,12 +11,13 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from ...api.members import AddMember, MemberChange, MemberRequest, Membership, PromoteMember, RemoveMember
-from ...api.method import Reply, serves
+from ...api.method import serves
 from ...core.configuration import Change, ChangeKind, ConfigurationInvalid, change_simply
 from ...core.entry import EntryKind
 from ...core.errors import Busy, ChangeRefused, CommandInvalid, FencepostError, LeadershipLost, NotCaughtUp, NotLeader
 from ...core.events import Refused
 from ...core.level import KnownLevels, LevelUnsupported
+from ...replies import Reply
 from ..apply.cluster import RaiseLevel, decode_change
 from ..loop import RaftLoop
 from .calls import PendingCall, refused_as, require_leader, unknown

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from ...api.method import Reply, serves
-from ...api.resources import Paused, PauseRequest, PauseResource, ResumeResource
+from ...api.method import serves
+from ...api.resources import PauseRequest, PauseResource, ResumeResource
 from ...core.errors import NotFound
+from ...effects.status import Paused
 from ...outbox.codec import check_note
+from ...replies import Reply
 from ..apply.cluster import ClusterMachine, SetPause, encode_change
 from .levels import FeatureLevels
 

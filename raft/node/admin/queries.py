@@ -22,7 +22,7 @@ from ...api.commands import (
     Transition,
 )
 from ...api.members import ListMembers, Member, MemberList, Membership
-from ...api.method import Consistency, Token, serves
+from ...api.method import serves
 from ...core.command_state import CommandState
 from ...core.configuration import Configuration
 from ...core.errors import NotFound, NotLeader
@@ -30,12 +30,15 @@ from ...core.events import Role
 from ...core.level import SUPPORTED_LEVEL
 from ...core.progress import Progress, ProgressState
 from ...core.token import FencingToken
+from ...effects.status import ResourceStatus
 from ...outbox.follow_ups import find_command, follow_ups_of, origin_of
 from ...outbox.listing import Filter, scan
 from ...outbox.machine import OutboxMachine
 from ...outbox.record import TERMINAL, CommandRecord
 from ...outbox.revival import may_be_revived
 from ...outbox.uncertainty import Doubt, incarnation_start, may_have_been_applied
+from ...replies import Token
+from ...reports import Consistency
 from ...values import json_or_text
 from ..loop import RaftLoop
 
@@ -63,8 +66,8 @@ class NodeQueries:
     history: Callable[[], api.HistoryStatus]
     state_machine: bool
     links: Callable[[], dict[str, api.Peer]]
-    resources: Callable[[], dict[str, api.ResourceStatus]]
-    readiness: Callable[[dict[str, api.ResourceStatus]], dict[str, api.Check]]
+    resources: Callable[[], dict[str, ResourceStatus]]
+    readiness: Callable[[dict[str, ResourceStatus]], dict[str, api.Check]]
     """Returns the readiness checks, given the resources' statuses as ``resources`` returns them."""
     now_ns: Callable[[], int]
     lacks_effect: Callable[[CommandRecord], bool]

@@ -9,9 +9,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ...api.method import Consistency, Query, Reply, Request, to_wire
+from ...api.method import Query, Request, to_wire
 from ...core.errors import Busy, NotFound
 from ...ports import Connection
+from ...replies import Reply
+from ...reports import Consistency
 from ..budget import WorkQueue
 from ..reads import LocalReads
 from .calls import request_failure

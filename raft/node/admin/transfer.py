@@ -11,10 +11,11 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from ...api.cluster import Leader, StepDown, TransferLeader
-from ...api.method import Reply, serves
+from ...api.method import serves
 from ...core.errors import FencepostError, TransferRefused
 from ...core.events import Refused
 from ...logs import get_logger
+from ...replies import Reply
 from ..loop import RaftLoop
 from .calls import PendingCall, refused_as, require_leader, unknown
 

@@ -7,10 +7,10 @@ from collections.abc import Iterable
 
 import msgspec
 
-from ...api.health import Pause
 from ...core.entry import Entry
 from ...core.errors import StorageCorrupt, UnknownEntry
 from ...core.level import FIRST_VERSIONS, check_supported
+from ...reports import Pause
 
 TOKENS_MAX = 10_000
 

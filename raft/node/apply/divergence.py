@@ -12,7 +12,7 @@ from typing import Any
 from ...core.entry import Entry, Snapshot
 from ...core.errors import StateDiverged
 from ...core.messages import MachineDigest, Message, StateDigest
-from ...core.options import SECOND
+from ...core.units import SECOND
 from ...logs import get_logger
 from ..handle import LoopHandle
 from ..observers import LoopObserver

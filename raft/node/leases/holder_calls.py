@@ -10,11 +10,12 @@ from __future__ import annotations
 from typing import Any
 
 from ...api import leases as api
-from ...api.method import Empty, Reply, serves
+from ...api.method import Empty, serves
 from ...coordination.codec import Checkpoint, Grant, Revoke
 from ...coordination.protocol import WAIT_S, LeaseStatus, Report, checked_name, lease_key, lease_number, session_hash
 from ...coordination.state import checkpoint_size
 from ...core.errors import Busy, LeaseLost, TooLarge
+from ...replies import Reply
 from .keeper import LeaseKeeper
 from .quorum import Quorum
 

@@ -17,7 +17,7 @@ from ...coordination.timetable import Timetable
 from ...core.entry import Entry, EntryKind
 from ...core.errors import NotLeader
 from ...core.events import RoleChange
-from ...core.options import MILLISECOND
+from ...core.units import MILLISECOND
 from ...measures import Seconds
 from ..loop import RaftLoop
 from ..observers import LoopObserver

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
-from ...api.method import Reply
 from ...core.errors import Busy, FencepostError
+from ...replies import Reply
 from ..admin.calls import contained
 from ..loop import RaftLoop
 

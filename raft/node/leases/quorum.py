@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from ...api.method import Reply
 from ...coordination.codec import Change, encode
 from ...core.entry import Entry, EntryKind
 from ...core.errors import Busy, FencepostError, LeadershipLost, NotLeader
+from ...replies import Reply
 from ..admin.calls import contained, require_leader, unknown
 from ..reads import LocalReads
 from ..waiters.proposals import ProposalSink

@@ -9,11 +9,12 @@ from typing import Any
 
 from msgspec.structs import asdict
 
-from ...api.method import Reply, serves
+from ...api.method import serves
 from ...api.scopes import PAGE, GetScope, ListScopes, Resigned, ResignScope, Scope, ScopeDetail, ScopePage, WatchScope
 from ...coordination.codec import Resign
 from ...coordination.protocol import checked_name
 from ...core.errors import WrongState
+from ...replies import Reply
 from ..admin.calls import contained
 from .keeper import LeaseKeeper
 from .quorum import Quorum

@@ -18,7 +18,7 @@ from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.events import Persist
 from fencepost.raft.core.invariants import Summary, summarize
-from fencepost.raft.core.options import MILLISECOND, SECOND
+from fencepost.raft.core.units import MILLISECOND, SECOND
 from fencepost.raft.ports import Guarantee
 
 __all__ = ["MILLISECOND", "SECOND", "Scene", "scene"]

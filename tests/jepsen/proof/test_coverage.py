@@ -12,7 +12,7 @@ from fencepost.jepsen.proof.report import Report
 from fencepost.jepsen.proof.run import Result
 from fencepost.jepsen.proof.shrink import Failure
 from fencepost.jepsen.proof.tally import OBSERVED
-from fencepost.raft.core.options import SECOND
+from fencepost.raft.core.units import SECOND
 
 EVERYTHING = dict.fromkeys((*KINDS, *OBSERVED), 1)
 

@@ -11,7 +11,7 @@ from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.events import Actions, Event, Unreachable
 from fencepost.raft.core.invariants import Summary, check, check_step
 from fencepost.raft.core.messages import Message
-from fencepost.raft.core.options import MILLISECOND, SECOND
+from fencepost.raft.core.units import MILLISECOND, SECOND
 
 __all__ = ["MILLISECOND", "SECOND", "CoreInvariants", "Watcher", "running_world"]
 

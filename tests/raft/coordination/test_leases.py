@@ -12,7 +12,8 @@ from fencepost.jepsen.sim.node import DATA_DIRECTORY
 from fencepost.jepsen.sim.quiet import logging_to
 from fencepost.jepsen.sim.settings import DiskSettings, NetworkSettings
 from fencepost.jepsen.sim.world import World
-from fencepost.raft.core.options import MILLISECOND, SECOND, Options
+from fencepost.raft.core.options import Options
+from fencepost.raft.core.units import MILLISECOND, SECOND
 from fencepost.raft.node.leases import holder_calls, keeper, polls
 from fencepost.storage.backup.forced_recovery import force_recovery, recovered_configuration
 

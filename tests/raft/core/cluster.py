@@ -12,7 +12,7 @@ from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.configuration import ChangeKind, decode_configuration
 from fencepost.raft.core.entry import EntryKind
 from fencepost.raft.core.events import Campaign, ChangeConfiguration, Propose, StepDown, TransferLeadership, Transition
-from fencepost.raft.core.options import MILLISECOND
+from fencepost.raft.core.units import MILLISECOND
 
 # This network has no unusually long delays, and its connections survive a partition. Scripts can therefore rely on
 # timing.

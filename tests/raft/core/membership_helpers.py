@@ -12,7 +12,8 @@ from fencepost.raft.core.events import Role
 from fencepost.raft.core.messages import (
     AppendEntries,
 )
-from fencepost.raft.core.options import MILLISECOND, Options
+from fencepost.raft.core.options import Options
+from fencepost.raft.core.units import MILLISECOND
 
 from .single_node import THREE, SingleNode
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from fencepost.raft.core.options import MILLISECOND, Options
+from fencepost.raft.core.options import Options
+from fencepost.raft.core.units import MILLISECOND
 
 from .cluster import Cluster
 

@@ -45,8 +45,9 @@ from fencepost.raft.core.messages import (
     PreVoteResponse,
     RequestVoteResponse,
 )
-from fencepost.raft.core.options import SECOND, Options
+from fencepost.raft.core.options import Options
 from fencepost.raft.core.step import Raft
+from fencepost.raft.core.units import SECOND
 
 THREE = ("n1", "n2", "n3")
 FIVE = ("n1", "n2", "n3", "n4", "n5")

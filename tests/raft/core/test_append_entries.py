@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from fencepost.raft.core.events import Role
 from fencepost.raft.core.messages import AppendEntriesResponse
-from fencepost.raft.core.options import SECOND
+from fencepost.raft.core.units import SECOND
 
 from .single_node import SingleNode, entries, entry
 

@@ -36,8 +36,9 @@ from fencepost.raft.core.messages import (
     RequestVoteResponse,
     TimeoutNow,
 )
-from fencepost.raft.core.options import MILLISECOND, SECOND, Options
+from fencepost.raft.core.options import Options
 from fencepost.raft.core.progress import ProgressState
+from fencepost.raft.core.units import MILLISECOND, SECOND
 
 from .single_node import FIVE, THREE, SingleNode, entries, label
 

@@ -13,7 +13,8 @@ from fencepost.raft.core.messages import (
     RequestVote,
     RequestVoteResponse,
 )
-from fencepost.raft.core.options import SECOND, Options
+from fencepost.raft.core.options import Options
+from fencepost.raft.core.units import SECOND
 
 from .cluster import Cluster
 from .single_node import FIVE, SingleNode, entries

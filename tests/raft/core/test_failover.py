@@ -5,7 +5,8 @@ import pytest
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.events import PeerDown
 from fencepost.raft.core.messages import PreVote
-from fencepost.raft.core.options import MILLISECOND, SECOND, Options
+from fencepost.raft.core.options import Options
+from fencepost.raft.core.units import MILLISECOND, SECOND
 
 from .single_node import SingleNode
 

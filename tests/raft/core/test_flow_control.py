@@ -10,8 +10,9 @@ from fencepost.raft.core.configuration import Change, ChangeKind
 from fencepost.raft.core.entry import Entry
 from fencepost.raft.core.log import ENTRIES_PER_MESSAGE_MAX, RaftLog
 from fencepost.raft.core.messages import AppendEntries
-from fencepost.raft.core.options import MILLISECOND, Options
+from fencepost.raft.core.options import Options
 from fencepost.raft.core.progress import Progress, ProgressState
+from fencepost.raft.core.units import MILLISECOND
 
 from .single_node import SingleNode, entries, entry, label
 

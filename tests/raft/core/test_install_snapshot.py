@@ -23,7 +23,8 @@ from fencepost.raft.core.messages import (
     Message,
     RequestVoteResponse,
 )
-from fencepost.raft.core.options import MILLISECOND, SECOND, Options
+from fencepost.raft.core.options import Options
+from fencepost.raft.core.units import MILLISECOND, SECOND
 
 from .cluster import Cluster
 from .single_node import THREE, SingleNode, entries, entry, label

@@ -33,10 +33,10 @@ from fencepost.raft.core.messages import (
     RequestVoteResponse,
     TimeoutNow,
 )
-from fencepost.raft.core.options import SECOND
 from fencepost.raft.core.pending import Incoming, PendingRead, Transfer
 from fencepost.raft.core.progress import Progress
 from fencepost.raft.core.step import Raft
+from fencepost.raft.core.units import SECOND
 
 from .cluster import Cluster
 from .single_node import THREE, SingleNode, entries, entry, label

@@ -8,7 +8,7 @@ from fencepost.raft.core.entry import Entry
 from fencepost.raft.core.errors import CommittedConflict
 from fencepost.raft.core.events import LostEntries
 from fencepost.raft.core.messages import AppendEntries, AppendEntriesResponse
-from fencepost.raft.core.options import MILLISECOND
+from fencepost.raft.core.units import MILLISECOND
 
 from .single_node import FIVE, SingleNode, entries, entry
 

@@ -17,8 +17,9 @@ from fencepost.raft.core.messages import (
     RequestVote,
     RequestVoteResponse,
 )
-from fencepost.raft.core.options import SECOND, Options
+from fencepost.raft.core.options import Options
 from fencepost.raft.core.progress import ProgressState
+from fencepost.raft.core.units import SECOND
 
 from .cluster import Cluster
 from .membership_helpers import FOUR, HEARTBEAT, LEARNER, REMOVE, VOTER, commit, configured, leading, sent

@@ -12,7 +12,7 @@ import pytest
 
 from fencepost.raft.core.configuration import Change, ChangeKind
 from fencepost.raft.core.events import Accepted, Transition
-from fencepost.raft.core.options import MILLISECOND, SECOND
+from fencepost.raft.core.units import MILLISECOND, SECOND
 
 from .cluster import NETWORK, Cluster
 from .settling import QUICK, TIMEOUT, is_settled

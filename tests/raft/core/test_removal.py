@@ -13,7 +13,8 @@ from fencepost.raft.core.messages import (
     RequestVoteResponse,
     TimeoutNow,
 )
-from fencepost.raft.core.options import SECOND, Options
+from fencepost.raft.core.options import Options
+from fencepost.raft.core.units import SECOND
 
 from .cluster import Cluster
 from .membership_helpers import FOUR, HEARTBEAT, REMOVE, commit, configured, leading, sent

@@ -7,8 +7,9 @@ import pytest
 from fencepost.raft.core.entry import EntryKind
 from fencepost.raft.core.events import Accepted, Propose, Role
 from fencepost.raft.core.messages import AppendEntries, AppendEntriesResponse
-from fencepost.raft.core.options import MILLISECOND, Options
+from fencepost.raft.core.options import Options
 from fencepost.raft.core.progress import Progress, ProgressState
+from fencepost.raft.core.units import MILLISECOND
 
 from .single_node import SingleNode, entries
 

@@ -11,7 +11,7 @@ from fencepost.raft.core.messages import (
     RequestVote,
     RequestVoteResponse,
 )
-from fencepost.raft.core.options import MILLISECOND, SECOND
+from fencepost.raft.core.units import MILLISECOND, SECOND
 
 from .scenarios_helpers import cluster, log_of, write_to
 from .settling import TIMEOUT

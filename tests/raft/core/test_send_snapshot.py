@@ -16,8 +16,9 @@ from fencepost.raft.core.messages import (
     InstallSnapshot,
     InstallSnapshotResponse,
 )
-from fencepost.raft.core.options import MILLISECOND, SECOND, Options
+from fencepost.raft.core.options import Options
 from fencepost.raft.core.progress import ProgressState
+from fencepost.raft.core.units import MILLISECOND, SECOND
 
 from .single_node import THREE, SingleNode, entry, label
 

@@ -9,9 +9,10 @@ from fencepost.raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from fencepost.raft.core.events import ChunkUnavailable, SnapshotNotTaken, SnapshotTaken
 from fencepost.raft.core.log import OlderEntries
 from fencepost.raft.core.messages import AppendEntries, AppendEntriesResponse
-from fencepost.raft.core.options import SECOND, Options
+from fencepost.raft.core.options import Options
 from fencepost.raft.core.progress import ProgressState
 from fencepost.raft.core.step import Raft
+from fencepost.raft.core.units import SECOND
 
 from .single_node import THREE, SingleNode, entries, entry, label
 

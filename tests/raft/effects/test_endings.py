@@ -3,7 +3,7 @@
 import pytest
 
 from fencepost.raft.core.errors import Outcome, ResourceUnavailable
-from fencepost.raft.core.options import SECOND
+from fencepost.raft.core.units import SECOND
 from fencepost.raft.effects.policy import DispatchPolicy, OnDead, RetryPolicy
 from fencepost.raft.handlers import Retryable
 from fencepost.raft.ports import Guarantee

@@ -15,7 +15,8 @@ from fencepost.raft.effects.authority import Authority
 from fencepost.raft.effects.context import ManagedResource
 from fencepost.raft.effects.definition import Definition
 from fencepost.raft.effects.measures import ResourceMeasures
-from fencepost.raft.effects.modes import ModeCalls, seen_mode
+from fencepost.raft.effects.modes import seen_mode
+from fencepost.raft.node.admin.fences import ModeCalls
 from fencepost.raft.ports import OFF, FenceMode, ModeReport
 from fencepost.resources.file.adapter import FileResource
 from fencepost.resources.http.adapter import HttpResource

@@ -47,7 +47,7 @@ def test_resource_down_for_all_nodes_does_not_cause_endless_elections() -> None:
         assert world.leader().raft.current_term == term
         world.specs[1].store.down = False
         world.done(leader, "b", resource="down")
-        assert {name: each.step_downs for name, each in leader.effects._managed.items()} == {"up": 0, "down": 0}
+        assert {name: each.step_downs for name, each in leader.effects.managed.items()} == {"up": 0, "down": 0}
 
 
 def test_unreachable_optional_resource_never_causes_a_step_down() -> None:

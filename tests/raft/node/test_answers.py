@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from fencepost.raft.core.command_state import CommandState
-from fencepost.raft.core.options import MILLISECOND, Options
+from fencepost.raft.core.options import Options
+from fencepost.raft.core.units import MILLISECOND
 from fencepost.raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, encode
 from fencepost.raft.ports import AnswerStatus, SubmitRequest, Wait
 

@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from fencepost.raft.core.options import MILLISECOND
+from fencepost.raft.core.units import MILLISECOND
 from fencepost.raft.node import budget
 from fencepost.raft.node.step_executor import SLICE_ENTRIES
 from fencepost.raft.ports import AnswerStatus, Wait

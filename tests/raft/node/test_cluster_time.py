@@ -3,7 +3,7 @@
 import pytest
 
 from fencepost.raft.core.messages import ClockQuery, ClockReading
-from fencepost.raft.core.options import SECOND
+from fencepost.raft.core.units import SECOND
 from fencepost.raft.effects.policy import DispatchPolicy
 from fencepost.raft.outbox.codec import Retention
 from fencepost.raft.ports import Guarantee

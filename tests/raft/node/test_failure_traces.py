@@ -8,7 +8,8 @@ import pytest
 from fencepost import LeaseLost, StaleLeader
 from fencepost.guards import guard
 from fencepost.jepsen.sim.holders import HolderProcess
-from fencepost.raft.core.options import MILLISECOND, Options
+from fencepost.raft.core.options import Options
+from fencepost.raft.core.units import MILLISECOND
 
 from .world import World
 

@@ -4,7 +4,7 @@ import dataclasses
 
 import pytest
 
-from fencepost.raft.core.options import SECOND
+from fencepost.raft.core.units import SECOND
 from fencepost.raft.outbox.codec import Retention
 
 from .world import OPTIONS, World

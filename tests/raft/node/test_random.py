@@ -12,7 +12,7 @@ from fencepost.jepsen.sim.load import Load, LoadSettings
 from fencepost.jepsen.sim.observer import Observer
 from fencepost.jepsen.sim.resource import ResourceSpec
 from fencepost.jepsen.sim.world import World
-from fencepost.raft.core.options import MILLISECOND, SECOND
+from fencepost.raft.core.units import MILLISECOND, SECOND
 from fencepost.raft.handlers import Retryable
 
 from .snapshots_helpers import SMALL

@@ -1,7 +1,7 @@
 """The readiness checks of a node."""
 
 from fencepost.jepsen.sim.world import World
-from fencepost.raft.core.options import SECOND
+from fencepost.raft.core.units import SECOND
 from fencepost.raft.ports import Wait
 
 

@@ -9,8 +9,8 @@ import pytest
 
 from fencepost.raft.core.errors import FencepostError, NotLeader
 from fencepost.raft.core.messages import AppendEntries, ReadIndex
-from fencepost.raft.node.reads import Consistency
 from fencepost.raft.ports import AnswerStatus, Wait
+from fencepost.raft.reports import Consistency
 
 from .snapshots_helpers import Network
 from .world import ELECTION_S, OPTIONS, FakeConnection, SimNode, World

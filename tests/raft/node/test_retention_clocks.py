@@ -2,7 +2,7 @@
 
 import pytest
 
-from fencepost.raft.core.options import SECOND
+from fencepost.raft.core.units import SECOND
 from fencepost.raft.outbox.codec import Retention
 
 from .world import World

@@ -10,7 +10,8 @@ import pytest
 from fencepost.raft.core.command_state import CommandState
 from fencepost.raft.core.entry import Entry
 from fencepost.raft.core.errors import StorageError, UnknownEntry
-from fencepost.raft.core.options import MILLISECOND, Options
+from fencepost.raft.core.options import Options
+from fencepost.raft.core.units import MILLISECOND
 from fencepost.raft.effects.activation import ActivationState
 from fencepost.raft.ports import AnswerStatus, Wait
 

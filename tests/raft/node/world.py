@@ -19,7 +19,8 @@ from fencepost.jepsen.sim.process import Process
 from fencepost.jepsen.sim.settings import DiskSettings, NetworkSettings
 from fencepost.raft.core.errors import FencepostError
 from fencepost.raft.core.messages import Message, PreVote
-from fencepost.raft.core.options import MILLISECOND, SECOND, Options
+from fencepost.raft.core.options import Options
+from fencepost.raft.core.units import MILLISECOND, SECOND
 from fencepost.raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
 from fencepost.raft.outbox.codec import Command, Retention, encode
 from fencepost.raft.outbox.record import TERMINAL, CommandRecord

@@ -1,6 +1,6 @@
 """The running totals of a resource's unfinished commands."""
 
-from fencepost.raft.core.options import SECOND
+from fencepost.raft.core.units import SECOND
 from fencepost.raft.effects.explanations import SCANNED_MAX, oldest_due
 from fencepost.raft.outbox.backlog import COMMAND_BYTES, Backlog
 from fencepost.raft.outbox.record import CommandRecord

@@ -3,7 +3,7 @@
 import pytest
 
 from fencepost.raft.core.backlog_limits import Limits
-from fencepost.raft.core.options import SECOND
+from fencepost.raft.core.units import SECOND
 from fencepost.raft.node.admission import Admission
 from fencepost.raft.outbox.backlog import COMMAND_BYTES
 from fencepost.raft.outbox.codec import Command

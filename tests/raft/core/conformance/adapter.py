@@ -33,8 +33,9 @@ from fencepost.raft.core.events import (
 )
 from fencepost.raft.core.invariants import check, check_step, summarize
 from fencepost.raft.core.messages import AppendEntries, Message
-from fencepost.raft.core.options import SECOND, Options
+from fencepost.raft.core.options import Options
 from fencepost.raft.core.step import Raft
+from fencepost.raft.core.units import SECOND
 
 HEARTBEAT_TICK = SECOND
 ELECTION_TICKS = 3

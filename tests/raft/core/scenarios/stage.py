@@ -51,9 +51,10 @@ from fencepost.raft.core.messages import (
     RequestVoteResponse,
     TimeoutNow,
 )
-from fencepost.raft.core.options import MILLISECOND, SECOND, Options
+from fencepost.raft.core.options import Options
 from fencepost.raft.core.snapshot import label_at
 from fencepost.raft.core.step import Raft
+from fencepost.raft.core.units import MILLISECOND, SECOND
 
 CHANGES = {
     "voter": ChangeKind.ADD_VOTER,
