@@ -19,10 +19,10 @@ from pathlib import Path
 
 from benchmarks.compare import LEDGER, count_rows
 from benchmarks.rounds import alternate, machine
+from fencepost.base.errors import FencepostError
+from fencepost.base.fsync import fdatasync
 from fencepost.jepsen.cluster.local import LocalCluster
-from fencepost.raft.core.errors import FencepostError
-from fencepost.raft.fsync import fdatasync
-from fencepost.raft.outbox.codec import PAYLOAD_BYTES_MAX, Command
+from fencepost.outbox.state.codec import PAYLOAD_BYTES_MAX, Command
 from fencepost.runtime.operation_ids import new_operation_id
 
 _HEAD = b'{"account":"acct-0001","cents":12345,"memo":"'

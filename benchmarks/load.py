@@ -19,8 +19,8 @@ import os
 import time
 from pathlib import Path
 
-from fencepost.raft.outbox.codec import Command
-from fencepost.raft.ports import Wait
+from fencepost.outbox.requests import Wait
+from fencepost.outbox.state.codec import Command
 from fencepost.runtime.operation_ids import new_operation_id
 from fencepost.transport.client.api import Client
 from fencepost.transport.tls.credentials import Credentials

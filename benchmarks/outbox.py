@@ -32,9 +32,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from benchmarks.rounds import alternate, machine
+from fencepost.base.errors import ConfigurationError
 from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.jepsen.cluster.servers import PostgresServer
-from fencepost.raft.core.errors import ConfigurationError
 
 VALUE_BYTES = 200
 SQLITE = """

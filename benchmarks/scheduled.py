@@ -23,9 +23,9 @@ from typing import Any
 
 import psycopg
 
+from fencepost.base.errors import NotFound
 from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.jepsen.cluster.servers import PostgresServer
-from fencepost.raft.core.errors import NotFound
 from fencepost.runtime.sources import postgres, sqlite
 
 from .rounds import machine

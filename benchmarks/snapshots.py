@@ -31,16 +31,16 @@ from typing import Any
 
 import uvloop
 
+from fencepost.base.token import FencingToken
 from fencepost.jepsen.cluster.local import free_peer_addresses
+from fencepost.outbox.state.codec import Command, Dispatch, DispatchRow, Outcome, OutcomeRow, encode
+from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, Snapshot
 from fencepost.raft.core.level import SUPPORTED_LEVEL
-from fencepost.raft.core.token import FencingToken
 from fencepost.raft.node.apply.cluster import level_entry
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.apply.plain_log import PlainLog
-from fencepost.raft.outbox.codec import Command, Dispatch, DispatchRow, Outcome, OutcomeRow, encode
-from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.runtime.config_file import load
 from fencepost.runtime.logs import configure_logging
 from fencepost.runtime.machines import state_machines

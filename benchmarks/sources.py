@@ -32,8 +32,8 @@ from asyncpg import Connection
 
 from fencepost.jepsen.cluster.local import LocalCluster, until
 from fencepost.jepsen.cluster.servers import PostgresServer
-from fencepost.raft.outbox.codec import Command
-from fencepost.raft.ports import Wait
+from fencepost.outbox.requests import Wait
+from fencepost.outbox.state.codec import Command
 from fencepost.runtime.sources.postgres import SCHEMA
 
 from .job_queues import Enqueue, dbos, pgqueuer

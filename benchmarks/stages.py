@@ -17,26 +17,19 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
+from fencepost.base.token import FencingToken
+from fencepost.outbox.requests import Answer, SubmitRequest, Wait
+from fencepost.outbox.resource import Attempt
+from fencepost.outbox.state.codec import Command, Dispatch, DispatchRow, Outcome, OutcomeRow, decode_submission, encode
+from fencepost.outbox.state.machine import OutboxMachine
+from fencepost.outbox.state.record import CommandRecord
+from fencepost.outbox.state.transitions import AttemptVerdict
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import EntryKind, HardState
 from fencepost.raft.core.events import Campaign, Durable, Propose, Receive
 from fencepost.raft.core.messages import AppendEntriesResponse, RequestVoteResponse
 from fencepost.raft.core.options import Options
 from fencepost.raft.core.step import Raft
-from fencepost.raft.core.token import FencingToken
-from fencepost.raft.outbox.codec import (
-    Command,
-    Dispatch,
-    DispatchRow,
-    Outcome,
-    OutcomeRow,
-    decode_submission,
-    encode,
-)
-from fencepost.raft.outbox.machine import OutboxMachine
-from fencepost.raft.outbox.record import CommandRecord
-from fencepost.raft.outbox.transitions import AttemptVerdict
-from fencepost.raft.ports import Answer, Attempt, SubmitRequest, Wait
 from fencepost.resources.sqlite.adapter import SqliteResource
 from fencepost.resources.sqlite.effect import SqliteEffect
 from fencepost.resources.sqlite.settings import Settings as SqliteSettings

@@ -40,10 +40,10 @@ import msgpack
 
 from benchmarks import opening
 from benchmarks.opening import entries, open_directory
+from fencepost.base.errors import StorageError
+from fencepost.base.fsync import fdatasync, fsync
 from fencepost.raft.core.entry import Entry, HardState
-from fencepost.raft.core.errors import StorageError
 from fencepost.raft.core.events import Persist
-from fencepost.raft.fsync import fdatasync, fsync
 from fencepost.storage.log.records import encode_record
 from fencepost.storage.log.store import FileLogStore
 

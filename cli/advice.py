@@ -8,8 +8,8 @@ import tomllib
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from ..raft.core.errors import FencepostError
-from ..raft.settings import read_file_text
+from ..base.errors import FencepostError
+from ..base.settings import read_file_text
 
 _DOWN = ("connection refused", "no answer")
 

@@ -22,14 +22,14 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 import click
 
-from ..raft.core.errors import FencepostError, NoEndpoint, NoLeader, Outcome
-from ..raft.forks import handle_signal
-from ..raft.settings import did_you_mean, parse_duration
+from ..base.errors import FencepostError, NoEndpoint, NoLeader, Outcome
+from ..base.forks import handle_signal
+from ..base.settings import did_you_mean, parse_duration
 from ..transport.client.settings import FORMATS, ClientSettings, resolve
 from .output import Renderer, drop_stdout
 
 if TYPE_CHECKING:
-    from ..raft.api.method import Request
+    from ..api.method import Request
     from ..transport.client.api import Client
 
 T = TypeVar("T")

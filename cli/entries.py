@@ -9,15 +9,13 @@ from typing import Any
 from msgspec import to_builtins
 from msgspec.structs import asdict
 
-from ..raft.api.members import Membership
-from ..raft.api.method import to_wire
-from ..raft.coordination import codec as coordination
-from ..raft.core.configuration import decode_configuration
-from ..raft.core.entry import Entry, EntryKind
-from ..raft.core.errors import UnknownEntry
-from ..raft.core.token import token_json
-from ..raft.node.apply.cluster import decode_change
-from ..raft.outbox.codec import (
+from ..api.members import Membership
+from ..api.method import to_wire
+from ..base.errors import UnknownEntry
+from ..base.token import token_json
+from ..base.values import json_or_text
+from ..leases.state import codec as coordination
+from ..outbox.state.codec import (
     Activation,
     Cancel,
     Command,
@@ -37,8 +35,10 @@ from ..raft.outbox.codec import (
     Uncertain,
     decode,
 )
-from ..raft.outbox.transitions import AttemptVerdict, Finding
-from ..raft.values import json_or_text
+from ..outbox.state.transitions import AttemptVerdict, Finding
+from ..raft.core.configuration import decode_configuration
+from ..raft.core.entry import Entry, EntryKind
+from ..raft.node.apply.cluster import decode_change
 from .output import retention_text, token_text
 
 KINDS = {int(kind): kind.name.lower().replace("_", "-") for kind in EntryKind}

@@ -7,7 +7,7 @@ import tomllib
 from importlib.resources import files
 from typing import Any
 
-from ..raft.core.errors import all_errors
+from ..base.errors import all_errors
 from .app import UsageProblem
 
 

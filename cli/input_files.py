@@ -16,8 +16,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import IO, Any, cast
 
-from ..raft.core.errors import CommandInvalid
-from ..raft.values import text_encoding
+from ..base.errors import CommandInvalid
+from ..base.values import text_encoding
 from .app import UsageProblem
 
 RECORD_CHARACTERS_MAX = 16 << 20

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable
 
-from ..raft.core.errors import CommandInvalid
-from ..raft.metadata import check_metadata, trace_context
+from ..base.errors import CommandInvalid
+from ..base.metadata import check_metadata, trace_context
 
 
 def metadata_option(pairs: Iterable[str]) -> dict[str, str]:

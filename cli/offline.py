@@ -6,15 +6,15 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ..raft.api.members import Membership
-from ..raft.api.method import to_wire
-from ..raft.core.command_state import CommandState
+from ..api.members import Membership
+from ..api.method import to_wire
+from ..base.errors import NotFound, UnknownEntry
+from ..outbox.state.command_state import CommandState
+from ..outbox.state.machine import OutboxMachine
 from ..raft.core.configuration import Configuration, decode_configuration
 from ..raft.core.entry import Entry, EntryKind, Snapshot
-from ..raft.core.errors import NotFound, UnknownEntry
 from ..raft.node.apply.machines import Applier
 from ..raft.node.apply.plain_log import PlainLog
-from ..raft.outbox.machine import OutboxMachine
 from ..runtime.embedding.envelope import SNAPSHOT_MAGIC, decode_envelope
 from ..runtime.machines import state_machines
 from ..storage.directory.formatting import SNAPSHOTS, Identity, is_directory

@@ -19,8 +19,8 @@ from typing import IO, Any
 
 from msgspec import UNSET, Struct
 
-from ..raft.api.method import to_wire
-from ..raft.core.errors import (
+from ..api.method import to_wire
+from ..base.errors import (
     ChangeRefused,
     ClientError,
     CommandFailed,
@@ -32,9 +32,9 @@ from ..raft.core.errors import (
     TransferRefused,
     TransportError,
 )
-from ..raft.replies import Token
-from ..raft.settings import format_duration
-from ..raft.values import UNPRINTABLE, dumps
+from ..base.replies import Token
+from ..base.settings import format_duration
+from ..base.values import UNPRINTABLE, dumps
 
 API_VERSION = "fencepost/v1"
 PARTLY_COMMITTED = "partly committed"

@@ -8,11 +8,11 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-from ..raft.core.errors import CommandInvalid, OperationIdReused
-from ..raft.outbox.codec import TIME_NS_MAX, Command
-from ..raft.ports import Answer, Wait
-from ..raft.settings import parse_duration
-from ..raft.values import InvalidValue, NotJson, parse, rounded
+from ..base.errors import CommandInvalid, OperationIdReused
+from ..base.settings import parse_duration
+from ..base.values import InvalidValue, NotJson, parse, rounded
+from ..outbox.requests import Answer, Wait
+from ..outbox.state.codec import TIME_NS_MAX, Command
 from .app import UsageProblem
 
 if TYPE_CHECKING:

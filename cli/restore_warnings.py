@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from typing import NamedTuple
 
-from ..raft.core.command_state import CommandState
-from ..raft.outbox.machine import OutboxMachine
+from ..outbox.state.command_state import CommandState
+from ..outbox.state.machine import OutboxMachine
 
 _TREATMENT = {
     "fenced": "they are sent again, and the resource skips those that it has applied",

@@ -14,8 +14,8 @@ from contextlib import asynccontextmanager
 
 from msgspec import UNSET
 
-from ..raft.core.errors import FencepostError
-from ..raft.settings import did_you_mean
+from ..base.errors import FencepostError
+from ..base.settings import did_you_mean
 from ..transport.client.api import Client
 from .app import Session, UsageProblem, in_background
 
@@ -69,7 +69,7 @@ async def warning_if_unknown(
 
 
 async def _problem(client: Client, resource: str, effect: str, timeout_s: float | None) -> str:
-    from ..raft.api.status import GetStatus
+    from ..api.status import GetStatus
 
     try:
         resources = (await client.ask(GetStatus(), timeout_s=timeout_s)).resources

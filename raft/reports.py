@@ -6,7 +6,7 @@ from enum import StrEnum
 
 from msgspec import Struct
 
-from .replies import Int64
+from ..base.replies import Int64
 
 
 class Consistency(StrEnum):

@@ -10,8 +10,8 @@ from dataclasses import Field, is_dataclass
 from importlib import import_module, metadata
 from pathlib import Path
 
-from ..raft.core.errors import ConfigurationError
-from ..raft.settings import did_you_mean
+from ..base.errors import ConfigurationError
+from ..base.settings import did_you_mean
 from .common.registration import ResourceSettings
 
 ENTRY_POINT = "fencepost.resources"

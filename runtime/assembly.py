@@ -12,56 +12,57 @@ from dataclasses import dataclass, field
 from importlib import metadata
 from typing import Protocol
 
-from ..raft.api.status import Check, ConfigurationStatus, Disk, Peer, RetentionWanted, Timing, Tls
-from ..raft.coordination.machine import CoordinationMachine
+from ..api.access.gate import Gate
+from ..api.handlers.backup import BackupCalls
+from ..api.handlers.commands import CommandCalls
+from ..api.handlers.credentials import CredentialCalls
+from ..api.handlers.fences import FenceCalls, ModeCalls
+from ..api.handlers.leases import HolderCalls
+from ..api.handlers.levels import FeatureLevels
+from ..api.handlers.log import LogCalls
+from ..api.handlers.members import MemberCalls
+from ..api.handlers.pauses import PauseCalls
+from ..api.handlers.queries import NodeQueries
+from ..api.handlers.readiness import readiness
+from ..api.handlers.scopes import ScopeCalls
+from ..api.handlers.transfer import TransferCalls
+from ..api.router import CallRouter
+from ..api.status import Check, ConfigurationStatus, Disk, Peer, RetentionWanted, Timing, Tls
+from ..base.errors import AcknowledgedLost
+from ..base.logs import get_logger
+from ..leases.service.keeper import LeaseKeeper
+from ..leases.service.quorum import Quorum
+from ..leases.state.machine import CoordinationMachine
+from ..outbox.dispatch.calls.runtime import EffectsRuntime
+from ..outbox.dispatch.coordinator import EffectsCoordinator
+from ..outbox.dispatch.definition import Definition
+from ..outbox.resource import Resource
+from ..outbox.service.change_feed import ChangeFeed
+from ..outbox.service.command_counts import CommandCounts
+from ..outbox.service.command_log import CommandLog, Lines
+from ..outbox.service.events import RecentEvents
+from ..outbox.service.purging import DiskPurger
+from ..outbox.service.snapshot_pacing import SnapshotPacer
+from ..outbox.service.submissions import ClientService
+from ..outbox.state.codec import Retention
+from ..outbox.state.machine import OutboxMachine
+from ..outbox.state.on_end import OnEndByEffect
+from ..outbox.status import ResourceStatus
 from ..raft.core.configuration import Configuration
-from ..raft.core.errors import AcknowledgedLost
 from ..raft.core.level import SUPPORTED_LEVEL, KnownLevels
-from ..raft.core.on_end import OnEndByEffect
 from ..raft.core.options import Options
 from ..raft.core.step import Raft
-from ..raft.effects.coordinator import EffectsCoordinator
-from ..raft.effects.definition import Definition
-from ..raft.effects.runtime import EffectsRuntime
-from ..raft.effects.status import ResourceStatus
-from ..raft.logs import get_logger
-from ..raft.node.access.gate import Gate
-from ..raft.node.admin.backup import BackupCalls
-from ..raft.node.admin.calls import require_leader
-from ..raft.node.admin.commands import CommandCalls
-from ..raft.node.admin.credentials import CredentialCalls
-from ..raft.node.admin.fences import FenceCalls, ModeCalls
-from ..raft.node.admin.levels import FeatureLevels
-from ..raft.node.admin.log import LogCalls
-from ..raft.node.admin.members import MemberCalls
-from ..raft.node.admin.pauses import PauseCalls
-from ..raft.node.admin.queries import NodeQueries
-from ..raft.node.admin.router import CallRouter
-from ..raft.node.admin.transfer import TransferCalls
 from ..raft.node.apply.divergence import DivergenceWatch
 from ..raft.node.apply.machines import Applier
 from ..raft.node.budget import WorkQueue
-from ..raft.node.change_feed import ChangeFeed
-from ..raft.node.command_counts import CommandCounts
-from ..raft.node.command_log import CommandLog, Lines
-from ..raft.node.events import RecentEvents
-from ..raft.node.leases.holder_calls import HolderCalls
-from ..raft.node.leases.keeper import LeaseKeeper
-from ..raft.node.leases.quorum import Quorum
-from ..raft.node.leases.scope_calls import ScopeCalls
+from ..raft.node.calls import require_leader
 from ..raft.node.log_reader import LogReader
 from ..raft.node.loop import RaftLoop
 from ..raft.node.measures import NodeMeasures
-from ..raft.node.purging import DiskPurger
-from ..raft.node.readiness import readiness
 from ..raft.node.reads import LocalReads
 from ..raft.node.runner import BlockingRunner
-from ..raft.node.service import ClientService
-from ..raft.node.snapshot_pacing import SnapshotPacer
 from ..raft.node.snapshots import SnapshotKeeper
-from ..raft.outbox.codec import Retention
-from ..raft.outbox.machine import OutboxMachine
-from ..raft.ports import Clock, LogStore, Machine, Randomness, Resource, Transport
+from ..raft.ports import Clock, LogStore, Machine, Randomness, Transport
 from ..storage.directory.disk_space import DEFAULT_LOW_BYTES
 from ..storage.directory.identity import DataDirectory
 from ..storage.log.recovery import Window

@@ -17,9 +17,9 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
-from ..raft.core.errors import ConfigurationError, TlsFailed
-from ..raft.fsync import fsync
-from ..raft.principal import PEER, parse_serial
+from ..base.errors import ConfigurationError, TlsFailed
+from ..base.fsync import fsync
+from ..base.principal import PEER, parse_serial
 from ..transport.address import format_address, is_loopback, is_wildcard
 from ..transport.tls.certificate import role_uri, roles_in
 

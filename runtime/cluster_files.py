@@ -7,10 +7,10 @@ import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from ..raft.core.errors import ConfigurationError, TlsFailed
+from ..base.errors import ConfigurationError, TlsFailed
+from ..base.principal import ADMIN_ROLES, PEER
+from ..base.settings import parse_address
 from ..raft.core.level import SUPPORTED_LEVEL
-from ..raft.principal import ADMIN_ROLES, PEER
-from ..raft.settings import parse_address
 from ..transport.address import host_of, is_wildcard
 from .config import TlsSettings
 

@@ -12,11 +12,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from ..raft import values
+from ..base import values
+from ..base.settings import ADDRESS, BOOL, DURATION, NAME, PATH, PAUSE, choice, count, setting, size
+from ..base.units import SECOND
+from ..outbox.service.command_log import Lines
 from ..raft.core.level import SUPPORTED_LEVEL
-from ..raft.core.units import SECOND
-from ..raft.node.command_log import Lines
-from ..raft.settings import ADDRESS, BOOL, DURATION, NAME, PATH, PAUSE, choice, count, setting, size
 from ..resources.common.registration import ResourceSettings
 from .sources.settings import SourceSettings
 

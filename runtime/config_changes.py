@@ -6,8 +6,8 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Any
 
-from ..raft.core.errors import ConfigurationError
-from ..raft.settings import settings_of
+from ..base.errors import ConfigurationError
+from ..base.settings import settings_of
 from .config import SECTIONS, NodeConfiguration
 
 _READ_ONCE = ("cluster.join", "cluster.bootstrap", "cluster.incarnation", "cluster.initial_level")

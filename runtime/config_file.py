@@ -13,11 +13,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from ..raft.core.errors import ConfigurationError
-from ..raft.core.on_end import OnEnd
-from ..raft.core.units import SECOND
-from ..raft.outbox.operation_id import FUTURE_NS_MAX
-from ..raft.settings import (
+from ..base.errors import ConfigurationError
+from ..base.settings import (
     Document,
     Problem,
     did_you_mean,
@@ -27,6 +24,9 @@ from ..raft.settings import (
     read_file_text,
     settings_of,
 )
+from ..base.units import SECOND
+from ..outbox.state.on_end import OnEnd
+from ..outbox.state.operation_id import FUTURE_NS_MAX
 from ..resources.common.on_end import OnEndSettings
 from ..resources.common.registration import ResourceSettings
 from ..resources.registry import calling, find_kind

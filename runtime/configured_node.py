@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 
-from ..raft.principal import Certificate
+from ..base.principal import Certificate
 from ..transport.client.api import Client
 from ..transport.tls.node import NodeTls
 from .assembly import WiredNode

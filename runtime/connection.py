@@ -5,16 +5,16 @@ from __future__ import annotations
 import asyncio
 from typing import Any, TypeVar
 
-from ..raft.api.method import Request, to_wire
-from ..raft.core.errors import FencepostError
-from ..raft.node.service import ClientService
-from ..raft.ports import Answer, ProposeRequest, RequestHandler, SubmitRequest
+from ..api.method import Request, to_wire
+from ..base.errors import FencepostError
+from ..outbox.requests import Answer, ProposeRequest, RequestHandler, SubmitRequest
+from ..outbox.service.submissions import ClientService
 
 R = TypeVar("R")
 
 
 class LocalConnection:
-    """A ``raft.ports.Connection`` that returns a future for each request. Used on the node's loop.
+    """A ``outbox.requests.Connection`` that returns a future for each request. Used on the node's loop.
 
     ``handler`` is the node's service, which checks no rights, or the gate's handler for one caller. Proposals and
     submissions are sent together in the next iteration of the event loop, or by an earlier :meth:`flush`.
@@ -77,7 +77,7 @@ class LocalConnection:
             self._waiting[self._last_id] = future
         return self._last_id, future
 
-    # -- raft.ports.Connection ----------------------------------------------------------------------
+    # -- outbox.requests.Connection ----------------------------------------------------------------------
 
     def answer(self, answers: list[Answer]) -> None:
         for answer in answers:

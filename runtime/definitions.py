@@ -7,10 +7,10 @@ import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from ..raft.core.backlog_limits import Limits
-from ..raft.effects.definition import Definition
-from ..raft.effects.policy import ActivationPolicy, DispatchPolicy, OnDead, RetryPolicy
-from ..raft.ports import Resource
+from ..outbox.dispatch.definition import Definition
+from ..outbox.dispatch.policy import ActivationPolicy, DispatchPolicy, OnDead, RetryPolicy
+from ..outbox.resource import Resource
+from ..outbox.state.backlog_limits import Limits
 from ..resources.common.on_end import on_end_problems
 from ..resources.common.registration import Finding, ResourceSettings, burst_of
 from ..resources.registry import calling

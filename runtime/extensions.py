@@ -8,10 +8,10 @@ from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from ..raft.core.on_end import OnEnd
-from ..raft.effects.definition import Definition
-from ..raft.effects.policy import RetryPolicy
-from ..raft.effects.runtime import EffectsRuntime, ThreadRuntime
+from ..outbox.dispatch.calls.runtime import EffectsRuntime, ThreadRuntime
+from ..outbox.dispatch.definition import Definition
+from ..outbox.dispatch.policy import RetryPolicy
+from ..outbox.state.on_end import OnEnd
 from ..raft.node.runner import BlockingRunner, ThreadRunner
 from ..raft.ports import Clock, LogStore, Machine, Randomness
 from ..storage.disk import Disk

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ..raft.api.status import Check, HistoryStatus
-from ..raft.core.errors import StorageError
+from ..api.status import Check, HistoryStatus
+from ..base.errors import StorageError
 from ..raft.node.loop import RaftLoop
 from ..storage.directory.identity import DataDirectory
 from ..transport.wire.history import History

@@ -11,7 +11,7 @@ from typing import Any
 import structlog
 from structlog.typing import EventDict, Processor
 
-from ..raft.logs import LEVELS, Sink, current_route, get_logger, redirect
+from ..base.logs import LEVELS, Sink, current_route, get_logger, redirect
 from .stderr import BackgroundWriter
 
 EXIT_WAIT_S = 0.8

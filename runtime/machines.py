@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ..raft.coordination.machine import CoordinationMachine
+from ..leases.state.machine import CoordinationMachine
+from ..outbox.state.machine import OutboxMachine
 from ..raft.core.entry import EntryKind
-from ..raft.outbox.machine import OutboxMachine
 from ..raft.ports import Machine
 
 

@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from itertools import chain
 
-from ..raft.api.cluster import TransferLeader
+from ..api.cluster import TransferLeader
+from ..api.handlers.transfer import TransferCalls
+from ..base.errors import StateMachineMissing
 from ..raft.core.entry import Entry
-from ..raft.core.errors import StateMachineMissing
 from ..raft.core.events import Role
 from ..raft.core.quorum import VoteResult, vote_result
 from ..raft.core.step import Raft
-from ..raft.node.admin.transfer import TransferCalls
 from ..raft.node.apply.plain_log import PlainLog
 from .embedding.envelope import SNAPSHOT_MAGIC, decode_envelope, unwrap
 

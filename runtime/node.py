@@ -8,15 +8,15 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
+from ..base.logs import get_logger
+from ..base.principal import Certificate
+from ..base.units import SECOND
+from ..outbox.dispatch.calls.runtime import LocalRuntime
+from ..outbox.service.command_log import Lines
+from ..outbox.state.codec import Retention
 from ..raft.core.options import Options
-from ..raft.core.units import SECOND
-from ..raft.effects.runtime import LocalRuntime
-from ..raft.logs import get_logger
-from ..raft.node.command_log import Lines
 from ..raft.node.loop import RaftLoop
 from ..raft.node.system import SystemClock, SystemRandomness
-from ..raft.outbox.codec import Retention
-from ..raft.principal import Certificate
 from ..storage.directory.identity import DataDirectory
 from ..transport.address import dialable
 from ..transport.client.api import Client

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from ..base.logs import get_logger
 from ..raft.core.configuration import Change, ChangeKind, Configuration
 from ..raft.core.entry import Entry, Snapshot
 from ..raft.core.events import Refused, Role, RoleChange
 from ..raft.core.step import Raft
-from ..raft.logs import get_logger
 from ..raft.node.loop import RaftLoop
 from ..raft.node.observers import LoopObserver
 from ..transport.address import is_wildcard

@@ -14,9 +14,9 @@ from contextlib import AsyncExitStack, closing, contextmanager
 from functools import partial
 from typing import Any
 
-from ..raft.core.errors import FencepostError
-from ..raft.effects.runtime import ThreadRuntime
-from ..raft.forks import handle_signal
+from ..base.errors import FencepostError
+from ..base.forks import handle_signal
+from ..outbox.dispatch.calls.runtime import ThreadRuntime
 from ..transport.descriptors import provide_descriptors
 from .config import NodeConfiguration
 from .extensions import Extensions

@@ -12,13 +12,13 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
-from ..raft.api.method import serves
-from ..raft.api.reload import Reloaded, ReloadNode
-from ..raft.api.status import Check, ConfigurationStatus
-from ..raft.core.errors import ConfigurationError, TransportError
-from ..raft.effects.definition import Definition
-from ..raft.logs import get_logger
-from ..raft.replies import Reply
+from ..api.method import serves
+from ..api.reload import Reloaded, ReloadNode
+from ..api.status import Check, ConfigurationStatus
+from ..base.errors import ConfigurationError, TransportError
+from ..base.logs import get_logger
+from ..base.replies import Reply
+from ..outbox.dispatch.definition import Definition
 from ..resources.common.secret_files import POLL_S, file_contents, secret_files
 from .config import NodeConfiguration, definitions_digest
 from .config_changes import applicable, only, parts_of

@@ -16,8 +16,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, TypeVar, overload
 
-from ..raft.core.errors import ConfigurationError, DirectoryEmpty, FencepostError, TlsFailed
-from ..raft.logs import get_logger
+from ..base.errors import ConfigurationError, DirectoryEmpty, FencepostError, TlsFailed
+from ..base.logs import get_logger
 from ..resources.common.secret_files import file_contents, read_secret, secret_files
 
 T = TypeVar("T")

@@ -7,7 +7,7 @@ import os
 import socket
 from collections.abc import MutableMapping
 
-from ..raft.logs import get_logger
+from ..base.logs import get_logger
 
 _LOG = get_logger("fencepost")
 

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from ..raft.logs import get_logger
+from ..base.logs import get_logger
 
 _LOG = get_logger("fencepost.node")
 FLUSH_S = 2.0

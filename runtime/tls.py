@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ..raft.api.status import Tls
+from ..api.status import Tls
 from ..transport.address import dialable, host_of, is_loopback
 from .config import NodeConfiguration
 

@@ -20,8 +20,8 @@ from errno import EIO, ESTALE
 from pathlib import Path
 from typing import Protocol
 
-from ..raft.forks import withhold
-from ..raft.fsync import fdatasync, fsync
+from ..base.forks import withhold
+from ..base.fsync import fdatasync, fsync
 
 Buffer = bytes | memoryview
 

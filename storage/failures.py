@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from errno import EDQUOT, EIO, ENOSPC, EROFS, ESTALE
 from pathlib import Path
 
-from ..raft.core.errors import StorageCorrupt, StorageError, StorageFormatUnknown, StorageFull
+from ..base.errors import StorageCorrupt, StorageError, StorageFormatUnknown, StorageFull
 
 _FULL = frozenset({ENOSPC, EDQUOT})
 

@@ -15,8 +15,8 @@ from typing import TypeVar
 
 import aiofiles
 
+from ..base.errors import StorageCorrupt
 from ..raft.core.entry import Snapshot
-from ..raft.core.errors import StorageCorrupt
 from .directory.formatting import IDENTITY, LOG, SNAPSHOTS, Identity, decode_identity, is_directory
 from .directory.identity import read_identity
 from .disk import Disk, RealDisk

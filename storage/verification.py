@@ -6,8 +6,8 @@ import os
 from pathlib import Path
 from typing import NamedTuple
 
+from ..base.errors import StorageCorrupt
 from ..raft.core.entry import Snapshot
-from ..raft.core.errors import StorageCorrupt
 from .directory.formatting import INSTANCES, SNAPSHOTS, Identity, is_directory, refuse_unfinished
 from .directory.identity import read_boot, read_identity
 from .disk import Disk, RealDisk

@@ -17,7 +17,7 @@ import hypothesis
 import pytest
 import structlog
 
-from fencepost.raft.logs import redirect
+from fencepost.base.logs import redirect
 
 ROOT = Path(__file__).resolve().parent.parent
 

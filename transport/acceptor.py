@@ -13,8 +13,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from ..raft.core.errors import Busy, ConfigurationError, FencepostError, Outcome
-from ..raft.forks import withhold
+from ..base.errors import Busy, ConfigurationError, FencepostError, Outcome
+from ..base.forks import withhold
 from .address import Resolver, ThreadResolver, describe_failure, format_address, parse_address
 from .descriptors import ceiling, open_files_limit
 from .ratelimit import RateLimitedLog

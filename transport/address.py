@@ -16,7 +16,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Protocol
 
-from ..raft.core.errors import ConfigurationError, FencepostError
+from ..base.errors import ConfigurationError, FencepostError
 
 
 def parse_address(text: str) -> tuple[str, int]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from ..raft.backoff import backoff
+from ..base.backoff import backoff
 from ..raft.ports import Randomness
 
 

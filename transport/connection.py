@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, cast
 
-from ..raft.core.errors import FrameInvalid
+from ..base.errors import FrameInvalid
 from .address import format_address
 from .wire.codec import FrameType, decode_body, encode_ping, encode_pong
 from .wire.framing import BODY_BYTES_MAX, TRUNCATED, FrameDecoder

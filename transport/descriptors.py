@@ -10,7 +10,7 @@ import resource
 import sys
 from contextlib import suppress
 
-from ..raft.logs import get_logger
+from ..base.logs import get_logger
 
 RESERVED = {"peer": 64, "http": 96, "client": 128}
 """How many file descriptors each type of port leaves free, in addition to those reserved for resources.

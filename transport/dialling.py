@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from ..raft.core.errors import FencepostError, FrameInvalid, TransportError
-from ..raft.forks import withhold
+from ..base.errors import FencepostError, FrameInvalid, TransportError
+from ..base.forks import withhold
 from .address import Resolver, format_address, parse_address
 from .connection import FramedConnection
 from .tls.credentials import Credentials

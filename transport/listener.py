@@ -9,10 +9,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from ..raft.core.errors import CommandInvalid, FencepostError, FrameInvalid
-from ..raft.ports import Answer, AnswerStatus, ProposeRequest, RequestHandler, SubmitRequest
-from ..raft.ports.clients import COMMIT_NOTICE
-from ..raft.principal import ANONYMOUS, Certificate, Principal, Unauthenticated
+from ..base.errors import CommandInvalid, FencepostError, FrameInvalid
+from ..base.principal import ANONYMOUS, Certificate, Principal, Unauthenticated
+from ..outbox.requests import COMMIT_NOTICE, Answer, AnswerStatus, ProposeRequest, RequestHandler, SubmitRequest
 from .address import dialable
 from .server import AcceptedConnection, Port
 from .tls.node import NodeTls
@@ -40,7 +39,7 @@ _CALL = int(FrameType.CALL)
 
 
 class Gate(Protocol):
-    """What the client port needs of :class:`fencepost.raft.node.access.gate.Gate`."""
+    """What the client port needs of :class:`fencepost.api.access.gate.Gate`."""
 
     def authenticate(
         self, certificate: Certificate | None, token: str, on_behalf_of: Certificate | None
@@ -52,7 +51,7 @@ class Gate(Protocol):
 
 
 class ClientConnection(AcceptedConnection):
-    """One client, as the node sees it (:class:`fencepost.raft.ports.Connection`)."""
+    """One client, as the node sees it (:class:`fencepost.outbox.requests.Connection`)."""
 
     def __init__(self, listener: ClientListener) -> None:
         super().__init__(listener)

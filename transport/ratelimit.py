@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from ..raft.logs import get_logger
+from ..base.logs import get_logger
 
 _INTERVAL_S = 10.0
 

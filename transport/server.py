@@ -7,8 +7,8 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-from ..raft.core.errors import Busy, FencepostError, FrameInvalid, TlsFailed
-from ..raft.principal import Certificate
+from ..base.errors import Busy, FencepostError, FrameInvalid, TlsFailed
+from ..base.principal import Certificate
 from .acceptor import Acceptor
 from .address import Resolver
 from .connection import FramedConnection

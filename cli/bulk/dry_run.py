@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ...raft.core.errors import OperationIdReused
-from ...raft.outbox.codec import Command, digest
-from ...raft.ports import Answer, AnswerStatus, Wait
+from ...base.errors import OperationIdReused
+from ...outbox.requests import Answer, AnswerStatus, Wait
+from ...outbox.state.codec import Command, digest
 
 
 class DryRun:

@@ -10,8 +10,8 @@ from collections.abc import Generator, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import IO
 
-from ...raft.core.errors import CommandInvalid
-from ...raft.values import dumps, shown
+from ...base.errors import CommandInvalid
+from ...base.values import dumps, shown
 from ..input_files import RECORD_CHARACTERS_MAX, TOO_LONG, text_chunks
 from .sums import CsvRow, without_sums
 
@@ -24,7 +24,7 @@ _ARRAY = re.compile(r"\s*\[(\s*[{\]]|[ \t]*([\r\n]|\Z))")
 _INDENTED = re.compile(r'\s*\{[ \t]*[\r\n]\s*"')
 _UNDECIDED = re.compile(r"\s*+[{[]?\s*+")
 _SEPARATORS = re.compile(r"[\s,]*")
-# This decoder only finds where a JSON element ends. The element is then parsed exactly by raft.values.
+# This decoder only finds where a JSON element ends. The element is then parsed exactly by base.values.
 _SCANNER = json.JSONDecoder(parse_float=str, parse_int=str)
 
 

@@ -19,12 +19,12 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from ...raft.api.commands import CommandDetail
-from ...raft.core.command_state import CommandState
-from ...raft.core.errors import ConfigurationError, NotFound, OutcomeUnknown
-from ...raft.fsync import fsync
-from ...raft.outbox.codec import Command, digest, digest_fields
-from ...raft.principal import PermissionDenied
+from ...api.commands import CommandDetail
+from ...base.errors import ConfigurationError, NotFound, OutcomeUnknown
+from ...base.fsync import fsync
+from ...base.principal import PermissionDenied
+from ...outbox.state.codec import Command, digest, digest_fields
+from ...outbox.state.command_state import CommandState
 from ...transport.client.api import Client
 
 _HEAD = {"fencepost": "bulk-journal", "version": 1}

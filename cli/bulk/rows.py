@@ -8,9 +8,9 @@ from collections.abc import AsyncGenerator, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from ...raft.core.errors import CommandInvalid, FencepostError
-from ...raft.outbox.codec import Command, check_command, with_metadata, with_trace
-from ...raft.values import encode, shown
+from ...base.errors import CommandInvalid, FencepostError
+from ...base.values import encode, shown
+from ...outbox.state.codec import Command, check_command, with_metadata, with_trace
 from ..payload import parse_json
 from .formats import Record
 

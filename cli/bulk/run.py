@@ -14,11 +14,11 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
 
-from ...raft.core import errors
-from ...raft.core.errors import CommandFailed, FencepostError, Outcome
-from ...raft.outbox.codec import Command
-from ...raft.outbox.record import TERMINAL
-from ...raft.ports import Wait
+from ...base import errors
+from ...base.errors import CommandFailed, FencepostError, Outcome
+from ...outbox.requests import Wait
+from ...outbox.state.codec import Command
+from ...outbox.state.record import TERMINAL
 from ..payload import ReplayingRounded
 from .dry_run import DryRun
 from .journal import Journal, Unconfirmed

@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator
 from contextlib import ExitStack, nullcontext
 from typing import Any
 
-from ...raft.core.errors import FencepostError
-from ...raft.outbox.codec import Command, check_command
-from ...raft.ports import Wait
+from ...base.errors import FencepostError
+from ...outbox.requests import Wait
+from ...outbox.state.codec import Command, check_command
 from ...transport.client.api import Client
 from ..app import Session, run_async
 from ..input_files import open_source

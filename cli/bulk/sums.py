@@ -7,8 +7,8 @@ import re
 import unicodedata
 from collections.abc import Iterator
 
-from ...raft.core.errors import CommandInvalid
-from ...raft.values import shown
+from ...base.errors import CommandInvalid
+from ...base.values import shown
 
 Cells = dict[str, str]
 CsvRow = tuple[int, Cells | CommandInvalid]

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import click
 
-from ...raft.core.errors import CommandInvalid
-from ...raft.principal import PEER, parse_roles
-from ...raft.settings import parse_name
+from ...base.errors import CommandInvalid
+from ...base.principal import PEER, parse_roles
+from ...base.settings import parse_name
 from ...runtime.cluster_files import TLS_FOLDER, write_new
 from ..app import PATH, Session, UsageProblem, subcommand
 from ..output import Column, Columns

@@ -7,11 +7,11 @@ from typing import Any
 
 import click
 
-from ...raft.api.members import Member
-from ...raft.api.resources import GetFences
-from ...raft.api.status import GetStatus
-from ...raft.core.errors import CheckFailed, FencepostError, NotFound
-from ...raft.effects.status import HealthState
+from ...api.members import Member
+from ...api.resources import GetFences
+from ...api.status import GetStatus
+from ...base.errors import CheckFailed, FencepostError, NotFound
+from ...outbox.status import HealthState
 from ..app import Session, subcommand
 from ..output import token_text
 from . import health_notes

@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from ...raft.settings import parse_address, parse_name, read_file_text
+from ...base.settings import parse_address, parse_name, read_file_text
 from ...runtime.cluster_files import (
     ADMIN,
     CLIENT_PORT_OFFSET,

@@ -6,9 +6,9 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
-from ...raft.api.method import R
-from ...raft.api.status import Check, GetStatus, Status, resource_check
-from ...raft.core.errors import Busy, FencepostError, NoEndpoint, NoLeader, TlsFailed
+from ...api.method import R
+from ...api.status import Check, GetStatus, Status, resource_check
+from ...base.errors import Busy, FencepostError, NoEndpoint, NoLeader, TlsFailed
 from ...transport.client.api import Client
 
 STATUS_TIMEOUT_S = 2.0

@@ -10,13 +10,13 @@ from typing import Any
 
 import click
 
-from ...raft.api.commands import CommandDetail, CommandSummary, FollowUpLink, GetCommand, ListCommands, Transition
-from ...raft.api.method import to_wire
-from ...raft.api.sources import FindRows
-from ...raft.core.command_state import CommandState
-from ...raft.core.errors import CheckFailed, CommandFailed, FencepostError, NotFound
-from ...raft.outbox.record import TERMINAL
-from ...raft.values import suggested
+from ...api.commands import CommandDetail, CommandSummary, FollowUpLink, GetCommand, ListCommands, Transition
+from ...api.method import to_wire
+from ...api.sources import FindRows
+from ...base.errors import CheckFailed, CommandFailed, FencepostError, NotFound
+from ...base.values import suggested
+from ...outbox.state.command_state import CommandState
+from ...outbox.state.record import TERMINAL
 from ...transport.client.api import Client
 from ...transport.client.listing import Listing
 from ..app import Session, subcommand

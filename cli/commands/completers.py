@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ...raft.core.errors import FencepostError
+from ...base.errors import FencepostError
 from ..app import session_of
 
 if TYPE_CHECKING:
-    from ...raft.api.status import Status
+    from ...api.status import Status
 
 TIMEOUT_S = 1.0
 
@@ -20,7 +20,7 @@ Completer = Callable[[click.Context, click.Parameter, str], list[str]]
 
 def _from_status(names: Callable[[Status, click.Context], Iterable[str]]) -> Completer:
     def complete(ctx: click.Context, _: click.Parameter, incomplete: str) -> list[str]:
-        from ...raft.api.status import GetStatus
+        from ...api.status import GetStatus
 
         try:
             status = session_of(ctx).run(lambda client: client.ask(GetStatus(), leader=False, timeout_s=TIMEOUT_S))

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import click
 
-from ...raft.api.credentials import CreateToken, ListTokens, RevokeCertificate, RevokeToken
-from ...raft.api.method import to_wire
-from ...raft.core.errors import CommandInvalid
-from ...raft.principal import make_token, parse_roles, parse_serial, token_hash
+from ...api.credentials import CreateToken, ListTokens, RevokeCertificate, RevokeToken
+from ...api.method import to_wire
+from ...base.errors import CommandInvalid
+from ...base.principal import make_token, parse_roles, parse_serial, token_hash
 from ..app import Session, subcommand
 from ..output import Column
 from .cert import find_certificate, folder_option

@@ -13,10 +13,10 @@ from pathlib import Path
 
 import click
 
-from ...raft.core.errors import ConfigurationError, FencepostError
+from ...base.errors import ConfigurationError, FencepostError
+from ...base.forks import handle_signal
+from ...base.settings import parse_address
 from ...raft.core.level import SUPPORTED_LEVEL
-from ...raft.forks import handle_signal
-from ...raft.settings import parse_address
 from ...runtime.cluster_files import CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET, client_address, node_tables
 from ...runtime.config import SECTIONS, NodeConfiguration
 from ...runtime.config_file import load

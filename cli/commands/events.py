@@ -8,9 +8,9 @@ from typing import Any
 
 import click
 
-from ...raft.api.cluster import Activation, Election, Events, GetEvents, NodeEvent
-from ...raft.api.method import to_wire
-from ...raft.core.errors import FencepostError
+from ...api.cluster import Activation, Election, Events, GetEvents, NodeEvent
+from ...api.method import to_wire
+from ...base.errors import FencepostError
 from ..app import Session, subcommand
 from ..output import token_text
 from .cluster_view import STATUS_TIMEOUT_S, reached, require_answer

@@ -6,8 +6,8 @@ import textwrap
 
 import click
 
-from ...raft.core.errors import NotFound
-from ...raft.settings import did_you_mean
+from ...base.errors import NotFound
+from ...base.settings import did_you_mean
 from ..app import Session, subcommand
 from ..explanations import EXPLANATIONS, describe
 

@@ -6,8 +6,8 @@ import time
 
 import click
 
-from ...raft.api.cluster import Leader, StepDown, TransferLeader
-from ...raft.api.status import GetStatus
+from ...api.cluster import Leader, StepDown, TransferLeader
+from ...api.status import GetStatus
 from ..app import Session, subcommand
 from ..output import Column
 from .completers import voter_names

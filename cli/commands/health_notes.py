@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from ...raft.api.status import Status
-from ...raft.effects.status import Health, HealthState
+from ...api.status import Status
+from ...base.values import UNPRINTABLE, suggested
+from ...outbox.status import Health, HealthState
 from ...raft.reports import Pause
-from ...raft.values import UNPRINTABLE, suggested
 from ..output import Renderer
 
 _ERROR_LENGTH_MAX = 300

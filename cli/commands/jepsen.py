@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...raft.core.errors import HistoryInvalid
+from ...base.errors import HistoryInvalid
 from ..app import FencepostCommand, current_session
 from ..output import Column, Renderer
 

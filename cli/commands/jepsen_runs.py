@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...raft.core.units import SECOND
+from ...base.units import SECOND
 from ..app import FencepostCommand, current_session
 from ..output import Column
 

@@ -13,8 +13,8 @@ from typing import Any
 
 import click
 
-from ...raft.core.errors import LeaseLost
-from ...raft.settings import DURATION
+from ...base.errors import LeaseLost
+from ...base.settings import DURATION
 from ..app import Session, Signalled, UsageProblem, subcommand, typed_arguments
 from ..leading.child import Child, NotStarted
 from ..leading.terminal import has_terminal, in_foreground

@@ -10,9 +10,9 @@ from typing import Any
 
 import click
 
-from ...raft.api.log import GetEntries
+from ...api.log import GetEntries
+from ...base.errors import NotFound
 from ...raft.core.entry import Entry
-from ...raft.core.errors import NotFound
 from ...storage.directory.formatting import LOG
 from ...storage.log.recovery import Recovered
 from ...storage.reader import read_log

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 
 import click
 
-from ...raft.api.cluster import TransferLeader
-from ...raft.api.members import (
+from ...api.cluster import TransferLeader
+from ...api.members import (
     AddMember,
     ListMembers,
     Member,
@@ -19,10 +19,10 @@ from ...raft.api.members import (
     PromoteMember,
     RemoveMember,
 )
-from ...raft.api.method import R, Request, to_wire
-from ...raft.core.errors import FencepostError, NotCaughtUp, OutcomeUnknown
+from ...api.method import R, Request, to_wire
+from ...base.errors import FencepostError, NotCaughtUp, OutcomeUnknown
+from ...base.settings import parse_address, parse_name
 from ...raft.reports import Consistency
-from ...raft.settings import parse_address, parse_name
 from ...transport.address import is_wildcard
 from ...transport.client.api import Client
 from ..app import Session, UsageProblem, confirm, current_session, dry_run_option, subcommand, yes_option

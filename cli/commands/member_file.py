@@ -11,8 +11,8 @@ from pathlib import Path
 
 import click
 
-from ...raft.core.errors import ConfigurationError
-from ...raft.settings import parse_address, read_file_text
+from ...base.errors import ConfigurationError
+from ...base.settings import parse_address, read_file_text
 from ...runtime.cluster_files import (
     CLIENT_PORT_OFFSET,
     client_address,

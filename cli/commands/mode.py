@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import click
 
-from ...raft.api.resources import ResourceMode, SetMode
-from ...raft.settings import PAUSE, format_duration
+from ...api.resources import ResourceMode, SetMode
+from ...base.settings import PAUSE, format_duration
 from ..app import Session, subcommand
 from ..output import Column
 from .completers import resource_names

@@ -10,8 +10,8 @@ from typing import Any
 
 import click
 
-from ...raft.core.errors import StorageError
-from ...raft.settings import format_duration
+from ...base.errors import StorageError
+from ...base.settings import format_duration
 from ...runtime.config import NodeConfiguration, definitions_digest
 from ...runtime.config_file import invalid, load
 from ...runtime.definitions import check_definitions

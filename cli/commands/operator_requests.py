@@ -8,8 +8,7 @@ from typing import Any
 
 import click
 
-from ...raft import values
-from ...raft.api.commands import (
+from ...api.commands import (
     CancelCommand,
     CommandSummary,
     DiscardCommand,
@@ -18,7 +17,8 @@ from ...raft.api.commands import (
     ResolveCommand,
     RetryCommand,
 )
-from ...raft.core.errors import CommandInvalid, OutcomeUnknown, WrongState
+from ...base import values
+from ...base.errors import CommandInvalid, OutcomeUnknown, WrongState
 from ..app import Session, UsageProblem, confirm, dry_run_option, subcommand, yes_option
 from ..output import PARTLY_COMMITTED
 from .command import filter_options, find_commands, list_columns

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from ...raft.settings import DURATION, Kind
+from ...base.settings import DURATION, Kind
 from ..app import PATH
 
 

@@ -10,8 +10,8 @@ from typing import Any
 
 import click
 
-from ...raft.api.members import Membership
-from ...raft.api.method import to_wire
+from ...api.members import Membership
+from ...api.method import to_wire
 from ...raft.core.configuration import Configuration
 from ...storage.backup.forced_recovery import RecoveryPlan, force_recovery, preview_recovery, recovered_configuration
 from ...storage.directory.formatting import IDENTITY

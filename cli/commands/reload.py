@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ...raft.api.method import to_wire
-from ...raft.api.reload import Reloaded
-from ...raft.api.status import GetStatus
-from ...raft.core.errors import ConfigurationError, FencepostError, NoEndpoint, NotFound
+from ...api.method import to_wire
+from ...api.reload import Reloaded
+from ...api.status import GetStatus
+from ...base.errors import ConfigurationError, FencepostError, NoEndpoint, NotFound
 from ..app import Session, dry_run_option, subcommand
 
 if TYPE_CHECKING:

@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from ...raft.api.commands import CommandRequest, CommandSummary
-from ...raft.api.method import to_wire
-from ...raft.core.errors import FencepostError, NotFound, Outcome, WrongState
+from ...api.commands import CommandRequest, CommandSummary
+from ...api.method import to_wire
+from ...base.errors import FencepostError, NotFound, Outcome, WrongState
 from ...transport.client.api import Client
 
 CONCURRENT_LANES = 16

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import click
 
-from ...raft.api.method import to_wire
-from ...raft.api.resources import ClaimResource, GetFences, PauseResource, ReleaseResource, ResumeResource
-from ...raft.api.status import GetStatus
-from ...raft.effects.status import Paused
+from ...api.method import to_wire
+from ...api.resources import ClaimResource, GetFences, PauseResource, ReleaseResource, ResumeResource
+from ...api.status import GetStatus
+from ...outbox.status import Paused
 from ..app import Session, confirm, dry_run_option, subcommand, yes_option
 from ..output import Column
 from . import health_notes

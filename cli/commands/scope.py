@@ -6,9 +6,9 @@ import asyncio
 
 import click
 
-from ...raft.api.method import to_wire
-from ...raft.api.scopes import GetScope, ListScopes, ResignScope, Scope, WatchScope
-from ...raft.core.errors import FencepostError, Outcome, WrongState
+from ...api.method import to_wire
+from ...api.scopes import GetScope, ListScopes, ResignScope, Scope, WatchScope
+from ...base.errors import FencepostError, Outcome, WrongState
 from ...runtime.guards import scripts
 from ...transport.client.api import Client
 from ..app import Session, dry_run_option, subcommand

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import click
 
-from ...raft.core.errors import ConfigurationError
-from ...raft.settings import did_you_mean
+from ...base.errors import ConfigurationError
+from ...base.settings import did_you_mean
 from ...runtime.config_file import load
 from ...runtime.sources.settings import SourceSettings, as_source
 from ...runtime.sources.table import Location

@@ -8,9 +8,9 @@ from typing import Any
 
 import click
 
-from ...raft.api.cluster import Election
-from ...raft.api.status import Outbox, Status
-from ...raft.core.errors import FencepostError
+from ...api.cluster import Election
+from ...api.status import Outbox, Status
+from ...base.errors import FencepostError
 from ..app import Session, subcommand
 from ..output import Column, Renderer, retention_text
 from . import health_notes

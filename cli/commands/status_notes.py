@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
-from ...raft.api.cluster import Election
-from ...raft.api.method import to_wire
-from ...raft.api.status import SourceStatus, Status
-from ...raft.effects.status import BlockedLane, ResourceStatus
-from ...raft.settings import format_duration
-from ...raft.values import suggested
+from ...api.cluster import Election
+from ...api.method import to_wire
+from ...api.status import SourceStatus, Status
+from ...base.settings import format_duration
+from ...base.values import suggested
+from ...outbox.status import BlockedLane, ResourceStatus
 from ..output import Column, Renderer, retention_text
 from .cluster_view import Answers, best_informed, members_in, reached
 

@@ -7,11 +7,11 @@ from typing import Any
 
 import click
 
-from ...raft.api.commands import GetCommand
-from ...raft.core.errors import CommandFailed, FencepostError, OutcomeUnknown
-from ...raft.outbox.codec import Command, check_command, with_metadata, with_trace
-from ...raft.ports import Answer, Wait
-from ...raft.values import encode, json_or_text, suggested
+from ...api.commands import GetCommand
+from ...base.errors import CommandFailed, FencepostError, OutcomeUnknown
+from ...base.values import encode, json_or_text, suggested
+from ...outbox.requests import Answer, Wait
+from ...outbox.state.codec import Command, check_command, with_metadata, with_trace
 from ...runtime.operation_ids import new_operation_id
 from ...transport.client.api import Client
 from ..app import PATH, Session, UsageProblem, run_async, subcommand

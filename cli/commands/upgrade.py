@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 import click
 
-from ...raft.api.cluster import UpgradeCluster
-from ...raft.api.method import R, Request, to_wire
-from ...raft.api.status import GetStatus, Status
-from ...raft.core.errors import NotFound
+from ...api.cluster import UpgradeCluster
+from ...api.method import R, Request, to_wire
+from ...api.status import GetStatus, Status
+from ...base.errors import NotFound
 from ...raft.core.level import FIRST_VERSIONS, LevelTooLow
 from ..app import Session, at_terminal, confirm, subcommand
 

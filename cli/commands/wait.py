@@ -8,12 +8,12 @@ from collections.abc import Awaitable, Callable
 
 import click
 
-from ...raft.api.commands import GetCommand
-from ...raft.api.status import GetStatus
-from ...raft.core.command_state import CommandState
-from ...raft.core.errors import CheckFailed, FencepostError, NotFound, TlsFailed
-from ...raft.outbox.record import TERMINAL
-from ...raft.settings import did_you_mean
+from ...api.commands import GetCommand
+from ...api.status import GetStatus
+from ...base.errors import CheckFailed, FencepostError, NotFound, TlsFailed
+from ...base.settings import did_you_mean
+from ...outbox.state.command_state import CommandState
+from ...outbox.state.record import TERMINAL
 from ...transport.client.api import Client
 from ..app import Session, UsageProblem, subcommand
 from .cluster_view import STATUS_TIMEOUT_S, best_informed, part_of, reached, require_leader, statuses

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from ...raft.settings import parse_address
+from ...base.settings import parse_address
 from ...runtime.telemetry import exporting_spans
 from ..app import Session, run_async, start_wait, subcommand
 

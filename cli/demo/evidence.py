@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+from ...base.errors import CheckFailed
 from ...jepsen.cluster.local import read_log_lines
+from ...outbox.state.machine import OutboxMachine
 from ...raft.core.entry import Entry, EntryKind
-from ...raft.core.errors import CheckFailed
-from ...raft.outbox.machine import OutboxMachine
 from ...resources.common.audit import read_ledger
 from ...resources.common.ledger import Ledger
 from ...storage.log.recovery import Recovered

@@ -11,9 +11,9 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
+from ...api.scopes import GetScope
 from ...jepsen.cluster.local import node_command, read_log_lines, until
-from ...raft.api.scopes import GetScope
-from ...raft.coordination.token import ScopeToken
+from ...leases.state.token import ScopeToken
 from .proof import Finding
 from .stage import Stage
 from .worker import SCHEMA, SCOPE, TTL_S

@@ -9,10 +9,10 @@ import time
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ...base import values
+from ...base.errors import FencepostError
 from ...jepsen.cluster.local import until
-from ...raft import values
-from ...raft.core.errors import FencepostError
-from ...raft.outbox.codec import Command
+from ...outbox.state.codec import Command
 from ...transport.client.api import Client
 
 RESOURCE = "ledger"

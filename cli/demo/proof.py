@@ -6,11 +6,11 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from ...base.token import FencingToken
 from ...jepsen.cluster.audit import audit
 from ...jepsen.cluster.logs import committed_entries
-from ...raft.core.command_state import CommandState
-from ...raft.core.token import FencingToken
-from ...raft.outbox.machine import OutboxMachine
+from ...outbox.state.command_state import CommandState
+from ...outbox.state.machine import OutboxMachine
 from ...resources.common.audit import check_ledger
 from .evidence import Evidence, replay
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
-from ...raft.core.errors import CheckFailed, ConfigurationError
+from ...base.errors import CheckFailed, ConfigurationError
 from ..output import Renderer
 from .narrator import Narrator
 from .scenarios import SCENARIOS

@@ -6,9 +6,9 @@ import random
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
+from ...api.status import Status
+from ...base.errors import CheckFailed
 from ...jepsen.cluster.local import until
-from ...raft.api.status import Status
-from ...raft.core.errors import CheckFailed
 from ..output import token_text
 from . import paused_holder
 from .evidence import Evidence

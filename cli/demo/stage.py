@@ -12,11 +12,11 @@ from rich.padding import Padding
 from rich.progress_bar import ProgressBar
 from rich.table import Table
 
+from ...api.commands import CommandDetail, GetCommand
+from ...api.status import GetStatus, Status
+from ...base.errors import FencepostError
 from ...jepsen.cluster.local import QUESTION_TIMEOUT_S, LocalCluster, until
 from ...jepsen.cluster.network import LocalNetwork
-from ...raft.api.commands import CommandDetail, GetCommand
-from ...raft.api.status import GetStatus, Status
-from ...raft.core.errors import FencepostError
 from ...raft.reports import Consistency
 from ...resources.common.audit import read_ledger
 from ...resources.common.ledger import Refusal

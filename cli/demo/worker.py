@@ -9,7 +9,7 @@ import sqlite3
 import threading
 from contextlib import closing, suppress
 
-from ...raft.core.errors import LeaseLost, StaleLeader
+from ...base.errors import LeaseLost, StaleLeader
 from ...runtime.guards.drivers import guard
 from ...transport.client.sync import SyncClient
 

@@ -18,7 +18,7 @@ import sys
 from collections.abc import Sequence
 from typing import IO, TYPE_CHECKING
 
-from ...raft.core.errors import FencepostError, LeaseLost
+from ...base.errors import FencepostError, LeaseLost
 from ...resources.common.environment import inherited_environment
 from ...runtime.guards.tokens import VARIABLES, token_fields
 from . import watchdog

@@ -13,8 +13,8 @@ from math import isinf
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
-from ...raft.core.errors import HistoryInvalid
-from ...raft.core.token import FencingToken
+from ...base.errors import HistoryInvalid
+from ...base.token import FencingToken
 from .models.append import Append
 from .models.fenced import Fenced
 from .models.model import Model

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from ...raft.core.errors import HistoryInvalid
+from ...base.errors import HistoryInvalid
 from .explanation import Explanation, explain
 from .models.model import Model
 from .operation import Operation, describe

@@ -7,7 +7,7 @@ from enum import StrEnum
 from math import inf
 from typing import NamedTuple
 
-from ...raft.core.token import FencingToken
+from ...base.token import FencingToken
 
 
 class Status(StrEnum):

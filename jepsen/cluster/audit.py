@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 
-from ...raft.core.command_state import CommandState
-from ...raft.outbox.record import CommandRecord
+from ...outbox.state.command_state import CommandState
+from ...outbox.state.record import CommandRecord
 from ...resources.common.ledger import AcceptedOperation, Ledger
 
 

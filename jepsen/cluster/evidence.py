@@ -11,11 +11,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ...raft import values
+from ...base import values
+from ...base.token import FencingToken
+from ...outbox.resource import Guarantee
+from ...outbox.state.codec import Command
 from ...raft.core.entry import Entry
-from ...raft.core.token import FencingToken
-from ...raft.outbox.codec import Command
-from ...raft.ports import Guarantee
 from ...resources.common.audit import read_ledger
 from ...resources.common.ledger import Ledger
 from ...resources.postgres import audit as postgres_audit

@@ -7,11 +7,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, cast
 
-from ...raft.core.command_state import CommandState
-from ...raft.core.token import FencingToken
-from ...raft.outbox.codec import digest
-from ...raft.outbox.record import CommandRecord
-from ...raft.ports import Guarantee
+from ...base.token import FencingToken
+from ...outbox.resource import Guarantee
+from ...outbox.state.codec import digest
+from ...outbox.state.command_state import CommandState
+from ...outbox.state.record import CommandRecord
 from ...resources.common.audit import check_ledger
 from ..invariants.calls import effects_of
 from ..invariants.effects import FirstResult

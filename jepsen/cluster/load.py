@@ -6,8 +6,8 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 
-from ...raft.outbox.codec import Command
-from ...raft.ports import Answer
+from ...outbox.requests import Answer
+from ...outbox.state.codec import Command
 from ...transport.client.api import Client
 
 PASSES_MAX = 5

@@ -24,7 +24,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, TypeVar
 
-from ...raft.core.errors import CheckFailed, ConfigurationError, FencepostError
+from ...base.errors import CheckFailed, ConfigurationError, FencepostError
 from ...raft.core.level import SUPPORTED_LEVEL
 from ...runtime.cluster_files import (
     ADMIN,

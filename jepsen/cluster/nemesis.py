@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from itertools import cycle
 from typing import Any
 
-from ...raft.core.errors import CheckFailed, FencepostError
-from ...raft.core.token import FencingToken
+from ...base.errors import CheckFailed, FencepostError
+from ...base.token import FencingToken
 from ...transport.client.api import Client
 from .evidence import FenceSample, database_fence, file_fence
 from .host import DESCRIPTORS, Host

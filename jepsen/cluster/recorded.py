@@ -12,11 +12,11 @@ from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
 
+from ...base.token import FencingToken
+from ...outbox.resource import AttemptOutcome, AttemptStatus, Guarantee
+from ...outbox.state.codec import Activation, Command, Outcome, OutcomeRow, decode, digest
+from ...outbox.state.transitions import AttemptVerdict
 from ...raft.core.entry import EntryKind
-from ...raft.core.token import FencingToken
-from ...raft.outbox.codec import Activation, Command, Outcome, OutcomeRow, decode, digest
-from ...raft.outbox.transitions import AttemptVerdict
-from ...raft.ports import AttemptOutcome, AttemptStatus, Guarantee
 from ...resources.common.ledger import AcceptedOperation, ClaimRecord, Refusal
 from ..invariants.ledger import Ledger
 from ..invariants.observed import Leadership

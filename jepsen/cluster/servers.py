@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 from typing import Self
 
-from ...raft.core.errors import ConfigurationError
+from ...base.errors import ConfigurationError
 
 TIMEOUT_S = 60.0
 

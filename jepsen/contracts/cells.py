@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from ...raft.ports import Guarantee
+from ...outbox.resource import Guarantee
 from . import faults, fence, interruptions, repeats
 from .stage import ALL, DEDUPED, FENCED, Findings, Setting
 

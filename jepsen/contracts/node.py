@@ -16,9 +16,9 @@ from typing import Any, NamedTuple, cast
 
 import structlog
 
-from ...raft.core.errors import DuplicateGeneration, FencepostError, Outcome, StaleLeader, WrongCluster
-from ...raft.core.token import FencingToken
-from ...raft.ports import Attempt, AttemptStatus, Found, Guarantee, Resource, is_queryable
+from ...base.errors import DuplicateGeneration, FencepostError, Outcome, StaleLeader, WrongCluster
+from ...base.token import FencingToken
+from ...outbox.resource import Attempt, AttemptStatus, Found, Guarantee, Resource, is_queryable
 from ...resources.python.adapter import Handler, PythonEffect, PythonResource
 from .steps import Ended, Stepper
 from .world import ClaimedEffect, NodeHandle, NotShown

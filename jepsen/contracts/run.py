@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 
-from ...raft.core.errors import ConfigurationError
-from ...raft.ports import Guarantee
+from ...base.errors import ConfigurationError
+from ...outbox.resource import Guarantee
 from .cells import CELLS, Cell
 from .node import Node
 from .report import STRONGEST_FIRST, CellReport, Report, Verdict

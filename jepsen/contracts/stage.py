@@ -10,10 +10,10 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import Any
 
-from ...raft import values
-from ...raft.core.token import FencingToken
-from ...raft.outbox.codec import Command, digest
-from ...raft.ports import Attempt, Guarantee
+from ...base import values
+from ...base.token import FencingToken
+from ...outbox.resource import Attempt, Guarantee
+from ...outbox.state.codec import Command, digest
 from .node import RESOURCE, Node, Reply, Status
 from .steps import Files, Stepper
 from .world import NodeHandle, World

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from ...raft.ports import Resource
+from ...outbox.resource import Resource
 from ...resources.python.adapter import ClaimHook, Handler, PythonEffect
 
 

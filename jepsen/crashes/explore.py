@@ -8,8 +8,8 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import NamedTuple
 
+from ...base.errors import FencepostError, StorageError
 from ...raft.core.entry import Entry, EntryKind, HardState
-from ...raft.core.errors import FencepostError, StorageError
 from ...raft.core.events import Persist
 from ..sim.disk import Image, SimDisk
 from ..sim.quiet import logging_to

@@ -12,9 +12,9 @@ from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
+from ...base.errors import FencepostError
+from ...outbox.state.codec import Outcome, decode
 from ...raft.core.entry import Entry, Snapshot
-from ...raft.core.errors import FencepostError
-from ...raft.outbox.codec import Outcome, decode
 from ...resources.common.audit import check_ledger, read_ledger
 from ...storage.directory.identity import DataDirectory
 from ...storage.disk import Disk

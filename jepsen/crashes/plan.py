@@ -13,12 +13,12 @@ from typing import NamedTuple
 
 import google_crc32c
 
+from ...base.token import FencingToken
+from ...outbox.resource import Attempt
+from ...outbox.state.codec import Command, Outcome, OutcomeRow, encode
 from ...raft.core.configuration import Configuration
 from ...raft.core.contents import Contents, Volume, VolumeName, encode_catalog
 from ...raft.core.entry import Entry, EntryKind, HardState, Snapshot
-from ...raft.core.token import FencingToken
-from ...raft.outbox.codec import Command, Outcome, OutcomeRow, encode
-from ...raft.ports import Attempt
 
 CLUSTER_ID, NODE_ID, VOTERS = "crash-states", "n1", ("n1", "n2", "n3")
 RESOURCE, EFFECT = "ledger", "credit"

@@ -13,9 +13,9 @@ from random import Random
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
+from ...base.errors import FencepostError
+from ...base.token import FencingToken
 from ...raft.core.entry import Entry
-from ...raft.core.errors import FencepostError
-from ...raft.core.token import FencingToken
 from ...storage.disk import RealDisk
 from ..sim.disk import Image
 from ..sim.quiet import logging_to

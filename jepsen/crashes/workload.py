@@ -10,9 +10,9 @@ from pathlib import Path
 from queue import SimpleQueue
 from random import Random
 
-from ...raft.core.errors import StorageError
+from ...base.errors import StorageError
+from ...outbox.resource import AttemptStatus
 from ...raft.core.events import Persist
-from ...raft.ports import AttemptStatus
 from ...resources.sqlite.adapter import SqliteResource
 from ...resources.sqlite.connection import SqliteConnection
 from ...resources.sqlite.effect import SqliteEffect

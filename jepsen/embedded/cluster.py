@@ -13,7 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Generic, Self, TypeVar, overload
 
-from ...raft.core.errors import ConfigurationError, NoLeader, NotLeader, OutcomeUnknown, TransferRefused
+from ...base.errors import ConfigurationError, NoLeader, NotLeader, OutcomeUnknown, TransferRefused
 from ...runtime.cluster_files import client_address, node_tables
 from ...runtime.embedding.codec import Codec
 from ...runtime.embedding.envelope import Retention

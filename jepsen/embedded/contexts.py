@@ -5,11 +5,11 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping
 
-from ...raft.core.token import FencingToken
-from ...raft.handlers import EffectContext
-from ...raft.logs import get_logger
-from ...raft.metadata import check_metadata
-from ...raft.times import Duration, seconds
+from ...base.logs import get_logger
+from ...base.metadata import check_metadata
+from ...base.times import Duration, seconds
+from ...base.token import FencingToken
+from ...outbox.handlers import EffectContext
 from ...runtime.operation_ids import new_operation_id
 
 

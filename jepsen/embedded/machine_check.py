@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
+from ...base.errors import ConfigurationError
 from ...raft.core.entry import Entry, EntryKind
-from ...raft.core.errors import ConfigurationError
 from ...raft.node.snapshot_format import decode_snapshot, encode_snapshot
 from ...runtime.embedding.admission import check_methods
 from ...runtime.embedding.codec import Codec, checked, codecs_of

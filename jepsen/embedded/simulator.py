@@ -15,8 +15,8 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any, TypeVar
 
-from ...raft.core.units import MILLISECOND, SECOND
-from ...raft.times import Duration, duration_ns
+from ...base.times import Duration, duration_ns
+from ...base.units import MILLISECOND, SECOND
 from ...runtime.extensions import Platform
 from ..sim.agenda import Agenda, Handle
 from ..sim.clock import SimClock

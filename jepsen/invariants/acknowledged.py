@@ -6,10 +6,10 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from ...raft.core.command_state import CommandState
+from ...outbox.requests import Answer, AnswerStatus, Wait
+from ...outbox.state.command_state import CommandState
+from ...outbox.state.record import FINAL
 from ...raft.core.entry import EntryKind
-from ...raft.outbox.record import FINAL
-from ...raft.ports import Answer, AnswerStatus, Wait
 from ..sim.jobs import Invocation, Kind, Reply
 from .ledger import Ledger
 from .observed import Leadership, ObservedNode

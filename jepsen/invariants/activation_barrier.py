@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from ...base.token import FencingToken
+from ...outbox.state.codec import ACTIVATION, Activation, decode
 from ...raft.core.entry import Entry, EntryKind
 from ...raft.core.events import Role
-from ...raft.core.token import FencingToken
-from ...raft.outbox.codec import ACTIVATION, Activation, decode
 from ..sim.resource import OutsideResource, ResourceCall
 from .ledger import Ledger
 from .observed import ObservedNode

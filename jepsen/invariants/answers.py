@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from ...raft.core.command_state import CommandState
-from ...raft.ports import Answer, AnswerStatus
+from ...outbox.requests import Answer, AnswerStatus
+from ...outbox.state.command_state import CommandState
 from ..sim.jobs import Invocation, Kind, Reply
 from ..sim.resource import OutsideResource, ResourceCall
 from .calls import effects_of, text

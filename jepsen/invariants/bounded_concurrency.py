@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ...raft.core.token import FencingToken
+from ...base.token import FencingToken
 from .observed import ObservedNode
 from .property import Property
 

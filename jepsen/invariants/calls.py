@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from ...raft.ports import AttemptStatus
+from ...outbox.resource import AttemptStatus
 from ..sim.resource import AttemptRecord, ResourceCall
 
 

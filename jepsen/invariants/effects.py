@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from ...raft.core.command_state import CommandState
+from ...outbox.dispatch.policy import OnDead
+from ...outbox.resource import AttemptStatus, Guarantee
+from ...outbox.state.codec import Redrive, decode, digest
+from ...outbox.state.command_state import CommandState
+from ...outbox.state.on_end import is_follow_up_id
+from ...outbox.state.record import TERMINAL, CommandRecord
 from ...raft.core.entry import EntryKind
-from ...raft.core.on_end import is_follow_up_id
-from ...raft.effects.policy import OnDead
-from ...raft.outbox.codec import Redrive, decode, digest
-from ...raft.outbox.record import TERMINAL, CommandRecord
-from ...raft.ports import AttemptStatus, Guarantee
 from ..sim.resource import AttemptRecord, OutsideResource, ResourceCall, payload_digest
 from .calls import effects_of, text
 from .ledger import Ledger

@@ -5,10 +5,10 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING
 
+from ...base.errors import StorageCorrupt
+from ...outbox.resource import Guarantee
+from ...outbox.state.codec import encode
 from ...raft.core.configuration import Configuration
-from ...raft.core.errors import StorageCorrupt
-from ...raft.outbox.codec import encode
-from ...raft.ports import Guarantee
 from ...storage.directory.identity import DataDirectory
 from ...storage.log.store import FileLogStore
 from ...storage.snapshots.store import FileSnapshotStore

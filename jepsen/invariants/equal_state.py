@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from ...outbox.state.invariants import check
 from ...raft.core.entry import Entry
-from ...raft.outbox.invariants import check
 from .ledger import Ledger
 from .observed import ObservedNode
 from .property import Property

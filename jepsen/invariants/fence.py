@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from ...raft.core.errors import DuplicateGeneration, StaleLeader
-from ...raft.core.token import FencingToken
-from ...raft.ports import Guarantee
+from ...base.errors import DuplicateGeneration, StaleLeader
+from ...base.token import FencingToken
+from ...outbox.resource import Guarantee
 from ..sim.resource import OutsideResource, ResourceCall
 from .calls import accepted, text
 from .ledger import Ledger

@@ -9,11 +9,11 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 
+from ...outbox.state.codec import ENQUEUE
+from ...outbox.state.record import CommandRecord
+from ...outbox.state.state import FollowUp
 from ...raft.core.entry import Entry, EntryKind
 from ...raft.core.invariants import Summary
-from ...raft.outbox.codec import ENQUEUE
-from ...raft.outbox.record import CommandRecord
-from ...raft.outbox.state import FollowUp
 from ..sim.resource import OutsideResource, ResourceCall
 from .calls import effects_of, text
 from .ledger import Ledger

@@ -7,9 +7,9 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
+from ...base.errors import StaleLeader
+from ...outbox.resource import AttemptStatus
 from ...raft.core.entry import Entry, EntryKind
-from ...raft.core.errors import StaleLeader
-from ...raft.ports import AttemptStatus
 from ..checkers import Answer, ApplyValue, CasValue, Operation, Status, identity_of
 from ..sim.jobs import Fate, Job, Kind
 from ..sim.memory_resource import MemoryStore

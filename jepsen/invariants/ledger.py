@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
+from ...outbox.state.codec import REDRIVE, SUBMIT, Command, Redrive, decode
 from ...raft.core.configuration import Configuration
 from ...raft.core.entry import Entry, EntryKind
-from ...raft.outbox.codec import REDRIVE, SUBMIT, Command, Redrive, decode
 from .observed import Leadership, ObservedNode
 from .reference import Reference
 

@@ -4,11 +4,11 @@ earlier than every clock.
 
 from __future__ import annotations
 
+from ...base.units import SECOND
 from ...raft.core.entry import EntryKind
 from ...raft.core.events import Persist, Role
 from ...raft.core.invariants import Summary
 from ...raft.core.quorum import quorum_value
-from ...raft.core.units import SECOND
 from ..sim.clock import WALL_CLOCK_NS
 from .ledger import Ledger
 from .observed import ObservedNode

@@ -9,11 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from ...raft.core.command_state import CommandState
-from ...raft.core.entry import Entry, EntryKind
-from ...raft.core.invariants import Summary
-from ...raft.core.token import FencingToken
-from ...raft.outbox.codec import (
+from ...base.token import FencingToken
+from ...outbox.state.codec import (
     Activation,
     Cancel,
     Command,
@@ -28,10 +25,13 @@ from ...raft.outbox.codec import (
     Uncertain,
     decode,
 )
-from ...raft.outbox.operation_id import time_in_id_ns
-from ...raft.outbox.record import FINAL, CommandRecord
-from ...raft.outbox.transitions import AttemptVerdict, Finding
-from ...raft.outbox.uncertainty import LOOKED_AHEAD
+from ...outbox.state.command_state import CommandState
+from ...outbox.state.operation_id import time_in_id_ns
+from ...outbox.state.record import FINAL, CommandRecord
+from ...outbox.state.transitions import AttemptVerdict, Finding
+from ...outbox.state.uncertainty import LOOKED_AHEAD
+from ...raft.core.entry import Entry, EntryKind
+from ...raft.core.invariants import Summary
 from .ledger import Ledger
 from .observed import ObservedNode
 from .property import Property

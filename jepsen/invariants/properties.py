@@ -11,12 +11,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from ...base.token import FencingToken
+from ...outbox.requests import Answer
 from ...raft.core.entry import Entry
 from ...raft.core.events import Actions, Durable, Event, Propose, Receive, Role, Tick
 from ...raft.core.invariants import Summary
 from ...raft.core.messages import AppendEntries, AppendEntriesResponse, ClockQuery, ClockReading, Message, StateDigest
-from ...raft.core.token import FencingToken
-from ...raft.ports import Answer
 from ..sim.jobs import Invocation, Job, Reply
 from ..sim.memory_resource import MemoryStore
 from ..sim.observer import Observer

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from ...base.token import FencingToken
+from ...outbox.requests import Answer
 from ...raft.core.entry import Entry, Snapshot
 from ...raft.core.events import Actions, Event, Persist
 from ...raft.core.invariants import Summary
 from ...raft.core.messages import Message
-from ...raft.core.token import FencingToken
-from ...raft.ports import Answer
 from ..sim.violation import Violation
 
 if TYPE_CHECKING:

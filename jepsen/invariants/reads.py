@@ -4,9 +4,9 @@ write (thesis section 6.4).
 
 from __future__ import annotations
 
+from ...outbox.requests import Answer
 from ...raft.core.events import Actions, Event, Read, ReadReady, Role
 from ...raft.core.invariants import Summary
-from ...raft.ports import Answer
 from ..sim.jobs import Invocation, Kind, Reply
 from .ledger import Ledger
 from .observed import ObservedNode

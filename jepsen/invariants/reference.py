@@ -9,8 +9,8 @@ from __future__ import annotations
 import hashlib
 from typing import TYPE_CHECKING, Any
 
+from ...outbox.state.machine import OutboxMachine
 from ...raft.node.apply.machines import Applier
-from ...raft.outbox.machine import OutboxMachine
 from ...runtime.machines import state_machines
 from ..sim.registers import Registers
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from ...base.token import FencingToken
+from ...outbox.state.codec import CANCEL
 from ...raft.core.entry import Entry
-from ...raft.core.token import FencingToken
-from ...raft.outbox.codec import CANCEL
 from ..sim.resource import OutsideResource, ResourceCall
 from .calls import effects_of, text
 from .ledger import Ledger, is_outbox

@@ -6,13 +6,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from ...raft.coordination.codec import Revoke, decode
-from ...raft.coordination.machine import Changed
-from ...raft.coordination.protocol import LeaseStatus, lease_key, session_hash
-from ...raft.coordination.state import Lease
-from ...raft.coordination.token import ScopeToken
+from ...base.units import MILLISECOND
+from ...leases.state.codec import Revoke, decode
+from ...leases.state.machine import Changed
+from ...leases.state.protocol import LeaseStatus, lease_key, session_hash
+from ...leases.state.state import Lease
+from ...leases.state.token import ScopeToken
 from ...raft.core.entry import Entry
-from ...raft.core.units import MILLISECOND
 from ...transport.client.holder import Leader
 from ...transport.client.lease import DRIFT, LeaseState
 from ..sim.holders import Exchange

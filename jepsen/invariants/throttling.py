@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from ...base.token import FencingToken
+from ...base.units import SECOND
 from ...raft.core.entry import Entry
-from ...raft.core.token import FencingToken
-from ...raft.core.units import SECOND
 from ..sim.resource import OutsideResource
 from .ledger import Ledger
 from .observed import ObservedNode

@@ -11,12 +11,12 @@ from collections.abc import Iterator
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
-from ...raft.core.command_state import CommandState
+from ...base.units import MILLISECOND, SECOND
+from ...outbox.dispatch.calls.batch import attempt_of
+from ...outbox.dispatch.policy import OnDead
+from ...outbox.state.command_state import CommandState
+from ...outbox.state.record import CommandRecord
 from ...raft.core.level import SUPPORTED_LEVEL
-from ...raft.core.units import MILLISECOND, SECOND
-from ...raft.effects.batch import attempt_of
-from ...raft.effects.policy import OnDead
-from ...raft.outbox.record import CommandRecord
 from ..sim.resource import OutsideResource, ResourceCall, ResourceSpec
 from .ledger import Ledger
 from .property import Property

@@ -6,11 +6,11 @@ import asyncio
 from collections import Counter
 from contextlib import suppress
 
-from ...raft.api.cluster import UpgradeCluster
-from ...raft.coordination.token import ScopeToken
-from ...raft.core.errors import FencepostError, LeaseLost, Outcome, StaleLeader
+from ...api.cluster import UpgradeCluster
+from ...base.errors import FencepostError, LeaseLost, Outcome, StaleLeader
+from ...base.units import SECOND
+from ...leases.state.token import ScopeToken
 from ...raft.core.level import LevelTooLow
-from ...raft.core.units import SECOND
 from ...runtime.guards.tokens import check_scope
 from ...storage.backup.forced_recovery import force_recovery, recovered_configuration
 from ...transport.client.holder import Leader

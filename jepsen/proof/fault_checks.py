@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ...raft.core.errors import AcknowledgedLost
-from ...raft.outbox.record import TERMINAL
-from ...raft.ports import Answer, AnswerStatus, Wait
+from ...base.errors import AcknowledgedLost
+from ...outbox.requests import Answer, AnswerStatus, Wait
+from ...outbox.state.record import TERMINAL
 from ..invariants import PropertyViolated
 from ..sim.jobs import Invocation, Kind, Reply
 from ..sim.observer import Observer

@@ -10,12 +10,12 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from ...raft.core.backlog_limits import Limits
-from ...raft.core.command_state import CommandState
+from ...base.units import MILLISECOND, SECOND
+from ...outbox.dispatch.policy import OnDead
+from ...outbox.state.backlog_limits import Limits
+from ...outbox.state.command_state import CommandState
+from ...outbox.state.record import TERMINAL
 from ...raft.core.level import SUPPORTED_LEVEL
-from ...raft.core.units import MILLISECOND, SECOND
-from ...raft.effects.policy import OnDead
-from ...raft.outbox.record import TERMINAL
 from ..sim.clients import Client
 from ..sim.decisions import Decisions
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
+from ...base.units import MILLISECOND, SECOND
 from ...raft.core.configuration import Change, ChangeKind, Configuration
 from ...raft.core.events import Transition
-from ...raft.core.units import MILLISECOND, SECOND
 from ..sim.node import peer_address
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ import json
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
-from ...raft.core.units import SECOND
+from ...base.units import SECOND
 
 Parameters = Mapping[str, int | float | str]
 """The parameters of one fault. Names ending in ``_ns`` are nanoseconds."""

@@ -9,7 +9,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from ...raft.core.units import SECOND
+from ...base.units import SECOND
 from .coverage import Coverage
 from .faults import KINDS
 from .initial_states import INITIAL_STATES

@@ -8,8 +8,9 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from ...raft.core.units import MILLISECOND, SECOND
-from ...raft.ports import Guarantee, Wait
+from ...base.units import MILLISECOND, SECOND
+from ...outbox.requests import Wait
+from ...outbox.resource import Guarantee
 from ..invariants import final_scan
 from ..sim.jobs import Kind
 from ..sim.load import Load, LoadSettings

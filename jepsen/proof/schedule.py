@@ -10,8 +10,8 @@ from random import Random
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
+from ...base.units import MILLISECOND, SECOND
 from ...raft.core.level import SUPPORTED_LEVEL
-from ...raft.core.units import MILLISECOND, SECOND
 from ..sim.streams import stream
 from .faults import KINDS
 from .faults.kind import log_uniform

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from ...raft.core.units import SECOND
+from ...base.units import SECOND
 from .plan import Plan
 
 NODES_MIN = 3

@@ -8,9 +8,9 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any
 
+from ...base.units import MILLISECOND, SECOND
+from ...outbox.requests import Wait
 from ...raft.core.events import Role, RoleChange
-from ...raft.core.units import MILLISECOND, SECOND
-from ...raft.ports import Wait
 from ..invariants import DiskFate, Properties, all_properties
 from ..invariants.waiting import BoundedWait
 from ..sim.clients import Client

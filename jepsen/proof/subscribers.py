@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 
-from ...raft.core.errors import FencepostError, NotFound
-from ...raft.core.units import SECOND
+from ...base.errors import FencepostError, NotFound
+from ...base.units import SECOND
 from ...runtime.connection import LocalConnection
 from ...runtime.embedding.following import follow
 from ...runtime.embedding.watch import Watch

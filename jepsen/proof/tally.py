@@ -8,11 +8,11 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
+from ...base.token import FencingToken
 from ...raft.core.entry import Entry, Snapshot
 from ...raft.core.events import Accepted, Actions, ChangeConfiguration, EntriesRead, Event, Persist, Role
 from ...raft.core.invariants import Summary
 from ...raft.core.messages import AppendEntries
-from ...raft.core.token import FencingToken
 from ..invariants.ledger import Ledger
 from ..invariants.observed import ObservedNode
 from ..invariants.property import Property

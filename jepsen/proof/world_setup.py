@@ -6,15 +6,15 @@ import hashlib
 from collections.abc import Callable
 from dataclasses import replace
 
-from ...raft.core.backlog_limits import Limits
+from ...base.units import MILLISECOND, SECOND
+from ...outbox.dispatch.policy import ActivationPolicy, DispatchPolicy, OnDead, RetryPolicy
+from ...outbox.handlers import Permanent, Retryable
+from ...outbox.resource import Attempt, Guarantee
+from ...outbox.state.backlog_limits import Limits
+from ...outbox.state.codec import Retention
+from ...outbox.state.on_end import OnEnd, OnEndByEffect
 from ...raft.core.level import SUPPORTED_LEVEL
-from ...raft.core.on_end import OnEnd, OnEndByEffect
 from ...raft.core.options import Options
-from ...raft.core.units import MILLISECOND, SECOND
-from ...raft.effects.policy import ActivationPolicy, DispatchPolicy, OnDead, RetryPolicy
-from ...raft.handlers import Permanent, Retryable
-from ...raft.outbox.codec import Retention
-from ...raft.ports import Attempt, Guarantee
 from ..sim.application import Application
 from ..sim.resource import ResourceSpec
 from ..sim.settings import DiskSettings, NetworkSettings, ResourceSettings

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from random import Random
 
-from ...raft.core.errors import FrameInvalid
+from ...base.errors import FrameInvalid
 from ...raft.core.messages import Message
 from ...transport.wire.codec import decode_body, encode_message
 from ...transport.wire.framing import BODY_BYTES_MAX, FrameDecoder

@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from ...raft.backoff import backoff
-from ...raft.core.command_state import CommandState
-from ...raft.core.errors import FencepostError, NotLeader, OutcomeUnknown
-from ...raft.core.errors import Outcome as OutcomeOf
-from ...raft.core.units import MILLISECOND, SECOND
-from ...raft.outbox.codec import Command, encode
-from ...raft.ports import Answer, AnswerStatus, ProposeRequest, SubmitRequest, Wait
+from ...base.backoff import backoff
+from ...base.errors import FencepostError, NotLeader, OutcomeUnknown
+from ...base.errors import Outcome as OutcomeOf
+from ...base.units import MILLISECOND, SECOND
+from ...outbox.requests import Answer, AnswerStatus, ProposeRequest, SubmitRequest, Wait
+from ...outbox.state.codec import Command, encode
+from ...outbox.state.command_state import CommandState
 from ...transport.client.uncertainty import after_unknown
 from ...transport.wire.codec import ErrorBody, error_of
 from .jobs import Fate, Invocation, Job, Kind, Reply

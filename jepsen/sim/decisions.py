@@ -10,11 +10,11 @@ from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
-from ...raft.core.command_state import CommandState
-from ...raft.core.errors import StorageError
-from ...raft.core.units import SECOND
-from ...raft.outbox.listing import Filter, scan
-from ...raft.outbox.record import FINAL, CommandRecord
+from ...base.errors import StorageError
+from ...base.units import SECOND
+from ...outbox.state.command_state import CommandState
+from ...outbox.state.listing import Filter, scan
+from ...outbox.state.record import FINAL, CommandRecord
 from .clients import Client
 from .streams import stream
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING
 
-from ...raft.core.errors import FencepostError
+from ...base.errors import FencepostError
 from ...transport.wire.codec import Hello, Welcome
 from .link import Link
 

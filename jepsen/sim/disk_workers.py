@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from ...raft.core.errors import StorageError
+from ...base.errors import StorageError
 from ...raft.core.events import Persist
 from ...raft.node.runner import Completion
 from ...storage.log.store import SEAL_AFTER_S, FileLogStore

@@ -6,10 +6,10 @@ from collections.abc import Callable, Coroutine, Sequence
 from random import Random
 from typing import Any
 
-from ...raft.core.errors import ResourceUnavailable
-from ...raft.core.token import FencingToken
-from ...raft.effects.runtime import Completion, carry
-from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
+from ...base.errors import ResourceUnavailable
+from ...base.token import FencingToken
+from ...outbox.dispatch.calls.runtime import Completion, carry
+from ...outbox.resource import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
 from .loop import SimLoop
 from .resource import NO_TOKEN, OutsideResource, Request, ResourceSpec
 from .settings import tail_delay_ns

@@ -5,9 +5,9 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
-from ...raft.core.errors import UnknownEntry
-from ...raft.core.token import FencingToken
-from ...raft.outbox.codec import Activation, Cancel, Command, Retention, decode, encode
+from ...base.errors import UnknownEntry
+from ...base.token import FencingToken
+from ...outbox.state.codec import Activation, Cancel, Command, Retention, decode, encode
 from ...runtime.embedding import envelope
 
 _VALUES: tuple[Any, ...] = (

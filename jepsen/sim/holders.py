@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from ...raft.core.errors import FencepostError, NoEndpoint
+from ...base.errors import FencepostError, NoEndpoint
 from ...transport.backoff import SystemRandomness
 from ...transport.client.api import TTL_S
 from ...transport.client.holder import Campaign

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, NamedTuple
 
-from ...raft.core.errors import FencepostError
-from ...raft.ports import Answer, Wait
+from ...base.errors import FencepostError
+from ...outbox.requests import Answer, Wait
 
 
 class Kind(StrEnum):

@@ -6,9 +6,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from ...raft.core.units import SECOND
-from ...raft.effects.policy import OnDead
-from ...raft.ports import Guarantee, Wait
+from ...base.units import SECOND
+from ...outbox.dispatch.policy import OnDead
+from ...outbox.requests import Wait
+from ...outbox.resource import Guarantee
 from .clients import Client
 from .decisions import Decisions
 from .jobs import Job

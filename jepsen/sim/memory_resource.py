@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
-from ...raft.core.errors import FenceError, Outcome, ResourceUnavailable
-from ...raft.core.token import FencingToken
-from ...raft.handlers import Permanent, Retryable
-from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
+from ...base.errors import FenceError, Outcome, ResourceUnavailable
+from ...base.token import FencingToken
+from ...outbox.handlers import Permanent, Retryable
+from ...outbox.resource import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
 from ...resources.common.ledger import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence, check_fence
 from ...resources.common.outcomes import Known, failed, replay, superseded, unknown_effect
 from ...resources.common.query import UNKNOWN, answer, still_holds
@@ -40,7 +40,7 @@ class MemoryStore:
 
 
 class FakeResource:
-    """A resource that keeps its data in a :class:`MemoryStore`. Implements ``raft.ports.Resource``. A keyed resource
+    """A resource that keeps its data in a :class:`MemoryStore`. Implements ``outbox.resource.Resource``. A keyed resource
     does not check the fence, and a naked resource does not deduplicate either.
 
     ``gate`` is awaited just before a batch is applied, so that a test can delay the batch as a paused leader would.

@@ -10,7 +10,7 @@ from itertools import permutations
 from random import Random
 from typing import TYPE_CHECKING
 
-from ...raft.core.errors import FrameInvalid
+from ...base.errors import FrameInvalid
 from ...raft.core.messages import Message
 from ...transport.wire.codec import encode_message
 from .agenda import Handle

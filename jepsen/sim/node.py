@@ -7,11 +7,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
+from ...outbox.dispatch.definition import Definition
 from ...raft.core.entry import Entry
 from ...raft.core.events import Actions, Event, Role
 from ...raft.core.invariants import summarize
 from ...raft.core.step import Raft
-from ...raft.effects.definition import Definition
 from ...raft.node.apply.machines import Applier
 from ...raft.ports import Machine
 from ...runtime.assembly import Ports, Settings, WiredNode

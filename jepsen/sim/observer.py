@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from ...base.token import FencingToken
+from ...outbox.requests import Answer
 from ...raft.core.entry import Entry
 from ...raft.core.events import Actions, Event, RoleChange
 from ...raft.core.invariants import Summary
 from ...raft.core.messages import Message
-from ...raft.core.token import FencingToken
-from ...raft.ports import Answer
 
 if TYPE_CHECKING:
     from .jobs import Invocation, Reply

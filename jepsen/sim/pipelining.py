@@ -11,9 +11,9 @@ import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from ...raft.core.units import MILLISECOND
-from ...raft.outbox.codec import Command, encode
-from ...raft.ports import Wait
+from ...base.units import MILLISECOND
+from ...outbox.requests import Wait
+from ...outbox.state.codec import Command, encode
 from ...transport.client.engine import Engine
 from ...transport.client.link import ClientOptions
 from ...transport.client.search import SWEEP_S

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from ...raft.logs import Sink, redirect
+from ...base.logs import Sink, redirect
 
 
 @contextmanager

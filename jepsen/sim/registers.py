@@ -10,10 +10,10 @@ import json
 from collections.abc import Iterable
 from typing import Any
 
-from ...raft.api.method import Query, QueryReply, method, serves
+from ...api.method import Query, QueryReply, method, serves
+from ...base.errors import StorageCorrupt
+from ...base.principal import READ
 from ...raft.core.entry import Entry
-from ...raft.core.errors import StorageCorrupt
-from ...raft.principal import READ
 from ...raft.reports import Consistency
 
 

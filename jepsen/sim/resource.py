@@ -14,11 +14,11 @@ from dataclasses import dataclass
 from random import Random
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
-from ...raft.core.errors import FencepostError, ResourceUnavailable
-from ...raft.core.errors import Outcome as OutcomeOf
-from ...raft.core.token import FencingToken
-from ...raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
-from ...raft.ports import Attempt, AttemptOutcome, Guarantee
+from ...base.errors import FencepostError, ResourceUnavailable
+from ...base.errors import Outcome as OutcomeOf
+from ...base.token import FencingToken
+from ...outbox.dispatch.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
+from ...outbox.resource import Attempt, AttemptOutcome, Guarantee
 from .loop import SimLoop
 from .memory_resource import Effect, FakeResource, MemoryStore
 from .settings import ResourceSettings

@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import NamedTuple
 
-from ...raft.core.units import MILLISECOND, SECOND
+from ...base.units import MILLISECOND, SECOND
 
 
 class NetworkSettings(NamedTuple):

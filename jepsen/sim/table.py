@@ -10,9 +10,9 @@ from pathlib import Path
 from random import Random
 from typing import TypeVar
 
-from ...raft.core.errors import ResourceUnavailable
-from ...raft.core.units import SECOND
-from ...raft.outbox.codec import Command
+from ...base.errors import ResourceUnavailable
+from ...base.units import SECOND
+from ...outbox.state.codec import Command
 from ...runtime.sources.sqlite import SCHEMA, SqliteTable
 
 T = TypeVar("T")

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING
 
-from ...raft.core.errors import AcknowledgedLost, FencepostError
+from ...base.errors import AcknowledgedLost, FencepostError
 from ...raft.core.messages import Message
 from ...raft.node.loop import RaftLoop
 from ...storage.directory.identity import DataDirectory

@@ -12,16 +12,16 @@ from contextlib import ExitStack
 from itertools import count
 from typing import Any, Self
 
+from ...base.errors import CommittedConflict, FencepostError, StateDiverged, StateMiscounted, StorageError
+from ...base.token import FencingToken
+from ...base.units import MILLISECOND, SECOND
+from ...outbox.state.codec import Command, Retention
+from ...outbox.state.on_end import OnEndByEffect
 from ...raft.core.configuration import Change, Configuration
-from ...raft.core.errors import CommittedConflict, FencepostError, StateDiverged, StateMiscounted, StorageError
 from ...raft.core.events import Role, RoleChange, Transition
 from ...raft.core.level import SUPPORTED_LEVEL
-from ...raft.core.on_end import OnEndByEffect
 from ...raft.core.options import Options
-from ...raft.core.token import FencingToken
-from ...raft.core.units import MILLISECOND, SECOND
 from ...raft.node.loop import RaftLoop
-from ...raft.outbox.codec import Command, Retention
 from .agenda import Agenda, Handle, ProcessEnded
 from .clients import Client
 from .clock import SimClock

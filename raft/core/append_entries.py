@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .errors import CommittedConflict
+from ...base.errors import CommittedConflict
 from .events import Role
 from .messages import AppendEntries, AppendEntriesResponse
 from .state import RaftState

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
 from typing import NamedTuple
 
-from .errors import UnknownEntry
+from ...base.errors import UnknownEntry
 
 
 class ConfigurationInvalid(ValueError):

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from .errors import StorageCorrupt
+from ...base.errors import StorageCorrupt
 
 _MAGIC = b"fencepsn\x00\x02"
 """The catalog starts with the header of a snapshot body of format 2.

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from .errors import ClientError, HandshakeRefused, Outcome
+from ...base.errors import ClientError, HandshakeRefused, Outcome
 
 FIRST_VERSIONS = {1: "0.1.0", 2: "0.2.0", 3: "0.3.0", 4: "0.4.0"}
 SUPPORTED_LEVEL = max(FIRST_VERSIONS)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from ...base.units import SECOND
 from .configuration import (
     Change,
     Configuration,
@@ -25,7 +26,6 @@ from .quorum import quorum_value
 from .replication import broadcast_append, send_heartbeat
 from .state import RaftState
 from .transfer import transfer_before_removal
-from .units import SECOND
 
 
 def handle_change_configuration(state: RaftState, event: ChangeConfiguration) -> None:

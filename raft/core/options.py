@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from .errors import ConfigurationError
-from .units import MILLISECOND, SECOND
+from ...base.errors import ConfigurationError
+from ...base.units import MILLISECOND, SECOND
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,12 +20,12 @@ from collections.abc import Callable
 from statistics import median_low
 from typing import NamedTuple
 
+from ...base.logs import get_logger
+from ...base.units import SECOND
 from ..core.events import Role
 from ..core.messages import ClockQuery, ClockReading, Message
 from ..core.quorum import VoteResult, quorum_value, vote_result
 from ..core.step import Raft
-from ..core.units import SECOND
-from ..logs import get_logger
 from ..ports import Clock
 from ..reports import Clocks
 

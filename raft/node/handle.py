@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
-from ..core.errors import StateDiverged
+from ...base.errors import StateDiverged
 from ..core.events import Event
 from ..core.step import Raft
 from .apply.machines import Applier

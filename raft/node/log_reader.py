@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from ...base.errors import NotFound, StorageError
 from ..core.entry import Entry
-from ..core.errors import NotFound, StorageError
 from ..core.events import EntriesRead, ReadEntries
 from ..ports import LogStore
 from .handle import LoopHandle

@@ -12,8 +12,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, ParamSpec
 
+from ...base.errors import AcknowledgedLost, FencepostError, StateDiverged
+from ...base.logs import get_logger
+from ...base.measures import Seconds
 from ..core.configuration import Change
-from ..core.errors import AcknowledgedLost, FencepostError, StateDiverged
 from ..core.events import (
     Accepted,
     Campaign,
@@ -37,8 +39,6 @@ from ..core.events import (
 )
 from ..core.messages import ClockQuery, ClockReading, Message, StateDigest
 from ..core.step import Raft
-from ..logs import get_logger
-from ..measures import Seconds
 from ..ports import Clock, LogStore, Transport
 from .apply.divergence import DivergenceWatch
 from .apply.machines import Applier

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from ...base.measures import LEADERSHIP_BOUNDS_S, Seconds
 from ..core.events import Role, RoleChange, TransferBegun
-from ..measures import LEADERSHIP_BOUNDS_S, Seconds
 from .loop import RaftLoop
 from .observers import LoopObserver
 

@@ -11,9 +11,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from ..core.errors import NotLeader
+from ...base.errors import NotLeader
 from ..reports import Consistency, Read
-from .admin.calls import not_leader
+from .calls import not_leader
 from .loop import RaftLoop
 from .runner import Completion
 

@@ -16,8 +16,8 @@ import struct
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import TypeVar
 
+from ...base.errors import StorageCorrupt, StorageFormatUnknown
 from ..core.entry import EntryKind
-from ..core.errors import StorageCorrupt, StorageFormatUnknown
 
 T = TypeVar("T")
 

@@ -11,9 +11,11 @@ from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any, TypeVar
 
+from ...base.errors import NotFound, SnapshotFailed, StorageError, StorageFull
+from ...base.logs import get_logger
+from ...base.units import SECOND
 from ..core.contents import Contents
 from ..core.entry import Snapshot
-from ..core.errors import NotFound, SnapshotFailed, StorageError, StorageFull
 from ..core.events import (
     ChunkStored,
     ChunkUnavailable,
@@ -25,8 +27,6 @@ from ..core.events import (
     StoreChunk,
 )
 from ..core.messages import Message
-from ..core.units import SECOND
-from ..logs import get_logger
 from ..ports import SnapshotStore
 from .apply.machines import Applier, PreparedState
 from .handle import LoopHandle

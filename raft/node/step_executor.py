@@ -11,11 +11,11 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Protocol
 
+from ...base.errors import AcknowledgedLost
+from ...base.logs import get_logger
 from ..core.entry import Entry, Snapshot
-from ..core.errors import AcknowledgedLost
 from ..core.events import Actions, LostEntries, ReadChunk, Role, RoleChange, Send, TransferBegun, TransferEnded
 from ..core.messages import Message
-from ..logs import get_logger
 from ..ports import Clock, LogStore, Transport
 from .apply.backlog import ApplyBacklog
 from .budget import Budget

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from ..measures import LAG_BOUNDS_S, Seconds
+from ...base.measures import LAG_BOUNDS_S, Seconds
 from ..ports import Clock
 
 

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from ...raft.core.errors import ResourceUnavailable
-from ...raft.settings import Kind, show
+from ...base.errors import ResourceUnavailable
+from ...base.settings import Kind, show
 from .environment import inherited_environment
 
 POLL_S = 0.02

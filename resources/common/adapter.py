@@ -1,4 +1,4 @@
-"""The parts of ``raft.ports.Resource`` that do not depend on the kind."""
+"""The parts of ``outbox.resource.Resource`` that do not depend on the kind."""
 
 from __future__ import annotations
 
@@ -8,8 +8,9 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, ClassVar, TypeVar
 
-from ...raft.core.token import FencingToken
-from ...raft.ports import Attempt, AttemptOutcome, Capabilities, Fence, Guarantee, StoredFence
+from ...base.token import FencingToken
+from ...outbox.capabilities import Capabilities
+from ...outbox.resource import Attempt, AttemptOutcome, Fence, Guarantee, StoredFence
 from .claim import Claim
 from .errors import misconfigured, unavailable
 from .ledger import check_fence

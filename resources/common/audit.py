@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from ...raft.core.errors import CheckFailed
-from ...raft.core.token import FencingToken
+from ...base.errors import CheckFailed
+from ...base.token import FencingToken
 from .ledger import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence
 
 QUERIES = (

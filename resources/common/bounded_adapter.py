@@ -6,9 +6,9 @@ from abc import abstractmethod
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-from ...raft.core.errors import FenceError, WrongCluster
-from ...raft.core.token import FencingToken
-from ...raft.ports import Attempt, AttemptOutcome, Fence
+from ...base.errors import FenceError, WrongCluster
+from ...base.token import FencingToken
+from ...outbox.resource import Attempt, AttemptOutcome, Fence
 from .adapter import LedgerAdapter, fence_of
 from .bounded_ledger import Apply, BoundedLedger
 from .ledger import check_kept, log_refusal

@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ...raft.core.token import FencingToken
-from ...raft.ports import Answered, Attempt, AttemptOutcome
+from ...base.token import FencingToken
+from ...outbox.resource import Answered, Attempt, AttemptOutcome
 from .decisions import Decisions, Position
 from .ledger import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence, check_fence, check_release
 from .outcomes import Known

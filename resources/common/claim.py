@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ...raft.core.errors import Outcome, ResourceUnavailable
-from ...raft.core.token import FencingToken
-from ...raft.logs import get_logger
+from ...base.errors import Outcome, ResourceUnavailable
+from ...base.logs import get_logger
+from ...base.token import FencingToken
 from .ledger import StoredFence, check_kept
 from .query import still_holds
 

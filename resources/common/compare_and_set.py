@@ -10,8 +10,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple, Protocol, TypeVar
 
-from ...raft.backoff import backoff
-from ...raft.core.errors import Outcome, ResourceUnavailable
+from ...base.backoff import backoff
+from ...base.errors import Outcome, ResourceUnavailable
 
 T = TypeVar("T")
 

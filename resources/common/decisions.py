@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 from operator import attrgetter
 
+from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus
 from ...raft.core.entry import new_tuple
-from ...raft.ports import Attempt, AttemptOutcome, AttemptStatus
 from .outcomes import BEHIND, Known, doubt, replay, succeeded, superseded
 
 Position = tuple[int, int]

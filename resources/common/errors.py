@@ -5,7 +5,7 @@ from __future__ import annotations
 import importlib
 from typing import Any
 
-from ...raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable
+from ...base.errors import ConfigurationError, Outcome, ResourceUnavailable
 
 
 def unavailable(resource: str, why: str, next_step: str = "", outcome: Outcome = Outcome.RETRY) -> ResourceUnavailable:

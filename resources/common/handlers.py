@@ -8,11 +8,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from ...raft.core.errors import ConfigurationError, FenceError
-from ...raft.core.token import FencingToken
-from ...raft.core.units import SECOND
-from ...raft.ports import Answered, Attempt, AttemptOutcome, AttemptStatus, Found, Guarantee
-from ...raft.settings import BOOL, PAUSE, choice, count, setting
+from ...base.errors import ConfigurationError, FenceError
+from ...base.settings import BOOL, PAUSE, choice, count, setting
+from ...base.token import FencingToken
+from ...base.units import SECOND
+from ...outbox.resource import Answered, Attempt, AttemptOutcome, AttemptStatus, Found, Guarantee
 from .adapter import LocalFenceAdapter
 from .outcomes import replayed, waits
 from .query import UNKNOWN, Lookup, past_horizon

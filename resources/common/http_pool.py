@@ -9,7 +9,7 @@ import time
 from collections import deque
 from typing import Any
 
-from ...raft.core.errors import ConfigurationError
+from ...base.errors import ConfigurationError
 from .http_connection import Connection
 from .http_request import NoAnswer, NotSent, Reply, Request, Server
 from .tls import ClientTls

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from ...raft.core.errors import DuplicateGeneration, Outcome, ResourceUnavailable, StaleLeader, WrongCluster
-from ...raft.core.token import FencingToken
-from ...raft.logs import get_logger
-from ...raft.ports import StoredFence as StoredFence
+from ...base.errors import DuplicateGeneration, Outcome, ResourceUnavailable, StaleLeader, WrongCluster
+from ...base.logs import get_logger
+from ...base.token import FencingToken
+from ...outbox.resource import StoredFence as StoredFence
 
 _log = get_logger(__name__)
 

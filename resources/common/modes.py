@@ -4,8 +4,8 @@ Such writes are ignored (off), counted (observe) or refused (enforce). The mode 
 and never back.
 """
 
-from ...raft.core.errors import ModeRefused
-from ...raft.ports import FenceMode, ModeReport
+from ...base.errors import ModeRefused
+from ...outbox.resource import FenceMode, ModeReport
 
 
 def check_step(name: str, found: ModeReport, wanted: FenceMode, quiet_ns: int, now_ns: int) -> bool:

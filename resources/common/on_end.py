@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from ...raft.core.on_end import ENDINGS, OnEnd, OnEndByEffect
-from ...raft.settings import TEXT, Kind, did_you_mean, setting, show
+from ...base.settings import TEXT, Kind, did_you_mean, setting, show
+from ...outbox.state.on_end import ENDINGS, OnEnd, OnEndByEffect
 
 
 def parse_states(value: Any, _folder: Path = Path()) -> tuple[str, ...]:

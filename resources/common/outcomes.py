@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus, FinalRejection
 from ...raft.core.entry import new_tuple
-from ...raft.ports import Attempt, AttemptOutcome, AttemptStatus, FinalRejection
 
 RESULT_BYTES_MAX = 64 * 1024
 """The size limit of a command's result. Results are replicated, and kept in every node's log and memory."""

@@ -9,8 +9,8 @@ from functools import cache
 from typing import Any
 from urllib.parse import quote
 
-from ...raft.logs import get_logger
-from ...raft.values import InvalidValue, encode, parse
+from ...base.logs import get_logger
+from ...base.values import InvalidValue, encode, parse
 from .payload_template import Escape, Slot, Syntax
 
 _JSON_START = re.compile(r'\s*(?:[{\[]\s*)+"')

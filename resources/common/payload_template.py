@@ -8,8 +8,8 @@ from functools import cached_property
 from string import Formatter
 from typing import Any, NamedTuple
 
-from ...raft.ports import Attempt
-from ...raft.values import InvalidValue, NotJson, encode, parse
+from ...base.values import InvalidValue, NotJson, encode, parse
+from ...outbox.resource import Attempt
 
 _NAME = re.compile(r"[\w@$][\w@$.-]*")
 

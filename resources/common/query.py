@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from ...raft.core.token import FencingToken
-from ...raft.ports import Answered, Attempt, AttemptOutcome, Found
+from ...base.token import FencingToken
+from ...outbox.resource import Answered, Attempt, AttemptOutcome, Found
 from .ledger import StoredFence, check_fence, check_kept
 from .outcomes import Known, doubt, replayed, waits
 

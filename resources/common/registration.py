@@ -12,12 +12,8 @@ from math import ceil
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
-from ...raft.core.backlog_limits import Limits
-from ...raft.core.errors import CheckFailed, ConfigurationError
-from ...raft.core.on_end import OnEnd
-from ...raft.core.units import SECOND
-from ...raft.ports import Guarantee, Resource
-from ...raft.settings import (
+from ...base.errors import CheckFailed, ConfigurationError
+from ...base.settings import (
     BOOL,
     DURATION,
     PAUSE,
@@ -30,7 +26,11 @@ from ...raft.settings import (
     show,
     size,
 )
-from ...raft.times import FOREVER_NS
+from ...base.times import FOREVER_NS
+from ...base.units import SECOND
+from ...outbox.resource import Guarantee, Resource
+from ...outbox.state.backlog_limits import Limits
+from ...outbox.state.on_end import OnEnd
 from .activation_command import ACTIVATION_COMMAND, ActivationCommand
 from .ledger import Ledger
 from .secret_files import SecretFile, read_secret

@@ -11,7 +11,7 @@ import stat
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from ...raft.values import decode_text
+from ...base.values import decode_text
 
 SECRET_BYTES_MAX = 64 << 10
 POLL_S = 0.5

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from urllib.parse import urlsplit
 
-from ...raft.core.errors import ConfigurationError
+from ...base.errors import ConfigurationError
 from .errors import misconfigured
 
 MALFORMED = (

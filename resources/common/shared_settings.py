@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any, ClassVar
 from urllib.parse import urlsplit
 
-from ...raft.core.errors import ConfigurationError
-from ...raft.core.units import SECOND
-from ...raft.settings import DURATION, PATH, TEXT, Kind, count, did_you_mean, setting, show
+from ...base.errors import ConfigurationError
+from ...base.settings import DURATION, PATH, TEXT, Kind, count, did_you_mean, setting, show
+from ...base.units import SECOND
 from .registration import ResourceSettings
 from .secret_files import SecretFile
 from .server_url import MALFORMED, is_malformed, malformed

@@ -7,7 +7,7 @@ import json
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from ...raft.core.errors import (
+from ...base.errors import (
     ConfigurationError,
     FenceError,
     Outcome,
@@ -15,9 +15,9 @@ from ...raft.core.errors import (
     StorageFormatUnknown,
     WrongCluster,
 )
-from ...raft.core.token import FencingToken
-from ...raft.logs import get_logger
-from ...raft.ports import Attempt, AttemptOutcome, AttemptStatus
+from ...base.logs import get_logger
+from ...base.token import FencingToken
+from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus
 from .decisions import Decisions
 from .errors import misconfigured
 from .ledger import StoredFence, log_refusal

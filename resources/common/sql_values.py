@@ -12,8 +12,8 @@ from typing import Any
 
 import msgspec
 
-from ...raft.ports import Attempt
-from ...raft.values import InvalidValue, NotJson, as_decimal, parse, shown
+from ...base.values import InvalidValue, NotJson, as_decimal, parse, shown
+from ...outbox.resource import Attempt
 from .outcomes import RESULT_BYTES_MAX
 from .payload_template import NotBindable
 

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NoReturn
 
-from ...raft.core.errors import ConfigurationError
-from ...raft.settings import PATH, setting
+from ...base.errors import ConfigurationError
+from ...base.settings import PATH, setting
 from .errors import misconfigured
 from .registration import Finding, ResourceSettings
 

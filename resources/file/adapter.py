@@ -11,12 +11,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
-from ...raft.core.errors import (
-    Outcome,
-)
-from ...raft.core.token import FencingToken
-from ...raft.ports import Answered, Attempt, AttemptOutcome
-from ...raft.values import encode
+from ...base.errors import Outcome
+from ...base.token import FencingToken
+from ...base.values import encode
+from ...outbox.resource import Answered, Attempt, AttemptOutcome
 from ..common.adapter import ResourceThread
 from ..common.bounded_adapter import BoundedAdapter, Change
 from ..common.errors import unavailable
@@ -37,7 +35,7 @@ T = TypeVar("T")
 
 
 class FileResource(BoundedAdapter):
-    """A resource of kind ``file`` (``raft.ports.Resource``).
+    """A resource of kind ``file`` (``outbox.resource.Resource``).
 
     It deduplicates the latest ``kept`` operations and reports older ones as in doubt. ``calls`` is the operating
     system.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from ...raft.core.errors import CheckFailed, FencepostError
+from ...base.errors import CheckFailed, FencepostError
 from ..common.bounded_ledger import read_refusals
 from ..common.ledger import Ledger
 from .calls import Calls

@@ -5,7 +5,7 @@ from __future__ import annotations
 import fcntl
 import os
 
-from ...raft.fsync import fsync
+from ...base.fsync import fsync
 
 DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 

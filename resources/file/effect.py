@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from ...raft.ports import Attempt
-from ...raft.settings import setting
+from ...base.settings import setting
+from ...outbox.resource import Attempt
 from ..common.errors import unusable
 from ..common.payload_escaping import document, file_name
 from ..common.payload_template import NotBindable, Template, Values

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from ...raft.ports import Guarantee, Resource
-from ...raft.settings import PATH, setting
+from ...base.settings import PATH, setting
+from ...outbox.resource import Guarantee, Resource
 from ..common.ledger import Ledger
 from ..common.shared_settings import BoundedLedgerSettings
 from .adapter import FileResource

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from ...raft.core.errors import ConfigurationError
+from ...base.errors import ConfigurationError
 from ..common.bounded_ledger import BoundedLedger
 
 FORMAT = 1

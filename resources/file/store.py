@@ -17,9 +17,9 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple, TypeVar
 from urllib.parse import quote, unquote
 
-from ...raft.core.errors import FenceError, Outcome, ResourceUnavailable
-from ...raft.core.token import FencingToken
-from ...raft.forks import withhold
+from ...base.errors import FenceError, Outcome, ResourceUnavailable
+from ...base.forks import withhold
+from ...base.token import FencingToken
 from ..common.errors import unavailable
 from ..common.ledger import StoredFence, check_fence
 from .calls import Calls

@@ -12,10 +12,11 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 from urllib.parse import urljoin
 
-from ...raft.core.errors import ModeRefused
-from ...raft.core.token import FencingToken
-from ...raft.metadata import TRACE_KEYS, trace_context
-from ...raft.ports import (
+from ...base.errors import ModeRefused
+from ...base.metadata import TRACE_KEYS, trace_context
+from ...base.token import FencingToken
+from ...base.values import parse
+from ...outbox.resource import (
     OFF,
     Answered,
     Attempt,
@@ -27,7 +28,6 @@ from ...raft.ports import (
     Guarantee,
     ModeReport,
 )
-from ...raft.values import parse
 from ..common.adapter import LocalFenceAdapter
 from ..common.errors import misconfigured, unavailable
 from ..common.http_client import HttpClient, uses_tls
@@ -132,7 +132,7 @@ class HttpResource(LocalFenceAdapter):
             return await self._proxy.claim(headers)
         return before
 
-    # -- modes (``raft.ports.ModalResource``) -----------------------------------------------------
+    # -- modes (``outbox.resource.ModalResource``) -----------------------------------------------------
 
     @property
     def mode_seen(self) -> ModeReport | None:

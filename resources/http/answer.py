@@ -11,8 +11,8 @@ import zlib
 from collections import OrderedDict
 from collections.abc import Mapping
 
-from ...raft.ports import AttemptOutcome, AttemptStatus
-from ...raft.values import InvalidValue, encode, parse
+from ...base.values import InvalidValue, encode, parse
+from ...outbox.resource import AttemptOutcome, AttemptStatus
 from ..common.http_client import charset_of, retry_after_ns
 from ..common.http_request import Reply
 from ..common.http_secrets import Secrets

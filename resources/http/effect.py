@@ -6,8 +6,8 @@ import re
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from ...raft.ports import Attempt
-from ...raft.settings import TEXT, Kind, choice, setting
+from ...base.settings import TEXT, Kind, choice, setting
+from ...outbox.resource import Attempt
 from ..common.errors import unusable
 from ..common.http_client import charset_of
 from ..common.payload_escaping import document, url

@@ -6,7 +6,7 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Any
 
-from ...raft.settings import Kind, show
+from ...base.settings import Kind, show
 from ..common.http_request import HEADER_NAME, HEADER_VALUE
 from ..common.shared_settings import SECRET_FILE, VARIABLE
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from ...raft.core.errors import DuplicateGeneration, FenceError, ResourceUnavailable, StaleLeader, WrongCluster
-from ...raft.core.token import FencingToken
-from ...raft.ports import OFF, AttemptOutcome, AttemptStatus, Fence, FenceMode, Guarantee, ModeReport
-from ...raft.values import json_or_text
+from ...base.errors import DuplicateGeneration, FenceError, ResourceUnavailable, StaleLeader, WrongCluster
+from ...base.token import FencingToken
+from ...base.values import json_or_text
+from ...outbox.resource import OFF, AttemptOutcome, AttemptStatus, Fence, FenceMode, Guarantee, ModeReport
 from ..common.errors import unavailable
 from ..common.http_client import HttpClient
 from ..common.http_request import NoAnswer, NotSent, Reply

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
 
-from ...raft.core.units import SECOND
-from ...raft.ports import Guarantee, Resource
-from ...raft.settings import BOOL, DURATION, NAME, choice, count, setting, size
+from ...base.settings import BOOL, DURATION, NAME, choice, count, setting, size
+from ...base.units import SECOND
+from ...outbox.resource import Guarantee, Resource
 from ..common.errors import misconfigured
 from ..common.http_request import basic_credentials
 from ..common.registration import Finding

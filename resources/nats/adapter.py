@@ -8,12 +8,12 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
-from ...raft.core.token import FencingToken
-from ...raft.core.units import SECOND
-from ...raft.metadata import trace_context
-from ...raft.ports import Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
-from ...raft.settings import format_duration
-from ...raft.values import encode
+from ...base.metadata import trace_context
+from ...base.settings import format_duration
+from ...base.token import FencingToken
+from ...base.units import SECOND
+from ...base.values import encode
+from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
 from ..common.adapter import LocalFenceAdapter
 from ..common.errors import unavailable
 from ..common.outcomes import doubt, failed, unknown, unknown_effect, waits

@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
-from ...raft.core.errors import ConfigurationError
+from ...base.errors import ConfigurationError
 from ..common.payload_template import NotBindable
 from ..common.server_url import MALFORMED
 from ..common.tls import ClientTls

@@ -8,8 +8,8 @@ from itertools import zip_longest
 from typing import Any
 from urllib.parse import quote
 
-from ...raft.core.errors import ConfigurationError
-from ...raft.ports import Attempt
+from ...base.errors import ConfigurationError
+from ...outbox.resource import Attempt
 from ..common.payload_escaping import document
 from ..common.payload_template import NotBindable, Template, Values
 

@@ -6,9 +6,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from ...raft.core.units import SECOND
-from ...raft.ports import Guarantee, Resource
-from ...raft.settings import DURATION, NAME, TEXT, count, setting
+from ...base.settings import DURATION, NAME, TEXT, count, setting
+from ...base.units import SECOND
+from ...outbox.resource import Guarantee, Resource
 from ..common.shared_settings import ServerSettings
 from ..common.tls import TlsSettings
 from .adapter import NatsResource

@@ -13,10 +13,10 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from ...raft.core.errors import FenceError
-from ...raft.core.token import FencingToken
-from ...raft.logs import get_logger
-from ...raft.ports import Answered, Attempt, AttemptOutcome, Fence, FenceMode, ModeReport
+from ...base.errors import FenceError
+from ...base.logs import get_logger
+from ...base.token import FencingToken
+from ...outbox.resource import Answered, Attempt, AttemptOutcome, Fence, FenceMode, ModeReport
 from ..common.adapter import LedgerAdapter, fence_of
 from ..common.decisions import Decisions
 from ..common.ledger import StoredFence, check_fence, check_release
@@ -179,7 +179,7 @@ class PostgresResource(LedgerAdapter):
         self._claimed.made(token, holder, 0)
         return True
 
-    # -- modes (``raft.ports.ModalResource``) -----------------------------------------------------
+    # -- modes (``outbox.resource.ModalResource``) -----------------------------------------------------
 
     @property
     def mode_seen(self) -> ModeReport:

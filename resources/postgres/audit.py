@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ...raft.core.errors import CheckFailed
+from ...base.errors import CheckFailed
 from ..common.audit import QUERIES, ledger_of
 from ..common.ledger import Ledger
 from ..common.tls import TlsFiles

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from ...raft.ports import Attempt, AttemptOutcome, AttemptStatus
+from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus
 from ..common.decisions import Decisions
 from ..common.outcomes import (
     failed,

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from ...raft.logs import get_logger
+from ...base.logs import get_logger
 from .connection import Session
 from .effect import Statement
 from .errors import Cause, cause_of

@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 
-from ...raft.core.errors import ConfigurationError, FencepostError, Outcome, ResourceUnavailable
-from ...raft.logs import get_logger
+from ...base.errors import ConfigurationError, FencepostError, Outcome, ResourceUnavailable
+from ...base.logs import get_logger
 from ..common.errors import library, misconfigured, unavailable
 from ..common.server_url import place_of
 from ..common.sql_ledger import BatchRefused

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ...raft.core.errors import ConfigurationError
-from ...raft.ports import Attempt
-from ...raft.settings import SQL, setting
+from ...base.errors import ConfigurationError
+from ...base.settings import SQL, setting
+from ...outbox.resource import Attempt
 from ..common.errors import unusable
 from ..common.named_parameters import number_parameters
 from ..common.sql_values import parameters_of, result_keys, result_of

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ssl
 from enum import Enum, auto
 
-from ...raft.ports import AttemptOutcome
+from ...outbox.resource import AttemptOutcome
 from ..common.outcomes import again, failed, waits
 
 

@@ -15,9 +15,9 @@ import hashlib
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from ...raft.core.errors import ConfigurationError
-from ...raft.logs import get_logger
-from ...raft.ports import OFF, FenceMode, ModeReport
+from ...base.errors import ConfigurationError
+from ...base.logs import get_logger
+from ...outbox.resource import OFF, FenceMode, ModeReport
 from ..common.modes import check_step
 from .effect import Statement
 from .errors import Cause, cause_of, sqlstate

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from ...raft.logs import get_logger
+from ...base.logs import get_logger
 from ..common.errors import misconfigured
 from ..common.sql_ledger import check_format, schema_error
 from ..common.tls import TlsFiles

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from ...raft.logs import get_logger
+from ...base.logs import get_logger
 from ..common.errors import misconfigured
 from .tables import TABLES
 

@@ -6,8 +6,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from ...raft.ports import Guarantee, Resource
-from ...raft.settings import DURATION, SQL, choice, count, format_duration, setting
+from ...base.settings import DURATION, SQL, choice, count, format_duration, setting
+from ...outbox.resource import Guarantee, Resource
 from ..common.errors import misconfigured
 from ..common.ledger import Ledger
 from ..common.server_url import is_malformed

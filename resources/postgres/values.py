@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ...raft.logs import get_logger
-from ...raft.values import as_decimal, encode, json_or_text
+from ...base.logs import get_logger
+from ...base.values import as_decimal, encode, json_or_text
 from ..common.payload_template import NotBindable
 from ..common.sql_values import keeps_digits, misfit
 

@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ...raft.core.errors import ConfigurationError
-from ...raft.core.token import FencingToken
-from ...raft.ports import Attempt, AttemptOutcome, Fence, Guarantee
+from ...base.errors import ConfigurationError
+from ...base.token import FencingToken
+from ...outbox.resource import Attempt, AttemptOutcome, Fence, Guarantee
 from ..common.handlers import CLAIM_TIMEOUT_S, HORIZON_NS, HandlerAdapter
 from ..common.ledger import check_fence
 from ..common.outcomes import unknown_effect
@@ -20,7 +20,7 @@ __all__ = ["HORIZON_NS", "ClaimHook", "Handler", "PythonEffect", "PythonResource
 
 
 class PythonResource(HandlerAdapter):
-    """A resource of kind ``python`` (``raft.ports.Resource``).
+    """A resource of kind ``python`` (``outbox.resource.Resource``).
 
     Async handlers run on the effects loop, plain ones on this resource's own ``concurrency`` threads. Each call carries
     one attempt, so a slow attempt delays only its lane.

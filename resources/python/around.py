@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from typing import Any
 
-from ...raft.tracing import continuing
+from ...base.tracing import continuing
 
 AroundHook = Callable[[Any], AbstractContextManager[Any] | Iterator[Any]]
 """``around(context)`` returns a context manager, or is a generator that yields once. It runs on the thread of the

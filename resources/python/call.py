@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
-from ...raft.core.errors import FenceError
-from ...raft.handlers import Permanent, Retryable
+from ...base.errors import FenceError
+from ...outbox.handlers import Permanent, Retryable
 from .around import AroundHook, await_within, call_within
 
 

@@ -12,12 +12,12 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
 
-from ...raft import values
-from ...raft.core.errors import ConfigurationError, FenceError, Outcome, ResourceUnavailable
-from ...raft.core.token import FencingToken
-from ...raft.handlers import ClaimContext, EffectContext, Permanent, Retryable
-from ...raft.logs import get_logger
-from ...raft.ports import Attempt, AttemptOutcome, Found
+from ...base import values
+from ...base.errors import ConfigurationError, FenceError, Outcome, ResourceUnavailable
+from ...base.logs import get_logger
+from ...base.token import FencingToken
+from ...outbox.handlers import ClaimContext, EffectContext, Permanent, Retryable
+from ...outbox.resource import Attempt, AttemptOutcome, Found
 from ..common.errors import unavailable
 from ..common.handlers import TIMEOUT_NS
 from ..common.outcomes import RESULT_BYTES_MAX, again, failed, replayed, succeeded, unknown, waits

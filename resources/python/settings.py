@@ -6,8 +6,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from ...raft.ports import Guarantee, Resource
-from ...raft.settings import DURATION, TEXT, setting
+from ...base.settings import DURATION, TEXT, setting
+from ...outbox.resource import Guarantee, Resource
 from ..common.handlers import TIMEOUT_NS, HandlerSettings
 from ..common.registration import Finding
 from .adapter import PythonResource

@@ -11,9 +11,9 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from ...raft.core.token import FencingToken
-from ...raft.logs import get_logger
-from ...raft.ports import Answered, Attempt, AttemptOutcome, Fence
+from ...base.logs import get_logger
+from ...base.token import FencingToken
+from ...outbox.resource import Answered, Attempt, AttemptOutcome, Fence
 from ..common.adapter import LedgerAdapter, fence_of
 from ..common.ledger import StoredFence, check_fence, check_kept, check_release, log_refusal
 from ..common.outcomes import (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ...raft.core.errors import CheckFailed
+from ...base.errors import CheckFailed
 from ..common.ledger import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence
 from ..common.tls import ClientTls
 from .connection import pool_of

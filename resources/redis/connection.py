@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from functools import cache
 from typing import Any
 
-from ...raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable
+from ...base.errors import ConfigurationError, Outcome, ResourceUnavailable
 from ..common.errors import library, unavailable
 from ..common.server_url import place_of
 from ..common.tls import ClientTls

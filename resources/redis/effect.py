@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from ...raft.ports import Attempt
-from ...raft.settings import setting
-from ...raft.values import encode
+from ...base.settings import setting
+from ...base.values import encode
+from ...outbox.resource import Attempt
 from ..common import payload_template
 from ..common.errors import unusable
 from ..common.outcomes import RESULT_BYTES_MAX

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgpack
 
-from ...raft.core.token import FencingToken
+from ...base.token import FencingToken
 
 REFUSALS_KEPT = 10_000
 NUMBER_WIDTH = 20

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from ...raft.core.units import SECOND
-from ...raft.ports import Guarantee, Resource
-from ...raft.settings import BOOL, DURATION, PAUSE, count, setting
+from ...base.settings import BOOL, DURATION, PAUSE, count, setting
+from ...base.units import SECOND
+from ...outbox.resource import Guarantee, Resource
 from ..common.ledger import Ledger
 from ..common.shared_settings import ServerSettings
 from ..common.tls import ClientTls, TlsSettings

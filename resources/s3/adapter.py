@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
-from ...raft.core.errors import ConfigurationError, ResourceUnavailable
-from ...raft.core.token import FencingToken
-from ...raft.logs import get_logger
-from ...raft.ports import Answered, Attempt, AttemptOutcome
-from ...raft.values import InvalidValue
+from ...base.errors import ConfigurationError, ResourceUnavailable
+from ...base.logs import get_logger
+from ...base.token import FencingToken
+from ...base.values import InvalidValue
+from ...outbox.resource import Answered, Attempt, AttemptOutcome
 from ..common.bounded_adapter import BoundedAdapter, Change
 from ..common.bounded_ledger import BoundedLedger
 from ..common.compare_and_set import CompareAndSet

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ...raft.core.errors import CheckFailed, FencepostError
+from ...base.errors import CheckFailed, FencepostError
 from ..common.ledger import Ledger
 from .adapter import read_object
 from .object import S3Object, S3Place

@@ -10,9 +10,9 @@ from typing import Any
 import msgspec
 from msgspec import Raw
 
-from ...raft.ports import Attempt
-from ...raft.settings import setting
-from ...raft.values import encode, parse
+from ...base.settings import setting
+from ...base.values import encode, parse
+from ...outbox.resource import Attempt
 from ..common.errors import unusable
 from ..common.payload_escaping import document
 from ..common.payload_template import NotBindable, Template, Values

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from urllib.parse import quote, urlsplit
 
-from ...raft.core.errors import ConfigurationError, ResourceUnavailable
-from ...raft.logs import get_logger
+from ...base.errors import ConfigurationError, ResourceUnavailable
+from ...base.logs import get_logger
 from ..common.compare_and_set import AnswerLost, Conflict, Versioned
 from ..common.errors import unavailable
 from ..common.http_client import HttpClient, retry_after_ns

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from ...raft.core.units import SECOND
-from ...raft.ports import Guarantee, Resource
-from ...raft.settings import DURATION, NAME, TEXT, setting, size
+from ...base.settings import DURATION, NAME, TEXT, setting, size
+from ...base.units import SECOND
+from ...outbox.resource import Guarantee, Resource
 from ..common.http_client import uses_tls
 from ..common.ledger import Ledger
 from ..common.secret_files import SecretFile

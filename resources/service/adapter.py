@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from ...raft import values
-from ...raft.core.errors import ResourceUnavailable
-from ...raft.core.token import FencingToken
-from ...raft.logs import get_logger
-from ...raft.metadata import trace_context
-from ...raft.ports import Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
-from ...raft.settings import DURATION, setting
+from ...base import values
+from ...base.errors import ResourceUnavailable
+from ...base.logs import get_logger
+from ...base.metadata import trace_context
+from ...base.settings import DURATION, setting
+from ...base.token import FencingToken
+from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
 from ..common.errors import unavailable
 from ..common.handlers import CLAIM_TIMEOUT_S, TIMEOUT_NS, HandlerAdapter
 from ..common.http_client import HttpClient, uses_tls

@@ -12,9 +12,9 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Raw, Struct
 
-from ...raft import values
-from ...raft.core.errors import DuplicateGeneration, FenceError, StaleLeader, WrongCluster
-from ...raft.ports import Attempt, AttemptStatus, AttemptWithMetadata, Guarantee
+from ...base import values
+from ...base.errors import DuplicateGeneration, FenceError, StaleLeader, WrongCluster
+from ...outbox.resource import Attempt, AttemptStatus, AttemptWithMetadata, Guarantee
 
 CALL_HEADER = "Fencepost-Call"
 SIGNATURE_HEADER = "Fencepost-Signature"

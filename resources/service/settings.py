@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from ...raft.core.units import SECOND
-from ...raft.ports import Resource
-from ...raft.settings import DURATION, setting
+from ...base.settings import DURATION, setting
+from ...base.units import SECOND
+from ...outbox.resource import Resource
 from ..common.errors import misconfigured
 from ..common.handlers import HandlerSettings
 from ..common.shared_settings import VARIABLE, http_url

@@ -13,10 +13,10 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from ...raft.core.errors import FenceError, Outcome, ResourceUnavailable
-from ...raft.core.token import FencingToken
-from ...raft.logs import get_logger
-from ...raft.ports import Answered, Attempt, AttemptOutcome, Fence, FenceMode, ModeReport
+from ...base.errors import FenceError, Outcome, ResourceUnavailable
+from ...base.logs import get_logger
+from ...base.token import FencingToken
+from ...outbox.resource import Answered, Attempt, AttemptOutcome, Fence, FenceMode, ModeReport
 from ..common.adapter import LedgerAdapter, ResourceThread, fence_of
 from ..common.decisions import Decisions
 from ..common.ledger import StoredFence, check_fence, check_release
@@ -119,7 +119,7 @@ class SqliteResource(LedgerAdapter):
     async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
         return await self._thread.call(self._forget, token, holder, below, limit)
 
-    # -- modes (``raft.ports.ModalResource``) -----------------------------------------------------
+    # -- modes (``outbox.resource.ModalResource``) -----------------------------------------------------
 
     @property
     def mode_seen(self) -> ModeReport:

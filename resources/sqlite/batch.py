@@ -6,8 +6,8 @@ import sqlite3
 import time
 from collections.abc import Mapping, Sequence
 
-from ...raft.core.errors import ConfigurationError
-from ...raft.ports import Attempt, AttemptOutcome
+from ...base.errors import ConfigurationError
+from ...outbox.resource import Attempt, AttemptOutcome
 from ..common.decisions import Decisions
 from ..common.outcomes import (
     again,

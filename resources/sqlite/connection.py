@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import quote
 
-from ...raft.core.errors import ConfigurationError, FencepostError, Outcome, ResourceUnavailable
-from ...raft.logs import get_logger
+from ...base.errors import ConfigurationError, FencepostError, Outcome, ResourceUnavailable
+from ...base.logs import get_logger
 from ..common.errors import misconfigured, unavailable
 from ..common.outcomes import failed
 from ..common.sql_ledger import BatchRefused, check_format, schema_error

@@ -9,9 +9,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ...raft.core.errors import ConfigurationError
-from ...raft.ports import Attempt
-from ...raft.settings import PAUSE, SQL, setting
+from ...base.errors import ConfigurationError
+from ...base.settings import PAUSE, SQL, setting
+from ...outbox.resource import Attempt
 from ..common.errors import unusable
 from ..common.payload_template import NotBindable
 from ..common.sql_values import columns_of, parameters_of, result_keys, result_of

@@ -11,7 +11,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterable
 
-from ...raft.ports import OFF, FenceMode, ModeReport
+from ...outbox.resource import OFF, FenceMode, ModeReport
 from .tables import TABLE_PREFIX
 
 FORMAT = 2

@@ -9,10 +9,10 @@ from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
-from ...raft.core.errors import ConfigurationError
-from ...raft.core.units import SECOND
-from ...raft.ports import Guarantee, Resource
-from ...raft.settings import BOOL, DURATION, PATH, SQL, count, setting
+from ...base.errors import ConfigurationError
+from ...base.settings import BOOL, DURATION, PATH, SQL, count, setting
+from ...base.units import SECOND
+from ...outbox.resource import Guarantee, Resource
 from ..common.audit import read_ledger
 from ..common.ledger import Ledger
 from ..common.registration import Finding, ResourceSettings

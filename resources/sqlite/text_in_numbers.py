@@ -14,7 +14,7 @@ import sqlite3
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from ...raft.logs import get_logger
+from ...base.logs import get_logger
 from .values import is_text
 
 _log = get_logger(__name__)

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any
 
-from ...raft.values import encode, shown
+from ...base.values import encode, shown
 from ..common.payload_template import NotBindable
 from ..common.sql_values import keeps_digits, misfit
 

@@ -7,8 +7,8 @@ import weakref
 from dataclasses import dataclass
 from typing import Any
 
-from ...raft.core.errors import ConfigurationError
-from ...raft.logs import get_logger
+from ...base.errors import ConfigurationError
+from ...base.logs import get_logger
 from ...raft.node.apply.machines import PreparingMachine
 
 _LOG = get_logger("fencepost.embedding")

@@ -10,7 +10,7 @@ from typing import Any
 from starlette.requests import ClientDisconnect
 from starlette.types import Receive, Scope, Send
 
-from ...raft.core.errors import FencepostError, TransportError
+from ...base.errors import FencepostError, TransportError
 from ..http.app import NodeApp
 from ..http.routes import error_answer
 from .loops import OwnerLoop, on_loop

@@ -9,7 +9,7 @@ from typing import Any, Generic, Protocol, TypeVar, get_type_hints
 
 import msgspec
 
-from ...raft.core.errors import CommandInvalid, ConfigurationError
+from ...base.errors import CommandInvalid, ConfigurationError
 from .fields import Fields
 
 T = TypeVar("T")

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from ...raft.core.units import SECOND
+from ...base.units import SECOND
 from .envelope import Retention
 
 _MS = 1_000_000

@@ -7,12 +7,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from ...raft.core.backlog_limits import Limits
-from ...raft.core.errors import ConfigurationError
-from ...raft.effects.definition import Definition
-from ...raft.effects.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
-from ...raft.ports import Guarantee, Resource
-from ...raft.times import Duration, duration_ns
+from ...base.errors import ConfigurationError
+from ...base.times import Duration, duration_ns
+from ...outbox.dispatch.definition import Definition
+from ...outbox.dispatch.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
+from ...outbox.resource import Guarantee, Resource
+from ...outbox.state.backlog_limits import Limits
 from ...resources.common.registration import burst_of, parse_rate
 from ...resources.python.adapter import HORIZON_NS, PythonEffect
 from .effects import Effect

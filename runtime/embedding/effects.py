@@ -10,12 +10,12 @@ from typing import Any, Generic, Protocol, TypeVar, get_type_hints, overload
 
 import msgspec
 
-from ...raft.core.command_state import CommandState
-from ...raft.core.errors import CommandInvalid, ConfigurationError
-from ...raft.core.on_end import OnEnd
-from ...raft.effects.policy import RetryPolicy
-from ...raft.handlers import EffectContext, Retryable
-from ...raft.values import InvalidValue, dumps, encode, plain, typed_decoder
+from ...base.errors import CommandInvalid, ConfigurationError
+from ...base.values import InvalidValue, dumps, encode, plain, typed_decoder
+from ...outbox.dispatch.policy import RetryPolicy
+from ...outbox.handlers import EffectContext, Retryable
+from ...outbox.state.command_state import CommandState
+from ...outbox.state.on_end import OnEnd
 from ...resources.common.on_end import parse_states
 from ...resources.python.adapter import Handler
 

@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from ...raft.core.errors import ConfigurationError, TransportError
+from ...base.errors import ConfigurationError, TransportError
 
 FORMAT_VERSION = 1
 _HEAD = b"fpe" + bytes((FORMAT_VERSION,))

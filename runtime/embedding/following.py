@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import AsyncGenerator
 from typing import Any, TypeVar
 
-from ...raft.api.log import GetEntries
+from ...api.log import GetEntries
+from ...base.errors import NotFound
 from ...raft.core.entry import Entry, EntryKind
-from ...raft.core.errors import NotFound
 from ...raft.node.loop import RaftLoop
 from ..connection import LocalConnection
 from .envelope import decode_envelope

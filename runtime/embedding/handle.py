@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Generic, TypeVar
 
-from ...raft.core.errors import CommandFailed, OperationIdReused, OutcomeUnknown, ResultLost
-from ...raft.outbox.codec import Command
-from ...raft.ports import Wait
-from ...raft.times import Duration
-from ...raft.values import equal_but_for_set_order, suggested
+from ...base.errors import CommandFailed, OperationIdReused, OutcomeUnknown, ResultLost
+from ...base.times import Duration
+from ...base.values import equal_but_for_set_order, suggested
+from ...outbox.requests import Wait
+from ...outbox.state.codec import Command
 from .effects import Effect
 from .loops import on_loop
 from .submitting import Submissions

@@ -8,7 +8,7 @@ import os
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from typing import Any, TypeVar, cast
 
-from ...raft.core.errors import ConfigurationError
+from ...base.errors import ConfigurationError
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])

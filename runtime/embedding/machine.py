@@ -17,13 +17,13 @@ from typing import Any, Generic, NamedTuple, Protocol, TypeVar, runtime_checkabl
 
 import msgspec
 
+from ...base.errors import CommandInvalid, FieldUnknown, SnapshotFailed, StorageCorrupt, StorageFormatUnknown
+from ...base.logs import get_logger
+from ...base.units import SECOND
+from ...outbox.state.codec import Command, check_command
 from ...raft.core.entry import Entry
-from ...raft.core.errors import CommandInvalid, FieldUnknown, SnapshotFailed, StorageCorrupt, StorageFormatUnknown
-from ...raft.core.units import SECOND
-from ...raft.logs import get_logger
 from ...raft.node.apply.machines import PreparingMachine
 from ...raft.node.apply.plain_log import PlainLog
-from ...raft.outbox.codec import Command, check_command
 from .codec import Codec, dropped_fields
 from .dedupe import Ids, Remembered
 from .envelope import SNAPSHOT_MAGIC, ApplyResult, Envelope, Status, decode_envelope, encode_result, unwrap

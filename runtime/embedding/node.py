@@ -12,11 +12,11 @@ from types import TracebackType
 from typing import IO, Any, Generic, TypeVar, overload
 from uuid import UUID
 
-from ...raft.api.cluster import TransferLeader
-from ...raft.api.members import Member, Membership
-from ...raft.core.errors import ConfigurationError, NoLeader, NotLeader, OutcomeUnknown, TransportError
+from ...api.cluster import TransferLeader
+from ...api.members import Member, Membership
+from ...base.errors import ConfigurationError, NoLeader, NotLeader, OutcomeUnknown, TransportError
+from ...base.times import Duration, seconds
 from ...raft.reports import Consistency
-from ...raft.times import Duration, seconds
 from ...transport.client.api import TTL_S
 from ...transport.client.backup import Backup, save_from_node
 from ...transport.client.holder import Campaign

@@ -11,19 +11,19 @@ from pathlib import Path
 from typing import Any, TypeVar, cast, overload
 from uuid import UUID
 
-from ...raft.api.commands import CommandDecision
-from ...raft.core.backlog_limits import Limits
-from ...raft.core.errors import ConfigurationError, FencepostError
-from ...raft.core.on_end import OnEnd
-from ...raft.effects.definition import Definition
-from ...raft.effects.status import Health, Paused
-from ...raft.handlers import EffectContext
-from ...raft.logs import get_logger
-from ...raft.metadata import check_metadata
-from ...raft.outbox.codec import Command, check_command, with_metadata, with_trace
-from ...raft.ports import Guarantee, Resource
-from ...raft.times import Duration, duration_ns, moment_ns
-from ...raft.tracing import current_trace
+from ...api.commands import CommandDecision
+from ...base.errors import ConfigurationError, FencepostError
+from ...base.logs import get_logger
+from ...base.metadata import check_metadata
+from ...base.times import Duration, duration_ns, moment_ns
+from ...base.tracing import current_trace
+from ...outbox.dispatch.definition import Definition
+from ...outbox.handlers import EffectContext
+from ...outbox.resource import Guarantee, Resource
+from ...outbox.state.backlog_limits import Limits
+from ...outbox.state.codec import Command, check_command, with_metadata, with_trace
+from ...outbox.state.on_end import OnEnd
+from ...outbox.status import Health, Paused
 from ...resources.python.adapter import HORIZON_NS, ClaimHook, PythonResource
 from ...resources.python.around import AroundHook
 from ...resources.python.runner import HandlerRunner

@@ -8,8 +8,8 @@ import weakref
 from contextlib import suppress
 from pathlib import Path
 
-from ...raft.core.errors import FencepostError, TransportError
-from ...raft.forks import reset_signals_in_children
+from ...base.errors import FencepostError, TransportError
+from ...base.forks import reset_signals_in_children
 from ..config import NodeConfiguration
 from ..connection import LocalConnection
 from ..extensions import Extensions

@@ -8,8 +8,8 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Literal
 
-from ...raft.core.errors import ConfigurationError, ResourceUnavailable
-from ...raft.effects.runtime import Completion, EffectsRuntime, LocalRuntime, carry
+from ...base.errors import ConfigurationError, ResourceUnavailable
+from ...outbox.dispatch.calls.runtime import Completion, EffectsRuntime, LocalRuntime, carry
 from ..extensions import Last, own_thread
 
 HandlerLoop = Literal["own", "node"] | asyncio.AbstractEventLoop

@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from ...raft.core.errors import ConfigurationError
-from ...raft.core.units import SECOND
-from ...raft.logs import get_logger
-from ...raft.node.command_log import Lines
-from ...raft.settings import format_duration
-from ...raft.times import Duration, duration_ns
+from ...base.errors import ConfigurationError
+from ...base.logs import get_logger
+from ...base.settings import format_duration
+from ...base.times import Duration, duration_ns
+from ...base.units import SECOND
+from ...outbox.service.command_log import Lines
 from ..config import (
     RETENTION_COUNT,
     RETENTION_NS,

@@ -11,8 +11,7 @@ from dataclasses import dataclass
 from typing import TypeVar
 from uuid import UUID
 
-from ...raft.core.command_state import CommandState
-from ...raft.core.errors import (
+from ...base.errors import (
     CommandInvalid,
     FencepostError,
     FieldUnknown,
@@ -23,10 +22,11 @@ from ...raft.core.errors import (
     ResultLost,
     all_errors,
 )
+from ...base.logs import get_logger
+from ...outbox.requests import Answer, AnswerStatus, Wait
+from ...outbox.state.codec import PAYLOAD_BYTES_MAX, Command, check_command, encode
+from ...outbox.state.command_state import CommandState
 from ...raft.core.events import Role
-from ...raft.logs import get_logger
-from ...raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, check_command, encode
-from ...raft.ports import Answer, AnswerStatus, Wait
 from ...transport.client.api import Client
 from ...transport.client.command import id_text
 from ...transport.client.uncertainty import after_unknown

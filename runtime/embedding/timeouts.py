@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ...raft.times import Duration, seconds
+from ...base.times import Duration, seconds
 
 
 def optional_seconds(timeout_s: Duration | None, timeout: Duration | None = None) -> float | None:

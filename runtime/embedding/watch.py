@@ -6,9 +6,9 @@ import asyncio
 from contextlib import suppress
 from typing import Any
 
+from ...base.token import FencingToken
 from ...raft.core.entry import Entry, Snapshot
 from ...raft.core.events import Role, RoleChange
-from ...raft.core.token import FencingToken
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
 from .machine import EmbeddedMachine

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from typing import Any
 
-from ...raft.coordination.token import ScopeToken
-from ...raft.core.errors import ConfigurationError, FenceError
+from ...base.errors import ConfigurationError, FenceError
+from ...leases.state.token import ScopeToken
 from . import scripts
 from .tokens import check_scope, token_fields
 

@@ -8,9 +8,9 @@ from typing import Any
 from urllib.parse import quote
 from uuid import UUID
 
-from ...raft.coordination.token import ScopeToken
-from ...raft.core.errors import StaleLeader, TokenMissing, WrongCluster
-from ...raft.core.token import FencingToken
+from ...base.errors import StaleLeader, TokenMissing, WrongCluster
+from ...base.token import FencingToken
+from ...leases.state.token import ScopeToken
 from ...resources.common.ledger import StoredFence, check_fence
 
 VARIABLES = ("FENCEPOST_FENCING_CLUSTER", "FENCEPOST_FENCING_SCOPE", "FENCEPOST_FENCING_TOKEN")

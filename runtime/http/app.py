@@ -10,7 +10,7 @@ from prometheus_client.exposition import generate_latest
 from starlette.routing import compile_path
 from starlette.types import Message, Receive, Scope, Send
 
-from ...raft.core.errors import Busy, FencepostError, NotFound
+from ...base.errors import Busy, FencepostError, NotFound
 from ...transport.http.messages import CONNECTION, HttpAnswer, json_answer
 from ...transport.http.port import HttpPort
 from ...transport.http.probes import Probes

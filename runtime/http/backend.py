@@ -13,9 +13,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, cast
 
-from ...raft.api.method import TIMEOUT_S, Query, R, Request
-from ...raft.core.command_state import CommandState
-from ...raft.core.errors import (
+from ...api.method import TIMEOUT_S, Query, R, Request
+from ...base.errors import (
     Busy,
     FencepostError,
     NoEndpoint,
@@ -25,9 +24,10 @@ from ...raft.core.errors import (
     OutcomeUnknown,
     TransportError,
 )
-from ...raft.outbox.codec import Command, encode
-from ...raft.ports import Answer, AnswerStatus, RequestHandler, Wait
-from ...raft.principal import Certificate, Principal
+from ...base.principal import Certificate, Principal
+from ...outbox.requests import Answer, AnswerStatus, RequestHandler, Wait
+from ...outbox.state.codec import Command, encode
+from ...outbox.state.command_state import CommandState
 from ...raft.reports import Consistency
 from ...transport.client.api import Client
 from ...transport.client.uncertainty import after_unknown

@@ -8,7 +8,7 @@ from ipaddress import ip_address
 
 from starlette.types import Scope
 
-from ...raft.principal import TOKEN_PREFIX, PermissionDenied, Unauthenticated
+from ...base.principal import TOKEN_PREFIX, PermissionDenied, Unauthenticated
 from ...transport.http.messages import CONNECTION
 from .backend import Backend, Session
 

@@ -12,12 +12,12 @@ from typing import Any
 from msgspec import Struct
 from starlette.responses import StreamingResponse
 
-from ...raft.api.cluster import Events, GetEvents, TransferLeader
-from ...raft.api.method import to_wire
-from ...raft.api.reload import Reloaded, ReloadNode
-from ...raft.api.status import GetStatus
-from ...raft.core.errors import CommandInvalid, FencepostError
-from ...raft.replies import Int64
+from ...api.cluster import Events, GetEvents, TransferLeader
+from ...api.method import to_wire
+from ...api.reload import Reloaded, ReloadNode
+from ...api.status import GetStatus
+from ...base.errors import CommandInvalid, FencepostError
+from ...base.replies import Int64
 from .backend import Session
 from .routes import ApiRequest, Input, Route, encode, error_answer
 

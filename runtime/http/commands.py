@@ -16,17 +16,17 @@ from msgspec import UNSET, Meta, Raw, Struct, ValidationError, convert, field
 from msgspec.structs import replace
 from starlette.responses import StreamingResponse
 
-from ...raft import values
-from ...raft.api import commands as api
-from ...raft.api.method import QueryReply
-from ...raft.core.command_state import CommandState
-from ...raft.core.errors import Busy, CommandInvalid, FencepostError, Outcome, TooLarge
-from ...raft.metadata import check_metadata, trace_context
-from ...raft.outbox import codec
-from ...raft.outbox.record import AT_REST, TERMINAL
-from ...raft.ports import Answer, Wait
-from ...raft.replies import Int64
-from ...raft.times import moment_ns
+from ...api import commands as api
+from ...api.method import QueryReply
+from ...base import values
+from ...base.errors import Busy, CommandInvalid, FencepostError, Outcome, TooLarge
+from ...base.metadata import check_metadata, trace_context
+from ...base.replies import Int64
+from ...base.times import moment_ns
+from ...outbox.requests import Answer, Wait
+from ...outbox.state import codec
+from ...outbox.state.command_state import CommandState
+from ...outbox.state.record import AT_REST, TERMINAL
 from ...transport.http.messages import CONNECTION, JSON, idempotency_key
 from ..operation_ids import new_operation_id
 from .routes import (

@@ -10,14 +10,14 @@ from itertools import accumulate
 from prometheus_client.core import CollectorRegistry, Metric
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 
-from ...raft.api.status import SourceStatus
+from ...api.status import SourceStatus
+from ...base.measures import Seconds
+from ...outbox.dispatch.activation import ActivationState
+from ...outbox.dispatch.explanations import oldest_due
+from ...outbox.resource import FenceMode
+from ...outbox.service.admission import UNDEFINED
+from ...outbox.status import HealthState, ResourceStatus
 from ...raft.core.events import Role
-from ...raft.effects.activation import ActivationState
-from ...raft.effects.explanations import oldest_due
-from ...raft.effects.status import HealthState, ResourceStatus
-from ...raft.measures import Seconds
-from ...raft.node.admission import UNDEFINED
-from ...raft.ports import FenceMode
 from ..assembly import VERSION, WiredNode
 from ..logs import dropped_lines
 

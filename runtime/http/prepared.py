@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import asyncio
 
-from ...raft.core.errors import FencepostError
-from ...raft.node.admin.calls import request_failure
-from ...raft.ports import Answer, AnswerStatus
+from ...base.errors import FencepostError
+from ...outbox.requests import Answer, AnswerStatus
+from ...raft.node.calls import request_failure
 from ...transport.http.connection import HttpConnection
 from .commands import WAITS, command_of, key_of, submitted, trace_of
 from .routes import ApiRequest, error_answer, path_prefix, seconds

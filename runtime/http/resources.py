@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ...raft.api import resources as api
+from ...api import resources as api
 from .commands import Note
 from .routes import Route
 

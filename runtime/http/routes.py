@@ -18,10 +18,10 @@ from msgspec import Meta, Struct
 from starlette.requests import ClientDisconnect
 from starlette.types import Receive, Scope
 
-from ...raft import values
-from ...raft.api.method import TIMEOUT_MAX_S, R, Request
-from ...raft.core.errors import CommandInvalid, FencepostError, Outcome
-from ...raft.settings import parse_duration
+from ...api.method import TIMEOUT_MAX_S, R, Request
+from ...base import values
+from ...base.errors import CommandInvalid, FencepostError, Outcome
+from ...base.settings import parse_duration
 from ...transport.http.messages import JSON, HttpAnswer, problem, problem_of
 from .backend import Backend, Session
 

@@ -9,11 +9,11 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct
 
-from ...raft.api import scopes as api
-from ...raft.api.leases import GrantLeases, RenewLeases, Reports, RevokeLeases
-from ...raft.api.method import QueryReply
-from ...raft.coordination.protocol import NAME_BYTES_MAX, TTL_MAX_S, TTL_MIN_S, LeaseStatus
-from ...raft.core.errors import Busy, LeaseLost, ScopeHeld
+from ...api import scopes as api
+from ...api.leases import GrantLeases, RenewLeases, Reports, RevokeLeases
+from ...api.method import QueryReply
+from ...base.errors import Busy, LeaseLost, ScopeHeld
+from ...leases.state.protocol import NAME_BYTES_MAX, TTL_MAX_S, TTL_MIN_S, LeaseStatus
 from .commands import ReadQuery
 from .routes import ApiRequest, Input, Json, Route
 

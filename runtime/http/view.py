@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ...raft.api.status import Check
+from ...api.status import Check
 from ...transport.http.probes import LeaderInfo
 from ..assembly import WiredNode
 

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from ...raft.node.change_feed import ChangeFeed
-from ...raft.outbox.changes import Changes
+from ...outbox.service.change_feed import ChangeFeed
+from ...outbox.state.changes import Changes
 
 
 class Watchers:

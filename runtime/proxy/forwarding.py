@@ -18,7 +18,7 @@ from collections.abc import Callable
 from functools import partial
 from urllib.parse import quote, unquote_to_bytes
 
-from ...raft.core.errors import (
+from ...base.errors import (
     Busy,
     CommandInvalid,
     FenceError,
@@ -30,9 +30,9 @@ from ...raft.core.errors import (
     TokenMissing,
     WrongCluster,
 )
-from ...raft.core.token import FencingToken
-from ...raft.logs import get_logger
-from ...raft.ports import FenceMode
+from ...base.logs import get_logger
+from ...base.token import FencingToken
+from ...outbox.resource import FenceMode
 from ...resources.common.http_client import HttpClient
 from ...resources.common.http_request import InvalidRequest, NoAnswer, NotSent, Reply
 from ...resources.http.answer import is_busy

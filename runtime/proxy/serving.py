@@ -8,8 +8,8 @@ import time
 from collections.abc import Mapping
 from functools import partial
 
-from ...raft.forks import handle_signal
-from ...raft.logs import get_logger
+from ...base.forks import handle_signal
+from ...base.logs import get_logger
 from ...resources.common.http_client import HttpClient
 from ...resources.common.http_secrets import origin
 from ...resources.common.secret_files import POLL_S, SecretFile, file_contents

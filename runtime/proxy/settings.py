@@ -7,10 +7,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from ...raft.core.errors import ConfigurationError
-from ...raft.core.units import SECOND
-from ...raft.ports import FenceMode
-from ...raft.settings import (
+from ...base.errors import ConfigurationError
+from ...base.settings import (
     ADDRESS,
     BOOL,
     DURATION,
@@ -25,6 +23,8 @@ from ...raft.settings import (
     setting,
     size,
 )
+from ...base.units import SECOND
+from ...outbox.resource import FenceMode
 from ...resources.common.http_client import uses_tls
 from ...resources.common.secret_files import SecretFile, read_secret
 from ...resources.common.shared_settings import VARIABLE

@@ -17,9 +17,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ...raft.core.errors import ConfigurationError, FenceError, FencepostError, OperationIdReused
-from ...raft.core.token import FencingToken
-from ...raft.ports import FenceMode
+from ...base.errors import ConfigurationError, FenceError, FencepostError, OperationIdReused
+from ...base.token import FencingToken
+from ...outbox.resource import FenceMode
 from ...resources.common.http_secrets import origin
 from ...resources.common.ledger import StoredFence, check_fence
 

@@ -7,14 +7,14 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from ...raft.api.status import RefusedRow, SourceStatus
-from ...raft.effects.coordinator import EffectsCoordinator
-from ...raft.effects.resource_session import ASSESS_NS
-from ...raft.effects.runtime import ThreadRuntime
-from ...raft.effects.tenure import Tenure
-from ...raft.logs import get_logger
+from ...api.status import RefusedRow, SourceStatus
+from ...base.logs import get_logger
+from ...outbox.dispatch.calls.runtime import ThreadRuntime
+from ...outbox.dispatch.coordinator import EffectsCoordinator
+from ...outbox.dispatch.resource_session import ASSESS_NS
+from ...outbox.dispatch.tenure import Tenure
+from ...outbox.service.submissions import ClientService
 from ...raft.node.observers import LoopObserver
-from ...raft.node.service import ClientService
 from .health import SourceHealth
 from .relay import Progress, Relay
 from .submitter import BatchSubmitter

@@ -8,11 +8,11 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from uuid import UUID
 
-from ...raft import values
-from ...raft.core.errors import CommandInvalid, ConfigurationError
-from ...raft.metadata import plain_metadata
-from ...raft.outbox import codec
-from ...raft.tracing import current_trace
+from ...base import values
+from ...base.errors import CommandInvalid, ConfigurationError
+from ...base.metadata import plain_metadata
+from ...base.tracing import current_trace
+from ...outbox.state import codec
 from ...transport.client.command import Command, converted
 from ..operation_ids import new_operation_id
 from .drivers import Database, Steps, run, run_async

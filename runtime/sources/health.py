@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ...raft.effects.health import HealthTracker
-from ...raft.effects.status import Health, HealthState
+from ...outbox.dispatch.health import HealthTracker
+from ...outbox.status import Health, HealthState
 from .relay import Progress
 from .table import Survey
 

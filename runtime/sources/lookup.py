@@ -7,12 +7,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ...raft.api.method import serves
-from ...raft.api.sources import FindRows, WaitingRow, WaitingRows
-from ...raft.core.errors import Busy
-from ...raft.effects.batch import text_of
-from ...raft.outbox.codec import Command, check_command
-from ...raft.replies import Reply
+from ...api.method import serves
+from ...api.sources import FindRows, WaitingRow, WaitingRows
+from ...base.errors import Busy
+from ...base.replies import Reply
+from ...outbox.dispatch.calls.batch import text_of
+from ...outbox.state.codec import Command, check_command
 from .coordinator import Source, SourceCoordinator, refused_row
 from .health import REFUSED_REMEDY
 

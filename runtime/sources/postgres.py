@@ -19,7 +19,7 @@ from functools import cache
 from itertools import starmap
 from typing import Any
 
-from ...raft.core.errors import ConfigurationError
+from ...base.errors import ConfigurationError
 from ...resources.common.errors import unavailable
 from ...resources.common.tls import TlsFiles
 from ...resources.postgres.connection import PostgresBounds, Session

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ...raft.core.errors import ConfigurationError
+from ...base.errors import ConfigurationError
 from ...resources.postgres.connection import Session
 from .postgres_policies import restricted_table
 from .table import OWNER_COLUMNS, POSTGRES_ADDED, Location, needs_migration, not_initialised

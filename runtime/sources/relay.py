@@ -13,9 +13,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from ...raft.core.errors import CommandInvalid, FencepostError, NotFound
-from ...raft.logs import get_logger
-from ...raft.outbox.codec import encode
+from ...base.errors import CommandInvalid, FencepostError, NotFound
+from ...base.logs import get_logger
+from ...outbox.state.codec import encode
 from .rows import command_of
 from .settings import as_source
 from .submitter import BatchSubmitter, Submission

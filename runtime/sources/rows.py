@@ -6,10 +6,10 @@ import re
 from datetime import UTC, datetime
 from decimal import Decimal
 
-from ...raft import values
-from ...raft.core.errors import CommandInvalid
-from ...raft.outbox.codec import PAYLOAD_BYTES_MAX, TIME_NS_MAX, Command, check_command, with_metadata
-from ...raft.times import moment_ns
+from ...base import values
+from ...base.errors import CommandInvalid
+from ...base.times import moment_ns
+from ...outbox.state.codec import PAYLOAD_BYTES_MAX, TIME_NS_MAX, Command, check_command, with_metadata
 from .table import METADATA_CHARACTERS_MAX, Row
 
 _UNDECODED = re.compile(r"[\udc80-\udcff]")

@@ -11,9 +11,9 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, ClassVar
 
-from ...raft.core.errors import ConfigurationError, FencepostError
-from ...raft.core.units import SECOND
-from ...raft.settings import BOOL, DURATION, PATH, TEXT, Document, choice, setting
+from ...base.errors import ConfigurationError, FencepostError
+from ...base.settings import BOOL, DURATION, PATH, TEXT, Document, choice, setting
+from ...base.units import SECOND
 from ...resources.common.errors import library
 from ...resources.common.shared_settings import VARIABLE, ServerSettings
 from ...resources.common.tls import TlsFiles

@@ -16,8 +16,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-from ...raft.core.errors import ConfigurationError, ResourceUnavailable
-from ...raft.logs import get_logger
+from ...base.errors import ConfigurationError, ResourceUnavailable
+from ...base.logs import get_logger
 from ...resources.sqlite.connection import SqliteConnection, has_wal_reset_bug, primary_code
 from .table import (
     ADDED_COLUMNS,

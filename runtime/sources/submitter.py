@@ -7,10 +7,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from ...raft.core.errors import FencepostError, OperationIdReused
-from ...raft.node.service import ClientService
-from ...raft.outbox.codec import Command
-from ...raft.ports import AnswerStatus, Wait
+from ...base.errors import FencepostError, OperationIdReused
+from ...outbox.requests import AnswerStatus, Wait
+from ...outbox.service.submissions import ClientService
+from ...outbox.state.codec import Command
 from ..connection import LocalConnection
 from .table import Row
 from .window import Window

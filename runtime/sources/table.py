@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Hashable, Sequence
 from typing import Any, NamedTuple, Protocol
 
-from ...raft.backoff import backoff
-from ...raft.core.errors import ConfigurationError, NotFound, StaleLeader, WrongCluster
-from ...raft.metadata import BYTES_MAX
-from ...raft.outbox.codec import PAYLOAD_BYTES_MAX, TIME_NS_MAX
+from ...base.backoff import backoff
+from ...base.errors import ConfigurationError, NotFound, StaleLeader, WrongCluster
+from ...base.metadata import BYTES_MAX
+from ...outbox.state.codec import PAYLOAD_BYTES_MAX, TIME_NS_MAX
 
 BATCH_ROWS = 1000
 BATCH_BYTES = 4 << 20

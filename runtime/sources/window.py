@@ -11,10 +11,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from ...raft.core.units import SECOND
-from ...raft.node.admission import Admission
-from ...raft.outbox.backlog import load_of
-from ...raft.outbox.codec import Command
+from ...base.units import SECOND
+from ...outbox.service.admission import Admission
+from ...outbox.state.backlog import load_of
+from ...outbox.state.codec import Command
 from .table import Skipped, qualified
 
 LANE_COMMANDS_MAX = 2000

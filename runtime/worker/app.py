@@ -8,9 +8,9 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ...raft.core.errors import ConfigurationError
-from ...raft.forks import PerProcess
-from ...raft.loop_thread import LoopThread
+from ...base.errors import ConfigurationError
+from ...base.forks import PerProcess
+from ...base.loop_thread import LoopThread
 from ...resources.service.protocol import CALL_BYTES_MAX
 from ...transport.http.messages import HttpAnswer
 from ..embedding.outbox import Outbox

@@ -7,12 +7,12 @@ from collections.abc import Callable
 
 import msgspec
 
-from ...raft.core.errors import FenceError, ResourceUnavailable
-from ...raft.core.token import FencingToken
-from ...raft.effects.batch import storable
-from ...raft.forks import reset_signals_in_children
-from ...raft.logs import get_logger
-from ...raft.ports import Attempt, AttemptStatus, Found, Guarantee
+from ...base.errors import FenceError, ResourceUnavailable
+from ...base.forks import reset_signals_in_children
+from ...base.logs import get_logger
+from ...base.token import FencingToken
+from ...outbox.dispatch.calls.batch import storable
+from ...outbox.resource import Attempt, AttemptStatus, Found, Guarantee
 from ...resources.python.runner import HandlerRunner, Leader
 from ...resources.service import protocol
 from ...resources.service.protocol import EffectDescription, Reply, WorkerCall

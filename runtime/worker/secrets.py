@@ -6,8 +6,8 @@ import os
 import time
 from pathlib import Path
 
-from ...raft.core.errors import ConfigurationError
-from ...raft.logs import get_logger
+from ...base.errors import ConfigurationError
+from ...base.logs import get_logger
 from ...resources.common.secret_files import SecretFile, read_secret
 from ...resources.service.protocol import parse_secrets
 

@@ -14,9 +14,9 @@ from ipaddress import ip_address
 
 import uvicorn
 
-from ...raft.core.errors import ConfigurationError
-from ...raft.forks import handle_signal, withhold
-from ...raft.logs import get_logger
+from ...base.errors import ConfigurationError
+from ...base.forks import handle_signal, withhold
+from ...base.logs import get_logger
 from ...resources.common.secret_files import SecretFile
 from ...transport.descriptors import provide_descriptors
 from ..embedding.outbox import Outbox

@@ -3,20 +3,20 @@
 The form ``Name as Name`` tells type checkers that the name is exported.
 """
 
-from .raft.api.commands import (
+from .api.commands import (
     CommandDecision as CommandDecision,
     CommandDetail as CommandDetail,
     CommandSummary as CommandSummary,
     FollowUpLink as FollowUpLink,
     Transition as Transition,
 )
-from .raft.effects.status import Health as Health, HealthState as HealthState
-from .raft.api.members import Member as Member, Membership as Membership
-from .raft.effects.status import Paused as Paused
-from .raft.api.status import Status as Status
-from .raft.coordination.token import ScopeToken as ScopeToken
-from .raft.core.command_state import CommandState as CommandState
-from .raft.core.errors import (
+from .outbox.status import Health as Health, HealthState as HealthState
+from .api.members import Member as Member, Membership as Membership
+from .outbox.status import Paused as Paused
+from .api.status import Status as Status
+from .leases.state.token import ScopeToken as ScopeToken
+from .outbox.state.command_state import CommandState as CommandState
+from .base.errors import (
     Busy as Busy,
     ChangeRefused as ChangeRefused,
     ClientError as ClientError,
@@ -56,18 +56,17 @@ from .raft.core.errors import (
     WrongState as WrongState,
 )
 from .raft.core.level import LevelTooLow as LevelTooLow, UpgradeRefused as UpgradeRefused
-from .raft.core.on_end import OnEnd as OnEnd
-from .raft.core.token import FencingToken as FencingToken
-from .raft.handlers import (
+from .outbox.state.on_end import OnEnd as OnEnd
+from .base.token import FencingToken as FencingToken
+from .outbox.handlers import (
     ClaimContext as ClaimContext,
     EffectContext as EffectContext,
     Permanent as Permanent,
     Retryable as Retryable,
 )
-from .raft.ports import (
-    Answer as Answer,
+from .outbox.requests import Answer as Answer, AnswerStatus as AnswerStatus, Wait as Wait
+from .outbox.resource import (
     Answered as Answered,
-    AnswerStatus as AnswerStatus,
     Attempt as Attempt,
     AttemptOutcome as AttemptOutcome,
     AttemptStatus as AttemptStatus,
@@ -77,10 +76,9 @@ from .raft.ports import (
     QueryResult as QueryResult,
     QueryStatus as QueryStatus,
     Resource as Resource,
-    Wait as Wait,
 )
-from .raft.principal import PermissionDenied as PermissionDenied, Unauthenticated as Unauthenticated
-from .raft.values import ExactNumber as ExactNumber
+from .base.principal import PermissionDenied as PermissionDenied, Unauthenticated as Unauthenticated
+from .base.values import ExactNumber as ExactNumber
 from .resources.python.adapter import PythonEffect as PythonEffect, PythonResource as PythonResource
 from .runtime.config import TlsSettings as TlsSettings
 from .runtime.embedding.codec import Codec as Codec

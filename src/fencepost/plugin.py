@@ -1,6 +1,6 @@
 """What a package needs to add a kind of resource, beside ``Resource`` and its values in :mod:`fencepost`."""
 
-from .raft.settings import BOOL, DURATION, NAME, PATH, TEXT, choice, count, setting, size
+from .base.settings import BOOL, DURATION, NAME, PATH, TEXT, choice, count, setting, size
 from .resources.common.outcomes import again, failed, succeeded, unknown, unknown_effect
 from .resources.common.payload_template import NotBindable, Template, Values
 from .resources.common.registration import Finding, ResourceSettings

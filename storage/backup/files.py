@@ -28,10 +28,7 @@ from typing import IO, Any, NamedTuple
 import google_crc32c
 import msgpack
 
-from ...raft.core.configuration import decode_configuration, encode_configuration
-from ...raft.core.contents import CATALOG_HEAD_BYTES, Contents, Volume, catalog_bytes, decode_catalog
-from ...raft.core.entry import Snapshot
-from ...raft.core.errors import (
+from ...base.errors import (
     NotFound,
     SnapshotDamaged,
     SnapshotExists,
@@ -40,6 +37,9 @@ from ...raft.core.errors import (
     StorageFormatUnknown,
     UnknownEntry,
 )
+from ...raft.core.configuration import decode_configuration, encode_configuration
+from ...raft.core.contents import CATALOG_HEAD_BYTES, Contents, Volume, catalog_bytes, decode_catalog
+from ...raft.core.entry import Snapshot
 from ..disk import Disk, write_fully
 from ..failures import disk_errors, disk_failure
 from ..log.records import SECTOR_BYTES

@@ -20,11 +20,11 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ...base.errors import ConfigurationError, StorageError
+from ...base.logs import get_logger
 from ...raft.core.configuration import Configuration, decode_configuration, encode_configuration
 from ...raft.core.entry import Entry, EntryKind, HardState, Snapshot
-from ...raft.core.errors import ConfigurationError, StorageError
 from ...raft.core.events import Persist
-from ...raft.logs import get_logger
 from ..directory.formatting import IDENTITY, INSTANCES, RECOVERING, Identity, write_identity
 from ..directory.identity import DataDirectory, read_identity
 from ..disk import Disk, RealDisk

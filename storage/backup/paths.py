@@ -17,8 +17,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import IO
 
-from ...raft.core.errors import SnapshotExists
-from ...raft.fsync import fsync
+from ...base.errors import SnapshotExists
+from ...base.fsync import fsync
 from ..disk import Disk, RealDisk
 from ..failures import disk_errors
 from .files import BackupDraft, BackupFile, BackupLabel, BackupStream, read_backup, refuse_existing

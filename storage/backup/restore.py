@@ -17,10 +17,10 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
+from ...base.errors import ConfigurationError, DirectoryOccupied
+from ...base.logs import get_logger
 from ...raft.core.configuration import Configuration, ConfigurationInvalid, check_configuration, leave_joint
 from ...raft.core.entry import Snapshot
-from ...raft.core.errors import ConfigurationError, DirectoryOccupied
-from ...raft.logs import get_logger
 from ..directory.formatting import (
     BOOT,
     FORMATTING,

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
-from ...raft.core.errors import StorageFull
-from ...raft.logs import get_logger
+from ...base.errors import StorageFull
+from ...base.logs import get_logger
 from ..disk import Disk
 from ..log.spare import Spare
 from .reserve import Reserve

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ...raft.core.errors import DirectoryMismatch, DirectoryUnfinished, IdentityMissing
+from ...base.errors import DirectoryMismatch, DirectoryUnfinished, IdentityMissing
+from ...base.logs import get_logger
 from ...raft.core.level import FIRST_VERSIONS, check_supported
-from ...raft.logs import get_logger
 from ..disk import Disk
 from ..failures import corrupt_file, disk_errors
 from ..log.chain import MANIFEST, Manifest, last_segment, write_manifest

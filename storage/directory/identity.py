@@ -22,7 +22,7 @@ import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from ...raft.core.errors import (
+from ...base.errors import (
     DirectoryEmpty,
     DirectoryLocked,
     DirectoryMismatch,

@@ -13,8 +13,8 @@ from pathlib import Path
 from threading import Lock
 from typing import TypeVar
 
-from ...raft.core.errors import StorageFull
-from ...raft.logs import get_logger
+from ...base.errors import StorageFull
+from ...base.logs import get_logger
 from ..disk import Disk, write_fully
 from ..failures import disk_failure, is_full
 from ..log.segments import zeros_ahead

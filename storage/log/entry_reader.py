@@ -18,8 +18,8 @@ from typing import NamedTuple
 
 import msgpack
 
+from ...base.errors import NotFound, StorageCorrupt
 from ...raft.core.entry import Entry
-from ...raft.core.errors import NotFound, StorageCorrupt
 from ...raft.core.events import Persist
 from ..disk import Disk
 from ..failures import corrupt, disk_failure

@@ -6,7 +6,7 @@ import os
 import time
 from pathlib import Path
 
-from ...raft.logs import get_logger
+from ...base.logs import get_logger
 
 _log = get_logger("fencepost.storage")
 

@@ -17,7 +17,7 @@ import contextlib
 from collections.abc import Callable
 from pathlib import Path
 
-from ...raft.core.errors import StorageError
+from ...base.errors import StorageError
 from ..disk import Disk, File, write_fully
 from ..failures import disk_failure, is_full
 from ..statefiles import TEMPORARY, create_anew

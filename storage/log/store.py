@@ -18,10 +18,10 @@ from typing import NamedTuple
 import msgpack
 import msgspec
 
+from ...base.errors import StorageError, StorageFull
+from ...base.logs import get_logger
 from ...raft.core.entry import Entry
-from ...raft.core.errors import StorageError, StorageFull
 from ...raft.core.events import Persist
-from ...raft.logs import get_logger
 from ...raft.ports import Erasure
 from ..directory.disk_space import DEFAULT_LOW_BYTES, DiskSpace
 from ..directory.identity import DataDirectory

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from ...raft.logs import get_logger
-from ...raft.measures import EFFECT_BOUNDS_S, Seconds
+from ...base.logs import get_logger
+from ...base.measures import EFFECT_BOUNDS_S, Seconds
 
 _log = get_logger("fencepost.storage")
 

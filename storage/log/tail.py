@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from ...raft.core.errors import StorageFull
+from ...base.errors import StorageFull
 from ...raft.ports import Erasure
 from ..directory.disk_space import DiskSpace
 from ..disk import Disk

@@ -25,10 +25,10 @@ from typing import NamedTuple
 
 import google_crc32c
 
+from ...base.errors import UnknownEntry
 from ...raft.core.configuration import decode_configuration, encode_configuration
 from ...raft.core.contents import CATALOG_HEAD_BYTES, VolumeName, catalog_bytes, decode_catalog
 from ...raft.core.entry import Snapshot
-from ...raft.core.errors import UnknownEntry
 from ..disk import Disk, write_fully
 from ..failures import corrupt_file, disk_errors, disk_failure, format_unknown
 from ..log.records import GROUP, SECTOR_BYTES

@@ -15,10 +15,10 @@ from pathlib import Path
 
 import google_crc32c
 
+from ...base.errors import NotFound, StorageError, StorageFull
+from ...base.logs import get_logger
 from ...raft.core.contents import Contents, Volume, VolumeName, encode_catalog
 from ...raft.core.entry import Snapshot
-from ...raft.core.errors import NotFound, StorageError, StorageFull
-from ...raft.logs import get_logger
 from ..directory.formatting import is_directory, names_in
 from ..directory.identity import DataDirectory
 from ..disk import Disk

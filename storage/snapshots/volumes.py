@@ -13,9 +13,9 @@ from weakref import WeakSet
 
 import google_crc32c
 
+from ...base.errors import StorageCorrupt
+from ...base.logs import get_logger
 from ...raft.core.contents import REPAIR_VOLUME, Volume, VolumeName
-from ...raft.core.errors import StorageCorrupt
-from ...raft.logs import get_logger
 from ..directory.formatting import names_in
 from ..disk import Disk, write_fully
 from ..failures import disk_failure

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from fencepost.base.errors import StorageError
+from fencepost.base.token import FencingToken
 from fencepost.cli.offline import committed_state, machines
+from fencepost.outbox.state.codec import Activation, Command, Dispatch, DispatchRow, Outcome, OutcomeRow, encode
+from fencepost.outbox.state.transitions import AttemptVerdict
 from fencepost.raft.core.entry import Entry, EntryKind, HardState
-from fencepost.raft.core.errors import StorageError
 from fencepost.raft.core.events import Persist
-from fencepost.raft.core.token import FencingToken
-from fencepost.raft.outbox.codec import Activation, Command, Dispatch, DispatchRow, Outcome, OutcomeRow, encode
-from fencepost.raft.outbox.transitions import AttemptVerdict
 from fencepost.storage.backup.files import BackupDraft, BackupFile, BackupLabel
 from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.disk import RealDisk

@@ -15,10 +15,10 @@ import uvloop
 from fencepost import Command, FencepostError, Guarantee, PythonEffect, PythonResource, Retryable, SyncClient, Wait
 from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.jepsen.cluster.servers import free_port
-from fencepost.raft.effects.definition import Definition
-from fencepost.raft.effects.policy import RetryPolicy
-from fencepost.raft.outbox.codec import decode_submission
-from fencepost.raft.ports import Answer, AnswerStatus
+from fencepost.outbox.dispatch.definition import Definition
+from fencepost.outbox.dispatch.policy import RetryPolicy
+from fencepost.outbox.requests import Answer, AnswerStatus
+from fencepost.outbox.state.codec import decode_submission
 from fencepost.runtime.cluster_files import client_address, node_tables
 from fencepost.runtime.config_file import load
 from fencepost.runtime.extensions import Extensions

@@ -14,14 +14,14 @@ from typing import Any
 
 import pytest
 
+from fencepost.base.errors import NoLeader
+from fencepost.base.values import encode
 from fencepost.cli.bulk.progress import count_records, progress_display
 from fencepost.cli.bulk.rows import Row
 from fencepost.cli.bulk.run import BulkRun, Fate, Summary
 from fencepost.cli.output import Renderer
-from fencepost.raft.core.errors import NoLeader
-from fencepost.raft.outbox.codec import Command, digest
-from fencepost.raft.ports import AnswerStatus, Wait
-from fencepost.raft.values import encode
+from fencepost.outbox.requests import AnswerStatus, Wait
+from fencepost.outbox.state.codec import Command, digest
 
 from .nodes import Cluster, unused_address
 from .running import PROGRAM, environment, run, start

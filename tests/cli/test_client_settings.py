@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.raft.core.errors import ConfigurationError
+from fencepost.base.errors import ConfigurationError
 from fencepost.transport.client.settings import DEFAULT_ENDPOINTS, resolve
 
 

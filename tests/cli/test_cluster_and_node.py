@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import fencepost.runtime.process
-from fencepost.raft.core.errors import DirectoryEmpty, StorageFull
+from fencepost.base.errors import DirectoryEmpty, StorageFull
 from fencepost.runtime.config import NodeConfiguration
 from fencepost.runtime.config_file import load
 from fencepost.storage.directory.identity import DataDirectory

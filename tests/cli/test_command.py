@@ -20,7 +20,7 @@ def filled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     Each page of a listing scans only two commands, so a filtered page may be short or empty.
     """
     with Cluster(tmp_path_factory.mktemp("filled")) as cluster, pytest.MonkeyPatch.context() as patch:
-        patch.setattr("fencepost.raft.node.admin.queries.LIST_SCAN_MAX", 2)
+        patch.setattr("fencepost.api.handlers.queries.LIST_SCAN_MAX", 2)
         for number in range(5):
             effect, lane = "debit" if number == 3 else "credit", "x" if number % 2 else "y"
             run("submit", "ledger", effect, "--id", f"op-{number}", "--lane", lane, "--endpoints", cluster.endpoints)

@@ -7,10 +7,9 @@ from typing import get_args
 
 import pytest
 
+from fencepost.base.token import FencingToken
 from fencepost.cli.entries import entry_json, summary
-from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.raft.core.token import FencingToken
-from fencepost.raft.outbox.codec import (
+from fencepost.outbox.state.codec import (
     Activation,
     Cancel,
     Command,
@@ -35,7 +34,8 @@ from fencepost.raft.outbox.codec import (
     encode,
     with_metadata,
 )
-from fencepost.raft.outbox.transitions import AttemptVerdict, Finding
+from fencepost.outbox.state.transitions import AttemptVerdict, Finding
+from fencepost.raft.core.entry import Entry, EntryKind
 
 TOKEN = FencingToken(1, 3)
 SHOWN: list[tuple[OutboxEntry, str]] = [

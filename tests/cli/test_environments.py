@@ -6,8 +6,8 @@ import subprocess
 
 import pytest
 
+from fencepost.base.errors import ConfigurationError
 from fencepost.cli.commands.member_file import shared_tables
-from fencepost.raft.core.errors import ConfigurationError
 from fencepost.runtime.config_file import load
 from fencepost.transport.client.settings import resolve
 

@@ -7,10 +7,10 @@ import signal
 from pathlib import Path
 from typing import Any
 
+from fencepost.api.cluster import Election, Events, Stage
+from fencepost.base.errors import NoEndpoint
+from fencepost.base.replies import Token
 from fencepost.cli.commands.events import merged
-from fencepost.raft.api.cluster import Election, Events, Stage
-from fencepost.raft.core.errors import NoEndpoint
-from fencepost.raft.replies import Token
 
 from .nodes import THREE, Cluster, unused_address
 from .running import run, run_json, start

@@ -9,13 +9,13 @@ import zlib
 
 import pytest
 
+from fencepost.base.errors import CommandInvalid
 from fencepost.cli.app import UsageProblem
 from fencepost.cli.bulk.formats import records
 from fencepost.cli.bulk.rows import find
 from fencepost.cli.input_files import RECORD_CHARACTERS_MAX, read_payload, stdin_has_input
 from fencepost.cli.output import Renderer
 from fencepost.cli.payload import parse_time
-from fencepost.raft.core.errors import CommandInvalid
 
 from .running import PROGRAM, environment, run, run_json
 

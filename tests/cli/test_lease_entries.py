@@ -5,8 +5,8 @@ import json
 import pytest
 
 from fencepost.cli.entries import entry_json, summary
-from fencepost.raft.coordination.codec import Checkpoint, Expire, Grant, Resign, Revoke, encode
-from fencepost.raft.coordination.protocol import lease_key
+from fencepost.leases.state.codec import Checkpoint, Expire, Grant, Resign, Revoke, encode
+from fencepost.leases.state.protocol import lease_key
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.node.apply.cluster import CreateToken, encode_change
 

@@ -8,9 +8,9 @@ import socket
 
 import pytest
 
+from fencepost.base.errors import ConfigurationError
 from fencepost.jepsen.cluster import local as local_cluster
 from fencepost.jepsen.cluster.local import free_peer_addresses
-from fencepost.raft.core.errors import ConfigurationError
 from fencepost.runtime.cluster_files import CLIENT_PORT_OFFSET
 
 

@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 
 from fencepost import OnEnd
+from fencepost.base.token import FencingToken
 from fencepost.cli.commands.log import _tail_directory
+from fencepost.outbox.state.codec import Definitions, Election, Enqueue, StageSeconds, encode
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from fencepost.raft.core.events import Persist
-from fencepost.raft.core.token import FencingToken
-from fencepost.raft.outbox.codec import Definitions, Election, Enqueue, StageSeconds, encode
 from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.log.store import FileLogStore
 from fencepost.storage.snapshots.store import FileSnapshotStore
@@ -110,7 +110,7 @@ def test_tail_shows_the_last_entries(folder: Path) -> None:
 
 
 def test_a_running_node_returns_committed_entries(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("fencepost.raft.node.admin.log.PAGE_ENTRIES", 2)
+    monkeypatch.setattr("fencepost.api.handlers.log.PAGE_ENTRIES", 2)
     last = cluster.settle()
     code, body = run_json("log", "tail", "-n", "4", "--endpoints", cluster.endpoints)
     assert code == 0

@@ -19,12 +19,12 @@ import pytest
 import fencepost.runtime.process
 import fencepost.runtime.proxy.serving
 from fencepost import Command
+from fencepost.base.errors import FencepostError
 from fencepost.cli.app import FencepostCommand, FencepostGroup
 from fencepost.cli.explanations import EXPLANATIONS
 from fencepost.cli.output import Renderer
 from fencepost.cli.root import fencepost as root
 from fencepost.jepsen.crashes.real import live_on
-from fencepost.raft.core.errors import FencepostError
 from fencepost.runtime.config import NodeConfiguration
 from fencepost.runtime.proxy.settings import ProxySettings
 
@@ -328,7 +328,7 @@ def test_an_internal_error_exits_with_1(monkeypatch: pytest.MonkeyPatch) -> None
 
 def every_error() -> Iterator[type[FencepostError]]:
     """Every error class of the package and its subpackages."""
-    for module in ("raft.handlers", "transport.client.api", "transport.peers.network", "storage.log.store"):
+    for module in ("outbox.handlers", "transport.client.api", "transport.peers.network", "storage.log.store"):
         __import__(f"fencepost.{module}")
     stack: list[type[FencepostError]] = [FencepostError]
     while stack:

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from fencepost.base.errors import ConfigurationError
 from fencepost.cli.commands.member_file import shared_tables
-from fencepost.raft.core.errors import ConfigurationError
 from fencepost.runtime.cluster_files import node_tables
 from fencepost.runtime.config_file import load
 

@@ -13,11 +13,11 @@ from typing import Any
 
 import pytest
 
+from fencepost.api.members import Member, Membership
+from fencepost.base.errors import TransferRefused
 from fencepost.cli.commands.member import consequences
 from fencepost.cli.output import NotPromoted, Renderer
-from fencepost.raft.api.members import Member, Membership
 from fencepost.raft.core.configuration import Configuration
-from fencepost.raft.core.errors import TransferRefused
 
 from .nodes import THREE, Cluster, unused_address
 from .running import PROGRAM, environment, error_of, run, run_json

@@ -5,9 +5,9 @@ from contextlib import AsyncExitStack
 import pytest
 
 from fencepost import Command
+from fencepost.base.errors import Busy
 from fencepost.jepsen.cluster.local import LocalCluster, node_command
-from fencepost.raft.core.errors import Busy
-from fencepost.raft.ports import Wait
+from fencepost.outbox.requests import Wait
 
 from ..end_to_end.operator_shell import HANDLER, shell
 from ..end_to_end.support import FAST, LEDGER, credit, fencepost

@@ -8,9 +8,9 @@ from contextlib import closing
 import pytest
 
 from fencepost import Command, Wait
+from fencepost.base.errors import OutcomeUnknown, WrongState
 from fencepost.cli.commands import operator_requests
 from fencepost.cli.commands.request_batch import CONCURRENT_LANES
-from fencepost.raft.core.errors import OutcomeUnknown, WrongState
 
 from .nodes import Cluster
 from .running import error_of, run

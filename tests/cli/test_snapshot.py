@@ -8,9 +8,9 @@ from pathlib import Path
 import google_crc32c
 import pytest
 
+from fencepost.outbox.state.codec import Command, encode
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.raft.outbox.codec import Command, encode
 from fencepost.storage.backup.files import backup_contents, encode_backup_header, read_backup
 from fencepost.storage.disk import RealDisk
 from fencepost.storage.verification import check_directory

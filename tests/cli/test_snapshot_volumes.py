@@ -5,11 +5,11 @@ import tracemalloc
 import pytest
 
 from fencepost.cli.offline import machines
-from fencepost.raft.outbox import archive
+from fencepost.outbox.state import archive
 from fencepost.storage.backup.files import BackupDraft
 from fencepost.storage.disk import RealDisk
 
-from ..raft.outbox.archive_helpers import finish
+from ..outbox.state.archive_helpers import finish
 from ..storage.saved import backup_label
 from .running import run, run_json
 

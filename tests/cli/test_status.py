@@ -11,13 +11,13 @@ from typing import Any
 
 import pytest
 
+from fencepost.api.method import to_wire
+from fencepost.api.status import GetStatus, Status
+from fencepost.base.errors import NoEndpoint
 from fencepost.cli.commands.cluster_view import leader_of
 from fencepost.cli.commands.status import show, summarise
 from fencepost.cli.commands.status_notes import member_lines, warnings
 from fencepost.cli.output import Renderer
-from fencepost.raft.api.method import to_wire
-from fencepost.raft.api.status import GetStatus, Status
-from fencepost.raft.core.errors import NoEndpoint
 
 from .nodes import LEDGER, THREE, TOKEN, Cluster, unused_address
 from .running import error_of, run, run_json, run_one_poll, start

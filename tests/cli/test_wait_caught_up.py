@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from fencepost.api.members import Member
 from fencepost.cli.commands.wait import CaughtUp
-from fencepost.raft.api.members import Member
 
 
 @dataclass

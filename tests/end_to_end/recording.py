@@ -10,23 +10,14 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from fencepost.base.errors import StaleLeader
+from fencepost.base.token import FencingToken
 from fencepost.jepsen.cluster.evidence import Evidence, FenceSample, KeyedCall, ResourceRecord, read_effects
+from fencepost.outbox.resource import Attempt, Guarantee
+from fencepost.outbox.state.codec import Activation, Command, Dispatch, DispatchRow, Outcome, OutcomeRow, digest, encode
+from fencepost.outbox.state.machine import OutboxMachine
+from fencepost.outbox.state.transitions import AttemptVerdict
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.raft.core.errors import StaleLeader
-from fencepost.raft.core.token import FencingToken
-from fencepost.raft.outbox.codec import (
-    Activation,
-    Command,
-    Dispatch,
-    DispatchRow,
-    Outcome,
-    OutcomeRow,
-    digest,
-    encode,
-)
-from fencepost.raft.outbox.machine import OutboxMachine
-from fencepost.raft.outbox.transitions import AttemptVerdict
-from fencepost.raft.ports import Attempt, Guarantee
 from fencepost.resources.common.audit import read_ledger
 from fencepost.resources.sqlite.adapter import SqliteResource
 from fencepost.resources.sqlite.effect import SqliteEffect

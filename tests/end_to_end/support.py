@@ -11,18 +11,18 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from fencepost.base.errors import FencepostError
 from fencepost.cli.demo.evidence import replay
 from fencepost.jepsen.cluster.audit import audit as audit_resource
 from fencepost.jepsen.cluster.local import LocalCluster, node_command
 from fencepost.jepsen.cluster.logs import committed_entries
-from fencepost.raft.core.command_state import CommandState
+from fencepost.outbox.requests import Answer, Wait
+from fencepost.outbox.state.codec import Command
+from fencepost.outbox.state.command_state import CommandState
+from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.raft.core.entry import Entry
-from fencepost.raft.core.errors import FencepostError
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.apply.plain_log import PlainLog
-from fencepost.raft.outbox.codec import Command
-from fencepost.raft.outbox.machine import OutboxMachine
-from fencepost.raft.ports import Answer, Wait
 from fencepost.resources.common.audit import check_ledger, read_ledger
 from fencepost.runtime.machines import state_machines
 from fencepost.storage.directory.identity import DataDirectory, read_identity

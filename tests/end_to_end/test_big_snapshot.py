@@ -8,8 +8,8 @@ from collections.abc import Callable
 import pytest
 
 from fencepost.jepsen.cluster.local import LocalCluster
-from fencepost.raft.outbox.codec import Command
-from fencepost.raft.ports import Wait
+from fencepost.outbox.requests import Wait
+from fencepost.outbox.state.codec import Command
 
 from ..waiting import eventually_async
 from .election_logs import elections, missed

@@ -10,9 +10,9 @@ from collections.abc import Callable
 
 import pytest
 
+from fencepost.base.errors import FencepostError
 from fencepost.jepsen.cluster.local import LocalCluster, Status, node_command
-from fencepost.raft.core.errors import FencepostError
-from fencepost.raft.outbox.codec import Command
+from fencepost.outbox.state.codec import Command
 
 from ..waiting import eventually_async
 from .support import Load, audit, credit, status_of, unfinished
@@ -42,9 +42,9 @@ def raises(owner, method, name):
 """
 
 RAISING = """
-from fencepost.raft.effects.dispatcher import Dispatcher
+from fencepost.outbox.dispatch.dispatcher import Dispatcher
 from fencepost.raft.node.apply.machines import Applier
-from fencepost.raft.node.service import ClientService
+from fencepost.outbox.service.submissions import ClientService
 from fencepost.storage.log.store import FileLogStore
 from fencepost.transport.peers.link import PeerLink
 raises(Applier, "apply", "apply")
@@ -64,8 +64,8 @@ before(RealFile, "sync_data", hang)
 """
 
 BLOCKED_LOOP = """
-from fencepost.raft.node.admin.queries import NodeQueries
-from fencepost.raft.api.method import Empty, Request, method, serves
+from fencepost.api.handlers.queries import NodeQueries
+from fencepost.api.method import Empty, Request, method, serves
 @method("test.block", "read")
 class Block(Request[Empty]):
     seconds: float

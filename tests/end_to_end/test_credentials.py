@@ -7,9 +7,9 @@ import shutil
 
 import pytest
 
-from fencepost.raft.core.errors import OutcomeUnknown
-from fencepost.raft.ports import Wait
-from fencepost.raft.principal import PermissionDenied, Unauthenticated, token_hash
+from fencepost.base.errors import OutcomeUnknown
+from fencepost.base.principal import PermissionDenied, Unauthenticated, token_hash
+from fencepost.outbox.requests import Wait
 from fencepost.transport.tls.credentials import Credentials
 
 from ..waiting import eventually_async

@@ -9,9 +9,9 @@ from collections.abc import Callable
 
 import pytest
 
+from fencepost.base.errors import FencepostError
+from fencepost.base.token import FencingToken
 from fencepost.jepsen.cluster.local import LocalCluster
-from fencepost.raft.core.errors import FencepostError
-from fencepost.raft.core.token import FencingToken
 from fencepost.resources.common.audit import read_ledger
 
 from ..waiting import eventually_async

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from fencepost.base.errors import FencepostError
 from fencepost.jepsen.cluster.local import LocalCluster, node_command
-from fencepost.raft.core.errors import FencepostError
 from fencepost.resources.common.audit import read_ledger
 
 from ..waiting import eventually_async

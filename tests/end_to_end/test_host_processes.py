@@ -99,7 +99,7 @@ monkey.patch_all()
 import asyncio, os, time
 import gevent.pywsgi
 from fencepost import Command, Outbox, SyncClient, Worker
-from fencepost.raft.loop_thread import LoopThread
+from fencepost.base.loop_thread import LoopThread
 
 def in_a_loop():
     return asyncio._get_running_loop() is not None  # Django refuses queries if this is true.

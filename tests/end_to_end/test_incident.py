@@ -13,8 +13,8 @@ from collections import Counter
 import pytest
 
 from fencepost.jepsen.cluster.keyed_api import KeyedApi
-from fencepost.raft.outbox.codec import Command
-from fencepost.raft.ports import Wait
+from fencepost.outbox.requests import Wait
+from fencepost.outbox.state.codec import Command
 
 from ..waiting import eventually_async
 from .support import LEDGER, Load, command, credit, on_every_node, share_definitions, steady

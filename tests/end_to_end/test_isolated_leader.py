@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
+from fencepost.base.errors import FencepostError, Outcome
 from fencepost.jepsen.cluster.local import LocalCluster
-from fencepost.raft.core.errors import FencepostError, Outcome
-from fencepost.raft.outbox.codec import Command
-from fencepost.raft.ports import Wait
+from fencepost.outbox.requests import Wait
+from fencepost.outbox.state.codec import Command
 from fencepost.transport.client.api import Client
 
 from .support import audit, credit, status_of

@@ -10,8 +10,8 @@ import pytest
 
 from fencepost.jepsen.cluster.evidence import EffectRow, Evidence, FenceSample, ResourceRecord
 from fencepost.jepsen.cluster.judge import AUDIT, LOGS, ONCE, judge
+from fencepost.outbox.state.codec import Outcome, decode, encode
 from fencepost.raft.core.entry import EntryKind
-from fencepost.raft.outbox.codec import Outcome, decode, encode
 
 from .recording import COMMANDS, FIRST, HOLDERS, INDEXES, SECOND, keyed_call, record
 

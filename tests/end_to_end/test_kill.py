@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator, Callable
 import pytest
 
 from fencepost.jepsen.cluster.local import LocalCluster
-from fencepost.raft.outbox.codec import Command
-from fencepost.raft.ports import Wait
+from fencepost.outbox.requests import Wait
+from fencepost.outbox.state.codec import Command
 
 from .support import LEDGER, Load, audit, credit, status_of, unfinished
 

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
+from fencepost.base.errors import FencepostError, Outcome
 from fencepost.jepsen.cluster.local import LocalCluster
-from fencepost.raft.core.errors import FencepostError, Outcome
-from fencepost.raft.outbox.codec import Command
+from fencepost.outbox.state.codec import Command
 from fencepost.transport.client.api import Client
 
 from ..waiting import eventually_async

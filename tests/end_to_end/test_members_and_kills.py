@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from fencepost.base.errors import FencepostError
 from fencepost.jepsen.cluster.local import LocalCluster
-from fencepost.raft.core.errors import FencepostError
 from fencepost.transport.client.api import Client
 
 from ..waiting import eventually_async

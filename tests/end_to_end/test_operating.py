@@ -8,8 +8,8 @@ import pytest
 
 from fencepost import Node, NodeSettings
 from fencepost.jepsen.cluster.local import free_peer_addresses, node_command
-from fencepost.raft.outbox.codec import Command
-from fencepost.raft.ports import Wait
+from fencepost.outbox.requests import Wait
+from fencepost.outbox.state.codec import Command
 from fencepost.runtime.cluster_files import client_address
 
 from ..waiting import eventually_async

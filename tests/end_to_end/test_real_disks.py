@@ -17,11 +17,11 @@ from pathlib import Path
 
 import pytest
 
+from fencepost.base.errors import FencepostError, Outcome, StorageError
 from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.outbox.state.codec import Command
 from fencepost.raft.core.entry import Entry
-from fencepost.raft.core.errors import FencepostError, Outcome, StorageError
 from fencepost.raft.core.events import Persist
-from fencepost.raft.outbox.codec import Command
 from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.disk import RealDisk
 from fencepost.storage.log.store import FileLogStore

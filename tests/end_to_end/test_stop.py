@@ -8,9 +8,9 @@ from collections.abc import Callable
 
 import pytest
 
+from fencepost.base.errors import FencepostError
 from fencepost.jepsen.cluster.local import LocalCluster
-from fencepost.raft.core.command_state import CommandState
-from fencepost.raft.core.errors import FencepostError
+from fencepost.outbox.state.command_state import CommandState
 
 from ..waiting import eventually_async
 from .support import Load, audit, credit, steady, unfinished

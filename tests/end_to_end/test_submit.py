@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from fencepost.base.errors import FencepostError
 from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses
-from fencepost.raft.core.errors import FencepostError
 
 from ..cli.running import run
 from ..waiting import eventually_async

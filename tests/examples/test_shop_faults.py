@@ -15,9 +15,9 @@ from functools import partial
 import pytest
 
 from fencepost import FencepostError
+from fencepost.api.commands import CancelCommand, ListCommands, ResolveCommand
 from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.jepsen.cluster.servers import free_port, reachable
-from fencepost.raft.api.commands import CancelCommand, ListCommands, ResolveCommand
 
 from ..end_to_end.support import steady
 from ..servers.postgres import PostgresServer

@@ -48,45 +48,45 @@ def imports_of(source: str, module: str, *, is_package: bool) -> Iterator[Import
 
 # The allowed imports between the package's components. A module may always import from its own component.
 COMPONENTS = (
-    *("raft.core", "raft.outbox", "raft.node", "raft.effects", "raft.ports", "raft.measures"),
-    *("raft.values", "raft.fsync", "raft.logs", "raft.handlers", "raft.coordination", "raft.principal", "raft.api"),
-    *("raft.backoff", "raft.forks", "raft.loop_thread"),
-    *("raft.times", "raft.metadata", "raft.tracing", "raft.settings"),
+    *("raft.core", "outbox.state", "raft.node", "outbox.dispatch", "raft.ports", "base.measures"),
+    *("base.values", "base.fsync", "base.logs", "outbox.handlers", "leases.state", "base.principal", "api"),
+    *("base.backoff", "base.forks", "base.loop_thread"),
+    *("base.times", "base.metadata", "base.tracing", "base.settings"),
     *("storage", "transport", "resources", "runtime", "cli", "jepsen"),
 )
 MAY_IMPORT: dict[str, frozenset[str]] = {
     "raft.core": frozenset(),
     "raft.ports": frozenset({"raft.core"}),
-    "raft.times": frozenset({"raft.core"}),
-    "raft.metadata": frozenset({"raft.core"}),
-    "raft.tracing": frozenset(),
-    "raft.settings": frozenset({"raft.core"}),
-    "raft.handlers": frozenset({"raft.core"}),
-    "raft.principal": frozenset({"raft.core"}),
-    "raft.measures": frozenset(),
-    "raft.values": frozenset(),
-    "raft.backoff": frozenset(),
-    "raft.fsync": frozenset(),
-    "raft.forks": frozenset(),
-    "raft.loop_thread": frozenset(),
-    "raft.logs": frozenset(),
-    "raft.outbox": frozenset({"raft.core"}),
-    "raft.coordination": frozenset({"raft.core"}),
-    "raft.api": frozenset({"raft.coordination", "raft.outbox", "raft.core", "raft.principal"}),
+    "base.times": frozenset({"raft.core"}),
+    "base.metadata": frozenset({"raft.core"}),
+    "base.tracing": frozenset(),
+    "base.settings": frozenset({"raft.core"}),
+    "outbox.handlers": frozenset({"raft.core"}),
+    "base.principal": frozenset({"raft.core"}),
+    "base.measures": frozenset(),
+    "base.values": frozenset(),
+    "base.backoff": frozenset(),
+    "base.fsync": frozenset(),
+    "base.forks": frozenset(),
+    "base.loop_thread": frozenset(),
+    "base.logs": frozenset(),
+    "outbox.state": frozenset({"raft.core"}),
+    "leases.state": frozenset({"raft.core"}),
+    "api": frozenset({"leases.state", "outbox.state", "raft.core", "base.principal"}),
     "raft.node": frozenset(
-        {"raft.api", "raft.coordination", "raft.outbox", "raft.core", "raft.ports", "raft.measures", "raft.principal"}
+        {"api", "leases.state", "outbox.state", "raft.core", "raft.ports", "base.measures", "base.principal"}
     ),
-    "raft.effects": frozenset({"raft.api", "raft.outbox", "raft.core", "raft.ports", "raft.measures", "raft.handlers"}),
-    "storage": frozenset({"raft.core", "raft.ports", "raft.measures"}),
-    "transport": frozenset(
-        {"raft.api", "raft.coordination", "raft.core", "raft.ports", "raft.outbox", "raft.principal"}
+    "outbox.dispatch": frozenset(
+        {"api", "outbox.state", "raft.core", "raft.ports", "base.measures", "outbox.handlers"}
     ),
-    "resources": frozenset({"raft.coordination", "raft.core", "raft.ports", "raft.handlers"}),
+    "storage": frozenset({"raft.core", "raft.ports", "base.measures"}),
+    "transport": frozenset({"api", "leases.state", "raft.core", "raft.ports", "outbox.state", "base.principal"}),
+    "resources": frozenset({"leases.state", "raft.core", "raft.ports", "outbox.handlers"}),
     "runtime": frozenset(COMPONENTS) - {"cli", "jepsen"},
     "jepsen": frozenset(COMPONENTS) - {"cli"},
     "cli": frozenset(COMPONENTS),
 }
-OUTBOX_MODULE_FOR_TRANSPORT = "raft.outbox.codec"
+OUTBOX_MODULE_FOR_TRANSPORT = "outbox.state.codec"
 
 # The allowed third-party and standard modules. A component that has no list of its own may import any module,
 # except those that ONLY_IN reserves for other components.
@@ -118,9 +118,9 @@ def complaint(found: Import) -> str | None:
         return None
     if component == "raft.core" and library not in CORE_MAY_USE:
         return f"the core is pure and may use {', '.join(sorted(CORE_MAY_USE))}; not {found.imported}"
-    if component == "raft.outbox" and library not in OUTBOX_MAY_USE:
+    if component == "outbox.state" and library not in OUTBOX_MAY_USE:
         return f"the outbox is pure and may not use {found.imported}"
-    if component == "raft.values" and library not in OUTBOX_MAY_USE | {"contextlib", "decimal", "re", "shlex"}:
+    if component == "base.values" and library not in OUTBOX_MAY_USE | {"contextlib", "decimal", "re", "shlex"}:
         return f"the value model is pure and may not use {found.imported}"
     if library in ONLY_IN and ONLY_IN[library] != component:
         return f"{library} belongs to {ONLY_IN[library]}"
@@ -142,21 +142,21 @@ def _complaint_inside(found: Import, component: str) -> str | None:
     if target == component == "resources":
         ours, theirs = (_folder(name) for name in (found.importer, found.imported))
         return None if theirs in (ours, "common", "") else f"only the registry may load the kind {theirs}"
-    if target == component or (target in ("raft.values", "raft.metadata") and component != "raft.core"):
+    if target == component or (target in ("base.values", "base.metadata") and component != "raft.core"):
         return None
     if target in (
-        "raft.backoff",
-        "raft.forks",
-        "raft.loop_thread",
-        "raft.fsync",
-        "raft.logs",
-        "raft.settings",
-        "raft.times",
-        "raft.tracing",
+        "base.backoff",
+        "base.forks",
+        "base.loop_thread",
+        "base.fsync",
+        "base.logs",
+        "base.settings",
+        "base.times",
+        "base.tracing",
     ) and component not in (
         "raft.core",
-        "raft.outbox",
-        "raft.values",
+        "outbox.state",
+        "base.values",
     ):
         return None
     if found.importer == "transport.client.backup" and found.imported.startswith("storage.backup."):
@@ -165,7 +165,7 @@ def _complaint_inside(found: Import, component: str) -> str | None:
         return f"{component} may not import {target}"
     if (
         component == "transport"
-        and target == "raft.outbox"
+        and target == "outbox.state"
         and not found.imported.startswith(OUTBOX_MODULE_FOR_TRANSPORT)
     ):
         return f"from the outbox, transport may import only {OUTBOX_MODULE_FOR_TRANSPORT}"

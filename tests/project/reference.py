@@ -13,11 +13,11 @@ from typing import Any
 import click
 import msgspec
 
+from fencepost import api
+from fencepost.base.settings import Setting, format_duration, format_size, settings_of
 from fencepost.cli.app import FencepostCommand, _remember
 from fencepost.cli.explanations import EXPLANATIONS, describe
 from fencepost.cli.root import fencepost as root
-from fencepost.raft import api
-from fencepost.raft.settings import Setting, format_duration, format_size, settings_of
 from fencepost.resources.common.on_end import OnEndSettings
 from fencepost.resources.registry import built_in_kinds, find_kind
 from fencepost.runtime import config

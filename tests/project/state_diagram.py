@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from fencepost.raft.outbox.transitions import TRANSITIONS, Trigger
+from fencepost.outbox.state.transitions import TRANSITIONS, Trigger
 
 from .tree import ROOT
 

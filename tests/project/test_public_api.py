@@ -14,7 +14,7 @@ import pytest
 import fencepost
 import fencepost.plugin
 import fencepost.testing
-from fencepost.raft.core.errors import all_errors
+from fencepost.base.errors import all_errors
 
 
 @pytest.mark.parametrize("name", [name for name in fencepost.__all__ if name != "__version__"])

@@ -27,7 +27,7 @@ def test_a_removed_transition_changes_the_state_diagram(monkeypatch: pytest.Monk
 
 def test_a_changed_limit_changes_the_page(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "12,345" not in reference.pages()["limits.md"]
-    monkeypatch.setattr("fencepost.raft.node.admission.UNDEFINED_NAMES_MAX", 12_345)
+    monkeypatch.setattr("fencepost.outbox.service.admission.UNDEFINED_NAMES_MAX", 12_345)
     assert "12,345" in reference.pages()["limits.md"]
 
 

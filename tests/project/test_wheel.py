@@ -18,7 +18,7 @@ pytestmark = pytest.mark.endure
 
 RUN_AGAINST_WHEEL = (
     *("tests/raft/core/test_scenarios.py", "tests/raft/core/test_election.py"),
-    *("tests/raft/outbox/test_machine.py", "tests/raft/outbox/test_snapshot.py"),
+    *("tests/outbox/state/test_machine.py", "tests/outbox/state/test_snapshot.py"),
     *(
         "tests/storage/log/test_contract.py",
         "tests/transport/wire/test_framing.py",

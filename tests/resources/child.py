@@ -20,9 +20,9 @@ from typing import Any
 
 import structlog
 
-from fencepost.raft.core.errors import FencepostError, ResourceUnavailable
-from fencepost.raft.core.token import FencingToken
-from fencepost.raft.ports import Attempt
+from fencepost.base.errors import FencepostError, ResourceUnavailable
+from fencepost.base.token import FencingToken
+from fencepost.outbox.resource import Attempt
 from fencepost.resources.sqlite.adapter import SqliteResource
 from fencepost.resources.sqlite.effect import SqliteEffect
 from fencepost.resources.sqlite.settings import Settings

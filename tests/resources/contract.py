@@ -9,8 +9,8 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_asyncio
 
-from fencepost.raft.core.errors import DuplicateGeneration, FenceError, StaleLeader, WrongCluster
-from fencepost.raft.ports import AttemptStatus, Fence, Guarantee, Resource
+from fencepost.base.errors import DuplicateGeneration, FenceError, StaleLeader, WrongCluster
+from fencepost.outbox.resource import AttemptStatus, Fence, Guarantee, Resource
 from fencepost.resources.common.audit import check_ledger
 
 from .query_contract import Nodes, QueryContract

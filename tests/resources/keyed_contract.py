@@ -10,9 +10,9 @@ from typing import Protocol
 import pytest
 import pytest_asyncio
 
-from fencepost.raft.core.errors import FenceError
-from fencepost.raft.core.token import FencingToken
-from fencepost.raft.ports import Attempt, AttemptOutcome, AttemptStatus, Guarantee, Resource
+from fencepost.base.errors import FenceError
+from fencepost.base.token import FencingToken
+from fencepost.outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Guarantee, Resource
 
 from .subjects import attempt, token
 

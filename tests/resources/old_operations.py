@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import cast
 
-from fencepost.raft.ports import Answered, AttemptStatus, Found, QueryableResource
+from fencepost.outbox.resource import Answered, AttemptStatus, Found, QueryableResource
 
 from .subjects import Subject, attempt, token
 

@@ -8,8 +8,8 @@ from typing import Protocol
 
 import pytest
 
-from fencepost.raft.core.errors import StaleLeader
-from fencepost.raft.ports import AttemptStatus, PrunableResource, Resource
+from fencepost.base.errors import StaleLeader
+from fencepost.outbox.resource import AttemptStatus, PrunableResource, Resource
 from fencepost.resources.common.audit import check_ledger
 from fencepost.resources.common.ledger import Ledger
 

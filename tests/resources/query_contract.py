@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from fencepost.raft.core.errors import StaleLeader
-from fencepost.raft.ports import Answered, Attempt, AttemptStatus, Fence, Found, QueryableResource, Resource
+from fencepost.base.errors import StaleLeader
+from fencepost.outbox.resource import Answered, Attempt, AttemptStatus, Fence, Found, QueryableResource, Resource
 
 from .subjects import Subject, attempt, token
 

@@ -3,8 +3,8 @@
 import asyncio
 from functools import partial
 
-from fencepost.raft.core.errors import ResourceUnavailable
-from fencepost.raft.ports import AttemptStatus
+from fencepost.base.errors import ResourceUnavailable
+from fencepost.outbox.resource import AttemptStatus
 from fencepost.resources.common.audit import check_ledger
 
 from ..waiting import eventually_async

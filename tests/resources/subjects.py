@@ -9,10 +9,10 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any, Protocol
 
+from fencepost.base.token import FencingToken
 from fencepost.jepsen.sim.memory_resource import FakeResource, MemoryStore
-from fencepost.raft.core.token import FencingToken
-from fencepost.raft.handlers import Permanent
-from fencepost.raft.ports import Attempt, FenceMode, Resource
+from fencepost.outbox.handlers import Permanent
+from fencepost.outbox.resource import Attempt, FenceMode, Resource
 from fencepost.resources.common.audit import read_ledger
 from fencepost.resources.common.ledger import Ledger
 from fencepost.resources.sqlite.adapter import SqliteResource

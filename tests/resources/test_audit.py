@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.raft.core.errors import CheckFailed
-from fencepost.raft.core.token import FencingToken
-from fencepost.raft.ports import Attempt
+from fencepost.base.errors import CheckFailed
+from fencepost.base.token import FencingToken
+from fencepost.outbox.resource import Attempt
 from fencepost.resources.common.audit import check_ledger, read_ledger
 from fencepost.resources.common.ledger import AcceptedOperation, ClaimRecord, Ledger, StoredFence
 from fencepost.resources.common.outcomes import Known

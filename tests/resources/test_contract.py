@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.raft.ports import FenceMode
+from fencepost.outbox.resource import FenceMode
 
 from ..servers.program import memory_path
 from .contract import FencedContract

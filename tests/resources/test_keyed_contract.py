@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from fencepost.jepsen.sim.memory_resource import FakeResource, MemoryStore
-from fencepost.raft.handlers import EffectContext, Permanent
-from fencepost.raft.ports import Attempt, Guarantee, Resource
+from fencepost.outbox.handlers import EffectContext, Permanent
+from fencepost.outbox.resource import Attempt, Guarantee, Resource
 from fencepost.resources.http.adapter import HttpResource
 from fencepost.resources.http.effect import HttpEffect
 from fencepost.resources.python.adapter import PythonEffect, PythonResource

@@ -6,10 +6,10 @@ import asyncio
 
 import pytest
 
+from fencepost.base.errors import ResourceUnavailable, StaleLeader
 from fencepost.jepsen.sim.memory_resource import FakeResource, MemoryStore
-from fencepost.raft.core.errors import ResourceUnavailable, StaleLeader
-from fencepost.raft.handlers import Permanent, Retryable
-from fencepost.raft.ports import Attempt, AttemptStatus, Guarantee
+from fencepost.outbox.handlers import Permanent, Retryable
+from fencepost.outbox.resource import Attempt, AttemptStatus, Guarantee
 
 from .subjects import attempt, token
 

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.raft.ports import AttemptStatus, Found, capabilities
+from fencepost.outbox.capabilities import capabilities
+from fencepost.outbox.resource import AttemptStatus, Found
 from fencepost.resources.postgres.tables import Dedupe
 
 from ..servers.postgres import PostgresServer, postgres, postgres_server

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from fencepost import Guarantee, plugin
-from fencepost.raft.ports import capabilities
+from fencepost.outbox.capabilities import capabilities
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.raft.core.errors import Outcome, ResourceUnavailable
-from fencepost.raft.core.token import FencingToken
-from fencepost.raft.ports import AttemptStatus, Fence
+from fencepost.base.errors import Outcome, ResourceUnavailable
+from fencepost.base.token import FencingToken
+from fencepost.outbox.resource import AttemptStatus, Fence
 from fencepost.resources.common.audit import check_ledger, read_ledger
 from fencepost.resources.sqlite.adapter import SqliteResource
 from fencepost.resources.sqlite.effect import SqliteEffect

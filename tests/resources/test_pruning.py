@@ -10,8 +10,8 @@ from typing import cast
 
 import pytest
 
-from fencepost.raft.core.errors import ResourceUnavailable
-from fencepost.raft.ports import Resource
+from fencepost.base.errors import ResourceUnavailable
+from fencepost.outbox.resource import Resource
 from fencepost.resources.common.pruning import Row, choose_pruned
 from fencepost.resources.postgres.tables import Dedupe
 from fencepost.resources.sqlite.adapter import SqliteResource

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from fencepost.raft.core.errors import ConfigurationError
+from fencepost.base.errors import ConfigurationError
 from fencepost.resources.common.secret_files import SecretFile, file_contents, read_secret
 from fencepost.runtime.config import definitions_digest
 from fencepost.runtime.config_file import load

@@ -7,10 +7,10 @@ from contextlib import closing
 import pytest
 from structlog.testing import capture_logs
 
+from fencepost.base.errors import ConfigurationError, ResourceUnavailable, WrongCluster
 from fencepost.jepsen.cluster.local import LocalCluster
-from fencepost.raft.core.errors import ConfigurationError, ResourceUnavailable, WrongCluster
-from fencepost.raft.outbox.codec import Command
-from fencepost.raft.ports import FenceMode
+from fencepost.outbox.resource import FenceMode
+from fencepost.outbox.state.codec import Command
 from fencepost.resources.common.audit import check_ledger
 from fencepost.resources.common.server_url import is_malformed
 from fencepost.resources.postgres.settings import Settings

@@ -4,7 +4,7 @@ into one.
 
 import pytest
 
-from fencepost.raft.ports import AttemptStatus
+from fencepost.outbox.resource import AttemptStatus
 from fencepost.resources.sqlite.adapter import SqliteResource
 from fencepost.resources.sqlite.effect import SqliteEffect
 

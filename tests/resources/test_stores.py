@@ -8,8 +8,8 @@ from urllib.parse import unquote
 import pytest
 from hypothesis import example, given, settings
 
-from fencepost.raft.core.errors import WrongCluster
-from fencepost.raft.ports import AttemptStatus, Fence
+from fencepost.base.errors import WrongCluster
+from fencepost.outbox.resource import AttemptStatus, Fence
 from fencepost.resources.common.audit import check_ledger
 from fencepost.resources.http.adapter import HttpResource
 from fencepost.resources.http.effect import HttpEffect

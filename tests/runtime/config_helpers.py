@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.raft.core.errors import ConfigurationError
+from fencepost.base.errors import ConfigurationError
 from fencepost.runtime.config import NodeConfiguration
 from fencepost.runtime.config_file import load
 

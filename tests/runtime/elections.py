@@ -9,9 +9,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from fencepost.base.units import SECOND
 from fencepost.raft.core.events import Role
 from fencepost.raft.core.options import Options
-from fencepost.raft.core.units import SECOND
 from fencepost.runtime.node import Server
 
 from ..waiting import eventually_async

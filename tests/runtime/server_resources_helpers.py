@@ -6,8 +6,8 @@ import asyncio
 import os
 from typing import Any
 
-from fencepost.raft.api.method import to_wire
-from fencepost.raft.outbox.codec import Command
+from fencepost.api.method import to_wire
+from fencepost.outbox.state.codec import Command
 from fencepost.resources.common.audit import check_ledger
 from fencepost.runtime.config import NodeConfiguration
 from fencepost.transport.client.api import Client

@@ -16,7 +16,7 @@ PARTS = {
     for name, value in vars(assembly).items()
     if isinstance(value, type)
     and value.__module__.startswith(
-        ("fencepost.raft.node", "fencepost.raft.effects.coordinator", "fencepost.runtime.peer_addresses")
+        ("fencepost.raft.node", "fencepost.outbox.dispatch.coordinator", "fencepost.runtime.peer_addresses")
     )
 } - {"Applier", "Lines"}  # Offline tools apply logs without a node, and Lines is a setting.
 
@@ -38,7 +38,7 @@ def wired_in(source):
 
 def test_node_components_are_constructed_only_in_the_assembly_module():
     paths = [path for folder in ("runtime", "cli", "jepsen", "benchmarks") for path in (ROOT / folder).rglob("*.py")]
-    paths.append(ROOT / "tests/raft/node/world.py")
+    paths.append(ROOT / "tests/world.py")
     found = {path: parts for path in paths if (parts := wired_in(path.read_text()))}
     assert found.pop(ASSEMBLY) >= {"RaftLoop", "EffectsCoordinator", "ClientService", "SnapshotKeeper"}
     assert found == {}

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from fencepost.raft.core.errors import ConfigurationError
-from fencepost.raft.ports import Guarantee
+from fencepost.base.errors import ConfigurationError
+from fencepost.outbox.resource import Guarantee
 from fencepost.resources.python.adapter import PythonResource
 from fencepost.resources.registry import built_in_kinds
 from fencepost.runtime.config import definitions_digest

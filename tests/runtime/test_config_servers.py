@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.raft.core.errors import ConfigurationError
-from fencepost.raft.ports import Guarantee
+from fencepost.base.errors import ConfigurationError
+from fencepost.outbox.resource import Guarantee
 from fencepost.resources.postgres.adapter import PostgresResource
 from fencepost.resources.postgres.tables import Dedupe
 from fencepost.resources.redis.adapter import RedisResource

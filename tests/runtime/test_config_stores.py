@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.raft.core.errors import ConfigurationError
-from fencepost.raft.ports import Guarantee
+from fencepost.base.errors import ConfigurationError
+from fencepost.outbox.resource import Guarantee
 from fencepost.resources.file.adapter import FileResource
 from fencepost.resources.http.adapter import HttpResource
 from fencepost.resources.s3.adapter import S3Resource

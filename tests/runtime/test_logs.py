@@ -31,7 +31,7 @@ sys.stderr = Recorder()
 from fencepost.runtime.logs import configure_logging
 configure_logging("info", colored=False)
 import structlog
-from fencepost.raft.logs import get_logger
+from fencepost.base.logs import get_logger
 get_logger("fencepost").info("one", key="value", nothing="")
 structlog.get_logger().info("two")
 real.write(json.dumps(writes))
@@ -71,7 +71,7 @@ def run(program, **options):
 
 
 RAISING = """
-from fencepost.raft.logs import get_logger
+from fencepost.base.logs import get_logger
 def send():
     password = "sword" + "fish"
     raise RuntimeError("hung up")
@@ -156,5 +156,5 @@ def test_every_line_is_written_or_reported_as_dropped():
 def test_every_logger_is_obtained_through_the_one_logging_module():
     pattern = re.compile(r"structlog\S*\.get_logger|from structlog\S* import .*get_logger|getLogger\(")
     assert [str(path.relative_to(ROOT)) for path in module_files() if pattern.search(path.read_text())] == [
-        "raft/logs.py"
+        "base/logs.py"
     ]

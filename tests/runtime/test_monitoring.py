@@ -16,11 +16,11 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from structlog.testing import capture_logs
 
+from fencepost.base.errors import OperationIdExpired
 from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.jepsen.cluster.servers import free_port
-from fencepost.raft.core.errors import OperationIdExpired
-from fencepost.raft.outbox.codec import Command
-from fencepost.raft.ports import Wait
+from fencepost.outbox.requests import Wait
+from fencepost.outbox.state.codec import Command
 from fencepost.runtime.config import NodeConfiguration
 from fencepost.runtime.operation_ids import new_operation_id
 from fencepost.transport.client.api import Client

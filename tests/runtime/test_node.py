@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
+from fencepost.base.errors import NoLeader
 from fencepost.jepsen.cluster.local import free_peer_addresses
-from fencepost.raft.core.errors import NoLeader
+from fencepost.outbox.state.codec import Command
 from fencepost.raft.core.events import Role
-from fencepost.raft.outbox.codec import Command
 from fencepost.runtime.cluster_files import client_address, node_tables
 from fencepost.runtime.config_file import load
 from fencepost.runtime.node import Server

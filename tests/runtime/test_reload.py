@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
+from fencepost.base.errors import Busy, ConfigurationError
 from fencepost.jepsen.cluster.local import free_peer_addresses
-from fencepost.raft.core.errors import Busy, ConfigurationError
-from fencepost.raft.outbox.codec import Command
-from fencepost.raft.ports import Wait
+from fencepost.outbox.requests import Wait
+from fencepost.outbox.state.codec import Command
 from fencepost.resources.common.secret_files import file_contents
 from fencepost.runtime import reload
 from fencepost.runtime.cluster_files import client_address, node_tables

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from fencepost.base.errors import ConfigurationError
 from fencepost.jepsen.cluster.servers import find_program
-from fencepost.raft.core.errors import ConfigurationError
 
 
 def missing(program, package):

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from fencepost.base.errors import DirectoryLocked, StorageCorrupt
 from fencepost.raft.core.entry import HardState
-from fencepost.raft.core.errors import DirectoryLocked, StorageCorrupt
 from fencepost.storage.log.recovery import Recovered
 from fencepost.storage.reader import read_log
 

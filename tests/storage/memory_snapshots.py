@@ -7,8 +7,8 @@ from types import MappingProxyType
 
 import google_crc32c
 
+from fencepost.base.errors import NotFound, StorageCorrupt
 from fencepost.raft.core.entry import Snapshot
-from fencepost.raft.core.errors import NotFound, StorageCorrupt
 
 KEPT = 2
 CHUNK_BYTES = 1 << 16

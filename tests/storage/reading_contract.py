@@ -8,8 +8,8 @@ from typing import Protocol
 
 import pytest
 
+from fencepost.base.errors import NotFound
 from fencepost.raft.core.entry import Entry
-from fencepost.raft.core.errors import NotFound
 
 from .world import entries
 

@@ -8,9 +8,9 @@ from typing import Protocol
 
 import pytest
 
+from fencepost.base.errors import NotFound, StorageCorrupt
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Snapshot
-from fencepost.raft.core.errors import NotFound, StorageCorrupt
 from fencepost.raft.ports import SnapshotStore
 
 from .world import label, label_of

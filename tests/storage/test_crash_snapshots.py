@@ -14,9 +14,9 @@ from random import Random
 
 import pytest
 
+from fencepost.base.errors import StorageCorrupt
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import Entry, HardState, Snapshot
-from fencepost.raft.core.errors import StorageCorrupt
 from fencepost.storage.log.recovery import Recovered
 from fencepost.storage.log.store import FileLogStore
 from fencepost.storage.snapshots.store import FileSnapshotStore, check_log_follows

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from fencepost.base.errors import Outcome, StorageError, StorageFull
 from fencepost.jepsen.sim.disk import SimDisk, SimFile
 from fencepost.raft.core.entry import HardState
-from fencepost.raft.core.errors import Outcome, StorageError, StorageFull
 from fencepost.storage.disk import RealDisk
 from fencepost.storage.log import segments
 from fencepost.storage.log.store import FileLogStore

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from fencepost.raft import fsync
+from fencepost.base import fsync
 from fencepost.storage.disk import RealDisk
 
 from ..project.tree import ROOT, module_files
@@ -52,4 +52,4 @@ def test_a_failed_sync_is_not_retried(macos, tmp_path):
 
 def test_no_other_module_syncs_directly():
     direct = [path for path in module_files() if re.search(r"os\.f(data)?sync\b", path.read_text())]
-    assert direct == [ROOT / "raft/fsync.py"]
+    assert direct == [ROOT / "base/fsync.py"]

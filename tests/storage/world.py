@@ -13,10 +13,10 @@ from typing import Any, Protocol, cast
 
 import google_crc32c
 
+from fencepost.base.errors import StorageError
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, HardState, Snapshot
-from fencepost.raft.core.errors import StorageError
 from fencepost.raft.core.events import Persist
 from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.disk import Disk, RealDisk

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from fencepost.outbox.requests import SubmitRequest
 from fencepost.raft.core.messages import PreVote
-from fencepost.raft.ports import SubmitRequest
 from fencepost.transport import listener
 from fencepost.transport.wire import codec
 from fencepost.transport.wire.framing import FrameDecoder, encode_frame

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from fencepost.base.errors import NotFound
+from fencepost.outbox.requests import Answer, AnswerStatus, ProposeRequest, SubmitRequest, Wait
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, Snapshot
-from fencepost.raft.core.errors import NotFound
 from fencepost.raft.core.messages import (
     AppendEntries,
     AppendEntriesResponse,
@@ -25,7 +26,6 @@ from fencepost.raft.core.messages import (
     StateDigest,
     TimeoutNow,
 )
-from fencepost.raft.ports import Answer, AnswerStatus, ProposeRequest, SubmitRequest, Wait
 from fencepost.transport.wire import codec
 from fencepost.transport.wire.codec import FrameType, Hello, Welcome
 from fencepost.transport.wire.handshake import LocalNode

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from fencepost.raft.core.errors import FencepostError, IncarnationMismatch
-from fencepost.raft.outbox.codec import Command
+from fencepost.base.errors import FencepostError, IncarnationMismatch
+from fencepost.outbox.state.codec import Command
 from fencepost.transport.client.api import Client
 from fencepost.transport.listener import ClientListener
 

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fencepost.raft.core.errors import FencepostError, Outcome
-from fencepost.raft.ports import Answer, AnswerStatus, ProposeRequest, SubmitRequest
+from fencepost.base.errors import FencepostError, Outcome
+from fencepost.outbox.requests import Answer, AnswerStatus, ProposeRequest, SubmitRequest
 from fencepost.transport import listener
 from fencepost.transport.client.api import Client
 from fencepost.transport.wire import codec

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from fencepost.raft.core.errors import ConfigurationError
-from fencepost.raft.ports import Answer, AnswerStatus, SubmitRequest
+from fencepost.base.errors import ConfigurationError
+from fencepost.outbox.requests import Answer, AnswerStatus, SubmitRequest
 from fencepost.transport import listener
 from fencepost.transport.acceptor import Acceptor
 from fencepost.transport.client.api import Client

@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from fencepost import Credentials, TlsFailed
-from fencepost.raft.principal import parse_serial
+from fencepost.base.principal import parse_serial
 from fencepost.runtime.certificates import Authority, replace_files
 from fencepost.transport.tls.contexts import Files
 from fencepost.transport.tls.key_exchange import leads_to_a_curve

@@ -1,7 +1,7 @@
 """A fake node with TLS, and a connection that only performs the handshake."""
 
 from fencepost import Client
-from fencepost.raft.principal import ANONYMOUS, Principal
+from fencepost.base.principal import ANONYMOUS, Principal
 from fencepost.transport.address import ThreadResolver
 from fencepost.transport.dialling import OutgoingConnection, dial
 from fencepost.transport.wire.handshake import hello_of_client, hello_to_peer

@@ -7,10 +7,10 @@ import time
 from collections.abc import Callable
 from typing import Any, Self, cast
 
+from fencepost.base.errors import FencepostError
 from fencepost.jepsen.cluster.servers import free_port
-from fencepost.raft.core.errors import FencepostError
-from fencepost.raft.outbox.codec import Command, decode_submission
-from fencepost.raft.ports import Answer, AnswerStatus, Connection, ProposeRequest, SubmitRequest
+from fencepost.outbox.requests import Answer, AnswerStatus, Connection, ProposeRequest, SubmitRequest
+from fencepost.outbox.state.codec import Command, decode_submission
 from fencepost.transport.listener import ClientListener
 
 from .samples import local_node

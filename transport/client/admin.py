@@ -14,7 +14,7 @@ from datetime import datetime, timedelta
 from typing import IO, TYPE_CHECKING, Any
 from uuid import UUID
 
-from ...raft.api.commands import (
+from ...api.commands import (
     CancelCommand,
     CommandDecision,
     CommandDetail,
@@ -26,13 +26,13 @@ from ...raft.api.commands import (
     ResolveCommand,
     RetryCommand,
 )
-from ...raft.api.method import TIMEOUT_MAX_S, R, Request, Timed, to_wire
-from ...raft.backoff import backoff
-from ...raft.core.command_state import CommandState
-from ...raft.core.errors import FencepostError, NoEndpoint, OutcomeUnknown
-from ...raft.ports import Wait
-from ...raft.times import Duration, moment_ns, seconds
-from ...raft.values import suggested
+from ...api.method import TIMEOUT_MAX_S, R, Request, Timed, to_wire
+from ...base.backoff import backoff
+from ...base.errors import FencepostError, NoEndpoint, OutcomeUnknown
+from ...base.times import Duration, moment_ns, seconds
+from ...base.values import suggested
+from ...outbox.requests import Wait
+from ...outbox.state.command_state import CommandState
 from .calls import RetryingCall, call_each
 from .command import id_text
 from .listing import Listing
@@ -40,10 +40,10 @@ from .loops import Engines
 from .search import PROBE
 
 if TYPE_CHECKING:
-    from ...raft.api.members import Member, Membership
-    from ...raft.api.reload import Reloaded
-    from ...raft.api.status import Status
-    from ...raft.effects.status import Paused
+    from ...api.members import Member, Membership
+    from ...api.reload import Reloaded
+    from ...api.status import Status
+    from ...outbox.status import Paused
     from .backup import Backup
 
 _UNDER_WAY = (CommandState.COMMITTED, CommandState.DISPATCHED, CommandState.RETRY_WAIT)
@@ -138,7 +138,7 @@ class AdminClient:
 
         Raises :class:`NoLeader` or :class:`NoEndpoint`.
         """
-        from ...raft.api.status import GetStatus
+        from ...api.status import GetStatus
 
         return await self.ask(GetStatus(), endpoint=endpoint, timeout_s=timeout_s)
 
@@ -147,7 +147,7 @@ class AdminClient:
 
         Raises :class:`ConfigurationError` if its file is invalid, which changes nothing, or :class:`NoEndpoint`.
         """
-        from ...raft.api.reload import ReloadNode
+        from ...api.reload import ReloadNode
 
         return await self.ask(ReloadNode(dry_run), endpoint=endpoint, timeout_s=timeout_s)
 
@@ -158,19 +158,19 @@ class AdminClient:
         running. It is safe to repeat. Raises :class:`NotFound`, :class:`NoLeader`, :class:`NoEndpoint` or
         :class:`OutcomeUnknown`.
         """
-        from ...raft.api.resources import PauseResource
+        from ...api.resources import PauseResource
 
         return await self.ask(PauseResource(resource, note), timeout_s=timeout_s)
 
     async def resume(self, resource: str, *, note: str = "", timeout_s: Duration | None = None) -> Paused:
         """End the pause of a resource. Raises what :meth:`pause` does."""
-        from ...raft.api.resources import ResumeResource
+        from ...api.resources import ResumeResource
 
         return await self.ask(ResumeResource(resource, note), timeout_s=timeout_s)
 
     async def members(self, *, timeout_s: Duration | None = None) -> list[Member]:
         """The voters and learners, as the leader sees them. Raises :class:`NoLeader` or :class:`NoEndpoint`."""
-        from ...raft.api.members import ListMembers
+        from ...api.members import ListMembers
 
         return (await self.ask(ListMembers(), timeout_s=timeout_s)).members
 
@@ -183,19 +183,19 @@ class AdminClient:
         Raises :class:`ChangeRefused`, :class:`NotCaughtUp` (it stays a learner), :class:`NoLeader` or
         :class:`NoEndpoint` (nothing was done), or :class:`OutcomeUnknown`.
         """
-        from ...raft.api.members import AddMember
+        from ...api.members import AddMember
 
         return (await self.ask(AddMember(node, address, learner), timeout_s=timeout_s)).configuration
 
     async def promote_member(self, node: str, *, timeout_s: Duration | None = None) -> Membership:
         """Make a learner a voter once it has caught up. Returns and raises what :meth:`add_member` does."""
-        from ...raft.api.members import PromoteMember
+        from ...api.members import PromoteMember
 
         return (await self.ask(PromoteMember(node), timeout_s=timeout_s)).configuration
 
     async def remove_member(self, node: str, *, timeout_s: Duration | None = None) -> Membership:
         """Remove a member. Its id cannot be used again. Returns and raises what :meth:`add_member` does."""
-        from ...raft.api.members import RemoveMember
+        from ...api.members import RemoveMember
 
         return (await self.ask(RemoveMember(node), timeout_s=timeout_s)).configuration
 
@@ -260,7 +260,7 @@ class AdminClient:
         leader: bool = True,
         timeout_s: Duration | None = None,
     ) -> R:
-        """Send a request of ``fencepost.raft.api`` and return its typed reply.
+        """Send a request of ``fencepost.api`` and return its typed reply.
 
         The request goes to ``endpoint`` if given, and otherwise to the leader. With ``leader=False``, any node may
         answer. Raises what :meth:`call` does.

@@ -7,11 +7,12 @@ import time
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from ...raft.core.errors import CommandInvalid, ConfigurationError, FencepostError
-from ...raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, check_command, encode, with_trace
-from ...raft.ports import Answer, Clock, Randomness, Wait
-from ...raft.times import Duration, seconds
-from ...raft.tracing import current_trace
+from ...base.errors import CommandInvalid, ConfigurationError, FencepostError
+from ...base.times import Duration, seconds
+from ...base.tracing import current_trace
+from ...outbox.requests import Answer, Wait
+from ...outbox.state.codec import PAYLOAD_BYTES_MAX, Command, check_command, encode, with_trace
+from ...raft.ports import Clock, Randomness
 from ..address import Resolver, ThreadResolver
 from ..backoff import SystemRandomness
 from ..tls.credentials import Credentials

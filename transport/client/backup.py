@@ -12,11 +12,11 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
-from ...raft.api.log import BeginSnapshot, Capture, EndSnapshot, NextPart
-from ...raft.api.method import Request, to_wire
+from ...api.log import BeginSnapshot, Capture, EndSnapshot, NextPart
+from ...api.method import Request, to_wire
+from ...base.errors import Busy, FencepostError, NoEndpoint, NoLeader
 from ...raft.core.configuration import decode_configuration
 from ...raft.core.entry import Snapshot
-from ...raft.core.errors import Busy, FencepostError, NoEndpoint, NoLeader
 from .calls import RetryingCall
 from .engine import Engine
 

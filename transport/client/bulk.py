@@ -7,9 +7,9 @@ from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator
 from typing import Any, TypeVar
 
-from ...raft.core.errors import FencepostError
-from ...raft.outbox.codec import Command
-from ...raft.ports import Answer
+from ...base.errors import FencepostError
+from ...outbox.requests import Answer
+from ...outbox.state.codec import Command
 
 C = TypeVar("C", bound=Command)
 Start = Callable[[Command], "asyncio.Future[Answer]"]

@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from ...raft.core.errors import ConfigurationError, FencepostError, NoEndpoint, NoLeader, NotLeader, OutcomeUnknown
+from ...base.errors import ConfigurationError, FencepostError, NoEndpoint, NoLeader, NotLeader, OutcomeUnknown
 from .engine import Engine
 from .link import Endpoint, LinkLost
 from .requests import closed_error, no_endpoint

@@ -7,7 +7,7 @@ import time
 from functools import partial
 from typing import Any
 
-from ...raft.core.errors import NoLeader
+from ...base.errors import NoLeader
 from ...raft.ports import Clock, Randomness
 from ..backoff import SystemRandomness
 from .engine import Engine

@@ -8,11 +8,11 @@ from datetime import datetime, timedelta
 from typing import Self
 from uuid import UUID
 
-from ...raft import values
-from ...raft.core.errors import CommandInvalid
-from ...raft.metadata import CarriesMetadata
-from ...raft.outbox import codec
-from ...raft.times import moment_ns
+from ...base import values
+from ...base.errors import CommandInvalid
+from ...base.metadata import CarriesMetadata
+from ...base.times import moment_ns
+from ...outbox.state import codec
 
 
 class Command(CarriesMetadata, codec.Command):

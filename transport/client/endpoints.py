@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from ...raft.core.errors import Busy, FencepostError, HandshakeRefused, TlsFailed
+from ...base.errors import Busy, FencepostError, HandshakeRefused, TlsFailed
 from .link import ClientOptions, Endpoint
 
 ENDPOINTS_MAX = 64

@@ -19,11 +19,10 @@ import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from ...raft.backoff import backoff
-from ...raft.core.errors import FencepostError
-from ...raft.metadata import METADATA_LEVEL
-from ...raft.ports import Answer, AnswerStatus, Wait
-from ...raft.ports.clients import COMMIT_NOTICE, DONE_WITH_NOTICE, NOTICE_LEVEL
+from ...base.backoff import backoff
+from ...base.errors import FencepostError
+from ...base.metadata import METADATA_LEVEL
+from ...outbox.requests import COMMIT_NOTICE, DONE_WITH_NOTICE, NOTICE_LEVEL, Answer, AnswerStatus, Wait
 from ..alarm import NEVER, Alarm
 from ..backoff import jittered_s
 from ..wire.codec import Welcome, encode_propose, encode_submit

@@ -7,11 +7,11 @@ from collections.abc import Callable
 from contextlib import nullcontext
 from typing import Any
 
-from ...raft.api.leases import SaveCheckpoint
-from ...raft.coordination.protocol import CHECKPOINT_BYTES_MAX
-from ...raft.coordination.token import ScopeToken
-from ...raft.core.errors import CommandInvalid, FencepostError, LeaseLost, NoLeader, Outcome, ScopeHeld
-from ...raft.values import suggested
+from ...api.leases import SaveCheckpoint
+from ...base.errors import CommandInvalid, FencepostError, LeaseLost, NoLeader, Outcome, ScopeHeld
+from ...base.values import suggested
+from ...leases.state.protocol import CHECKPOINT_BYTES_MAX
+from ...leases.state.token import ScopeToken
 from ..backoff import Backoff
 from .lease import DRIFT, Lease, LeaseOptions, LeaseState
 from .session import Session

@@ -12,9 +12,9 @@ from enum import StrEnum
 from functools import lru_cache
 from typing import NamedTuple
 
-from ...raft.coordination.protocol import TTL_MAX_S, TTL_MIN_S, checked_name
-from ...raft.core.errors import CommandInvalid, FencepostError
-from ...raft.times import Duration
+from ...base.errors import CommandInvalid, FencepostError
+from ...base.times import Duration
+from ...leases.state.protocol import TTL_MAX_S, TTL_MIN_S, checked_name
 
 DRIFT = 0.01
 """The clock drift that the safety margin must cover between leader and holder, as a fraction of the TTL."""

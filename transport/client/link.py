@@ -6,8 +6,9 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, NamedTuple, Protocol
 
-from ...raft.core.errors import Busy, CommandInvalid, FrameInvalid, HandshakeRefused, TransportError
-from ...raft.ports import Answer, Randomness
+from ...base.errors import Busy, CommandInvalid, FrameInvalid, HandshakeRefused, TransportError
+from ...outbox.requests import Answer
+from ...raft.ports import Randomness
 from ..address import Resolver, describe_failure, parse_address
 from ..backoff import Backoff
 from ..dialling import OutgoingConnection, dial

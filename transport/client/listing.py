@@ -6,11 +6,11 @@ from collections import deque
 from collections.abc import AsyncIterator
 from typing import Protocol
 
-from ...raft.api.commands import LIST_LIMIT_MAX, CommandSummary, ListCommands
-from ...raft.api.method import R, Request
-from ...raft.api.status import Status
+from ...api.commands import LIST_LIMIT_MAX, CommandSummary, ListCommands
+from ...api.method import R, Request
+from ...api.status import Status
+from ...base.times import Duration
 from ...raft.core.level import FIRST_VERSIONS, LevelTooLow
-from ...raft.times import Duration
 
 
 class _Client(Protocol):

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 
-from ...raft.forks import PerProcess
+from ...base.forks import PerProcess
 from .engine import Engine
 from .requests import closed_error
 

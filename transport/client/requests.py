@@ -8,7 +8,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from ...raft.core.errors import (
+from ...base.errors import (
     Busy,
     ClientError,
     FencepostError,
@@ -19,11 +19,11 @@ from ...raft.core.errors import (
     OutcomeUnknown,
     TransportError,
 )
+from ...base.metadata import METADATA_LEVEL, without_trace
+from ...base.values import suggested
+from ...outbox.requests import Answer
+from ...outbox.state.codec import METADATA_HEAD, decode_submission, encode, with_metadata
 from ...raft.core.level import FIRST_VERSIONS, LevelTooLow
-from ...raft.metadata import METADATA_LEVEL, without_trace
-from ...raft.outbox.codec import METADATA_HEAD, decode_submission, encode, with_metadata
-from ...raft.ports import Answer
-from ...raft.values import suggested
 from ..wire.codec import ErrorBody, error_of
 from .endpoints import Endpoints
 from .link import ClientLink

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Protocol
 
-from ...raft.core.errors import TransportError
-from ...raft.ports import Answer
+from ...base.errors import TransportError
+from ...outbox.requests import Answer
 from ..alarm import Alarm
 from ..backoff import jittered_s
 from .endpoints import Endpoints

@@ -13,12 +13,12 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, Protocol
 
-from ...raft.api.leases import GrantLeases, RenewLeases, Reports, RevokeLeases, WaitForLeases
-from ...raft.api.method import R, Request, to_wire
-from ...raft.coordination.protocol import BATCH_MAX, WAIT_S, LeaseStatus
-from ...raft.coordination.timetable import Timetable
-from ...raft.core.errors import Busy, FencepostError, NoEndpoint, NoLeader, Outcome
-from ...raft.logs import get_logger
+from ...api.leases import GrantLeases, RenewLeases, Reports, RevokeLeases, WaitForLeases
+from ...api.method import R, Request, to_wire
+from ...base.errors import Busy, FencepostError, NoEndpoint, NoLeader, Outcome
+from ...base.logs import get_logger
+from ...leases.state.protocol import BATCH_MAX, WAIT_S, LeaseStatus
+from ...leases.state.timetable import Timetable
 from ...raft.ports import Randomness
 from ..alarm import Alarm
 from ..backoff import Backoff

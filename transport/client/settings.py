@@ -15,8 +15,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ...raft.core.errors import ConfigurationError, TlsFailed
-from ...raft.settings import (
+from ...base.errors import ConfigurationError, TlsFailed
+from ...base.settings import (
     BOOL,
     DURATION,
     NAME,

@@ -12,12 +12,12 @@ from contextlib import AbstractContextManager
 from itertools import chain
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
-from ...raft.api.commands import CommandSummary
-from ...raft.core.errors import FencepostError
-from ...raft.forks import PerProcess
-from ...raft.loop_thread import LoopStopped, LoopThread
-from ...raft.ports import Answer, Wait
-from ...raft.times import Duration
+from ...api.commands import CommandSummary
+from ...base.errors import FencepostError
+from ...base.forks import PerProcess
+from ...base.loop_thread import LoopStopped, LoopThread
+from ...base.times import Duration
+from ...outbox.requests import Answer, Wait
 from ..tls.credentials import Credentials
 from .api import TTL_S, Client
 from .bulk import C

@@ -10,7 +10,7 @@ from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from typing import Any
 
-from ...raft.core.errors import TransportError
+from ...base.errors import TransportError
 from .holder import Campaign, Leader, LeaseView
 from .lease import LeaseState
 

@@ -5,7 +5,7 @@ The client, embedded nodes and the HTTP API all retry, and all use this rule.
 
 from __future__ import annotations
 
-from ...raft.core.errors import FencepostError, OperationIdReused, OutcomeUnknown, ResultLost, WrongState
+from ...base.errors import FencepostError, OperationIdReused, OutcomeUnknown, ResultLost, WrongState
 
 _COVERS_ALL_TRIES = (OperationIdReused, ResultLost, WrongState, OutcomeUnknown)
 

@@ -34,7 +34,7 @@ from uvicorn import Config
 from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
 from uvicorn.server import ServerState
 
-from ...raft.logs import get_logger
+from ...base.logs import get_logger
 from ..tls.node import NodeTls
 from ..tls.server import ServerLayer
 from .messages import CONNECTION, HttpAnswer, problem

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
-from ...raft.core.errors import FencepostError
+from ...base.errors import FencepostError
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Receive, Scope, Send

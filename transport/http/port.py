@@ -12,8 +12,8 @@ from starlette.types import ASGIApp
 from uvicorn.config import Config
 from uvicorn.server import ServerState
 
-from ...raft.core.errors import Busy, FencepostError
-from ...raft.logs import get_logger
+from ...base.errors import Busy, FencepostError
+from ...base.logs import get_logger
 from ..acceptor import Acceptor
 from ..tls.node import NodeTls
 from .connection import HttpConnection, last_response

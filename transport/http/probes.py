@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple, Protocol
 
-from ...raft.api.status import Check
+from ...api.status import Check
 from .messages import HttpAnswer, json_answer, problem
 
 

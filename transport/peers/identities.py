@@ -18,9 +18,9 @@ from contextlib import contextmanager
 
 from msgspec import structs
 
-from ...raft.core.errors import DirectoryCopied, FencepostError, HandshakeRefused, StorageError, TransportError
+from ...base.errors import DirectoryCopied, FencepostError, HandshakeRefused, StorageError, TransportError
+from ...base.logs import get_logger
 from ...raft.core.level import LevelUnsupported, check_supported
-from ...raft.logs import get_logger
 from ..connection import FramedConnection
 from ..wire.codec import Hello, Welcome
 from ..wire.handshake import AlreadyRunning, LocalNode, check_peer_hello, check_welcome, hello_to_peer

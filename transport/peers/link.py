@@ -14,8 +14,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple, Protocol
 
-from ...raft.core.errors import FencepostError, FrameInvalid, HandshakeRefused, TransportError
-from ...raft.logs import get_logger
+from ...base.errors import FencepostError, FrameInvalid, HandshakeRefused, TransportError
+from ...base.logs import get_logger
 from ...raft.ports import PeerHandler, Randomness
 from ..address import Resolver, describe_failure
 from ..backoff import Backoff

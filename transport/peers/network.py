@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple
 
-from ...raft.core.errors import AcknowledgedLost, FencepostError
+from ...base.errors import AcknowledgedLost, FencepostError
 from ...raft.core.level import LevelUnsupported
 from ...raft.core.messages import AppendEntries, ClockQuery, ClockReading, InstallSnapshot, Message, StateDigest
 from ...raft.ports import Clock, PeerHandler, Randomness

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
-from ...raft.core.errors import FrameInvalid
+from ...base.errors import FrameInvalid
 from ..server import AcceptedConnection, Port
 from ..wire.codec import MESSAGE_TYPES, FrameType, Hello
 from ..wire.handshake import welcome_to_peer

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 from urllib.parse import quote, unquote
 
-from ...raft.principal import Certificate
+from ...base.principal import Certificate
 
 _ROLE = "fencepost:role:"
 

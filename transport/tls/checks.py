@@ -6,7 +6,7 @@ import ssl
 from collections.abc import Iterable
 from contextlib import suppress
 
-from ...raft.principal import Certificate
+from ...base.principal import Certificate
 from .certificate import certificate_of
 from .contexts import Files, authorities_in
 

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 from msgspec import structs
 
-from ...raft.core.errors import TlsFailed
-from ...raft.principal import Certificate
+from ...base.errors import TlsFailed
+from ...base.principal import Certificate
 from ..address import is_loopback
 from ..wire.codec import Hello
 from .checks import client_warnings

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, cast
 
-from ...raft.core.errors import Busy, FencepostError, FrameInvalid, TlsFailed, TransportError
-from ...raft.principal import Certificate
+from ...base.errors import Busy, FencepostError, FrameInvalid, TlsFailed, TransportError
+from ...base.principal import Certificate
 from ..wire.codec import FrameType, decode_body, error_of
 from ..wire.framing import FrameDecoder
 from .certificate import certificate_of

@@ -9,10 +9,10 @@ from collections.abc import Callable, Collection
 from typing import NamedTuple
 from weakref import WeakSet
 
-from ...raft.api.status import Tls
-from ...raft.core.errors import TlsFailed, TransportError
-from ...raft.logs import get_logger
-from ...raft.principal import PEER, Certificate
+from ...api.status import Tls
+from ...base.errors import TlsFailed, TransportError
+from ...base.logs import get_logger
+from ...base.principal import PEER, Certificate
 from .certificate import role_uri
 from .checks import DAY_S, authorities_of, chain_warnings, expiry_warning, handshake_in_memory
 from .contexts import WRONG_HOST_CODES, Files, explain

@@ -11,7 +11,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 
-from ...raft.core.errors import FencepostError, TlsFailed
+from ...base.errors import FencepostError, TlsFailed
 from ..ratelimit import RateLimitedLog
 from .layer import HANDSHAKE_RECORD, TlsLayer
 from .node import NodeTls

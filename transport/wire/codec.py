@@ -14,12 +14,12 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from ...base.errors import FencepostError, FrameInvalid, Outcome, TransportError, all_errors
+from ...base.principal import Certificate
+from ...base.values import ExactNumber, Path, parse
+from ...outbox.requests import Answer, ProposeRequest, SubmitRequest
 from ...raft.core import messages
-from ...raft.core.errors import FencepostError, FrameInvalid, Outcome, TransportError, all_errors
 from ...raft.core.messages import InstallSnapshot, Message
-from ...raft.ports import Answer, ProposeRequest, SubmitRequest
-from ...raft.principal import Certificate
-from ...raft.values import ExactNumber, Path, parse
 from .framing import BODY_BYTES_MAX, HEADER_BYTES, encode_frame
 
 CHUNK_BYTES_MAX = 4 * 1024 * 1024

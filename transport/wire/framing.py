@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 import google_crc32c
 
-from ...raft.core.errors import FrameInvalid
+from ...base.errors import FrameInvalid
 
 FRAME_VERSION = 1
 HANDSHAKE_BODY_BYTES_MAX = 16 * 1024

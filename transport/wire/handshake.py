@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec import structs
 
-from ...raft.core.errors import (
+from ...base.errors import (
     BootstrapMismatch,
     ClusterMismatch,
     DirectoryCopied,

@@ -19,15 +19,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
+from ...base.errors import BootstrapMismatch, FencepostError, HistoryConflict, IncarnationMismatch, InstanceChanged
+from ...base.logs import get_logger
 from ...raft.core.configuration import Configuration
-from ...raft.core.errors import (
-    BootstrapMismatch,
-    FencepostError,
-    HistoryConflict,
-    IncarnationMismatch,
-    InstanceChanged,
-)
-from ...raft.logs import get_logger
 
 _log = get_logger("fencepost.transport")
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgpack
 
-from ...raft.core.errors import FrameInvalid
+from ...base.errors import FrameInvalid
 from .codec import FrameType, decode_body
 
 HEAD_BYTES = 4 * 1024 * 1024

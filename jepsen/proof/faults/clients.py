@@ -5,8 +5,8 @@ from __future__ import annotations
 from random import Random
 from uuid import UUID
 
-from ....raft.core.units import MILLISECOND
-from ....raft.ports import Wait
+from ....base.units import MILLISECOND
+from ....outbox.requests import Wait
 from ...sim import garbage
 from ...sim.application import journal_entry
 from ...sim.clients import Client

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ....raft.core.units import SECOND
+from ....base.units import SECOND
 from ..stage import Stage
 from .kind import kind, lasting, number, one_of, target_node
 

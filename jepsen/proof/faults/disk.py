@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 
-from ....raft.core.units import MILLISECOND
+from ....base.units import MILLISECOND
 from ...sim.disk import NO_LIMIT
 from ..stage import Stage
 from .kind import kind, lasting, number, one_of, target_node

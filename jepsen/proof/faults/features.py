@@ -6,10 +6,10 @@ from collections.abc import Callable
 from dataclasses import replace
 from random import Random
 
-from ....raft.core.backlog_limits import Limits
-from ....raft.core.units import MILLISECOND, SECOND
-from ....raft.outbox.codec import Command
-from ....raft.ports import Guarantee
+from ....base.units import MILLISECOND, SECOND
+from ....outbox.resource import Guarantee
+from ....outbox.state.backlog_limits import Limits
+from ....outbox.state.codec import Command
 from ...sim.node import SimNode
 from ...sim.resource import OutsideResource, ResourceSpec
 from ..stage import Stage

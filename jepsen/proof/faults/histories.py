@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from ....raft.core.units import MILLISECOND, SECOND
+from ....base.units import MILLISECOND, SECOND
 from ...invariants import PropertyViolated
 from ...sim.node import SimNode
 from ..disaster import Disaster, Restore, keep_disk, save_backup

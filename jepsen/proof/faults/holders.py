@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ....raft.core.units import MILLISECOND
+from ....base.units import MILLISECOND
 from ...sim.holders import HolderProcess
 from ...sim.node import SimNode
 from ..contenders import SCOPES

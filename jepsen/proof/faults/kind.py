@@ -7,7 +7,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Any, NamedTuple
 
-from ....raft.core.units import MILLISECOND
+from ....base.units import MILLISECOND
 from ..plan import Parameters
 from ..stage import Stage
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ....raft.core.units import MILLISECOND
+from ....base.units import MILLISECOND
 from ..stage import Stage, between
 from .kind import kind, lasting, number, one_of, target_node
 

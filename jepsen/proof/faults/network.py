@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import pairwise
 
-from ....raft.core.units import MILLISECOND, SECOND
+from ....base.units import MILLISECOND, SECOND
 from ...sim.node import SimNode
 from ...sim.resource import OutsideResource
 from ..stage import Stage, between

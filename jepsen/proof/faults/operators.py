@@ -6,11 +6,12 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 
-from ....raft.core.command_state import CommandState
-from ....raft.core.units import MILLISECOND, SECOND
-from ....raft.outbox.record import FINAL
-from ....raft.outbox.state import EVENTS_KEPT
-from ....raft.ports import Guarantee, Wait
+from ....base.units import MILLISECOND, SECOND
+from ....outbox.requests import Wait
+from ....outbox.resource import Guarantee
+from ....outbox.state.command_state import CommandState
+from ....outbox.state.record import FINAL
+from ....outbox.state.state import EVENTS_KEPT
 from ...sim.clients import Client
 from ...sim.decisions import Decisions, recent_failures
 from ...sim.node import SimNode

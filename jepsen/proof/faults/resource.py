@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ....raft.core.units import MILLISECOND, SECOND
+from ....base.units import MILLISECOND, SECOND
 from ...sim.resource import OutsideResource
 from ..stage import Stage
 from .kind import kind, lasting, number, one_of, share, target_node

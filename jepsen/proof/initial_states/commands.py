@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from ....raft.core.token import FencingToken
-from ....raft.core.units import SECOND
-from ....raft.outbox.codec import Command, Dispatch, DispatchRow, Outcome, OutcomeRow, digest
-from ....raft.outbox.transitions import AttemptVerdict
-from ....raft.ports import Attempt, Guarantee
+from ....base.token import FencingToken
+from ....base.units import SECOND
+from ....outbox.resource import Attempt, Guarantee
+from ....outbox.state.codec import Command, Dispatch, DispatchRow, Outcome, OutcomeRow, digest
+from ....outbox.state.transitions import AttemptVerdict
 from ...sim.clock import WALL_CLOCK_NS
 from ...sim.resource import OutsideResource
 from .past import Disk, Log, Past, initial_state

@@ -6,15 +6,15 @@ from collections.abc import Callable
 from random import Random
 from typing import NamedTuple
 
+from ....base.token import FencingToken
+from ....base.units import MILLISECOND, SECOND
+from ....outbox.resource import Attempt
+from ....outbox.state.codec import Activation, OutboxEntry, encode
+from ....outbox.state.machine import OutboxMachine
 from ....raft.core.configuration import Configuration, encode_configuration
 from ....raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from ....raft.core.events import Persist
-from ....raft.core.token import FencingToken
-from ....raft.core.units import MILLISECOND, SECOND
 from ....raft.node.apply.machines import Applier
-from ....raft.outbox.codec import Activation, OutboxEntry, encode
-from ....raft.outbox.machine import OutboxMachine
-from ....raft.ports import Attempt
 from ....runtime.machines import state_machines
 from ....storage.directory.identity import DataDirectory
 from ....storage.log.store import FileLogStore

@@ -5,11 +5,11 @@ Each bug shows only after an operator's request, a restore or an unusual client 
 
 from __future__ import annotations
 
-from ....raft.effects import policy
-from ....raft.effects.queue import DispatchQueue
-from ....raft.node.service import ClientService
-from ....raft.outbox import earlier_levels, uncertainty
-from ....raft.outbox.uncertainty import IncarnationStart
+from ....outbox.dispatch import policy
+from ....outbox.dispatch.choosing.queue import DispatchQueue
+from ....outbox.service.submissions import ClientService
+from ....outbox.state import earlier_levels, uncertainty
+from ....outbox.state.uncertainty import IncarnationStart
 from ....runtime.embedding import envelope
 from ....runtime.embedding.machine import EmbeddedMachine
 from ....transport.client.uncertainty import after_unknown

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ....raft.core.token import FencingToken
+from ....base.token import FencingToken
 from ...checkers import (
     Append,
     ApplyValue,

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ....raft.effects import policy
-from ....raft.effects.authority import Authority
-from ....raft.effects.deadlines import Deadlines
-from ....raft.effects.dispatcher import Dispatcher
-from ....raft.effects.queue import DispatchQueue
-from ....raft.effects.rate_limit import RateLimit
-from ....raft.effects.replacements import Replacements
-from ....raft.effects.resource_session import ResourceSession
-from ....raft.node.answers import ClientAnswers
+from ....outbox.dispatch import policy
+from ....outbox.dispatch.authority import Authority
+from ....outbox.dispatch.choosing.queue import DispatchQueue
+from ....outbox.dispatch.choosing.rate_limit import RateLimit
+from ....outbox.dispatch.deadlines import Deadlines
+from ....outbox.dispatch.dispatcher import Dispatcher
+from ....outbox.dispatch.replacements import Replacements
+from ....outbox.dispatch.resource_session import ResourceSession
+from ....outbox.service.answers import ClientAnswers
 from ....raft.node.cluster_time import ClusterTime
 from ....raft.node.loop import RaftLoop
 from ....raft.node.waiters.proposals import Waiters

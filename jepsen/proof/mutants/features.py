@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ....raft.effects.breaker import Breakers
-from ....raft.effects.dispatcher import Dispatcher
-from ....raft.node.admission import Admission
+from ....outbox.dispatch.choosing.breaker import Breakers
+from ....outbox.dispatch.dispatcher import Dispatcher
+from ....outbox.service.admission import Admission
 from ....runtime.sources.window import Window
 from ....transport.client.engine import Engine
 from ..schedule import Focus

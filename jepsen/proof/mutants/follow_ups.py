@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ....raft.effects.follow_ups import FollowUps
-from ....raft.outbox import follow_ups, snapshot
+from ....outbox.dispatch.follow_ups import FollowUps
+from ....outbox.state import follow_ups, snapshot
 from ..plan import Parameters
 from ..schedule import Focus
 from .mutant import mutants_of

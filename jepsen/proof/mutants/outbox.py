@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ....raft.outbox import bookkeeping, capture, lifecycle, operator_requests
-from ....raft.outbox import snapshot as outbox_snapshot
-from ....raft.outbox.archive import Archive
-from ....raft.outbox.state import OutboxState
+from ....outbox.state import bookkeeping, capture, lifecycle, operator_requests
+from ....outbox.state import snapshot as outbox_snapshot
+from ....outbox.state.archive import Archive
+from ....outbox.state.state import OutboxState
 from .mutant import Mutant
 
 

@@ -32,7 +32,7 @@ sqlite.SqliteResource._execute = slowly
 
 # A command does not wait for the earlier commands of its lane.
 NO_LANES = """
-from fencepost.raft.effects import queue
+from fencepost.outbox.dispatch.choosing import queue
 queue.DispatchQueue._enter_lane = lambda self, name: None
 def offer(self, operation):
     if self.startable(operation):

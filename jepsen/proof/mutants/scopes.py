@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from ....raft.coordination import machine
-from ....raft.coordination.machine import CoordinationMachine
-from ....raft.node.leases.keeper import LeaseKeeper
-from ....raft.node.leases.quorum import Quorum
+from ....leases.service.keeper import LeaseKeeper
+from ....leases.service.quorum import Quorum
+from ....leases.state import machine
+from ....leases.state.machine import CoordinationMachine
 from ....runtime.guards.tokens import check_scope
 from ....transport.client.lease import Lease
 from ....transport.client.session import Session

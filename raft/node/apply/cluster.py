@@ -7,8 +7,8 @@ from collections.abc import Iterable
 
 import msgspec
 
+from ....base.errors import StorageCorrupt, UnknownEntry
 from ...core.entry import Entry
-from ...core.errors import StorageCorrupt, UnknownEntry
 from ...core.level import FIRST_VERSIONS, check_supported
 from ...reports import Pause
 

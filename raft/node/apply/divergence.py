@@ -9,11 +9,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from ....base.errors import StateDiverged
+from ....base.logs import get_logger
+from ....base.units import SECOND
 from ...core.entry import Entry, Snapshot
-from ...core.errors import StateDiverged
 from ...core.messages import MachineDigest, Message, StateDigest
-from ...core.units import SECOND
-from ...logs import get_logger
 from ..handle import LoopHandle
 from ..observers import LoopObserver
 from .digests import DigestLedger, Digests, DigestVerdict, Finding

@@ -8,9 +8,9 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
+from ....base.errors import UnknownEntry
 from ...core.contents import Contents, Volume
 from ...core.entry import Entry, EntryKind
-from ...core.errors import UnknownEntry
 from ...ports import Machine
 from ..snapshot_format import decode_snapshot, encode_snapshot
 from .cluster import ClusterMachine

@@ -5,8 +5,8 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable
 
+from ....base.errors import StorageCorrupt, StorageFormatUnknown
 from ...core.entry import Entry
-from ...core.errors import StorageCorrupt, StorageFormatUnknown
 
 FORMAT_VERSION = 1
 _STATE = struct.Struct(">BQ")

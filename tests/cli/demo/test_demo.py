@@ -12,12 +12,12 @@ from typing import Any
 
 import pytest
 
+from fencepost.base.errors import CheckFailed
+from fencepost.base.token import FencingToken
 from fencepost.cli.demo.evidence import Evidence, replay
 from fencepost.cli.demo.proof import Finding, prove
 from fencepost.jepsen.cluster.logs import committed_entries, committed_index
 from fencepost.raft.core.entry import Entry, HardState
-from fencepost.raft.core.errors import CheckFailed
-from fencepost.raft.core.token import FencingToken
 from fencepost.storage.log.recovery import Recovered
 
 from .playing import Run, play, processes_left, run_command

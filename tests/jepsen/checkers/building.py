@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from fencepost.base.token import FencingToken
 from fencepost.jepsen.checkers import ApplyValue, CasValue, Judgement, Model, Operation, Status, Verdict, check
-from fencepost.raft.core.token import FencingToken
 
 Process = int | str
 

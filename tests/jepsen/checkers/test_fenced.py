@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from fencepost.base.token import FencingToken
 from fencepost.jepsen.checkers import Fenced, FenceProperty, Operation, Verdict, check, violations
-from fencepost.raft.core.token import FencingToken
 
 from .building import apply, done, fail, info, judge
 from .small_histories import small

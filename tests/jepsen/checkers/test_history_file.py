@@ -8,6 +8,8 @@ from typing import Any
 
 import pytest
 
+from fencepost.base.errors import HistoryInvalid, Outcome
+from fencepost.base.token import FencingToken
 from fencepost.jepsen.checkers import (
     ApplyValue,
     CasValue,
@@ -19,8 +21,6 @@ from fencepost.jepsen.checkers import (
     read_history,
 )
 from fencepost.jepsen.checkers.history_file import PROBLEMS_SHOWN
-from fencepost.raft.core.errors import HistoryInvalid, Outcome
-from fencepost.raft.core.token import FencingToken
 
 READ: dict[str, Any] = {"process": 0, "op": "read", "key": "x", "out": None, "invoke": 1, "return": 2}
 

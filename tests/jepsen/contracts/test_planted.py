@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from fencepost import EffectContext
+from fencepost.base.token import FencingToken
 from fencepost.jepsen.sim.memory_resource import FakeResource, MemoryStore
-from fencepost.raft.core.token import FencingToken
-from fencepost.raft.ports import Attempt, Fence, Guarantee
+from fencepost.outbox.resource import Attempt, Fence, Guarantee
 from fencepost.resources.common.ledger import StoredFence
 from fencepost.resources.python.adapter import PythonEffect
 from fencepost.testing import Report, World, effect_contract

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from fencepost import ConfigurationError, EffectContext
-from fencepost.raft.ports import Guarantee
+from fencepost.outbox.resource import Guarantee
 from fencepost.testing import CellReport, ContractViolated, Report, Verdict, World, effect_contract
 
 from . import handlers

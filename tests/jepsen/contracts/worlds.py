@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import fencepost.resources as resources
-from fencepost.raft.ports import Resource
+from fencepost.outbox.resource import Resource
 from fencepost.resources.http.adapter import HttpResource
 from fencepost.resources.http.effect import HttpEffect
 from fencepost.resources.postgres.tables import Dedupe

@@ -8,18 +8,18 @@ from typing import Any, TypeVar
 
 import pytest
 
+from fencepost.base.units import MILLISECOND, SECOND
 from fencepost.jepsen.invariants import Properties, Property, PropertyViolated, all_properties
 from fencepost.jepsen.invariants.observed import ObservedNode
 from fencepost.jepsen.sim.load import Load
 from fencepost.jepsen.sim.registers import write
 from fencepost.jepsen.sim.resource import ResourceCall, ResourceSpec
 from fencepost.jepsen.sim.world import World
-from fencepost.raft.core.command_state import CommandState
+from fencepost.outbox.resource import Guarantee
+from fencepost.outbox.state.command_state import CommandState
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.events import Persist
 from fencepost.raft.core.invariants import Summary, summarize
-from fencepost.raft.core.units import MILLISECOND, SECOND
-from fencepost.raft.ports import Guarantee
 
 __all__ = ["MILLISECOND", "SECOND", "Scene", "scene"]
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from fencepost.base.token import FencingToken
 from fencepost.jepsen.invariants import PropertyViolated, all_properties, final_scan, properties_of
 from fencepost.jepsen.invariants.histories import is_list, of_fence, of_log, of_registers, repeated
 from fencepost.jepsen.invariants.reads import Reads
@@ -17,7 +18,6 @@ from fencepost.jepsen.sim.violation import Violation
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.entry import HardState
 from fencepost.raft.core.options import Options
-from fencepost.raft.core.token import FencingToken
 
 from .scene import MILLISECOND, RESOURCES, Scene, run_until_idle, scene
 

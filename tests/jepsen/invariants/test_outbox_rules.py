@@ -8,10 +8,9 @@ from typing import Any
 
 import pytest
 
+from fencepost.base.token import FencingToken
 from fencepost.jepsen.invariants.outbox_rules import OutboxRules
-from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.raft.core.token import FencingToken
-from fencepost.raft.outbox.codec import (
+from fencepost.outbox.state.codec import (
     Activation,
     Cancel,
     Command,
@@ -22,7 +21,8 @@ from fencepost.raft.outbox.codec import (
     OutcomeRow,
     encode,
 )
-from fencepost.raft.outbox.transitions import AttemptVerdict
+from fencepost.outbox.state.transitions import AttemptVerdict
+from fencepost.raft.core.entry import Entry, EntryKind
 
 from .scene import Scene, scene
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from fencepost.jepsen.invariants.requests import CancelHolds, SubmissionOrder
 from fencepost.jepsen.sim.resource import ResourceCall
-from fencepost.raft.outbox.codec import Command
-from fencepost.raft.ports import Wait
+from fencepost.outbox.requests import Wait
+from fencepost.outbox.state.codec import Command
 
 from .scene import SECOND, Scene, scene
 

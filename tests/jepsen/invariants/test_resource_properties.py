@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
+from fencepost.base.token import FencingToken
 from fencepost.jepsen.invariants import all_properties
 from fencepost.jepsen.invariants.effects import EffectCommitted, EffectOnce, FirstResult, LaneOrder, OutcomeRecorded
 from fencepost.jepsen.invariants.fence import MarkDurable, StaleMeansHigher, TokenElected, TokenOrder
 from fencepost.jepsen.sim.resource import ResourceCall
 from fencepost.jepsen.sim.world import World
-from fencepost.raft.core.command_state import CommandState
-from fencepost.raft.core.token import FencingToken
-from fencepost.raft.ports import AttemptOutcome, AttemptStatus
+from fencepost.outbox.resource import AttemptOutcome, AttemptStatus
+from fencepost.outbox.state.command_state import CommandState
 
 from .scene import Scene, scene
 

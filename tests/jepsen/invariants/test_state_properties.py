@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from fencepost.base.token import FencingToken
 from fencepost.jepsen.invariants.acknowledged import Acknowledged
 from fencepost.jepsen.invariants.activation_barrier import ActivationBarrier
 from fencepost.jepsen.invariants.bounded_concurrency import BoundedConcurrency
@@ -17,12 +18,11 @@ from fencepost.jepsen.invariants.reference import Reference
 from fencepost.jepsen.invariants.snapshot_equals_replay import SnapshotEqualsReplay
 from fencepost.jepsen.sim.jobs import Invocation, Reply
 from fencepost.jepsen.sim.members import End
+from fencepost.outbox.requests import Answer, AnswerStatus, Wait
 from fencepost.raft.core.configuration import Change, ChangeKind, Configuration, encode_configuration
 from fencepost.raft.core.entry import EntryKind, Snapshot
 from fencepost.raft.core.events import Actions, Read, ReadReady, ReadRefused, SnapshotTaken, Tick
 from fencepost.raft.core.options import Options
-from fencepost.raft.core.token import FencingToken
-from fencepost.raft.ports import Answer, AnswerStatus, Wait
 
 from .scene import SECOND, Scene, persist, scene
 

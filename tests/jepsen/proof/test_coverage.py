@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
+from fencepost.base.units import SECOND
 from fencepost.jepsen.proof.coverage import Coverage
 from fencepost.jepsen.proof.faults import KINDS
 from fencepost.jepsen.proof.initial_states import INITIAL_STATES
@@ -12,7 +13,6 @@ from fencepost.jepsen.proof.report import Report
 from fencepost.jepsen.proof.run import Result
 from fencepost.jepsen.proof.shrink import Failure
 from fencepost.jepsen.proof.tally import OBSERVED
-from fencepost.raft.core.units import SECOND
 
 EVERYTHING = dict.fromkeys((*KINDS, *OBSERVED), 1)
 

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from fencepost.base.units import SECOND
 from fencepost.jepsen.proof.faults import KINDS
 from fencepost.jepsen.proof.initial_states import INITIAL_STATES
 from fencepost.jepsen.proof.plan import Fault, Plan, from_json
 from fencepost.jepsen.proof.replay import replay_command, run_plan, shrink
 from fencepost.jepsen.proof.schedule import DISASTERS, SHORT, Focus, Scale, plan_of
-from fencepost.raft.core.units import SECOND
 
 ROOT = Path(__file__).resolve().parents[3]
 BRIEF = Scale(safety_ns=6 * SECOND, quiet_heartbeats=6)

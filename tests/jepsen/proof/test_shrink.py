@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
+from fencepost.base.units import SECOND
 from fencepost.jepsen.proof.plan import Fault, Plan, command, from_json, to_json
 from fencepost.jepsen.proof.schedule import plan_of
 from fencepost.jepsen.proof.shrink import Failure, Shrinker
-from fencepost.raft.core.units import SECOND
 
 FAULTS = tuple(Fault(number * SECOND, f"kind-{number}", {"number": number}) for number in range(20))
 WHOLE = Plan(7, 5, 4, "figure-8", {}, 20 * SECOND, 300 * SECOND, FAULTS)

@@ -9,9 +9,9 @@ import pytest
 
 from fencepost.jepsen.report.bars import Mark, Row, bars
 from fencepost.jepsen.report.storm import APART_S, DEAD, FAILING, FAILOVERS, LIVE, SHARES, SLOW, Storm, bounds, storm
-from fencepost.raft.core.command_state import CommandState
-from fencepost.raft.effects.breaker import Breakers
-from fencepost.raft.outbox.record import CommandRecord
+from fencepost.outbox.dispatch.choosing.breaker import Breakers
+from fencepost.outbox.state.command_state import CommandState
+from fencepost.outbox.state.record import CommandRecord
 
 from ...project.tree import ROOT
 

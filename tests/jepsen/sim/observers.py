@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from fencepost.base.units import MILLISECOND, SECOND
 from fencepost.jepsen.sim.observer import Observer
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.events import Actions, Event, Unreachable
 from fencepost.raft.core.invariants import Summary, check, check_step
 from fencepost.raft.core.messages import Message
-from fencepost.raft.core.units import MILLISECOND, SECOND
 
 __all__ = ["MILLISECOND", "SECOND", "CoreInvariants", "Watcher", "running_world"]
 

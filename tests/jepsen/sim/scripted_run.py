@@ -8,7 +8,7 @@ from fencepost.jepsen.sim.load import Load, LoadSettings
 from fencepost.jepsen.sim.resource import ResourceSpec
 from fencepost.jepsen.sim.settings import NetworkSettings
 from fencepost.jepsen.sim.world import World
-from fencepost.raft.ports import Guarantee
+from fencepost.outbox.resource import Guarantee
 
 from .observers import MILLISECOND, SECOND, CoreInvariants
 

@@ -8,7 +8,8 @@ from fencepost.jepsen.sim.jobs import Fate, Kind
 from fencepost.jepsen.sim.load import Load, LoadSettings
 from fencepost.jepsen.sim.resource import ResourceSpec
 from fencepost.jepsen.sim.world import World
-from fencepost.raft.ports import Answer, Guarantee, Wait
+from fencepost.outbox.requests import Answer, Wait
+from fencepost.outbox.resource import Guarantee
 
 from .observers import MILLISECOND, SECOND, CoreInvariants, running_world
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from fencepost.base.errors import StorageCorrupt
 from fencepost.jepsen.sim.disk import NO_LIMIT
 from fencepost.jepsen.sim.world import World
-from fencepost.raft.core.errors import StorageCorrupt
 
 from .observers import SECOND, running_world
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from fencepost.base.token import FencingToken
 from fencepost.jepsen.sim.node import DATA_DIRECTORY
 from fencepost.jepsen.sim.settings import NetworkSettings
-from fencepost.raft.core.token import FencingToken
 from fencepost.storage.backup.forced_recovery import force_recovery, recovered_configuration
 
 from .observers import SECOND, running_world

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from structlog.testing import capture_logs
 
+from fencepost.base.errors import AcknowledgedLost
 from fencepost.jepsen.sim.settings import NetworkSettings
 from fencepost.jepsen.sim.violation import Violation
 from fencepost.jepsen.sim.world import World
-from fencepost.raft.core.errors import AcknowledgedLost
 
 from .observers import MILLISECOND, SECOND, running_world
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import ExitStack
 
+from fencepost.base.units import MILLISECOND
 from fencepost.jepsen.invariants import all_properties
 from fencepost.jepsen.sim.node import peer_address
 from fencepost.jepsen.sim.observer import Observer
@@ -12,7 +13,6 @@ from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.configuration import ChangeKind, decode_configuration
 from fencepost.raft.core.entry import EntryKind
 from fencepost.raft.core.events import Campaign, ChangeConfiguration, Propose, StepDown, TransferLeadership, Transition
-from fencepost.raft.core.units import MILLISECOND
 
 # This network has no unusually long delays, and its connections survive a partition. Scripts can therefore rely on
 # timing.

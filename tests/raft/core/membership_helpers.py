@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from fencepost.base.units import MILLISECOND
 from fencepost.raft.core.configuration import (
     ChangeKind,
     Configuration,
@@ -13,7 +14,6 @@ from fencepost.raft.core.messages import (
     AppendEntries,
 )
 from fencepost.raft.core.options import Options
-from fencepost.raft.core.units import MILLISECOND
 
 from .single_node import THREE, SingleNode
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from fencepost.base.units import MILLISECOND
 from fencepost.raft.core.options import Options
-from fencepost.raft.core.units import MILLISECOND
 
 from .cluster import Cluster
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
+from fencepost.base.units import SECOND
 from fencepost.raft.core.configuration import Change, Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from fencepost.raft.core.events import (
@@ -47,7 +48,6 @@ from fencepost.raft.core.messages import (
 )
 from fencepost.raft.core.options import Options
 from fencepost.raft.core.step import Raft
-from fencepost.raft.core.units import SECOND
 
 THREE = ("n1", "n2", "n3")
 FIVE = ("n1", "n2", "n3", "n4", "n5")

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from fencepost.base.units import SECOND
 from fencepost.raft.core.events import Role
 from fencepost.raft.core.messages import AppendEntriesResponse
-from fencepost.raft.core.units import SECOND
 
 from .single_node import SingleNode, entries, entry
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
+from fencepost.base.units import MILLISECOND, SECOND
 from fencepost.raft.core.configuration import Change, ChangeKind, Configuration
 from fencepost.raft.core.events import (
     Campaign,
@@ -38,7 +39,6 @@ from fencepost.raft.core.messages import (
 )
 from fencepost.raft.core.options import Options
 from fencepost.raft.core.progress import ProgressState
-from fencepost.raft.core.units import MILLISECOND, SECOND
 
 from .single_node import FIVE, THREE, SingleNode, entries, label
 

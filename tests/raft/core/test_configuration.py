@@ -8,6 +8,7 @@ from itertools import combinations
 
 import pytest
 
+from fencepost.base.errors import UnknownEntry
 from fencepost.raft.core.configuration import (
     Change,
     ChangeKind,
@@ -20,7 +21,6 @@ from fencepost.raft.core.configuration import (
     enter_joint,
     leave_joint,
 )
-from fencepost.raft.core.errors import UnknownEntry
 from fencepost.raft.core.quorum import VoteResult, quorum_value, vote_result
 
 from .single_node import FIVE, THREE

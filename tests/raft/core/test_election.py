@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from fencepost.base.units import SECOND
 from fencepost.raft.core.entry import EntryKind, HardState
 from fencepost.raft.core.events import Role
 from fencepost.raft.core.messages import (
@@ -14,7 +15,6 @@ from fencepost.raft.core.messages import (
     RequestVoteResponse,
 )
 from fencepost.raft.core.options import Options
-from fencepost.raft.core.units import SECOND
 
 from .cluster import Cluster
 from .single_node import FIVE, SingleNode, entries

@@ -2,11 +2,11 @@
 
 import pytest
 
+from fencepost.base.units import MILLISECOND, SECOND
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.events import PeerDown
 from fencepost.raft.core.messages import PreVote
 from fencepost.raft.core.options import Options
-from fencepost.raft.core.units import MILLISECOND, SECOND
 
 from .single_node import SingleNode
 

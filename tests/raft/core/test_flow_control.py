@@ -6,13 +6,13 @@ import random
 
 import pytest
 
+from fencepost.base.units import MILLISECOND
 from fencepost.raft.core.configuration import Change, ChangeKind
 from fencepost.raft.core.entry import Entry
 from fencepost.raft.core.log import ENTRIES_PER_MESSAGE_MAX, RaftLog
 from fencepost.raft.core.messages import AppendEntries
 from fencepost.raft.core.options import Options
 from fencepost.raft.core.progress import Progress, ProgressState
-from fencepost.raft.core.units import MILLISECOND
 
 from .single_node import SingleNode, entries, entry, label
 

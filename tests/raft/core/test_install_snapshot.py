@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from fencepost.base.units import MILLISECOND, SECOND
 from fencepost.raft.core.configuration import Configuration, encode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind, Snapshot
 from fencepost.raft.core.events import (
@@ -24,7 +25,6 @@ from fencepost.raft.core.messages import (
     RequestVoteResponse,
 )
 from fencepost.raft.core.options import Options
-from fencepost.raft.core.units import MILLISECOND, SECOND
 
 from .cluster import Cluster
 from .single_node import THREE, SingleNode, entries, entry, label

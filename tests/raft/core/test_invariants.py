@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
+from fencepost.base.units import SECOND
 from fencepost.jepsen.sim.violation import Violation
 from fencepost.raft.core.configuration import Configuration, encode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind
@@ -36,7 +37,6 @@ from fencepost.raft.core.messages import (
 from fencepost.raft.core.pending import Incoming, PendingRead, Transfer
 from fencepost.raft.core.progress import Progress
 from fencepost.raft.core.step import Raft
-from fencepost.raft.core.units import SECOND
 
 from .cluster import Cluster
 from .single_node import THREE, SingleNode, entries, entry, label

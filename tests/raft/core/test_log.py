@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
+from fencepost.base.errors import ConfigurationError
+from fencepost.base.units import MILLISECOND, SECOND
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.raft.core.errors import ConfigurationError
 from fencepost.raft.core.log import ENTRIES_PER_MESSAGE_MAX, RaftLog
 from fencepost.raft.core.options import Options
 from fencepost.raft.core.quorum import VoteResult, quorum_value, vote_result
-from fencepost.raft.core.units import MILLISECOND, SECOND
 
 from .single_node import FIVE, THREE, SingleNode, entries, entry
 

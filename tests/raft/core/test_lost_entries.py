@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from fencepost.base.errors import CommittedConflict
+from fencepost.base.units import MILLISECOND
 from fencepost.raft.core.entry import Entry
-from fencepost.raft.core.errors import CommittedConflict
 from fencepost.raft.core.events import LostEntries
 from fencepost.raft.core.messages import AppendEntries, AppendEntriesResponse
-from fencepost.raft.core.units import MILLISECOND
 
 from .single_node import FIVE, SingleNode, entries, entry
 

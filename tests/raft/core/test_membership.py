@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+from fencepost.base.errors import UnknownEntry
+from fencepost.base.units import SECOND
 from fencepost.raft.core.configuration import (
     Change,
     Configuration,
     decode_configuration,
 )
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.raft.core.errors import UnknownEntry
 from fencepost.raft.core.events import Accepted, Role, Transition
 from fencepost.raft.core.messages import (
     InstallSnapshotResponse,
@@ -19,7 +20,6 @@ from fencepost.raft.core.messages import (
 )
 from fencepost.raft.core.options import Options
 from fencepost.raft.core.progress import ProgressState
-from fencepost.raft.core.units import SECOND
 
 from .cluster import Cluster
 from .membership_helpers import FOUR, HEARTBEAT, LEARNER, REMOVE, VOTER, commit, configured, leading, sent

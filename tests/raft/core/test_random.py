@@ -10,9 +10,9 @@ from random import Random
 
 import pytest
 
+from fencepost.base.units import MILLISECOND, SECOND
 from fencepost.raft.core.configuration import Change, ChangeKind
 from fencepost.raft.core.events import Accepted, Transition
-from fencepost.raft.core.units import MILLISECOND, SECOND
 
 from .cluster import NETWORK, Cluster
 from .settling import QUICK, TIMEOUT, is_settled

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from fencepost.base.units import MILLISECOND, SECOND
 from fencepost.raft.core.configuration import Change, ChangeKind, Configuration
 from fencepost.raft.core.events import Accepted, ReadReady, ReadRefused, Role
 from fencepost.raft.core.messages import (
@@ -16,7 +17,6 @@ from fencepost.raft.core.messages import (
     RequestVoteResponse,
 )
 from fencepost.raft.core.options import Options
-from fencepost.raft.core.units import MILLISECOND, SECOND
 
 from .cluster import Cluster
 from .single_node import FIVE, THREE, SingleNode, entries

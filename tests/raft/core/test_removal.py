@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from fencepost.base.units import SECOND
 from fencepost.raft.core.configuration import (
     Change,
     Configuration,
@@ -14,7 +15,6 @@ from fencepost.raft.core.messages import (
     TimeoutNow,
 )
 from fencepost.raft.core.options import Options
-from fencepost.raft.core.units import SECOND
 
 from .cluster import Cluster
 from .membership_helpers import FOUR, HEARTBEAT, REMOVE, commit, configured, leading, sent

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from fencepost.base.units import MILLISECOND
 from fencepost.raft.core.entry import EntryKind
 from fencepost.raft.core.events import Accepted, Propose, Role
 from fencepost.raft.core.messages import AppendEntries, AppendEntriesResponse
 from fencepost.raft.core.options import Options
 from fencepost.raft.core.progress import Progress, ProgressState
-from fencepost.raft.core.units import MILLISECOND
 
 from .single_node import SingleNode, entries
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from fencepost.base.errors import CommittedConflict
+from fencepost.base.units import MILLISECOND, SECOND
 from fencepost.raft.core.entry import Entry, EntryKind, HardState
-from fencepost.raft.core.errors import CommittedConflict
 from fencepost.raft.core.events import Accepted, Propose, Role
 from fencepost.raft.core.messages import (
     AppendEntries,
@@ -16,7 +17,6 @@ from fencepost.raft.core.messages import (
     RequestVote,
     RequestVoteResponse,
 )
-from fencepost.raft.core.units import MILLISECOND, SECOND
 
 from .scenarios_helpers import cluster, log_of, write_to
 from .settling import QUICK, TIMEOUT

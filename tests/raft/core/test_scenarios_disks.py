@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from fencepost.base.units import MILLISECOND, SECOND
 from fencepost.raft.core.events import Accepted, Role, StorageFailed
 from fencepost.raft.core.messages import (
     AppendEntriesResponse,
@@ -11,7 +12,6 @@ from fencepost.raft.core.messages import (
     RequestVote,
     RequestVoteResponse,
 )
-from fencepost.raft.core.units import MILLISECOND, SECOND
 
 from .scenarios_helpers import cluster, log_of, write_to
 from .settling import TIMEOUT

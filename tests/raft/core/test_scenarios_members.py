@@ -7,11 +7,11 @@ from dataclasses import replace
 
 import pytest
 
+from fencepost.base.units import MILLISECOND
 from fencepost.raft.core.configuration import Change, ChangeKind, Configuration, encode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.events import Accepted, Refused, Role, Transition
 from fencepost.raft.core.messages import PreVoteResponse, RequestVote, RequestVoteResponse
-from fencepost.raft.core.units import MILLISECOND
 
 from .cluster import Cluster
 from .settling import QUICK, TIMEOUT, is_settled

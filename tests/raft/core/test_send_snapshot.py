@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from fencepost.base.units import MILLISECOND, SECOND
 from fencepost.raft.core.configuration import Configuration, encode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind, Snapshot
 from fencepost.raft.core.events import (
@@ -18,7 +19,6 @@ from fencepost.raft.core.messages import (
 )
 from fencepost.raft.core.options import Options
 from fencepost.raft.core.progress import ProgressState
-from fencepost.raft.core.units import MILLISECOND, SECOND
 
 from .single_node import THREE, SingleNode, entry, label
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from fencepost.base.units import SECOND
 from fencepost.raft.core.configuration import Change, ChangeKind, Configuration, encode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from fencepost.raft.core.events import ChunkUnavailable, SnapshotNotTaken, SnapshotTaken
@@ -12,7 +13,6 @@ from fencepost.raft.core.messages import AppendEntries, AppendEntriesResponse
 from fencepost.raft.core.options import Options
 from fencepost.raft.core.progress import ProgressState
 from fencepost.raft.core.step import Raft
-from fencepost.raft.core.units import SECOND
 
 from .single_node import THREE, SingleNode, entries, entry, label
 

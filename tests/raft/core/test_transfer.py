@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from fencepost.base.units import MILLISECOND, SECOND
 from fencepost.raft.core.configuration import Change, ChangeKind, Configuration
 from fencepost.raft.core.entry import EntryKind
 from fencepost.raft.core.events import Accepted, Propose, Refused, Role, TransferBegun, TransferEnded
 from fencepost.raft.core.messages import Message, PreVote, RequestVote, RequestVoteResponse, TimeoutNow
-from fencepost.raft.core.units import MILLISECOND, SECOND
 
 from .cluster import Cluster
 from .settling import QUICK, TIMEOUT

@@ -6,9 +6,9 @@ from itertools import pairwise
 
 import pytest
 
+from fencepost.base.errors import ConfigurationError
 from fencepost.raft.core.configuration import Configuration, encode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.raft.core.errors import ConfigurationError
 from fencepost.raft.core.events import SnapshotTaken
 from fencepost.raft.core.log import OlderEntries, RaftLog
 from fencepost.raft.core.messages import AppendEntries

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 
+from fencepost.base.token import FencingToken
 from fencepost.jepsen.sim.memory_resource import FakeResource
 from fencepost.jepsen.sim.process import Process
-from fencepost.raft.core.token import FencingToken
-from fencepost.raft.ports import Answered, Attempt, AttemptOutcome, Fence, Guarantee
+from fencepost.outbox.resource import Answered, Attempt, AttemptOutcome, Fence, Guarantee
 
 
 class GatedResource:

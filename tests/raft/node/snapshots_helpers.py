@@ -9,7 +9,7 @@ from itertools import pairwise
 from fencepost.raft.core.entry import Snapshot
 from fencepost.raft.core.messages import AppendEntries, InstallSnapshot, Message
 
-from .world import OPTIONS, SimNode, World
+from ...world import OPTIONS, SimNode, World
 
 SMALL = dataclasses.replace(OPTIONS, snapshot_entries=20, retained_entries=5, chunk_bytes=500)
 

@@ -5,12 +5,12 @@ from collections import Counter
 
 import pytest
 
-from fencepost.raft.core.units import MILLISECOND
+from fencepost.base.units import MILLISECOND
+from fencepost.outbox.requests import AnswerStatus, Wait
 from fencepost.raft.node import budget
 from fencepost.raft.node.step_executor import SLICE_ENTRIES
-from fencepost.raft.ports import AnswerStatus, Wait
 
-from .world import OPTIONS, World
+from ...world import OPTIONS, World
 
 COUNT = 300
 IDS = [f"op{number}" for number in range(COUNT)]

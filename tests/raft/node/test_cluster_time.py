@@ -2,13 +2,13 @@
 
 import pytest
 
+from fencepost.base.units import SECOND
+from fencepost.outbox.dispatch.policy import DispatchPolicy
+from fencepost.outbox.resource import Guarantee
+from fencepost.outbox.state.codec import Retention
 from fencepost.raft.core.messages import ClockQuery, ClockReading
-from fencepost.raft.core.units import SECOND
-from fencepost.raft.effects.policy import DispatchPolicy
-from fencepost.raft.outbox.codec import Retention
-from fencepost.raft.ports import Guarantee
 
-from .world import ResourceSpec, World
+from ...world import ResourceSpec, World
 
 pytestmark = [pytest.mark.scenario("S33")]
 

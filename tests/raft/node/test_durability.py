@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import pytest
 
+from fencepost.outbox.requests import AnswerStatus, Wait
 from fencepost.raft.core.messages import (
     AppendEntriesResponse,
     Message,
@@ -15,9 +16,8 @@ from fencepost.raft.core.messages import (
     RequestVote,
     RequestVoteResponse,
 )
-from fencepost.raft.ports import AnswerStatus, Wait
 
-from .world import World
+from ...world import World
 
 
 class Witness:

@@ -6,12 +6,12 @@ from contextlib import closing
 import pytest
 
 from fencepost import LeaseLost, StaleLeader
+from fencepost.base.units import MILLISECOND
 from fencepost.guards import guard
 from fencepost.jepsen.sim.holders import HolderProcess
 from fencepost.raft.core.options import Options
-from fencepost.raft.core.units import MILLISECOND
 
-from .world import World
+from ...world import World
 
 
 @pytest.mark.requirement(44, 81, 106)

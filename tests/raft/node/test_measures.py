@@ -6,13 +6,14 @@ from typing import Any
 
 import pytest
 
-from fencepost.raft.core.command_state import CommandState
-from fencepost.raft.effects.policy import RetryPolicy
-from fencepost.raft.handlers import Permanent, Retryable
-from fencepost.raft.node.events import RECENT_EVENTS_KEPT
-from fencepost.raft.ports import Attempt, Guarantee, Wait
+from fencepost.outbox.dispatch.policy import RetryPolicy
+from fencepost.outbox.handlers import Permanent, Retryable
+from fencepost.outbox.requests import Wait
+from fencepost.outbox.resource import Attempt, Guarantee
+from fencepost.outbox.service.events import RECENT_EVENTS_KEPT
+from fencepost.outbox.state.command_state import CommandState
 
-from .world import ELECTION_S, ONE, ResourceSpec, SimNode, World
+from ...world import ELECTION_S, ONE, ResourceSpec, SimNode, World
 
 
 def happened(node: SimNode) -> list[tuple[str, Any]]:

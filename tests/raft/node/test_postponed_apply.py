@@ -1,6 +1,6 @@
 """A follower acknowledges a write before it applies what is committed."""
 
-from .world import World
+from ...world import World
 
 
 def test_follower_applies_after_its_write_and_reports_staleness_meanwhile():

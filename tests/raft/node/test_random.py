@@ -7,16 +7,16 @@ from random import Random
 
 import pytest
 
+from fencepost.base.units import MILLISECOND, SECOND
 from fencepost.jepsen.invariants import all_properties, final_scan
 from fencepost.jepsen.sim.load import Load, LoadSettings
 from fencepost.jepsen.sim.observer import Observer
 from fencepost.jepsen.sim.resource import ResourceSpec
 from fencepost.jepsen.sim.world import World
-from fencepost.raft.core.units import MILLISECOND, SECOND
-from fencepost.raft.handlers import Retryable
+from fencepost.outbox.handlers import Retryable
 
+from ...world import POLICY
 from .snapshots_helpers import SMALL
-from .world import POLICY
 
 
 class NoEarlyRetry(Observer):

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from fencepost.raft.core.errors import FencepostError, NotLeader
+from fencepost.base.errors import FencepostError, NotLeader
+from fencepost.outbox.requests import AnswerStatus, Wait
 from fencepost.raft.core.messages import AppendEntries, ReadIndex
-from fencepost.raft.ports import AnswerStatus, Wait
 from fencepost.raft.reports import Consistency
 
+from ...world import ELECTION_S, OPTIONS, FakeConnection, SimNode, World
 from .snapshots_helpers import Network
-from .world import ELECTION_S, OPTIONS, FakeConnection, SimNode, World
 
 
 class Asked:

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from fencepost.base.errors import StorageError
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, Snapshot
-from fencepost.raft.core.errors import StorageError
 from fencepost.raft.core.events import Event, ReadChunk, SnapshotReceived, SnapshotTaken, StoreChunk
 from fencepost.raft.core.messages import InstallSnapshot, Message
 from fencepost.raft.node.apply.machines import Applier

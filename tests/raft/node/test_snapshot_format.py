@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
+from fencepost.base.errors import StorageCorrupt, StorageFormatUnknown, UnknownEntry
+from fencepost.outbox.state.codec import Command, encode
+from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.raft.core.errors import StorageCorrupt, StorageFormatUnknown, UnknownEntry
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.apply.plain_log import PlainLog
 from fencepost.raft.node.snapshot_format import decode_snapshot, encode_snapshot
-from fencepost.raft.outbox.codec import Command, encode
-from fencepost.raft.outbox.machine import OutboxMachine
 from fencepost.raft.ports import Machine
 from fencepost.runtime.machines import state_machines
 

@@ -7,6 +7,9 @@ from typing import Any
 
 import pytest
 
+from fencepost.outbox.state import capture, snapshot
+from fencepost.outbox.state.machine import OutboxMachine
+from fencepost.outbox.state.state_digest import command_hash_sum
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import EntryKind, Snapshot
 from fencepost.raft.core.events import ReadChunk, SnapshotReceived, SnapshotTaken, StoreChunk
@@ -14,12 +17,9 @@ from fencepost.raft.core.messages import InstallSnapshot
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.runner import Completion
 from fencepost.raft.node.snapshots import SnapshotKeeper
-from fencepost.raft.outbox import capture, snapshot
-from fencepost.raft.outbox.machine import OutboxMachine
-from fencepost.raft.outbox.state_digest import command_hash_sum
 
+from ...outbox.state.script import Script
 from ...storage.memory_snapshots import MemorySnapshotStore
-from ..outbox.script import Script
 
 
 class Runner:

@@ -6,16 +6,16 @@ from collections.abc import Callable
 
 import pytest
 
+from fencepost.base.errors import StorageError, StorageFormatUnknown, StorageFull
+from fencepost.outbox.requests import AnswerStatus, Wait
+from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.raft.core.entry import Snapshot
-from fencepost.raft.core.errors import StorageError, StorageFormatUnknown, StorageFull
 from fencepost.raft.core.messages import InstallSnapshot
 from fencepost.raft.core.options import Options
 from fencepost.raft.node.runner import Completion
-from fencepost.raft.outbox.machine import OutboxMachine
-from fencepost.raft.ports import AnswerStatus, Wait
 
+from ...world import ELECTION_S, FakeConnection, SimNode, World
 from .snapshots_helpers import SMALL, Network, work
-from .world import ELECTION_S, FakeConnection, SimNode, World
 
 HEARTBEAT_S = SMALL.heartbeat_interval / 1e9
 

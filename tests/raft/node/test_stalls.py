@@ -7,15 +7,15 @@ from typing import Any
 
 import pytest
 
-from fencepost.raft.core.command_state import CommandState
+from fencepost.base.errors import StorageError, UnknownEntry
+from fencepost.base.units import MILLISECOND
+from fencepost.outbox.dispatch.activation import ActivationState
+from fencepost.outbox.requests import AnswerStatus, Wait
+from fencepost.outbox.state.command_state import CommandState
 from fencepost.raft.core.entry import Entry
-from fencepost.raft.core.errors import StorageError, UnknownEntry
 from fencepost.raft.core.options import Options
-from fencepost.raft.core.units import MILLISECOND
-from fencepost.raft.effects.activation import ActivationState
-from fencepost.raft.ports import AnswerStatus, Wait
 
-from .world import ELECTION_S, ResourceSpec, World
+from ...world import ELECTION_S, ResourceSpec, World
 
 
 @pytest.mark.scenario("S07")

@@ -35,8 +35,8 @@ from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.loop import RaftLoop
 from fencepost.raft.node.snapshots import SnapshotKeeper
 
-from .requests_helpers import Sink
-from .world import OPTIONS
+from ...outbox.service.requests_helpers import Sink
+from ...world import OPTIONS
 
 MEMBERS = Configuration(("n1", "n2"))
 RECEIVED = Snapshot(5, 1, 5, MEMBERS, 0, 100, 7)

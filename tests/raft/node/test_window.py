@@ -6,12 +6,12 @@ import dataclasses
 
 import pytest
 
-from fencepost.raft.core.errors import NotFound, StorageCorrupt
+from fencepost.base.errors import NotFound, StorageCorrupt
+from fencepost.outbox.requests import AnswerStatus, Wait
 from fencepost.raft.core.events import SnapshotNotTaken
 from fencepost.raft.node.apply import backlog as applying
-from fencepost.raft.ports import AnswerStatus, Wait
 
-from .world import OPTIONS, FakeConnection, SimNode, World
+from ...world import OPTIONS, FakeConnection, SimNode, World
 
 WINDOW = 8
 SMALL = dataclasses.replace(OPTIONS, window_entries=WINDOW, append_bytes_max=400)

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from fencepost.raft.core.errors import ConfigurationError, ResourceUnavailable
-from fencepost.raft.ports import AttemptOutcome, AttemptStatus
+from fencepost.base.errors import ConfigurationError, ResourceUnavailable
+from fencepost.outbox.resource import AttemptOutcome, AttemptStatus
 from fencepost.resources.file.adapter import FileResource
 from fencepost.resources.file.effect import FileEffect
 

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from fencepost.raft.core.errors import Outcome, ResourceUnavailable, StaleLeader
-from fencepost.raft.ports import Attempt, AttemptOutcome, AttemptStatus, Fence
+from fencepost.base.errors import Outcome, ResourceUnavailable, StaleLeader
+from fencepost.outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Fence
 from fencepost.resources.common.audit import check_ledger
 from fencepost.resources.file.calls import Calls
 

@@ -11,14 +11,8 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from fencepost.raft.core.errors import (
-    ConfigurationError,
-    DuplicateGeneration,
-    Outcome,
-    ResourceUnavailable,
-    StaleLeader,
-)
-from fencepost.raft.ports import Answered, AttemptOutcome, AttemptStatus, Fence, Found
+from fencepost.base.errors import ConfigurationError, DuplicateGeneration, Outcome, ResourceUnavailable, StaleLeader
+from fencepost.outbox.resource import Answered, AttemptOutcome, AttemptStatus, Fence, Found
 from fencepost.resources.common.http_client import retry_after_ns
 from fencepost.resources.http.adapter import HttpResource
 from fencepost.resources.http.effect import HttpEffect

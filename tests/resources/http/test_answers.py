@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from fencepost.raft.core.errors import Outcome, ResourceUnavailable
+from fencepost.base.errors import Outcome, ResourceUnavailable
 from fencepost.resources.http.adapter import HttpResource
 from fencepost.resources.http.effect import HttpEffect
 

@@ -10,7 +10,7 @@ from urllib.parse import unquote
 import pytest
 
 from fencepost import ConfigurationError, Outcome, ResourceUnavailable
-from fencepost.raft.ports import AttemptWithMetadata
+from fencepost.outbox.resource import AttemptWithMetadata
 from fencepost.resources.common import http_pool
 from fencepost.runtime.config_file import load
 

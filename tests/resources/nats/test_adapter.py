@@ -13,7 +13,7 @@ import pytest
 
 from fencepost import AttemptStatus, Command, ConfigurationError, Outcome, ResourceUnavailable
 from fencepost.jepsen.cluster.local import LocalCluster, node_command
-from fencepost.raft.ports import AttemptWithMetadata
+from fencepost.outbox.resource import AttemptWithMetadata
 from fencepost.resources.nats.settings import EffectSettings, Settings
 
 from ...runtime.config_helpers import GOOD, problems
@@ -235,7 +235,7 @@ def test_a_misplaced_token_is_not_shown(tmp_path):
 
 KILL_AFTER_PUBLISHING = """
 import os
-from fencepost.raft.ports import AttemptWithMetadata
+from fencepost.outbox.resource import AttemptWithMetadata
 from fencepost.resources.nats.adapter import NatsResource
 execute = NatsResource.execute
 async def execute_and_die(self, token, holder, attempts):

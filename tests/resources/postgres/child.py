@@ -12,9 +12,9 @@ from typing import Any
 
 import structlog
 
-from fencepost.raft.core.errors import FencepostError
-from fencepost.raft.core.token import FencingToken
-from fencepost.raft.ports import Attempt
+from fencepost.base.errors import FencepostError
+from fencepost.base.token import FencingToken
+from fencepost.outbox.resource import Attempt
 from fencepost.resources.postgres.adapter import PostgresResource
 from fencepost.resources.postgres.effect import PostgresEffect
 from fencepost.resources.postgres.settings import Settings

@@ -9,8 +9,8 @@ import asyncpg
 import pytest
 from structlog.testing import capture_logs
 
-from fencepost.raft.core.errors import ConfigurationError, ResourceUnavailable, StorageFormatUnknown
-from fencepost.raft.ports import AttemptOutcome, AttemptStatus
+from fencepost.base.errors import ConfigurationError, ResourceUnavailable, StorageFormatUnknown
+from fencepost.outbox.resource import AttemptOutcome, AttemptStatus
 from fencepost.resources.common.audit import check_ledger
 from fencepost.resources.postgres.adapter import PostgresResource
 from fencepost.resources.postgres.errors import Cause, cause_of

@@ -6,8 +6,8 @@ import psycopg
 import pytest
 from structlog.testing import capture_logs
 
-from fencepost.raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable
-from fencepost.raft.ports import FenceMode
+from fencepost.base.errors import ConfigurationError, Outcome, ResourceUnavailable
+from fencepost.outbox.resource import FenceMode
 from fencepost.resources.postgres.tables import TABLES, Dedupe
 
 from ...servers.postgres import PostgresServer, login_role, pgbouncer, postgres, postgres_server, read_only

@@ -3,7 +3,7 @@
 import asyncpg
 import pytest
 
-from fencepost.raft.core.errors import ResourceUnavailable
+from fencepost.base.errors import ResourceUnavailable
 
 from ...servers.postgres import pgbouncer, postgres, postgres_server
 from ...servers.relay import relay_to

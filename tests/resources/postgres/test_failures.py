@@ -14,9 +14,9 @@ from pathlib import Path
 import asyncpg
 import pytest
 
-from fencepost.raft.core.errors import Outcome, ResourceUnavailable, StaleLeader
-from fencepost.raft.core.token import FencingToken
-from fencepost.raft.ports import AttemptStatus, Fence, Guarantee
+from fencepost.base.errors import Outcome, ResourceUnavailable, StaleLeader
+from fencepost.base.token import FencingToken
+from fencepost.outbox.resource import AttemptStatus, Fence, Guarantee
 from fencepost.resources.postgres.adapter import PostgresResource
 from fencepost.resources.postgres.effect import PostgresEffect
 

@@ -11,8 +11,8 @@ import pytest
 import pytest_asyncio
 from structlog.testing import capture_logs
 
-from fencepost.raft.core.errors import ConfigurationError, ModeRefused, ResourceUnavailable, StaleLeader
-from fencepost.raft.ports import AttemptStatus, FenceMode, ModalResource, ModeReport
+from fencepost.base.errors import ConfigurationError, ModeRefused, ResourceUnavailable, StaleLeader
+from fencepost.outbox.resource import AttemptStatus, FenceMode, ModalResource, ModeReport
 from fencepost.resources.postgres import guard as postgres_guard
 from fencepost.resources.postgres import ledger_connection as postgres_connection
 from fencepost.resources.postgres.adapter import PostgresResource

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from fencepost.raft.ports import AttemptStatus
+from fencepost.outbox.resource import AttemptStatus
 from fencepost.resources.postgres import tables as postgres_tables
 from fencepost.resources.postgres.tables import Dedupe
 

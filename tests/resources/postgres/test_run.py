@@ -10,7 +10,7 @@ from typing import Any
 import asyncpg
 import pytest
 
-from fencepost.raft.ports import Attempt, AttemptOutcome, AttemptStatus
+from fencepost.outbox.resource import Attempt, AttemptOutcome, AttemptStatus
 from fencepost.resources.common.decisions import Decisions
 from fencepost.resources.common.named_parameters import number_parameters
 from fencepost.resources.postgres.batch import Batch

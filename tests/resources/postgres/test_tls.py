@@ -4,8 +4,8 @@ import shutil
 
 import pytest
 
-from fencepost.raft.core.errors import ConfigurationError, ResourceUnavailable
-from fencepost.raft.principal import PEER
+from fencepost.base.errors import ConfigurationError, ResourceUnavailable
+from fencepost.base.principal import PEER
 from fencepost.resources.postgres.effect import PostgresEffect
 from fencepost.resources.postgres.settings import Settings
 from fencepost.runtime.certificates import Authority

@@ -7,7 +7,7 @@ from contextlib import closing
 import psycopg
 import pytest
 
-from fencepost.raft.core.errors import ConfigurationError, ResourceUnavailable
+from fencepost.base.errors import ConfigurationError, ResourceUnavailable
 from fencepost.resources.common.tls import TlsFiles
 from fencepost.resources.postgres.connection import PostgresBounds, PostgresConnection
 from fencepost.resources.postgres.settings import Settings

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from fencepost.raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable, StaleLeader
-from fencepost.raft.handlers import EffectContext, Permanent, Retryable
-from fencepost.raft.ports import AttemptOutcome, AttemptStatus, Fence, Guarantee
+from fencepost.base.errors import ConfigurationError, Outcome, ResourceUnavailable, StaleLeader
+from fencepost.outbox.handlers import EffectContext, Permanent, Retryable
+from fencepost.outbox.resource import AttemptOutcome, AttemptStatus, Fence, Guarantee
 from fencepost.resources.python.adapter import PythonEffect, PythonResource
 
 from ..subjects import attempt_of, token

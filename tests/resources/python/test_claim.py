@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from fencepost.raft.core.errors import ConfigurationError, ResourceUnavailable, StaleLeader
-from fencepost.raft.handlers import ClaimContext, EffectContext
-from fencepost.raft.ports import Answered, Fence, Found, Guarantee
+from fencepost.base.errors import ConfigurationError, ResourceUnavailable, StaleLeader
+from fencepost.outbox.handlers import ClaimContext, EffectContext
+from fencepost.outbox.resource import Answered, Fence, Found, Guarantee
 from fencepost.resources.python import adapter as python
 from fencepost.resources.python.adapter import PythonEffect, PythonResource
 

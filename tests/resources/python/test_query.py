@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from fencepost.raft.core.errors import ConfigurationError
-from fencepost.raft.handlers import EffectContext
-from fencepost.raft.ports import Answered, AttemptOutcome, AttemptStatus, Found, Guarantee
+from fencepost.base.errors import ConfigurationError
+from fencepost.outbox.handlers import EffectContext
+from fencepost.outbox.resource import Answered, AttemptOutcome, AttemptStatus, Found, Guarantee
 from fencepost.resources.python.adapter import HORIZON_NS, PythonEffect, PythonResource
 
 from ..subjects import attempt_of, token

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from fencepost.raft.ports import AttemptStatus
+from fencepost.outbox.resource import AttemptStatus
 
 from ...servers.program import running
 from ...servers.redis import RedisServer

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from fencepost.raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable, StaleLeader
-from fencepost.raft.core.token import FencingToken
-from fencepost.raft.ports import AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
+from fencepost.base.errors import ConfigurationError, Outcome, ResourceUnavailable, StaleLeader
+from fencepost.base.token import FencingToken
+from fencepost.outbox.resource import AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
 from fencepost.resources.redis.adapter import RedisResource
 from fencepost.resources.redis.effect import RedisEffect
 from fencepost.resources.redis.settings import Settings

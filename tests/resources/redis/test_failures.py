@@ -7,7 +7,7 @@ import signal
 
 import pytest
 
-from fencepost.raft.core.errors import Outcome, ResourceUnavailable
+from fencepost.base.errors import Outcome, ResourceUnavailable
 
 from ...servers.redis import RedisServer, redis, redis_server
 from ...servers.relay import relay_to

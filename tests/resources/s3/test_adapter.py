@@ -12,8 +12,8 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials as TheirCredentials
 from structlog.testing import capture_logs
 
-from fencepost.raft.core.errors import ConfigurationError, Outcome, ResourceUnavailable
-from fencepost.raft.ports import AttemptStatus, Guarantee
+from fencepost.base.errors import ConfigurationError, Outcome, ResourceUnavailable
+from fencepost.outbox.resource import AttemptStatus, Guarantee
 from fencepost.resources.common.audit import check_ledger
 from fencepost.resources.s3.adapter import S3Resource
 from fencepost.resources.s3.effect import S3Effect

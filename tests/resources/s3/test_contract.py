@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from fencepost.raft.ports import Resource
+from fencepost.outbox.resource import Resource
 
 from ...servers.s3 import S3Server, s3, s3_server
 from ..contract import FencedContract

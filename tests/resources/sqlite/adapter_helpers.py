@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from fencepost.raft.ports import AttemptOutcome, AttemptStatus
+from fencepost.outbox.resource import AttemptOutcome, AttemptStatus
 from fencepost.resources.common.audit import check_ledger, read_ledger
 from fencepost.resources.sqlite.adapter import SqliteResource
 from fencepost.resources.sqlite.effect import SqliteEffect

@@ -11,10 +11,8 @@ from typing import Any
 
 import pytest
 
-from fencepost.raft.core.errors import (
-    StaleLeader,
-)
-from fencepost.raft.ports import AttemptOutcome
+from fencepost.base.errors import StaleLeader
+from fencepost.outbox.resource import AttemptOutcome
 from fencepost.resources.common.audit import read_ledger
 from fencepost.resources.sqlite.effect import SqliteEffect
 

@@ -11,13 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.raft.core.errors import (
-    ConfigurationError,
-    Outcome,
-    ResourceUnavailable,
-    StorageFormatUnknown,
-)
-from fencepost.raft.ports import AttemptOutcome, AttemptStatus, Fence
+from fencepost.base.errors import ConfigurationError, Outcome, ResourceUnavailable, StorageFormatUnknown
+from fencepost.outbox.resource import AttemptOutcome, AttemptStatus, Fence
 from fencepost.resources.common.audit import read_ledger
 from fencepost.resources.sqlite.adapter import SqliteResource
 

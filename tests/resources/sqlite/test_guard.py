@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from fencepost.raft.core.errors import ConfigurationError, ModeRefused, ResourceUnavailable, StaleLeader
-from fencepost.raft.ports import AttemptStatus, FenceMode, ModalResource, ModeReport
+from fencepost.base.errors import ConfigurationError, ModeRefused, ResourceUnavailable, StaleLeader
+from fencepost.outbox.resource import AttemptStatus, FenceMode, ModalResource, ModeReport
 from fencepost.resources.sqlite import connection as sqlite_connection
 from fencepost.resources.sqlite.adapter import SqliteResource
 from fencepost.resources.sqlite.effect import SqliteEffect

@@ -12,8 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fencepost import ConfigurationError, Retention
+from fencepost.base.errors import CommandInvalid, StorageCorrupt, StorageFormatUnknown
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.raft.core.errors import CommandInvalid, StorageCorrupt, StorageFormatUnknown
 from fencepost.raft.node.apply.machines import PreparingMachine
 from fencepost.raft.node.apply.plain_log import PlainLog
 from fencepost.runtime.embedding.codec import MsgpackCodec, checked, codecs_of

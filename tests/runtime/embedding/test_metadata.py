@@ -10,7 +10,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from fencepost import Command, LevelTooLow, Outbox, Retry, Retryable, SyncClient
-from fencepost.raft import tracing
+from fencepost.base import tracing
 from fencepost.testing import Cluster, effect_context, simulate
 from fencepost.transport.client.link import ClientLink
 
@@ -98,7 +98,7 @@ async def test_each_attempt_is_a_span_in_the_submitters_trace(spans):
 @pytest.mark.parametrize("cause", ["level", "version"])
 async def test_below_level_3_a_trace_is_dropped_and_other_metadata_is_refused(cause, spans, monkeypatch):
     if cause == "level":
-        monkeypatch.setattr("fencepost.raft.node.admin.levels.SUPPORTED_LEVEL", 2)
+        monkeypatch.setattr("fencepost.api.handlers.levels.SUPPORTED_LEVEL", 2)
     else:
         welcomed = ClientLink._welcomed
         monkeypatch.setattr(

@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 
 from fencepost import Node
-from fencepost.raft.core.errors import StateMachineMissing, TransferRefused
+from fencepost.base.errors import StateMachineMissing, TransferRefused
 
 from ...waiting import eventually_async
 from .support import Add, calm, counting

@@ -31,7 +31,7 @@ from fencepost import (
     ResultLost,
     Retry,
 )
-from fencepost.raft.outbox.codec import Command
+from fencepost.outbox.state.codec import Command
 from tests.waiting import eventually_async
 
 from ...ledger import sqlite_ledger

@@ -13,7 +13,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from fencepost import Command, ConfigurationError, Node, NodeSettings, Retention, Retryable, Wait
-from fencepost.raft.settings import settings_of
+from fencepost.base.settings import settings_of
 from fencepost.resources.registry import find_kind
 from fencepost.runtime.config import SECTIONS
 from fencepost.runtime.embedding.settings import _FILE_KEYS, configuration_of

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from fencepost.raft.core.errors import (
+from fencepost.base.errors import (
     ClusterMismatch,
     CommandInvalid,
     FencepostError,
@@ -16,9 +16,9 @@ from fencepost.raft.core.errors import (
     OperationIdReused,
     OutcomeUnknown,
 )
+from fencepost.base.principal import PermissionDenied
+from fencepost.outbox.requests import Answer, AnswerStatus
 from fencepost.raft.core.events import Role
-from fencepost.raft.ports import Answer, AnswerStatus
-from fencepost.raft.principal import PermissionDenied
 from fencepost.runtime.embedding.codec import MsgpackCodec
 from fencepost.runtime.embedding.submitting import Submissions
 

@@ -12,7 +12,7 @@ from redis.asyncio import Redis as AsyncRedis
 
 from fencepost import ConfigurationError, FencingToken, ScopeToken, StaleLeader, TokenMissing, WrongCluster
 from fencepost.guards import environment_token, guard, guard_async
-from fencepost.raft.ports import FenceMode
+from fencepost.outbox.resource import FenceMode
 
 from ...cli.running import run
 from ...resources.sql_databases import lite, pg

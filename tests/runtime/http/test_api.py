@@ -9,7 +9,7 @@ import pytest
 import pytest_asyncio
 
 from fencepost import Client, Command, NoLeader, OperationIdExpired, OperationIdReused, PermissionDenied, Wait
-from fencepost.raft.ports import Answer, AnswerStatus
+from fencepost.outbox.requests import Answer, AnswerStatus
 from fencepost.runtime.http import backend, commands
 from fencepost.transport.http import connection as http_connection
 

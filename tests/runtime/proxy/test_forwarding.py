@@ -12,9 +12,9 @@ import httpx
 import pytest
 import pytest_asyncio
 
-from fencepost.raft.core.errors import ConfigurationError
-from fencepost.raft.core.token import FencingToken
-from fencepost.raft.ports import FenceMode
+from fencepost.base.errors import ConfigurationError
+from fencepost.base.token import FencingToken
+from fencepost.outbox.resource import FenceMode
 from fencepost.resources.common.http_client import HttpClient
 from fencepost.runtime.proxy.forwarding import FencedProxy
 from fencepost.runtime.proxy.settings import ProxySettings

@@ -8,16 +8,10 @@ from typing import Any
 import pytest
 from msgspec.structs import asdict
 
-from fencepost.raft.core.errors import (
-    ModeRefused,
-    Outcome,
-    ResourceUnavailable,
-    StaleLeader,
-    WrongCluster,
-)
-from fencepost.raft.core.token import FencingToken
-from fencepost.raft.effects.modes import modal, mode_json, seen_mode
-from fencepost.raft.ports import AttemptOutcome, AttemptStatus, Fence, FenceMode, Guarantee
+from fencepost.base.errors import ModeRefused, Outcome, ResourceUnavailable, StaleLeader, WrongCluster
+from fencepost.base.token import FencingToken
+from fencepost.outbox.dispatch.modes import modal, mode_json, seen_mode
+from fencepost.outbox.resource import AttemptOutcome, AttemptStatus, Fence, FenceMode, Guarantee
 from fencepost.resources.http.adapter import HttpResource
 from fencepost.resources.http.effect import HttpEffect
 

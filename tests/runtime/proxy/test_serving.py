@@ -13,9 +13,9 @@ import httpx
 import pytest
 
 from fencepost import ScopeToken
+from fencepost.base.errors import ConfigurationError
 from fencepost.guards import proxy_headers
 from fencepost.jepsen.cluster.servers import free_port
-from fencepost.raft.core.errors import ConfigurationError
 from fencepost.runtime.proxy.settings import load_proxy
 
 from ...cli.running import start

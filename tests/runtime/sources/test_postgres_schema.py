@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from fencepost.raft.core.errors import ConfigurationError
+from fencepost.base.errors import ConfigurationError
 from fencepost.runtime.sources.table import Owner, Skipped
 
 from ...cli.running import run

@@ -7,11 +7,11 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from fencepost.raft.api.commands import CancelCommand
-from fencepost.raft.api.sources import FindRows
-from fencepost.raft.core.errors import NotFound, ResourceUnavailable
-from fencepost.raft.outbox import state
-from fencepost.raft.outbox.codec import PAYLOAD_BYTES_MAX, Command, encode
+from fencepost.api.commands import CancelCommand
+from fencepost.api.sources import FindRows
+from fencepost.base.errors import NotFound, ResourceUnavailable
+from fencepost.outbox.state import state
+from fencepost.outbox.state.codec import PAYLOAD_BYTES_MAX, Command, encode
 from fencepost.runtime.sources import window
 from fencepost.runtime.sources.submitter import BatchSubmitter, Submission
 from fencepost.runtime.sources.table import Row

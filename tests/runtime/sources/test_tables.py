@@ -8,7 +8,7 @@ import psycopg
 import pytest
 from structlog.testing import capture_logs
 
-from fencepost.raft.core.errors import StaleLeader, WrongCluster
+from fencepost.base.errors import StaleLeader, WrongCluster
 from fencepost.runtime.sources.table import BATCH_BYTES, BATCH_ROWS, TEXT_BYTES_MAX, Owner, Skipped, qualified
 
 from .support import only_postgres, only_sqlite

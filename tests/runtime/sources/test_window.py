@@ -2,13 +2,13 @@
 
 import pytest
 
-from fencepost.raft.core.backlog_limits import Limits
-from fencepost.raft.core.units import SECOND
-from fencepost.raft.node.admission import Admission
-from fencepost.raft.outbox.backlog import COMMAND_BYTES
-from fencepost.raft.outbox.codec import Command
-from fencepost.raft.outbox.record import CommandRecord
-from fencepost.raft.outbox.state import OutboxState
+from fencepost.base.units import SECOND
+from fencepost.outbox.service.admission import Admission
+from fencepost.outbox.state.backlog import COMMAND_BYTES
+from fencepost.outbox.state.backlog_limits import Limits
+from fencepost.outbox.state.codec import Command
+from fencepost.outbox.state.record import CommandRecord
+from fencepost.outbox.state.state import OutboxState
 from fencepost.runtime.sources.table import Skipped
 from fencepost.runtime.sources.window import LOOKAHEAD_NS, Window
 

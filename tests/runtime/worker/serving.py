@@ -11,7 +11,7 @@ from typing import Any
 from starlette.types import ASGIApp
 
 from fencepost import Outbox, Worker
-from fencepost.raft.ports import AttemptOutcome
+from fencepost.outbox.resource import AttemptOutcome
 from fencepost.resources.service.adapter import ServiceEffect, ServiceResource
 from fencepost.transport.http.port import HttpPort
 

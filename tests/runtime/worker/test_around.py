@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from fencepost import ConfigurationError, Outbox, Retryable
-from fencepost.raft.ports import AttemptStatus
+from fencepost.outbox.resource import AttemptStatus
 
 from ...resources.subjects import attempt_of, token
 from .serving import execute, outbox_of, service

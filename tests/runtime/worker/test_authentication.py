@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from fencepost import ConfigurationError, Worker
-from fencepost.raft.ports import AttemptStatus
+from fencepost.outbox.resource import AttemptStatus
 from fencepost.resources.service import protocol
 from fencepost.runtime.worker import secrets
 

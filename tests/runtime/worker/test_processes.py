@@ -14,7 +14,7 @@ import pytest
 from fencepost import Command, Wait
 from fencepost.jepsen.cluster.local import LocalCluster, node_command
 from fencepost.jepsen.cluster.servers import find_program
-from fencepost.raft.ports import AttemptStatus, Found
+from fencepost.outbox.resource import AttemptStatus, Found
 from fencepost.resources.service.adapter import ServiceEffect
 
 from ...project.tree import ROOT

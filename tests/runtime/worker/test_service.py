@@ -25,8 +25,8 @@ from fencepost import (
     Worker,
     WrongCluster,
 )
-from fencepost.raft.core.errors import Outcome
-from fencepost.raft.ports import AttemptStatus, AttemptWithMetadata, Found
+from fencepost.base.errors import Outcome
+from fencepost.outbox.resource import AttemptStatus, AttemptWithMetadata, Found
 from fencepost.resources.service import adapter
 from fencepost.resources.service.adapter import ServiceEffect
 from fencepost.resources.service.protocol import REPLY_BYTES_MAX

@@ -6,15 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
+from fencepost.base.errors import DirectoryLocked, DirectoryMismatch, DirectoryUnfinished, StorageError
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration, encode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind, HardState
-from fencepost.raft.core.errors import (
-    DirectoryLocked,
-    DirectoryMismatch,
-    DirectoryUnfinished,
-    StorageError,
-)
 from fencepost.storage.backup.forced_recovery import (
     RecoveryPlan,
     force_recovery,

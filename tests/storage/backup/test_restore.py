@@ -7,10 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from fencepost.jepsen.sim.disk import SimDisk
-from fencepost.raft.core.configuration import Configuration
-from fencepost.raft.core.entry import HardState
-from fencepost.raft.core.errors import (
+from fencepost.base.errors import (
     ConfigurationError,
     DirectoryOccupied,
     DirectoryUnfinished,
@@ -22,6 +19,9 @@ from fencepost.raft.core.errors import (
     StorageFormatUnknown,
     StorageFull,
 )
+from fencepost.jepsen.sim.disk import SimDisk
+from fencepost.raft.core.configuration import Configuration
+from fencepost.raft.core.entry import HardState
 from fencepost.storage.backup.files import BackupDraft, backup_contents, read_backup
 from fencepost.storage.backup.restore import restore_directory, restored_configuration
 from fencepost.storage.disk import Disk

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 import structlog
 
+from fencepost.base.errors import StorageFull
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import HardState
-from fencepost.raft.core.errors import StorageFull
 from fencepost.storage.directory.disk_space import MEASURE_EVERY_BYTES
 from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.directory.reserve import FREE_SPACE_FACTOR, RESERVE

@@ -10,8 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.jepsen.sim.disk import SimDisk
-from fencepost.raft.core.errors import (
+from fencepost.base.errors import (
     DirectoryLocked,
     DirectoryMismatch,
     StorageCorrupt,
@@ -19,6 +18,7 @@ from fencepost.raft.core.errors import (
     StorageFormatUnknown,
     StorageFull,
 )
+from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.storage import statefiles
 from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.disk import RealDisk

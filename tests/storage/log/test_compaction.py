@@ -6,9 +6,9 @@ import errno
 
 import pytest
 
+from fencepost.base.errors import StorageCorrupt, StorageError, StorageFormatUnknown, StorageFull
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import HardState
-from fencepost.raft.core.errors import StorageCorrupt, StorageError, StorageFormatUnknown, StorageFull
 from fencepost.storage.log import segments
 from fencepost.storage.log.chain import Manifest, read_manifest
 from fencepost.storage.log.segments import HEADER_BYTES, decode_segment_header, segment_name

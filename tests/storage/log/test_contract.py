@@ -8,8 +8,8 @@ from pathlib import Path
 import google_crc32c
 import pytest
 
+from fencepost.base.errors import FencepostError
 from fencepost.jepsen.sim.disk import SimDisk, SimFile
-from fencepost.raft.core.errors import FencepostError
 
 from .. import contract
 from ..contract import CHECKS, Check

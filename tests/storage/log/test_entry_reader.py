@@ -12,10 +12,10 @@ from threading import Thread
 
 import pytest
 
+from fencepost.base.errors import NotFound, StorageCorrupt, StorageError
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration, encode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.raft.core.errors import NotFound, StorageCorrupt, StorageError
 from fencepost.raft.core.log import OlderEntries
 from fencepost.storage.disk import Disk
 from fencepost.storage.log import entry_reader

@@ -9,9 +9,9 @@ import msgpack
 import pytest
 import structlog
 
+from fencepost.base.errors import StorageCorrupt
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import Entry, HardState
-from fencepost.raft.core.errors import StorageCorrupt
 from fencepost.storage.log import progress, recovery
 from fencepost.storage.log.chain import Manifest
 from fencepost.storage.log.records import Record, RecordType

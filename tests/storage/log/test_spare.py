@@ -7,9 +7,9 @@ from collections.abc import Callable
 
 import pytest
 
+from fencepost.base.errors import StorageCorrupt
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import HardState
-from fencepost.raft.core.errors import StorageCorrupt
 from fencepost.storage.log import segments
 from fencepost.storage.log.records import header_after, record_at, salt_seed
 from fencepost.storage.log.segments import HEADER_BYTES, decode_segment_header, segment_name

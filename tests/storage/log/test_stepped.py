@@ -8,9 +8,9 @@ from collections.abc import Callable
 
 import pytest
 
+from fencepost.base.errors import StorageError, StorageFull
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import HardState
-from fencepost.raft.core.errors import StorageError, StorageFull
 from fencepost.storage.directory.identity import read_identity
 from fencepost.storage.log.recovery import load_log
 

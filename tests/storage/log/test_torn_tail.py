@@ -8,9 +8,9 @@ from random import Random
 
 import pytest
 
+from fencepost.base.errors import StorageCorrupt, StorageFormatUnknown
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core.entry import HardState
-from fencepost.raft.core.errors import StorageCorrupt, StorageFormatUnknown
 from fencepost.storage.directory.identity import read_identity
 from fencepost.storage.log import records, segments
 from fencepost.storage.log.recovery import load_log

@@ -8,9 +8,9 @@ from pathlib import Path
 import google_crc32c
 import pytest
 
+from fencepost.base.errors import FencepostError
 from fencepost.jepsen.sim.disk import SimDisk, SimFile
 from fencepost.raft.core.entry import Snapshot
-from fencepost.raft.core.errors import FencepostError
 from fencepost.raft.ports import SnapshotStore
 from fencepost.storage.snapshots import files as snapshot_files
 from fencepost.storage.snapshots.store import FileSnapshotStore

@@ -6,17 +6,11 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from fencepost.base.errors import NotFound, StorageCorrupt, StorageError, StorageFormatUnknown, StorageFull
 from fencepost.jepsen.sim.disk import SimDisk
 from fencepost.raft.core import configuration as configurations
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Snapshot
-from fencepost.raft.core.errors import (
-    NotFound,
-    StorageCorrupt,
-    StorageError,
-    StorageFormatUnknown,
-    StorageFull,
-)
 from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.reader import read_snapshot
 from fencepost.storage.snapshots import files as snapshot_files

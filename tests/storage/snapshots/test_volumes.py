@@ -4,9 +4,9 @@ import google_crc32c
 import pytest
 from structlog.testing import capture_logs
 
+from fencepost.base.errors import StorageCorrupt, StorageFull
 from fencepost.jepsen.sim.disk import NO_LIMIT, SimDisk
 from fencepost.raft.core.contents import Contents, Volume, VolumeName
-from fencepost.raft.core.errors import StorageCorrupt, StorageFull
 from fencepost.storage.snapshots.volumes import VolumeFiles
 
 from .. import saved

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from fencepost.raft.ports import AnswerStatus
+from fencepost.outbox.requests import AnswerStatus
 from fencepost.transport.client.api import Client
 
 from ..world import (

@@ -10,10 +10,10 @@ import pytest
 
 import fencepost
 from fencepost import Client, Command, CommandInvalid, CommandState, SyncClient, Wait
-from fencepost.raft.api.commands import Decision
-from fencepost.raft.api.resources import ClaimResource
-from fencepost.raft.api.status import GetStatus
-from fencepost.raft.node.admin import queries
+from fencepost.api.commands import Decision
+from fencepost.api.handlers import queries
+from fencepost.api.resources import ClaimResource
+from fencepost.api.status import GetStatus
 
 from ...cli.nodes import Cluster
 

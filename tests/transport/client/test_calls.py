@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from fencepost.raft.api.commands import CancelCommand
-from fencepost.raft.core.errors import (
+from fencepost.api.commands import CancelCommand
+from fencepost.base.errors import (
     CommandInvalid,
     ConfigurationError,
     FencepostError,
@@ -17,8 +17,8 @@ from fencepost.raft.core.errors import (
     NoLeader,
     OutcomeUnknown,
 )
-from fencepost.raft.outbox.codec import Command
-from fencepost.raft.ports import Answer, AnswerStatus
+from fencepost.outbox.requests import Answer, AnswerStatus
+from fencepost.outbox.state.codec import Command
 from fencepost.transport.client.api import Client
 
 from ..peer_world import until

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from fencepost import Client, Command
-from fencepost.raft.core.errors import Busy, NoLeader
-from fencepost.raft.ports import AnswerStatus
+from fencepost.base.errors import Busy, NoLeader
+from fencepost.outbox.requests import AnswerStatus
 
 from ..world import FakeNode, answer
 

@@ -6,8 +6,8 @@ import uuid
 import pytest
 
 from fencepost import Busy, Client, Command, CommandInvalid, OutcomeUnknown
-from fencepost.raft.core.errors import FrameInvalid
-from fencepost.raft.outbox.codec import decode_submission
+from fencepost.base.errors import FrameInvalid
+from fencepost.outbox.state.codec import decode_submission
 from fencepost.transport.wire.codec import encode_refuse
 
 from ..world import DEADLINE_S, FakeNode, Proxy, SteadyClock, command, silent, unused_address

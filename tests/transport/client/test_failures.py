@@ -5,9 +5,9 @@ import threading
 
 import pytest
 
-from fencepost.raft.core.errors import CommandInvalid, NoEndpoint, OperationIdExpired, OutcomeUnknown
-from fencepost.raft.ports import AnswerStatus
-from fencepost.raft.principal import PermissionDenied, Unauthenticated
+from fencepost.base.errors import CommandInvalid, NoEndpoint, OperationIdExpired, OutcomeUnknown
+from fencepost.base.principal import PermissionDenied, Unauthenticated
+from fencepost.outbox.requests import AnswerStatus
 from fencepost.transport.address import ThreadResolver
 from fencepost.transport.client.api import Client
 

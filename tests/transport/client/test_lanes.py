@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from fencepost import Busy, Client, Command, CommandInvalid, OutcomeUnknown, Wait
-from fencepost.raft.outbox.codec import decode_submission
-from fencepost.raft.ports import Answer, AnswerStatus
+from fencepost.outbox.requests import Answer, AnswerStatus
+from fencepost.outbox.state.codec import decode_submission
 from fencepost.transport import listener
 from fencepost.transport.wire import handshake
 

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from fencepost.raft.core.errors import (
+from fencepost.base.errors import (
     Busy,
     CommandInvalid,
     ConfigurationError,
@@ -20,8 +20,8 @@ from fencepost.raft.core.errors import (
     OutcomeUnknown,
     TransportError,
 )
-from fencepost.raft.outbox.codec import encode
-from fencepost.raft.ports import Answer, AnswerStatus, Connection, SubmitRequest, Wait
+from fencepost.outbox.requests import Answer, AnswerStatus, Connection, SubmitRequest, Wait
+from fencepost.outbox.state.codec import encode
 from fencepost.transport.client.api import Client
 from fencepost.transport.client.engine import FLUSH_REQUESTS, Engine
 from fencepost.transport.client.requests import last_leader_of

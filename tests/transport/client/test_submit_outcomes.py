@@ -7,15 +7,10 @@ import shlex
 
 import pytest
 
-from fencepost.raft.core.command_state import CommandState
-from fencepost.raft.core.errors import (
-    Busy,
-    LeadershipLost,
-    Outcome,
-    OutcomeUnknown,
-)
-from fencepost.raft.outbox.codec import encode
-from fencepost.raft.ports import Answer, AnswerStatus, Connection, SubmitRequest
+from fencepost.base.errors import Busy, LeadershipLost, Outcome, OutcomeUnknown
+from fencepost.outbox.requests import Answer, AnswerStatus, Connection, SubmitRequest
+from fencepost.outbox.state.codec import encode
+from fencepost.outbox.state.command_state import CommandState
 
 from ..world import (
     DEADLINE_S,

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import pytest
 
-from fencepost.raft.core.errors import ConfigurationError
+from fencepost.base.errors import ConfigurationError
 from fencepost.transport.address import parse_address
 from fencepost.transport.http import connection as http_connection
 from fencepost.transport.http import port as http_port

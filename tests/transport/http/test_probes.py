@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from fencepost.raft.api.status import Check
+from fencepost.api.status import Check
 from fencepost.transport.http.probes import LeaderInfo, Probes
 
 

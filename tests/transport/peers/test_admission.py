@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from fencepost.raft.core.errors import AcknowledgedLost, StorageError, StorageFull
+from fencepost.base.errors import AcknowledgedLost, StorageError, StorageFull
 from fencepost.raft.core.messages import PreVote
 from fencepost.transport.wire import codec
 from fencepost.transport.wire.handshake import hello_of_client, hello_to_peer

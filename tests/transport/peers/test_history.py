@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec import structs
 
+from fencepost.base.errors import HandshakeRefused, HistoryConflict, IncarnationMismatch, InstanceChanged
 from fencepost.raft.core.configuration import Configuration
-from fencepost.raft.core.errors import HandshakeRefused, HistoryConflict, IncarnationMismatch, InstanceChanged
 from fencepost.transport.peers.identities import PeerIdentities
 from fencepost.transport.wire.handshake import hello_to_peer, welcome_to_peer
 from fencepost.transport.wire.history import History

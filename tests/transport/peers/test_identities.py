@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from structlog.testing import capture_logs
 
-from fencepost.raft.core.errors import (
+from fencepost.base.errors import (
     ClusterMismatch,
     DirectoryCopied,
     HandshakeRefused,

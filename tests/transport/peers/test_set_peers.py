@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
+from fencepost.base.errors import ConfigurationError
 from fencepost.raft.core.entry import Entry
-from fencepost.raft.core.errors import ConfigurationError
 from fencepost.raft.core.messages import AppendEntries, AppendEntriesResponse, InstallSnapshot, PreVote
 from fencepost.transport.peers.network import PeerTransport
 from fencepost.transport.wire import codec

@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 import pytest
 
+from fencepost.base.errors import FencepostError, FrameInvalid, NoLeader, Outcome, TransportError, all_errors
 from fencepost.raft.core.configuration import Configuration
-from fencepost.raft.core.errors import FencepostError, FrameInvalid, NoLeader, Outcome, TransportError, all_errors
 from fencepost.raft.core.messages import AppendEntries, InstallSnapshot
 from fencepost.transport.wire import codec
 from fencepost.transport.wire.codec import (

@@ -7,7 +7,7 @@ from struct import pack
 
 import pytest
 
-from fencepost.raft.core.errors import FrameInvalid
+from fencepost.base.errors import FrameInvalid
 from fencepost.transport.wire.framing import HANDSHAKE_BODY_BYTES_MAX, HEADER_BYTES, Frame, FrameDecoder, encode_frame
 
 from ..samples import BODIES

@@ -9,7 +9,7 @@ import msgpack
 import pytest
 from msgspec import structs
 
-from fencepost.raft.core.errors import FrameInvalid
+from fencepost.base.errors import FrameInvalid
 from fencepost.transport.tls.contexts import Files
 from fencepost.transport.tls.layer import ClientLayer
 from fencepost.transport.tls.server import HandshakeQueue

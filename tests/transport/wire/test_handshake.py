@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from fencepost.raft.core.errors import BootstrapMismatch, HandshakeRefused, Outcome
+from fencepost.base.errors import BootstrapMismatch, HandshakeRefused, Outcome
 from fencepost.transport.wire.codec import Hello
 from fencepost.transport.wire.handshake import (
     CLIENT_VERSION,

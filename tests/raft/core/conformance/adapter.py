@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any
 
+from fencepost.base.units import SECOND
 from fencepost.raft.core.configuration import Change, ChangeKind, Configuration
 from fencepost.raft.core.entry import EntryKind, HardState, Snapshot
 from fencepost.raft.core.events import (
@@ -35,7 +36,6 @@ from fencepost.raft.core.invariants import check, check_step, summarize
 from fencepost.raft.core.messages import AppendEntries, Message
 from fencepost.raft.core.options import Options
 from fencepost.raft.core.step import Raft
-from fencepost.raft.core.units import SECOND
 
 HEARTBEAT_TICK = SECOND
 ELECTION_TICKS = 3

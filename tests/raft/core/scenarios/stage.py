@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
+from fencepost.base.units import MILLISECOND, SECOND
 from fencepost.raft.core.configuration import Change, ChangeKind, Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from fencepost.raft.core.events import (
@@ -54,7 +55,6 @@ from fencepost.raft.core.messages import (
 from fencepost.raft.core.options import Options
 from fencepost.raft.core.snapshot import label_at
 from fencepost.raft.core.step import Raft
-from fencepost.raft.core.units import MILLISECOND, SECOND
 
 CHANGES = {
     "voter": ChangeKind.ADD_VOTER,

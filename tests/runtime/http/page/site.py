@@ -10,8 +10,8 @@ import pytest
 from playwright.async_api import async_playwright, expect
 
 from fencepost.jepsen.cluster.local import node_command
-from fencepost.raft.outbox.codec import Command, with_metadata
-from fencepost.raft.ports import Wait
+from fencepost.outbox.requests import Wait
+from fencepost.outbox.state.codec import Command, with_metadata
 
 from ....deploy.files import tool
 from ....end_to_end.support import LEDGER

@@ -9,8 +9,8 @@ from playwright.async_api import expect
 from prometheus_client.parser import text_string_to_metric_families
 
 from fencepost import Command, Wait
+from fencepost.base.errors import LeaseLost
 from fencepost.jepsen.cluster.local import node_command
-from fencepost.raft.core.errors import LeaseLost
 
 from ....cli.running import environment
 from ....deploy.files import alerts, dashboard_queries

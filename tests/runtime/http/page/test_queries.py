@@ -1,8 +1,8 @@
 """What the page needs from a node, beyond what the command line uses."""
 
-from fencepost.raft.ports import Wait
+from fencepost.outbox.requests import Wait
 
-from ....raft.node.world import World
+from ....world import World
 
 
 def test_a_deposed_leader_reports_which_attempt_was_refused_under_which_token():

@@ -1,0 +1,71 @@
+"""The audit lines: who changed what, and who was denied."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, defaultdict
+from typing import Any
+
+from ...base.logs import get_logger
+from ...base.principal import Principal, without_tokens
+
+_LOG = get_logger("fencepost.audit")
+
+BATCH_S = 0.1
+"""Submissions, proposals and denials are collected for this long, so that one audit line covers many of them."""
+IDS_PER_LINE = 128
+_VALUE_CHARACTERS = 1024
+_PARAMETERS = "id node address learner target resource mode owner scope name roles serial as dry_run".split()  # noqa: SIM905 - one line
+"""Only these request parameters are logged. Other parameters may hold secrets or payloads."""
+
+Caller = tuple[Principal, str]
+"""A principal and the host that it connected from."""
+
+
+class Audit:
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._timer: asyncio.TimerHandle | None = None
+        self._submitted: defaultdict[Caller, defaultdict[str, list[str]]] = defaultdict(lambda: defaultdict(list))
+        self._counted: Counter[tuple[Caller, str, str]] = Counter()
+
+    def called(self, caller: Caller, method: str, parameters: dict[str, Any], outcome: str) -> None:
+        shown = {
+            name: without_tokens(str(parameters[name])[:_VALUE_CHARACTERS])
+            for name in _PARAMETERS
+            if parameters.get(name)
+        }
+        _line(caller, method, outcome, parameters=shown)
+
+    def submissions(self, caller: Caller) -> defaultdict[str, list[str]]:
+        """The operation ids, by resource, that the next audit lines will list for ``caller``. Append new ids here."""
+        self._flush_later()
+        return self._submitted[caller]
+
+    def count(self, caller: Caller, method: str, outcome: str, count: int) -> None:
+        self._flush_later()
+        self._counted[caller, method, outcome] += count
+
+    def _flush_later(self) -> None:
+        if self._timer is None:
+            self._timer = self._loop.call_later(BATCH_S, self.flush)
+
+    def flush(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        for caller, resources in self._submitted.items():
+            for resource, ids in resources.items():
+                for start in range(0, len(ids), IDS_PER_LINE):
+                    _line(caller, "submit", "allowed", resource=resource, ids=ids[start : start + IDS_PER_LINE])
+        for (caller, method, outcome), count in self._counted.items():
+            _line(caller, method, outcome, count=count)
+        self._submitted.clear()
+        self._counted.clear()
+
+
+def _line(caller: Caller, method: str, outcome: str, **fields: Any) -> None:
+    principal, remote = caller
+    if principal.kind == "certificate":
+        fields["serial"] = principal.key
+    _LOG.info("audit", principal=str(principal), remote=remote, method=method, outcome=outcome, **fields)

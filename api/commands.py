@@ -1,0 +1,233 @@
+"""Admin methods that read commands, and that let an operator cancel, retry, redrive, discard or resolve them."""
+
+from __future__ import annotations
+
+from typing import Any, Literal, NotRequired, TypedDict
+
+from msgspec import UNSET, Struct, UnsetType, field
+
+from ..base.principal import READ, SUBMIT, Principal
+from ..base.replies import Int64, Token
+from ..outbox.state.command_state import CommandState
+from ..raft.reports import Consistency, Read
+from .method import Query, QueryReply, Timed, View, change, method
+
+LIST_LIMIT_MAX = 1000
+
+
+class CommandSummary(Struct, kw_only=True):
+    """A command's state. `result` is its decoded JSON, or else its text. `place` is its position in its lane."""
+
+    id: str
+    resource: str
+    effect: str
+    lane: str | None
+    state: CommandState
+    index: Int64
+    term: Int64
+    place: Int64 | UnsetType = UNSET
+    attempt: int
+    failures: int
+    token: Token | None
+    submitted_ns: Int64
+    finished_ns: Int64 | None
+    result: Any
+    error: str | None
+    not_before_ns: Int64 | None = None
+    scheduled: bool = False
+    """Whether the command is unfinished and its not-before time is still ahead."""
+
+    @property
+    def value(self) -> Any:
+        """The same as ``result``, under the name that it has in an :class:`Answer`."""
+        return self.result
+
+
+class Transition(Struct):
+    """One step of a command's history, and the log entry that caused it."""
+
+    index: Int64
+    time_ns: Int64
+    state: str
+    attempt: int
+    token: Token | None
+    note: str
+
+
+class FollowUpLink(Struct):
+    """A link from a command to the follow-up that reports how the command ended.
+
+    `ending` is the reported state of the original command, and `state` is the follow-up's own state.
+    """
+
+    id: str
+    ending: CommandState
+    resource: str
+    effect: str
+    state: CommandState
+
+
+class CommandDetail(CommandSummary, kw_only=True):
+    """A command with its payload, as text, and its history.
+
+    If the command is a follow-up, `follows` is the id of the command whose outcome it reports.
+    """
+
+    payload: str
+    not_before_ns: Int64 | None
+    deadline_ns: Int64 | None
+    next_try_ns: Int64 | None
+    cancel_asked_ns: Int64 | None = None
+    may_have_been_applied: bool
+    redrivable: bool = False
+    """Whether the command can be redriven: it is a dead letter, or it has failed and may be sent again."""
+    waiting_reason: str
+    explanation: str = ""
+    """Why the command is unfinished and when it is tried next.
+
+    Unlike `waiting_reason`, this also covers ordinary waiting in the queue.
+    """
+    metadata: dict[str, str] = {}
+    earliest_try_ns: Int64 | None = None
+    """The earliest time of the next attempt: `next_try_ns`, or later if calls to the resource are being delayed.
+
+    It is unset if the command waits for something other than time.
+    """
+    history: list[Transition]
+    follows: str | None = None
+    follow_ups: list[FollowUpLink] = []
+    read: Read | UnsetType = UNSET
+
+
+@method("command.get", READ, Consistency.LINEARIZABLE)
+class GetCommand(Query[CommandDetail]):
+    """Show a command with its history. A caller that may submit to the command's resource needs no other right."""
+
+    id: str
+
+    def view_for(self, principal: Principal) -> View | None:
+        def own_command(command: dict[str, Any]) -> dict[str, Any]:
+            if not principal.may(SUBMIT, command["resource"]):
+                raise principal.denied(READ, self.method.name)
+            return command
+
+        return own_command if any(role.startswith(SUBMIT) for role in principal.roles) else None
+
+
+class CommandPage(QueryReply):
+    """One page of commands, which may be short or empty even if more follow.
+
+    The next page starts after the log index `next_after`, which is 0 on the last page.
+    """
+
+    commands: list[CommandSummary]
+    next_after: int
+
+
+@method("command.list", READ, Consistency.LINEARIZABLE)
+class ListCommands(Query[CommandPage], kw_only=True):
+    """List commands. `search` matches a substring of the id and `error` a substring of the error, ignoring case.
+
+    `since_ns` (inclusive) and `until_ns` (exclusive) limit the time of submission. `scheduled` selects or leaves out
+    the commands that are not due yet.
+    """
+
+    state: CommandState | None = None
+    states: tuple[CommandState, ...] = ()
+    resource: str = ""
+    effect: str = ""
+    lane: str | None = None
+    search: str = ""
+    error: str = ""
+    since_ns: int = 0
+    until_ns: int | None = None
+    order: Literal["oldest", "newest"] = "oldest"
+    limit: int = 100
+    after_index: int = 0
+    scheduled: bool | None = None
+
+    @property
+    def wanted_states(self) -> tuple[CommandState, ...]:
+        return (self.state,) if self.state else self.states
+
+    def admits(self, submitted_ns: int, error: str) -> bool:
+        """Whether a command passes the filters by time and error."""
+        in_time = self.since_ns <= submitted_ns and (self.until_ns is None or submitted_ns < self.until_ns)
+        return in_time and self.error.casefold() in error.casefold()
+
+    def matches(self, row: CommandSummary) -> bool:
+        """Whether a row passes the filters. Clients check this too, because older nodes ignore unknown filters."""
+        return (
+            row.state in (self.wanted_states or (row.state,))
+            and self.effect in ("", row.effect)
+            and self.search in row.id
+            and self.scheduled in (None, row.scheduled)
+            and self.admits(row.submitted_ns, row.error or "")
+        )
+
+
+class Decision(Struct, omit_defaults=True):
+    """The result of an operator's request about a command.
+
+    `definite` is false if a cancellation is still pending because an attempt may be running.
+    """
+
+    id: str
+    did: str
+    definite: bool
+    state: CommandState
+    attempt: int
+    error: str | None
+    entry_index: Int64 | None = None
+
+
+class CommandDecision(TypedDict):
+    """The result of cancelling, retrying, redriving, resolving or discarding a command. It is a plain dict."""
+
+    id: str
+    did: str
+    """One of cancelled, requested, retried, unchanged, redriven, resolved and discarded."""
+    definite: bool
+    """False if a cancellation is only requested, because an attempt may be running."""
+    state: str
+    attempt: int
+    error: str | None
+    entry_index: NotRequired[int]
+
+
+class CommandRequest(Timed[Decision]):
+    id: str
+    note: str = ""
+
+
+@change("command.cancel", idempotent=True)
+class CancelCommand(CommandRequest):
+    """Cancel a command that has not finished."""
+
+
+@change("command.retry", idempotent=True)
+class RetryCommand(CommandRequest):
+    """Retry a command now, skipping its own backoff and its resource's.
+
+    `did` is `unchanged` if there was no backoff to skip.
+    """
+
+
+@change("command.redrive", idempotent=False)
+class RedriveCommand(CommandRequest):
+    """Retry a dead letter or a failed command. `not_applied` asserts that no attempt took effect."""
+
+    not_applied: bool = False
+
+
+@change("command.discard", idempotent=False)
+class DiscardCommand(CommandRequest):
+    """Discard a dead letter permanently."""
+
+
+@change("command.resolve", idempotent=False)
+class ResolveCommand(CommandRequest, kw_only=True):
+    """Record a command in doubt as `done` or `failed`. A note is required. `result` is JSON, as text or bytes."""
+
+    finding: str = field(name="as")
+    result: Any = b""

@@ -1,0 +1,358 @@
+"""Operator requests: ``command.cancel``, ``retry``, ``redrive``, ``resolve``, ``discard`` and ``resource.claim``.
+
+A request about a command becomes a log entry, and its result is decided when the entry is applied. The reply reports
+that result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from ...base.errors import Busy, CommandInvalid, NotFound, NotLeader, OutcomeUnknown, WrongState
+from ...base.replies import Reply, Token
+from ...base.token import FencingToken
+from ...base.values import suggested
+from ...outbox.resource import Answered, Found
+from ...outbox.state.codec import (
+    PAYLOAD_BYTES_MAX,
+    Cancel,
+    Discard,
+    OutboxEntry,
+    Outcome,
+    OutcomeRow,
+    Redrive,
+    Resolve,
+    Retry,
+    check_note,
+    encode,
+)
+from ...outbox.state.command_state import CommandState
+from ...outbox.state.follow_ups import overtaken_by
+from ...outbox.state.machine import OutboxMachine
+from ...outbox.state.record import AT_REST, TERMINAL, CommandRecord
+from ...outbox.state.revival import REVIVAL_LEVEL, why_final
+from ...outbox.state.transitions import TRANSITIONS, AttemptVerdict, Finding, Trigger
+from ...outbox.state.uncertainty import Doubt, incarnation_start, may_have_been_applied
+from ...raft.core.entry import Entry, EntryKind
+from ...raft.node.calls import PendingCall, contained, require_leader, unknown
+from ...raft.node.loop import RaftLoop
+from ...raft.node.waiters.proposals import ProposalSink
+from ..commands import (
+    CancelCommand,
+    CommandRequest,
+    Decision,
+    DiscardCommand,
+    RedriveCommand,
+    ResolveCommand,
+    RetryCommand,
+)
+from ..method import serves
+from ..resources import Claimed, ClaimResource
+from ..sources import FindRows, WaitingRows
+
+_FINDINGS = {"done": Finding.DONE, "failed": Finding.NOT_DONE}
+
+
+class Tenure(Protocol):
+    """The part of ``outbox.dispatch.tenure.Tenure``, the leader's executor of commands, that these calls use."""
+
+    @property
+    def token(self) -> FencingToken: ...
+
+    def check_may_end(self, command: CommandRecord) -> None: ...
+
+    def hold(self, command: CommandRecord) -> None: ...
+
+    def retry_now(self, command: CommandRecord) -> bool: ...
+
+    def withdraw(self, command: CommandRecord, then: Callable[[], None]) -> None: ...
+
+    def ask(self, command: CommandRecord, answered: Callable[[Answered | None], None]) -> None: ...
+
+    def claim_again(self, name: str) -> None: ...
+
+    def has(self, name: str) -> bool: ...
+
+    def dedupes_by_place(self, name: str) -> bool: ...
+
+
+@dataclass
+class CommandCalls:
+    """Handles operators' requests about commands. Only the leader answers them."""
+
+    loop: RaftLoop
+    machine: OutboxMachine
+    acting: Callable[[], Tenure | None]
+    """Returns this leader's executor of commands, or None until it has applied all entries of earlier terms."""
+    leader_address: Callable[[str], str]
+    require_level: Callable[[str, int], None]
+    find_rows: Callable[[FindRows, Reply[WaitingRows]], None]
+
+    @serves(CancelCommand)
+    def cancel(self, request: CancelCommand, reply: Reply[Decision]) -> None:
+        """An unknown command may still be a row in a source. The caller must then learn that it will be executed."""
+
+        def searched(found: WaitingRows | None, error: BaseException | None) -> None:
+            # The row may have reached the log during the search.
+            if request.id in self.machine.commands or (found and not found.rows and not found.errors):
+                self._cancel(request, reply)
+            else:
+                raise _not_in_log(request.id, found or WaitingRows([], {"": str(error)}))
+
+        self._leading()
+        if request.id in self.machine.commands or request.id in self.machine.follow_ups:
+            self._cancel(request, reply)
+            return
+        try:
+            self.find_rows(FindRows(request.id), contained(reply, searched))
+        except CommandInvalid:  # No row can become a command with this id.
+            self._cancel(request, reply)
+        except Busy as error:
+            searched(None, error)
+
+    def _cancel(self, request: CancelCommand, reply: Reply[Decision]) -> None:
+        tenure, command, note = self._find(request)
+        if command.state is CommandState.CANCELLED:
+            reply(_body(command, "cancelled"), None)
+            return
+        if command.state is CommandState.IN_DOUBT and command.cancel_ns:
+            reply(_body(command, "requested"), None)
+            return
+        if command.state in AT_REST:
+            raise _wrong(command, "it can no longer be cancelled")
+        call = self._call(request, reply, command, "cancelled")
+        # From now on, an attempt of this command starts only after its dispatch entry has committed. So an attempt
+        # that is dispatched after the cancel entry cannot start before the cancel is decided.
+        tenure.hold(command)
+
+        def answered(answer: Answered | None) -> None:
+            found = Found.UNKNOWN if answer is None else answer.found
+            entry: OutboxEntry = Cancel(command.operation_id, tenure.token, found is Found.NOT_APPLIED, note)
+            if answer is not None and found is Found.APPLIED:
+                row = OutcomeRow(command.index, max(command.attempt, 1), AttemptVerdict.SUCCEEDED, answer.result, "", 0)
+                entry = Outcome(command.resource, tenure.token, [row])
+            if not call.ended:
+                self._propose(call, command, entry, "cancelled")
+
+        if command.state is not CommandState.DISPATCHED and self._doubt_about(tenure, command):
+            tenure.ask(command, call.contained(answered))
+        else:
+            answered(None)
+
+    @serves(RetryCommand)
+    def retry(self, request: RetryCommand, reply: Reply[Decision]) -> None:
+        tenure, command, note = self._find(request)
+        self.require_level("retrying a command", 3)
+        state = command.state
+        if state is CommandState.RETRY_WAIT and command.next_try_ns > self.loop.cluster_time_ns():
+            call = self._call(request, reply, command, "retried")
+            self._propose(call, command, Retry(command.operation_id, command.attempt, note), "retried")
+        elif state in (CommandState.COMMITTED, CommandState.RETRY_WAIT):
+            reply(_body(command, "retried" if tenure.retry_now(command) else "unchanged"), None)
+        elif state in (CommandState.DISPATCHED, CommandState.SUCCEEDED):
+            # The command is already running or has succeeded. This is not an error: when an operator retries several
+            # commands, retrying the first may already have unblocked the others.
+            reply(_body(command, "unchanged"), None)
+        else:
+            raise _wrong(command, "it is not waiting for another attempt")
+
+    @serves(RedriveCommand)
+    def redrive(self, request: RedriveCommand, reply: Reply[Decision]) -> None:
+        tenure, command, note = self._find(request)
+        failed = command.state is CommandState.FAILED
+        if failed and (why := why_final(command, self.machine.level)):
+            raise _wrong(command, why)
+        if failed:
+            self.require_level("redriving a failed command", REVIVAL_LEVEL)
+        elif command.state is not CommandState.DEAD:
+            raise _wrong(command, "only a dead letter or a failed command can be redriven")
+        if newer := overtaken_by(self.machine, command):
+            why = f"it would reach its target after {newer!r}, which reports a newer ending"
+            raise _wrong(command, why, "" if failed else suggested("command discard", command.operation_id))
+        call = self._call(request, reply, command, "redriven")
+        entry = Redrive(command.operation_id, note)
+        # A redrive clears the command's doubt and gives it a new lane position. That is harmless if the resource still
+        # recognises the operation id, which is not known after a restore.
+        doubt = self._doubt_about(tenure, command)
+        doubtful = doubt is Doubt.RESTORE or (doubt and tenure.dedupes_by_place(command.resource))
+        if not doubtful or request.not_applied:
+            self._propose(call, command, entry, "redriven")
+            return
+
+        def answered(answer: Answered | None) -> None:
+            found = Found.UNKNOWN if answer is None else answer.found
+            if call.ended:
+                return
+            if command.state in TRANSITIONS[Trigger.REDRIVE] and found is Found.NOT_APPLIED:
+                self._propose(call, command, entry, "redriven")
+            elif command.state is CommandState.DEAD and answer is not None and found is Found.APPLIED:
+                fact = (command.attempt, tenure.token, answer.result, "asked before it was redriven")
+                self._propose(call, command, Resolve(command.operation_id, Finding.DONE, *fact), "resolved")
+            else:
+                call.fail(_redrive_unsafe(command))
+
+        tenure.ask(command, call.contained(answered))
+
+    @serves(DiscardCommand)
+    def discard(self, request: DiscardCommand, reply: Reply[Decision]) -> None:
+        _, command, note = self._find(request)
+        if command.state is not CommandState.DEAD:
+            raise _wrong(command, "only a dead letter can be discarded")
+        call = self._call(request, reply, command, "discarded")
+        self._propose(call, command, Discard(command.operation_id, note), "discarded")
+
+    @serves(ResolveCommand)
+    def resolve(self, request: ResolveCommand, reply: Reply[Decision]) -> None:
+        tenure, command, note = self._find(request)
+        finding = _FINDINGS.get(request.finding)
+        if finding is None:
+            raise CommandInvalid("'as' must be done or failed")
+        if not note:
+            raise CommandInvalid("a resolution needs a note: who checked, and how", next_step="--note TEXT")
+        result = request.result.encode() if isinstance(request.result, str) else request.result or b""
+        if not isinstance(result, bytes):
+            raise CommandInvalid("a result must be bytes or a string")
+        if len(result) > PAYLOAD_BYTES_MAX or (result and finding is not Finding.DONE):
+            raise CommandInvalid(f"a result needs --as done, and may have at most {PAYLOAD_BYTES_MAX} bytes")
+        if command.state is CommandState.DEAD and finding is not Finding.DONE:
+            if self._doubt_about(tenure, command) is Doubt.RESTORE:
+                discard = suggested("command discard", command.operation_id)
+                raise _wrong(command, "a dead letter can only be resolved as done", f"to give it up:  {discard}")
+            raise _wrong(command, "it counts as not applied already")
+        retried = command.state not in AT_REST and self._doubt_about(tenure, command) not in (Doubt.NONE, Doubt.OPEN)
+        if not retried and command.state not in (CommandState.IN_DOUBT, CommandState.DEAD):
+            raise _wrong(command, "only a command in doubt or a dead letter can be resolved")
+        call = self._call(request, reply, command, "resolved")
+        entry = Resolve(command.operation_id, finding, 0, None, result, note)
+        if retried:
+            tenure.withdraw(command, lambda: self._propose(call, command, entry, "resolved"))
+        else:
+            self._propose(call, command, entry, "resolved")
+
+    @serves(ClaimResource)
+    def claim(self, request: ClaimResource, reply: Reply[Claimed]) -> None:
+        tenure = self._leading()
+        name = request.name
+        if not tenure.has(name):
+            raise NotFound(f"the leader has no resource {name!r}", next_step="fencepost resource list")
+        tenure.claim_again(name)
+        reply(Claimed(name, Token.of(tenure.token)), None)
+
+    # -- helpers -----------------------------------------------------------------------------------
+
+    def _leading(self) -> Tenure:
+        tenure = self.acting()
+        require_leader(self.loop, self.leader_address)
+        if tenure is None:
+            raise NotLeader("this leader is still catching up", next_step="retry")
+        return tenure
+
+    def _find(self, request: CommandRequest) -> tuple[Tenure, CommandRecord, str]:
+        tenure = self._leading()
+        operation_id, note = request.id, request.note
+        check_note(note)
+        command = self.machine.commands.get(operation_id)
+        if command is None and operation_id in self.machine.follow_ups:
+            raise Busy(f"follow-up {operation_id!r} has no log index yet: nothing was done", next_step="retry")
+        if command is None:
+            raise NotFound(f"no command {operation_id!r} is known", next_step="fencepost command list")
+        tenure.check_may_end(command)
+        return tenure, command, note
+
+    def _doubt_about(self, tenure: Tenure, command: CommandRecord) -> Doubt:
+        start = incarnation_start(self.machine, *tenure.token, self.loop.cluster_time_ns())
+        return may_have_been_applied(self.machine, command, tenure.token.term, start)
+
+    def _call(self, request: CommandRequest, reply: Reply[Any], command: CommandRecord, word: str) -> PendingCall:
+        return PendingCall(self.loop, reply, request.limit_s, lambda: _unknown(command, word))
+
+    def _propose(self, call: PendingCall, command: CommandRecord, entry: OutboxEntry, word: str) -> None:
+        sink = call.contained_sink(_RequestSink(call, command, word))
+        self.loop.propose_internal(EntryKind.OUTBOX, (encode(entry),), sink, (None,))
+
+
+@dataclass
+class _RequestSink(ProposalSink):
+    """Replies to an operator's call once the log entry that the call proposed has a result."""
+
+    _call: PendingCall
+    _command: CommandRecord
+    _word: str
+
+    def refused(self, keys: Sequence[None], code: str, leader: str) -> None:
+        self._call.fail(NotLeader("this node is no longer the leader: nothing was done", next_step="retry"))
+
+    def applied(self, keys: Sequence[None], entries: Sequence[Entry], results: Sequence[Any]) -> None:
+        # Prefer the record in the entry's result, because self._command may be an outdated copy from the archive.
+        command = results[0][0] if results[0] else self._command
+        if self._word == "cancelled" and command.state is not CommandState.CANCELLED:
+            if command.state in TERMINAL:
+                self._call.fail(_wrong(command, "it ended before it could be cancelled"))
+            elif not command.cancel_ns and command.state is CommandState.IN_DOUBT:
+                self._call.fail(_wrong(command, "it went in doubt before it could be cancelled"))
+            elif not command.cancel_ns:
+                # The entry carried the token of an earlier term, so it was a no-op.
+                self._call.fail(NotLeader("leadership was lost meanwhile: nothing was done", next_step="retry"))
+            else:
+                self._call.answer(_body(command, "requested"))
+        elif self._word == "retried" and not results[0]:
+            self._call.answer(_body(command, "unchanged"))
+        elif self._word != "cancelled" and not results[0]:
+            self._call.fail(_wrong(command, f"it was not {self._word}"))
+        else:
+            self._call.answer(_body(command, self._word, entries[0].index))
+
+    def lost(self, keys: Sequence[None]) -> None:
+        self.refused(keys, "LEADERSHIP_LOST", "")
+
+    def unknown(self, keys: Sequence[None]) -> None:
+        self._call.fail(_unknown(self._command, self._word))
+
+
+def _unknown(command: CommandRecord, word: str) -> OutcomeUnknown:
+    next_step = suggested("command show", command.operation_id, "--history")
+    return unknown(f"{command.operation_id!r} is {word}", next_step)
+
+
+def _body(command: CommandRecord, did: str, entry_index: int | None = None) -> Decision:
+    state, attempt, error = command.state, command.attempt, command.error or None
+    return Decision(command.operation_id, did, did != "requested", state, attempt, error, entry_index)
+
+
+def _not_in_log(operation_id: str, found: WaitingRows) -> NotFound:
+    for row in found.rows:
+        return NotFound(
+            f"{operation_id!r} was not cancelled, because it is not in the log yet; "
+            f"it is row {row.id} of source {row.source!r}: {row.explanation}",
+            next_step=f"DELETE FROM fencepost_outbox WHERE id = {row.id}, then cancel again in case it was relayed",
+        )
+    why = "; ".join(found.errors.values())
+    return NotFound(
+        f"no command {operation_id!r} is known, but it may be a row in a source that could not be searched: {why}",
+        next_step="repeat the request",
+    )
+
+
+def _wrong(command: CommandRecord, why: str, next_step: str = "") -> WrongState:
+    next_step = next_step or _suggestion(command)
+    return WrongState(f"command {command.operation_id!r} is {command.state.value}: {why}", next_step=next_step)
+
+
+def _redrive_unsafe(command: CommandRecord) -> WrongState:
+    redrive = suggested("command redrive", command.operation_id, "--not-applied")
+    resolve = suggested("command resolve", command.operation_id, "--as done --note TEXT")
+    why = "an attempt may have been applied, and the resource may not recognise a repeat"
+    check = f"check the resource; if it was not applied:  {redrive}"
+    if command.state is CommandState.FAILED:
+        return _wrong(command, why, check)
+    return _wrong(command, why, f"{check};  if it was:  {resolve}")
+
+
+def _suggestion(command: CommandRecord) -> str:
+    if command.state is CommandState.IN_DOUBT:
+        return suggested("command resolve", command.operation_id, "--as done|failed --note TEXT")
+    if command.state is CommandState.DEAD:
+        return suggested("command redrive", command.operation_id) + ", or discard"
+    return suggested("command show", command.operation_id, "--history")

@@ -1,0 +1,231 @@
+"""Sets a new cluster's feature level, raises it on request, and refuses features that need a higher one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from ...base.errors import LeadershipLost, NotLeader, OutcomeUnknown
+from ...base.logs import get_logger
+from ...base.replies import Reply
+from ...raft.core.entry import Entry, EntryKind, Snapshot
+from ...raft.core.events import Refused
+from ...raft.core.level import FIRST_VERSIONS, SUPPORTED_LEVEL, KnownLevels, LevelTooLow, UpgradeRefused
+from ...raft.node.apply.cluster import RaiseLevel, encode_change, level_entry
+from ...raft.node.calls import PendingCall, refused_as, require_leader, unknown
+from ...raft.node.loop import RaftLoop
+from ...raft.node.observers import LoopObserver
+from ...raft.node.waiters.proposals import ProposalSink
+from ..cluster import Upgrade, UpgradeCluster
+from ..method import TIMEOUT_S, serves
+from ..status import Peer
+
+_LOG = get_logger("fencepost.node")
+
+
+class _FirstEntry(RaiseLevel, frozen=True, omit_defaults=True):
+    """The data of the no-op at index 1. The state machine reads only its level."""
+
+    absent: tuple[str, ...] = ()
+    founder: str = ""
+
+
+class FeatureLevels(LoopObserver):
+    """Decides and raises the feature level.
+
+    A new cluster's level is carried by the no-op at index 1, so it needs no extra entry and precedes every request.
+    That level is ``initial_level``, or if that is 0, the highest that all voters support.
+
+    If some voters have not connected yet, the no-op records level 1 and their names. The level then rises when they
+    connect, or when a feature needs it. If one of them runs or may have run an older version, only an operator can
+    raise the level.
+    """
+
+    def __init__(
+        self,
+        loop: RaftLoop,
+        known: KnownLevels,
+        *,
+        initial_level: int,
+        created: bool,
+        record: Callable[[int], None],
+        founder: str,
+        founded: Callable[[str], None],
+        links: Callable[[], Mapping[str, Peer]],
+        leader_address: Callable[[str], str],
+    ) -> None:
+        """``created`` says whether this is the first process on the data directory.
+
+        ``record(level)`` durably stores the feature level in that directory. ``founder`` names the directory in the
+        first entry, if this node writes it, and ``founded`` gets the name in the first entry that is applied.
+        """
+        self._loop = loop
+        self._cluster = loop.applier.cluster
+        self.known = known
+        self._initial_level = initial_level
+        self._created = created
+        self._absent: tuple[str, ...] = ()
+        """The voters that missed the first election.
+
+        Set only while a new cluster's level may still rise automatically.
+        """
+        self._needed = False
+        self._record = record
+        self._founder = founder
+        self._founded = founded
+        self._links = links
+        self._leader_address = leader_address
+        self._raised_in_term = 0
+        loop.raft.first_entry_data = self._first_entry_data
+        self._follow()
+
+    @property
+    def level(self) -> int:
+        """The level of the applied state."""
+        return self._cluster.level
+
+    def require(self, feature: str, level: int = 2) -> None:
+        """Raises LevelTooLow if the cluster is below ``level``, or NotLeader if this node cannot tell."""
+        if self.level >= level:
+            return
+        loop = self._loop
+        require_leader(loop, self._leader_address)
+        if loop.applier.last_applied < loop.raft.term_start_index or self._absent:
+            self._needed = True
+            raise NotLeader("this node was elected, but is not ready to lead yet")
+        lacking = "".join(f"; {each}" for each in self._obstacles())
+        raise LevelTooLow(
+            f"{feature} needs feature level {level}, and the cluster has level {self.level}{lacking}",
+            next_step=f"once every member runs {FIRST_VERSIONS[level]} or later:  fencepost cluster upgrade",
+        )
+
+    def propose(self, data: bytes, timeout_s: float, reply: Reply[Any], answer: Callable[[bool], Any]) -> None:
+        """Propose a ``CLUSTER`` entry for a call, and reply with ``answer(result)``, which may raise."""
+        call = PendingCall(self._loop, reply, timeout_s, _unknown)
+        sink = call.contained_sink(_Sink(call, answer, self._leader_address))
+        self._loop.propose_internal(EntryKind.CLUSTER, (data,), sink, (None,))
+
+    def after_followers(self, reply: Reply[Any]) -> Reply[Any]:
+        """Wrap ``reply`` so that a success is sent only once every follower has heard of the commit, or after three
+        heartbeats."""
+        loop, raft = self._loop, self._loop.raft
+        heartbeat = raft.options.heartbeat_interval
+
+        def check(body: Any, index: int, since: int) -> None:
+            behind = any(each.match_index < index or each.contact_at <= since for each in raft.progress.values())
+            if behind and loop.now() < since + 3 * heartbeat:
+                loop.event_loop.call_later(heartbeat / 4e9, check, body, index, since)
+            else:
+                reply(body, None)
+
+        return lambda body, error: reply(body, error) if error else check(body, raft.commit_index, loop.now())
+
+    @serves(UpgradeCluster)
+    def _upgrade(self, request: UpgradeCluster, reply: Reply[Upgrade]) -> None:
+        require_leader(self._loop, self._leader_address)
+        body = Upgrade(self.level, SUPPORTED_LEVEL)
+        if self.level < SUPPORTED_LEVEL and (obstacles := self._obstacles()):
+            raise UpgradeRefused(
+                f"cannot raise the feature level to {SUPPORTED_LEVEL}: {'; '.join(obstacles)}",
+                next_step=f"retry once every member is up and runs {FIRST_VERSIONS[SUPPORTED_LEVEL]} or later",
+            )
+        if self.level == SUPPORTED_LEVEL or request.dry_run:
+            reply(body, None)
+        else:
+            self.propose(level_entry(SUPPORTED_LEVEL), request.limit_s, reply, lambda _: body)
+
+    def _obstacles(self) -> list[str]:
+        """The reasons why the level cannot be raised.
+
+        A disconnected member prevents it, because that member may have been downgraded.
+        """
+        links, found = self._links(), ["a membership change is in progress"] if self._members_changing() else []
+        for member in self._others():
+            peer = self.known.peers.get(member)
+            if peer is None or member not in links or not links[member].connected:
+                found.append(f"{member} is not connected")
+            elif peer.supported < SUPPORTED_LEVEL:
+                found.append(f"{member} supports only level {peer.supported}")
+        return found
+
+    def _others(self) -> list[str]:
+        raft = self._loop.raft
+        return sorted({*raft.configuration.members} - {raft.node_id})
+
+    def _members_changing(self) -> bool:
+        raft = self._loop.raft
+        return raft.configuration_index > raft.commit_index or raft.configuration.is_joint
+
+    def _unmet(self) -> tuple[str, ...]:
+        return tuple(member for member in self._others() if member not in self.known.peers)
+
+    def _has_restarted(self, node: str) -> bool:
+        if node == self._loop.raft.node_id:
+            return not self._created
+        return node in self.known.peers and self.known.peers[node].boot > 1
+
+    def _common_level(self) -> int:
+        return min([SUPPORTED_LEVEL, *(peer.supported for peer in self.known.peers.values())])
+
+    def _first_entry_data(self) -> bytes:
+        level = min(self._initial_level or SUPPORTED_LEVEL, self._common_level())
+        if level > 1 and not self._initial_level and (absent := self._unmet()):
+            return encode_change(_FirstEntry(1, FIRST_VERSIONS[1], absent, self._founder))
+        return encode_change(_FirstEntry(level, FIRST_VERSIONS[level], founder=self._founder)) if level > 1 else b""
+
+    def _follow(self) -> None:
+        if self.level > self.known.level:
+            self._record(self.level)
+            self.known.level = self.level
+            self._absent = ()
+            _LOG.info("feature_level_raised", feature_level=self.level, index=self._cluster.state.level_index)
+
+    def applied(self, entries: list[Entry], results: list[Any]) -> None:
+        if entries and (first := entries[0]).index == 1 and first.kind == EntryKind.NO_OP and first.data:
+            data = msgspec.json.decode(first.data, type=_FirstEntry)
+            self._absent = data.absent
+            if data.founder:
+                self._founded(data.founder)
+        self._follow()
+
+    def restored(self, snapshot: Snapshot) -> None:
+        self._follow()
+
+    def before_turn_ends(self, now: int) -> None:
+        if self._absent and (self._common_level() <= self.level or any(map(self._has_restarted, self._absent))):
+            self._absent = ()
+        if not self._absent or self._members_changing():
+            return
+        loop, term = self._loop, self._loop.raft.current_term
+        ready = loop.leads_in(term) and loop.applier.last_applied >= loop.raft.term_start_index
+        if ready and self._raised_in_term != term and (self._needed or not self._unmet()):
+            self._raised_in_term = term
+            self.propose(level_entry(self._common_level()), TIMEOUT_S, self._raise_ended, bool)
+
+    def _raise_ended(self, body: Any, error: BaseException | None) -> None:
+        self._raised_in_term = 0
+
+
+def _unknown() -> OutcomeUnknown:
+    return unknown("the change was committed", "run the command again")
+
+
+class _Sink(ProposalSink):
+    def __init__(self, call: PendingCall, answer: Callable[[bool], Any], leader_address: Callable[[str], str]) -> None:
+        self._call = call
+        self._answer = answer
+        self._leader_address = leader_address
+
+    def refused(self, keys: Sequence[Any], code: str, leader: str) -> None:
+        self._call.fail(refused_as(Refused(code, leader, ""), self._leader_address, "run the command again"))
+
+    def applied(self, keys: Sequence[Any], entries: Sequence[Entry], results: Sequence[Any]) -> None:
+        self._call.answer(self._answer(results[0]))
+
+    def lost(self, keys: Sequence[Any]) -> None:
+        self._call.fail(LeadershipLost("the leader changed; nothing was changed", next_step="run the command again"))
+
+    def unknown(self, keys: Sequence[Any]) -> None:
+        self._call.fail(_unknown())

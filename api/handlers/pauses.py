@@ -1,0 +1,43 @@
+"""``resource.pause`` and ``resource.resume``. A pause is replicated, so it survives failovers and restarts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from ...base.errors import NotFound
+from ...base.replies import Reply
+from ...outbox.state.codec import check_note
+from ...outbox.status import Paused
+from ...raft.node.apply.cluster import ClusterMachine, SetPause, encode_change
+from ..method import serves
+from ..resources import PauseRequest, PauseResource, ResumeResource
+from .levels import FeatureLevels
+
+
+@dataclass
+class PauseCalls:
+    cluster: ClusterMachine
+    levels: FeatureLevels
+    require_leader: Callable[[], None]
+    has_resource: Callable[[str], bool]
+    report: Callable[[str, bool], Paused]
+    """Builds the reply from the resource's name and whether the applied pause or resume entry changed anything."""
+
+    @serves(PauseResource)
+    def pause(self, request: PauseResource, reply: Reply[Paused]) -> None:
+        self._set(request, reply, paused=True)
+
+    @serves(ResumeResource)
+    def resume(self, request: ResumeResource, reply: Reply[Paused]) -> None:
+        self._set(request, reply, paused=False)
+
+    def _set(self, request: PauseRequest, reply: Reply[Paused], *, paused: bool) -> None:
+        self.require_leader()
+        self.levels.require("pausing a resource", 3)
+        check_note(request.note)
+        name = request.name
+        if not self.has_resource(name) and name not in self.cluster.pauses:
+            raise NotFound(f"the leader has no resource {name!r}", next_step="fencepost resource list")
+        entry = encode_change(SetPause(name, paused, request.by, request.note))
+        self.levels.propose(entry, request.limit_s, reply, lambda changed: self.report(name, changed))

@@ -1,0 +1,106 @@
+"""Resources and their fences."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from ..base.principal import READ, Principal
+from ..base.replies import Token
+from ..outbox.status import Mode, Paused
+from .method import Method, Request, Timed, change, method
+
+
+class Fence(Struct):
+    """The highest token that a resource has stored, or the `error` from reading it."""
+
+    kind: str
+    guarantee: str
+    activation: str
+    token: Token | None
+    holder: str
+    leader_token: Token | None
+    error: str
+
+
+class Fences(Struct):
+    resources: dict[str, Fence]
+
+
+@method("resource.fences", READ)
+class GetFences(Request[Fences]):
+    """Ask each resource for its fence."""
+
+
+class Claimed(Struct):
+    resource: str
+    token: Token
+
+
+@change("resource.claim", idempotent=True)
+class ClaimResource(Request[Claimed]):
+    """Claim a resource's fence again, for example after the resource was restored from a backup."""
+
+    name: str
+
+
+class ResourceMode(Mode):
+    resource: str
+    now_ns: int
+
+
+@change("resource.mode", idempotent=True)
+class SetMode(Request[ResourceMode]):
+    """Set a fence's mode to `observe` or `enforce`.
+
+    Without `mode`, the call only reports the current mode and needs only the right `read`.
+    """
+
+    resource: str
+    mode: str = ""
+    quiet_ns: int = 0
+
+    def rule(self) -> Method:
+        return self.method if self.mode else Method(self.method.name, READ)
+
+
+class Release(Struct):
+    """`owner` is the other cluster that owned the resource, if any."""
+
+    resource: str
+    owner: str | None
+    token: Token | None
+    holder: str | None
+    released: bool
+
+
+@change("resource.release", idempotent=True)
+class ReleaseResource(Request[Release]):
+    """Take over a resource from the cluster `owner`.
+
+    Without `owner`, the call only reports the current owner and needs only the right `read`.
+    """
+
+    resource: str
+    owner: str = ""
+
+    def rule(self) -> Method:
+        return self.method if self.owner else Method(self.method.name, READ)
+
+
+class PauseRequest(Timed[Paused]):
+    name: str
+    note: str = ""
+    by: str = ""
+
+    def sent_by(self, principal: Principal) -> None:
+        self.by = str(principal)
+
+
+@change("resource.pause", idempotent=True)
+class PauseResource(PauseRequest):
+    """Stop starting attempts on a resource, even after a change of leader. Submissions are still accepted."""
+
+
+@change("resource.resume", idempotent=True)
+class ResumeResource(PauseRequest):
+    """End the pause of a resource."""

@@ -1,0 +1,227 @@
+"""A node's status. A field has a default if some versions do not send it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from msgspec import UNSET, Struct, UnsetType, field
+
+from ..base.principal import READ, Principal
+from ..outbox.status import Health, ResourceStatus
+from ..raft.reports import Clocks, Consistency
+from .cluster import Election
+from .method import Query, QueryReply, View, method
+
+
+class SnapshotProgress(Struct):
+    last_index: int
+    size_bytes: int
+    received_bytes: int
+
+
+class Peer(Struct):
+    """The link to another node. Only a leader reports the last three fields."""
+
+    connected: bool
+    client_address: str
+    dropped: int
+    queued_bytes: int
+    last_error: str
+    match_index: int | UnsetType = UNSET
+    replicating: bool | UnsetType = UNSET
+    snapshot: SnapshotProgress | UnsetType | None = UNSET
+
+
+class RefusedRow(Struct):
+    id: int
+    operation_id: str
+    resource: str
+    lane: str
+    error: str
+
+
+class SourceStatus(Struct):
+    """`backlog` counts all rows of the table, including the `scheduled` ones, which are not due yet."""
+
+    kind: str
+    state: str
+    backlog: int | None
+    oldest_s: float | None
+    refused: int | None
+    refused_rows: list[RefusedRow]
+    relayed: int
+    last_error: str
+    health: Health | None = None
+    scheduled: int | None = None
+    next_due_ns: int | None = None
+
+
+class Tls(Struct, omit_defaults=True):
+    """The node's TLS status. `mode` is off, optional or required. If it is off, only `mode` and `warnings` are sent."""
+
+    mode: str = ""
+    serial: str = ""
+    expires_s: int = 0
+    authorities: Sequence[str] = ()
+    authority_expires_s: int = 0
+    plain_connections: int | None = None
+    warnings: Sequence[str] = ()
+
+
+class Disk(Struct):
+    """The log's disk. `sync_ms` is the typical time of the last few syncs, and is null for nodes before 0.4.0."""
+
+    free_bytes: int
+    low: bool
+    reserve_held: bool
+    syncs: int
+    written_bytes: int
+    segments: int
+    sync_ms: float | None = None
+    slow: bool = False
+
+
+class Outbox(Struct):
+    """How many commands are remembered, and for how long."""
+
+    operations: int
+    forgotten: int
+    retention_ns: int
+    retention_count: int
+    done_watermark: int
+    forgotten_ids_ns: int
+    cluster_time_ns: int
+
+
+class StateDigest(Struct):
+    """The latest point at which this node compared its state with the others'."""
+
+    index: int
+    digests: dict[str, str]
+    agreed_index: int
+    differences: int
+
+
+class LastLeader(Struct):
+    node: str
+    heard_s_ago: float
+
+
+class RetentionWanted(Struct):
+    window_ns: int
+    ended_max: int
+
+
+class Timing(Struct):
+    heartbeat_ns: int
+    election_timeout_ns: int
+
+
+class ConfigurationStatus(Struct):
+    """Problems with a node's configuration.
+
+    It lists faults in the running definitions, the settings in the file that the last reload did not apply, and the
+    error if the last reload was refused.
+    """
+
+    problems: list[str] = []
+    needs_restart: list[str] = []
+    reload_error: str = ""
+
+
+class HistoryStatus(Struct):
+    """The founding, backup or forced recovery that a node's data comes from, if it is known.
+
+    `excluded` says why the node takes no part in the cluster, and is empty if it does. `conflicts` names the members
+    whose history differs from this node's, each with the reason.
+    """
+
+    origin: str = ""
+    excluded: str = ""
+    conflicts: dict[str, str] = {}
+
+
+class Check(Struct):
+    """One condition of readiness."""
+
+    ok: bool
+    detail: str
+
+
+def resource_check(activation: str, last_error: str, *, required: bool, leads: bool) -> Check:
+    """A leader is not ready until every required resource is active."""
+    detail = f"{activation}: {last_error}" if last_error else activation
+    return Check(activation == "active" or not (required and leads), detail if required else f"{detail} (not required)")
+
+
+class Status(QueryReply, kw_only=True):
+    """One node's view of the cluster.
+
+    `leader` is empty if the node knows no leader. `confirmed` means that the node holds the leader's lease. `undefined`
+    counts the commands that wait for a resource that this node does not define.
+    """
+
+    node_id: str
+    cluster_id: str
+    incarnation: int
+    version: str
+    supported_level: int = 1
+    boot: int
+    definitions_digest: str
+    configuration: ConfigurationStatus = field(default_factory=ConfigurationStatus)
+    history: HistoryStatus = field(default_factory=HistoryStatus)
+    state_machine: bool | None = None
+    """Whether the node runs with an application's state machine."""
+    retention_wanted: RetentionWanted
+    timing: Timing
+    role: str
+    term: int
+    leader: str
+    last_leader: LastLeader | None
+    leader_client_address: str
+    confirmed: bool
+    commit_index: int
+    last_index: int
+    applied_index: int
+    feature_level: int = 1
+    writes: int
+    voters: list[str]
+    outgoing: list[str]
+    learners: list[str]
+    joint: bool
+    transfer_to: str
+    first_index: int
+    snapshot_index: int
+    snapshot_error: str = ""
+    peers: dict[str, Peer]
+    tls: Tls = field(default_factory=Tls)
+    disk: Disk
+    clock: Clocks | None = None
+    resources: dict[str, ResourceStatus]
+    sources: dict[str, SourceStatus] = field(default_factory=dict)
+    undefined: dict[str, int]
+    readiness: dict[str, Check] = field(default_factory=dict)
+    last_election: Election | None
+    longest_loop_lag_ms: float
+    state_digest: StateDigest | None
+    outbox: Outbox
+    uptime_s: float
+    pid: int
+
+
+@method("status", READ, Consistency.STALE, while_cut_off=True)
+class GetStatus(Query[Status]):
+    """Show one node's status. With `probe`, a caller that may not read the status still gets the fields that it needs
+    to find the leader."""
+
+    probe: bool = False
+
+    def view_for(self, principal: Principal) -> View | None:
+        return _probe_view if self.probe else None
+
+
+def _probe_view(status: dict[str, Any]) -> dict[str, Any]:
+    shown = ("node_id", "role", "term", "leader", "last_leader", "leader_client_address", "confirmed")
+    peers = {node: {"client_address": peer["client_address"]} for node, peer in status["peers"].items()}
+    return {name: status[name] for name in shown} | {"peers": peers}

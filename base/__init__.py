@@ -1,0 +1,1 @@
+"""What every part shares: errors, values, the settings reader, time and logging."""

@@ -1,0 +1,1 @@
+"""The replicated outbox: its state, what clients call, and how the leader executes commands."""

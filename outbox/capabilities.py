@@ -1,0 +1,58 @@
+"""The optional members of a resource, each declared once, with its default."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import Any, cast
+
+from ..base.token import FencingToken
+from .resource import Resource
+
+
+class Capabilities:
+    """What a resource can say and do beyond :class:`Resource`. The built-in adapters inherit it."""
+
+    dedupes_by_position = False
+    """Whether it drops old records, and then recognises old commands only by their position in the log."""
+    refusal_is_definite = False
+    """Whether it deduplicates before refusing, so that a refusal proves that no earlier attempt was applied."""
+    guarantee_reason: Any = ""
+    """Why ``open`` or ``claim`` has weakened the guarantee. It may be a property."""
+    retry_horizon_ns = 0
+    """How long to retry if no attempt limit is set; 0 if only the default limit applies."""
+    missing_effects: frozenset[str] = frozenset()
+    """The effects that the target cannot execute yet, for the status. Readable from any thread."""
+    no_modes = ("it gives no reason", "fencepost explain MODE_UNSUPPORTED")
+    """Why the resource has no fence modes, and what to do instead."""
+    revoke: Callable[[FencingToken], Coroutine[Any, Any, None]] | None = None
+    """Cancels the work of a deposed leader."""
+
+    def remedy(self, error: str) -> str:
+        """What an operator can do about an outcome's error; empty if nothing is known."""
+        return ""
+
+    def take_over(self, previous: Any) -> None:
+        """After a reload, keep state of the adapter of the same class that this one replaces.
+
+        That adapter has no call running, and is closed next.
+        """
+
+
+class _Undeclared:
+    """The capabilities of a resource that does not inherit :class:`Capabilities`, and may have any of its members."""
+
+    def __init__(self, resource: Resource) -> None:
+        self._resource = resource
+
+    def __getattr__(self, name: str) -> Any:
+        default = getattr(self._resource, _OLDER_NAMES.get(name, name), getattr(_DEFAULTS, name))
+        return getattr(self._resource, name, default)
+
+
+_DEFAULTS = Capabilities()
+_OLDER_NAMES = {"dedupes_by_position": "dedupes_by_place", "refusal_is_definite": "refusal_tells"}
+
+
+def capabilities(resource: Resource) -> Capabilities:
+    """The resource's optional members. Each is read when it is used, because a claim may change it."""
+    return resource if isinstance(resource, Capabilities) else cast(Capabilities, _Undeclared(resource))

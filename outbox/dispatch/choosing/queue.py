@@ -1,0 +1,380 @@
+"""Decides which commands of a resource may start next, and in which order. No I/O.
+
+The queue is not replicated. Each new leader rebuilds it from the replicated state, so a failover loses nothing. Two
+rules must always hold:
+
+- The commands of a lane start in the order of their lane positions, and at most one batch per lane is running.
+  Otherwise a later command could take effect before an earlier one.
+- A command is never handed out twice for one attempt, or its effect would run twice.
+
+The second rule needs care, because deadlines and operators change commands while they are queued or in a batch, and may
+offer them again. This is harmless because a command that was taken can be neither queued nor taken again until its
+batch releases it. Items that have become outdated are not searched for, but skipped when they reach the front.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import OrderedDict, deque
+from collections.abc import Callable
+from itertools import chain, islice
+from typing import NamedTuple
+
+from ...state.command_state import CommandState
+from ...state.record import TERMINAL, CommandRecord
+from ...status import BlockedLane, BlockedLanes
+
+_COMMITTED = CommandState.COMMITTED
+_RETRY_WAIT = CommandState.RETRY_WAIT
+_DEAD = CommandState.DEAD
+
+BLOCKED_LANES_SHOWN = 10
+BATCH_BYTES_MAX = 16 << 20
+"""The most payload bytes in one batch. Payloads are hashed and archived on the node's loop, which must not stall."""
+EXAMINED_MAX = 2000
+"""The most queue items that one call examines, so that the loop does not stall when many become due at once."""
+
+
+class SideLine(NamedTuple):
+    """Names a group of ready commands that a circuit breaker treats alike."""
+
+    effect: str
+    attempts: int
+    """0 for commands that have not failed, and -1 for the command that an operator has retried."""
+    failed_after_ns: int | None
+    """The time of the effect's last answer, if its breaker is open and the commands have failed since then."""
+
+
+class DispatchQueue:
+    """Commands in dispatch order.
+
+    A batch takes consecutive commands from a lane, which is then busy until :meth:`release_lane`. A lane is blocked
+    while its head is in doubt, has an unknown effect or is past its deadline, and, with ``dead_blocks``, while it has a
+    dead letter.
+    """
+
+    def __init__(self, known_effects: frozenset[str], *, dead_blocks: bool = False) -> None:
+        self._known_effects = known_effects
+        self._dead_blocks = dead_blocks
+        self._now_ns = 0
+        """The latest cluster time passed to :meth:`wake`."""
+        self._ready: OrderedDict[CommandRecord | str, None] = OrderedDict()
+        """The main line. It holds what can start now, in order: commands that have no lane, and the names of lanes
+        whose first command is ready.
+        """
+        self.side_lines: dict[SideLine, OrderedDict[CommandRecord | str, None]] = {}
+        """The items that :meth:`take` has moved out of the main line. The line that was served last comes last."""
+        self._taken: set[CommandRecord] = set()
+        """The commands that :meth:`take` has returned and that have not been passed to :meth:`release` yet."""
+        self._lanes: dict[str, deque[CommandRecord]] = {}
+        self._busy: set[str] = set()
+        self._waiting: list[tuple[int, int, int, CommandRecord | str]] = []
+        """A heap of (due time, lane position, tie-breaker, command or lane). Each item is checked again when it is due.
+        """
+        self._waited = 0
+        self.may_collect = 0
+        """How many more commands the dispatcher may wait for in order to fill the next batch.
+
+        It is 0 if the batch should start at once: commands are left over, a retry is due, or a command has a deadline.
+        """
+        self._blocked_lanes: set[str] = set()
+        """Lanes that cannot continue until an operator or an entry changes a command."""
+        self._retrying: dict[str, CommandRecord] = {}
+        """The first command of each lane that is held up by a retry, whether the retry is waiting or running."""
+        self._dead: dict[str, dict[int, CommandRecord]] = {}
+        """Dead letters by lane and index. Empty unless dead letters block their lanes."""
+
+    def startable(self, command: CommandRecord) -> bool:
+        state = command.state
+        if not (state is _COMMITTED or state is _RETRY_WAIT) or command.effect not in self._known_effects:
+            return False
+        return not command.deadline_ns or command.deadline_ns > self._now_ns
+
+    def offer(self, command: CommandRecord) -> None:
+        """Add an unfinished command. The commands of one lane must be offered in the order of their lane positions."""
+        self.may_collect = 0 if command.deadline_ns else self.may_collect - 1
+        if command in self._taken:
+            return
+        name = command.lane
+        if not name:
+            if self.startable(command):
+                self._enter(command, command)
+            return
+        lane = self._lanes.get(name)
+        if lane is None:
+            lane = self._lanes[name] = deque()
+        lane.append(command)
+        if len(lane) == 1 and name not in self._busy:
+            self._enter_lane(name)
+
+    def _enter(self, command: CommandRecord, item: CommandRecord | str) -> None:
+        due_ns = due_of(command)
+        if due_ns:
+            self._waited += 1
+            heapq.heappush(self._waiting, (due_ns, command.lane_position, self._waited, item))
+        else:
+            self._ready[item] = None
+
+    def _enter_lane(self, name: str) -> None:
+        """Mark an idle lane as ready, waiting or blocked, or remove it if it is empty."""
+        lane = self._lanes[name]
+        # The lane's first command may have finished without this queue, for example when a deposed leader's success was
+        # recorded late.
+        while lane and lane[0].state in TERMINAL:
+            lane.popleft()
+        if self._retrying:
+            self._retrying.pop(name, None)
+        if not lane:
+            del self._lanes[name]
+        elif self.startable(lane[0]) and name not in self._dead:
+            self._enter(lane[0], name)
+            if lane[0].error:
+                self._retrying[name] = lane[0]
+        else:
+            self._blocked_lanes.add(name)
+
+    # -- external changes --------------------------------------------------------------------------
+
+    def changed(self, command: CommandRecord) -> None:
+        """Check a command's lane again, after the command finished or became startable while it was not
+        running here.
+        """
+        name = command.lane
+        if not name:
+            # The command's due time may have changed, and then its item in the heap is no longer valid.
+            if self.startable(command):
+                self.offer(command)
+            return
+        if command.state is _DEAD:
+            self.died(command)
+        elif name in self._dead:
+            self._unblock(command)
+        waits = name in self._lanes and name not in self._busy
+        if waits and (name in self._blocked_lanes or self._lanes[name][0].state in TERMINAL):
+            self._blocked_lanes.discard(name)
+            self._enter_lane(name)
+
+    def died(self, command: CommandRecord) -> None:
+        """Register a dead letter."""
+        if self._dead_blocks and command.lane:
+            self._dead.setdefault(command.lane, {})[command.index] = command
+
+    def redriven(self, command: CommandRecord, *, offer: bool = True) -> None:
+        """Move a redriven command to the end of its lane. If ``offer`` is false, only remove it from its
+        old position.
+        """
+        if command.lane in self._dead:
+            self._unblock(command)
+        lane = self._lanes.get(command.lane)
+        if lane is not None and any(each is command for each in lane):
+            # The command became dead while it waited in a blocked lane, so it is still queued at its old position.
+            self._lanes[command.lane] = deque(each for each in lane if each is not command)
+        if command.lane in self._blocked_lanes:
+            self._blocked_lanes.discard(command.lane)
+            self._enter_lane(command.lane)
+        if offer:
+            self.offer(command)
+
+    def retried(self, command: CommandRecord) -> None:
+        """Queue a command again because an operator asked for an immediate retry. Its old heap item can stay."""
+        name = command.lane
+        if not name:
+            self.offer(command)
+        elif name not in self._busy and name not in self._blocked_lanes and self._head(name) is command:
+            self._enter_lane(name)
+
+    def _unblock(self, command: CommandRecord) -> None:
+        letters = self._dead[command.lane]
+        letters.pop(command.index, None)
+        if not letters:
+            del self._dead[command.lane]
+
+    @property
+    def has_blocked_lanes(self) -> bool:
+        """Whether any lane is blocked, including empty lanes with a dead letter."""
+        return bool(self._blocked_lanes or self._dead)
+
+    def blocked_lanes(self) -> BlockedLanes:
+        """The number of blocked lanes and a sample of them, in constant time. Lanes that need an
+        operator come first.
+        """
+        names = chain(sorted(islice(self._blocked_lanes, BLOCKED_LANES_SHOWN)), self._retrying)
+        return BlockedLanes(
+            count=len(self._blocked_lanes) + len(self._retrying),
+            lanes=[self._describe(name) for name in islice(names, BLOCKED_LANES_SHOWN)],
+        )
+
+    def obstacle(self, failing_since_ns: int, now_ns: int) -> CommandRecord | None:
+        """A command that keeps a due command of its lane waiting, because it is blocked or has been failing since
+        ``failing_since_ns`` or longer. The search is bounded.
+        """
+        for name in islice(chain(self._retrying, sorted(islice(self._blocked_lanes, EXAMINED_MAX))), EXAMINED_MAX):
+            head = next(iter(self._dead[name].values())) if name in self._dead else self._retrying.get(name)
+            head = head or self._lanes[name][0]
+            behind = next((each for each in self._lanes[name] if each is not head), None)
+            is_lasting = name in self._blocked_lanes or head.history[1].time_ns <= failing_since_ns
+            if behind and behind.not_before_ns <= now_ns and is_lasting:
+                return head
+        return None
+
+    def _describe(self, name: str) -> BlockedLane:
+        lane = self._lanes[name]
+        if name in self._dead:
+            head, reason = next(iter(self._dead[name].values())), "dead"
+        elif name in self._retrying:
+            # A cancellation may have put this command in doubt while it waited for its retry.
+            head = self._retrying[name]
+            reason = head.state.value if head.state is CommandState.IN_DOUBT else "retrying"
+        elif lane[0].effect not in self._known_effects:
+            head, reason = lane[0], "unknown-effect"
+        else:
+            head = lane[0]
+            reason = "expired" if head.state in (_COMMITTED, _RETRY_WAIT) else head.state.value
+        waiting = len(lane) - (bool(lane) and lane[0] is head)
+        return BlockedLane(name, reason, head.operation_id, head.effect, head.attempt, head.error, waiting)
+
+    # -- taking -----------------------------------------------------------------------------------
+
+    def take(
+        self,
+        limit: int,
+        line_of: Callable[[CommandRecord], SideLine | None] | None = None,
+        line: SideLine | None = None,
+        *,
+        newest: bool = False,
+    ) -> list[CommandRecord]:
+        """Up to ``limit`` commands to dispatch now, from the side line ``line`` or else from the main line. Their lanes
+        are busy until released.
+
+        A command for which ``line_of`` names another side line is moved there instead.
+        """
+        batch: list[CommandRecord] = []
+        ready, room = self.side_lines.pop(line) if line else self._ready, BATCH_BYTES_MAX
+        if newest:
+            # A lane comes to the end of the line again with each of its commands, so the last item may be an old one.
+            ready.move_to_end(max(islice(reversed(ready), EXAMINED_MAX), key=self._position))
+        for _ in range(limit + EXAMINED_MAX):
+            if not ready or len(batch) >= limit or room <= 0:
+                break
+            item, _ = ready.popitem(newest)
+            if line_of:
+                head = self._head(item)
+                if head is None or head in self._taken:
+                    continue  # The item was in two lines, and has been taken from the other.
+                self._ready.pop(item, None)
+                if (other := line_of(head)) and other != line:
+                    self.side_lines.setdefault(other, OrderedDict())[item] = None
+                    continue
+            if not isinstance(item, str):
+                if self._may_start(item):
+                    batch.append(item)
+                    room -= len(item.payload)
+                continue
+            lane = self._lanes.get(item)
+            if lane is None or item in self._busy or item in self._blocked_lanes:
+                continue  # The lane has changed since it was queued.
+            if not self._may_start(lane[0]) or item in self._dead:
+                # The lane's first command can no longer start, so decide again whether the lane waits or is blocked.
+                self._enter_lane(item)
+                continue
+            self._busy.add(item)
+            batch.append(lane.popleft())
+            room -= len(batch[-1].payload)
+            while lane and len(batch) < limit and lane[0].state is _COMMITTED and self._may_start(lane[0]):
+                if room <= 0 or (line_of and line_of(lane[0]) not in (None, line)):
+                    break
+                batch.append(lane.popleft())
+                room -= len(batch[-1].payload)
+        self._taken.update(batch)
+        if line and ready:
+            self.side_lines[line] = ready
+        backlog = ready or line or len(batch) >= limit or any(self._lanes.get(each.lane) for each in batch if each.lane)
+        self.may_collect = 0 if backlog else limit
+        return batch
+
+    def _head(self, item: CommandRecord | str) -> CommandRecord | None:
+        waiting = self._lanes.get(item) if isinstance(item, str) else (item,)
+        return waiting[0] if waiting else None
+
+    def _position(self, item: CommandRecord | str) -> int:
+        head = self._head(item)
+        return head.lane_position if head else 0
+
+    def is_taken(self, command: CommandRecord) -> bool:
+        return command in self._taken
+
+    def behind(self, command: CommandRecord) -> str:
+        """What the command waits for in its lane; empty if nothing is ahead of it."""
+        name = command.lane
+        if not name or command in self._taken:
+            return ""
+        if name in self._dead:
+            return f"the dead letter {next(iter(self._dead[name].values())).operation_id!r}"
+        if name in self._busy:
+            return "a running attempt"
+        head = self._head(name)
+        return "" if head is None or head is command else f"{head.operation_id!r} ({head.state})"
+
+    def _may_start(self, command: CommandRecord) -> bool:
+        return due_of(command) <= self._now_ns and self.startable(command)
+
+    def release(self, batch: list[CommandRecord], *, lanes_released: bool = False) -> None:
+        """Release a finished batch, and queue its unfinished commands again.
+
+        ``lanes_released`` means that all the batch's commands succeeded, and that their lanes were released already.
+        """
+        self._taken.difference_update(batch)
+        lanes: dict[str, list[CommandRecord]] = {}
+        for command in () if lanes_released else batch:
+            if command.state is _DEAD:
+                self.died(command)
+            unfinished = [] if command.state in TERMINAL else [command]
+            if command.lane:
+                lanes.setdefault(command.lane, []).extend(unfinished)
+            elif unfinished:
+                self.offer(command)
+        for name, returned in lanes.items():
+            self.release_lane(name, returned)
+
+    def release_lane(self, name: str, returned: list[CommandRecord]) -> None:
+        """Let a busy lane continue. ``returned`` lists the batch's unfinished commands, which go back to the lane's
+        front.
+        """
+        self._busy.discard(name)
+        self._lanes[name].extendleft(reversed(returned))
+        if any(
+            each.lane_position != each.index for each in returned
+        ):  # The command may have been redriven while it was in the batch.
+            self._lanes[name] = deque(sorted(self._lanes[name], key=lambda each: each.lane_position))
+        self._enter_lane(name)
+
+    def wake(self, cluster_time_ns: int) -> None:
+        """Move due items to the ready queue. If there are too many, :meth:`next_wake_ns` stays in the past."""
+        if cluster_time_ns > self._now_ns:
+            self._now_ns = cluster_time_ns
+        for _ in range(EXAMINED_MAX):
+            if not self._waiting or self._waiting[0][0] > cluster_time_ns:
+                break
+            due_ns, place, _, item = heapq.heappop(self._waiting)
+            if isinstance(item, str) or (
+                (item.lane_position, due_of(item)) == (place, due_ns) and item not in self._taken
+            ):
+                self._ready[item] = None
+                self.may_collect = 0
+
+    def next_wake_ns(self) -> int:
+        """The cluster time at which the next waiting command may start; 0 if no command waits."""
+        return self._waiting[0][0] if self._waiting else 0
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._ready and not self._waiting and not self.side_lines
+
+    @property
+    def has_ready(self) -> bool:
+        return bool(self._ready)
+
+
+def due_of(command: CommandRecord) -> int:
+    """The earliest cluster time at which the command may start, or 0."""
+    return command.next_try_ns if command.next_try_ns > command.not_before_ns else command.not_before_ns

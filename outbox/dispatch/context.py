@@ -1,0 +1,64 @@
+"""The state that outlives a term of leadership: the node's ports, and each resource's definition and counters."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+
+from ...base.token import FencingToken
+from ...raft.ports import Clock, Randomness
+from ...raft.reports import Pause
+from ..resource import Resource
+from ..state.codec import OutcomeRow, Retention
+from ..state.machine import OutboxMachine
+from ..state.on_end import OnEndByEffect
+from .calls.runtime import EffectsRuntime
+from .definition import Definition
+from .late_successes import LateSuccesses
+from .measures import ResourceMeasures
+from .proposing import NodeLoop
+
+
+@dataclass(slots=True)
+class ManagedResource:
+    """A definition that is in force, with the state that it keeps from one term to the next."""
+
+    definition: Definition
+    measures: ResourceMeasures
+    executing: int = 0
+    """The number of running ``execute`` calls. A hung call from an earlier term also uses up the concurrency limit."""
+    step_downs: int = 0
+    """How many times in a row this node stepped down because the resource was unreachable."""
+    outgoing: bool = False
+    """Whether a reload is replacing or removing the resource. No new attempts start meanwhile."""
+
+    @property
+    def resource(self) -> Resource:
+        return self.definition.resource
+
+
+@dataclass(slots=True, kw_only=True)
+class EffectsContext:
+    node_id: str
+    node_loop: NodeLoop
+    machine: OutboxMachine
+    resources: dict[str, ManagedResource] = field(default_factory=dict)
+    pauses: Callable[[], Mapping[str, Pause]]
+    """Returns the pauses that operators have set, by resource."""
+    retention: Retention
+    on_end: OnEndByEffect = field(default_factory=dict)
+    """The ``on_end`` of the newest definitions, also of those that wait. It is replaced, and never mutated."""
+    require_level: Callable[[str, int], None]
+    runtime: EffectsRuntime
+    clock: Clock
+    randomness: Randomness
+    loop: asyncio.AbstractEventLoop
+    stale_refusals: dict[str, int] = field(default_factory=dict)
+    late: LateSuccesses = field(default_factory=LateSuccesses)
+    on_late: Callable[[str, FencingToken, list[OutcomeRow]], None]
+    unanswered: set[int] = field(default_factory=set)
+    """The indexes of the commands for which a call of this term got no answer.
+
+    Such a call may still arrive, and the fence would accept it. So a missing record proves nothing about them.
+    """

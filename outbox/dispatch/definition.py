@@ -1,0 +1,22 @@
+"""Everything that a node is told about one resource, whether by a file, a program or the simulation."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from ..resource import Resource
+from ..state.on_end import OnEnd
+from .policy import ActivationPolicy, DispatchPolicy, RetryPolicy
+
+
+@dataclass(frozen=True, slots=True)
+class Definition:
+    """A resource's adapter and the rules for using it. It never changes: a reload replaces it as a whole."""
+
+    resource: Resource
+    retry: RetryPolicy = field(default_factory=RetryPolicy)
+    dispatch: DispatchPolicy = field(default_factory=DispatchPolicy)
+    activation: ActivationPolicy = field(default_factory=ActivationPolicy)
+    on_end: Mapping[str, OnEnd] = field(default_factory=dict)
+    """The follow-up of each effect that has one."""

@@ -1,0 +1,486 @@
+"""Drives the commands of one resource from "committed" to a committed outcome, during one term of leadership.
+
+The dispatcher takes a batch from the queue, proposes a dispatch entry, calls the resource, and proposes an outcome
+entry. When that entry is applied, commands that need another attempt return to the queue. Three rules must always hold:
+
+- At a keyed or naked resource, the call starts only after its dispatch entry is committed. Otherwise the next leader
+  would not know that the effect may have happened, and could repeat it or report it as not applied. A fenced resource
+  recognises repeats and refuses old tokens, so most of its calls need not wait.
+- A call without a definite answer is never recorded as "not applied". Clients would resubmit the command under a new
+  id, and the effect could happen twice.
+- While this node leads, every batch that was taken from the queue is released exactly once. Otherwise its lanes would
+  stay busy forever, or a command would run twice.
+
+Everything here runs on the node's loop, except the call itself, which runs on the effects loop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from ...base.errors import DuplicateGeneration, FenceError, ResourceUnavailable, StaleLeader
+from ...base.logs import get_logger
+from ...base.tracing import has_opentelemetry
+from ...raft.core.entry import new_tuple
+from ..capabilities import capabilities
+from ..resource import AttemptOutcome, AttemptStatus, Guarantee
+from ..state.codec import Dispatch, DispatchRow, Outcome, OutcomeRow
+from ..state.command_state import CommandState
+from ..state.record import TERMINAL, CommandRecord
+from ..state.transitions import AttemptVerdict
+from ..state.uncertainty import Doubt, may_have_been_applied, predates_guarantee
+from .authority import Authority
+from .calls.batch import Batch, attempt_of, checked, in_parts, is_definite, storable, text_of
+from .calls.blame import OUTAGES, diagnose
+from .calls.spans import execute_with_spans
+from .choosing.breaker import Breakers
+from .choosing.queue import DispatchQueue
+from .choosing.rate_limit import RateLimit
+from .context import EffectsContext, ManagedResource
+from .health import HealthTracker
+from .policy import OnDead, began_ns, judge
+from .shared_entries import SharedEntries
+
+BUSY_NS = 50_000_000
+"""A resource counts as busy for this long after a successful batch.
+
+While it is busy, its log entries may wait for the next log write instead of causing their own.
+"""
+PACE_NS = 10_000_000
+"""A busy fenced resource starts at most one batch per this interval, so that batches fill up.
+
+A batch starts sooner if it is full, or if a client is waiting for an outcome.
+"""
+
+_LOG = get_logger("fencepost.effects")
+_SUCCEEDED, _SUCCESS = AttemptStatus.SUCCEEDED, int(AttemptVerdict.SUCCEEDED)
+_SKIPPED = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)
+
+
+class Dispatcher:
+    """Takes commands in order, proposes their dispatch, executes them and proposes their outcomes.
+
+    Starts suspended. ``on_trouble`` is called when the resource refuses the token or is unreachable.
+    """
+
+    def __init__(
+        self,
+        context: EffectsContext,
+        managed: ManagedResource,
+        authority: Authority,
+        on_trouble: Callable[[BaseException], None],
+        on_success: Callable[[], None],
+    ) -> None:
+        self._context = context
+        self._managed = managed
+        self._resource = resource = managed.resource
+        self._policy = managed.definition.retry
+        self._dispatch_policy = dispatch_policy = managed.definition.dispatch
+        self._proposer = context.node_loop
+        self._cluster_time_ns = context.node_loop.cluster_time_ns
+        self._authority = authority
+        self._on_trouble = on_trouble
+        self._on_success = on_success
+        self.queue = DispatchQueue(resource.effects, dead_blocks=dispatch_policy.on_dead is OnDead.BLOCK)
+        self._held: set[int] = set()
+        """The indexes of commands that are being cancelled.
+
+        Such a command is executed only after its dispatch entry is applied, so that an earlier cancel entry can stop
+        it.
+        """
+        self._executing = 0
+        """The number of ``execute`` calls that were started in this term and have not returned."""
+        self._running = 0
+        self._suspended = True
+        self._batch_max = dispatch_policy.slow_start
+        self._busy_until_ns = 0
+        self._paced_until_ns = 0
+        horizons = (dispatch_policy.horizon_ns, capabilities(resource).retry_horizon_ns)
+        self.retry_horizon_ns: int = min(filter(None, horizons), default=0)
+        self.rate = RateLimit(dispatch_policy, self._cluster_time_ns())
+        self.breakers = Breakers(self._policy)
+        self.health = HealthTracker(resource.name, self._cluster_time_ns())
+        self._batches: set[Batch] = set()
+        """The batches that have started and whose outcomes are not yet applied."""
+        name, token = resource.name, authority.token
+        self._dispatches = SharedEntries[DispatchRow](
+            self._proposer, lambda rows: [Dispatch(name, token, rows)], self.dispatched, self._dispatch_lost
+        )
+        self._outcomes = SharedEntries[OutcomeRow](
+            self._proposer,
+            lambda rows: [Outcome(name, token, part) for part in in_parts(rows)],
+            self.finished,
+            self.late,
+        )
+
+    @property
+    def in_flight(self) -> int:
+        return sum(len(batch.commands) for batch in self._batches)
+
+    def ids_in_flight(self) -> list[str]:
+        return sorted(each.operation_id for batch in self._batches for each in batch.commands)
+
+    @property
+    def paused(self) -> bool:
+        return self._resource.name in self._context.pauses()
+
+    def suspend(self) -> None:
+        """Start no more batches. Running batches continue, and the resource's fence rejects them if they are stale."""
+        self._suspended = True
+
+    def revoke(self) -> None:
+        """Called when this node stops leading. Asks the resource to cancel the calls still running under its token."""
+        self.suspend()
+        self._outcomes.abandon()
+        revoke = capabilities(self._resource).revoke
+        if revoke is not None:
+            self._context.runtime.run(partial(revoke, self._authority.token), self._revoked)
+
+    def _revoked(self, _: None, error: BaseException | None) -> None:
+        if error is not None and self._executing:
+            _LOG.warning("effects_not_cancelled", resource=self._resource.name, error=text_of(error))
+
+    def take_over(self, previous: Dispatcher) -> None:
+        """After a reload, keep what the previous dispatcher has learned about the target, but not its queue."""
+        self._held, self.health = previous._held, previous.health
+        self.rate, self.breakers = previous.rate, previous.breakers
+        self.rate.reconfigure(self._dispatch_policy)
+        self.breakers.policy = self._policy
+        self.breakers.probe_soon(end_holds=False)  # The reload may have fixed a failure, but not a ``Retry-After``.
+
+    def resume(self) -> None:
+        self._suspended = False
+        self._batch_max = self._dispatch_policy.slow_start
+
+    @property
+    def idle(self) -> bool:
+        return not self._running and not self._batches
+
+    # -- dispatching ------------------------------------------------------------------------------
+
+    def pump(self) -> int:
+        """Start as many batches as the concurrency allows. Returns the cluster time at which more is due, or 0."""
+        # Propose collected outcomes first: the log must have a command's outcome before the next dispatch in its lane.
+        self._outcomes.flush()
+        if self._suspended:
+            return 0
+        queue = self.queue
+        if queue.is_empty:
+            return 0  # This is the common case, so it is checked early.
+        if self.paused:
+            return 0
+        if self._managed.outgoing:
+            return 0
+        now, cluster_now = self._context.clock.monotonic_ns(), self._cluster_time_ns()
+        queue.wake(cluster_now)
+        if now < self._paced_until_ns and queue.may_collect > 0 and not self._proposer.outcomes_awaited():
+            due_ns = cluster_now + self._paced_until_ns - now
+            return min(due_ns, queue.next_wake_ns() or due_ns)
+        others = self._managed.executing - self._executing
+        due_ns, concurrency = 0, self._concurrency()
+        while (queue.has_ready or queue.side_lines) and self._running + others < concurrency:
+            if not self._authority.valid():
+                break
+            limit = self.rate.allowance(min(self._batch_max, self._resource.batch_limit), cluster_now)
+            commands = self.breakers.take(queue, limit, concurrency, cluster_now) if limit else []
+            if not commands:
+                due_ns = self.breakers.due_ns(queue, concurrency, cluster_now) if limit else self.rate.ready_at_ns()
+                break
+            self.rate.started(len(commands), cluster_now)
+            batch = self._start(commands)
+            self._paced_until_ns = now + PACE_NS if batch.deferred else 0
+        self._dispatches.flush()
+        wake_ns = queue.next_wake_ns()
+        return min(due_ns, wake_ns) if due_ns and wake_ns else due_ns or wake_ns
+
+    def _concurrency(self) -> int:
+        most = self._dispatch_policy.concurrency
+        return min(most, self._resource.concurrency) if most else self._resource.concurrency
+
+    def _may_run_before_commit(self, commands: list[CommandRecord]) -> bool:
+        if self._held and any(each.index in self._held for each in commands):
+            return False
+        return not any(each.waits_for_its_dispatch for each in commands)
+
+    def _may_defer(self, commands: list[CommandRecord]) -> bool:
+        """Whether the batch's log entries may wait for the next log write. A crash is then more likely to lose them."""
+        if self._cluster_time_ns() >= self._busy_until_ns:
+            return False
+        # If a dispatch entry is lost, its attempt is not counted. The count must be exact in two cases. At a resource
+        # that deduplicates by lane position, it decides whether a redrive is safe. For a command from an earlier term,
+        # it decides when to give up in case the command is crashing leaders.
+        term = self._authority.token.term
+        return not capabilities(self._resource).dedupes_by_position and all(each.term == term for each in commands)
+
+    def _start(self, commands: list[CommandRecord]) -> Batch:
+        machine, term = self._context.machine, self._authority.token.term
+        # A command that was submitted in this term and never attempted is the common case, and leaves no doubt.
+        older = [each for each in commands if each.attempt or each.term != term]
+        doubts = {each.index: doubt for each in older if (doubt := may_have_been_applied(machine, each, term))}
+        attempts = [
+            attempt_of(each, each.attempt + 1, self._age_ns(each) if each.index in doubts else 0) for each in commands
+        ]
+        batch = Batch(commands, attempts, doubts=doubts)
+        # A fenced resource checks the token and the id atomically with the effect. So the batch can safely be executed
+        # before its dispatch entry commits.
+        batch.before_commit = self._resource.guarantee is Guarantee.FENCED and self._may_run_before_commit(commands)
+        batch.deferred = batch.before_commit and self._may_defer(commands)
+        self._running += 1
+        self._batches.add(batch)
+        rows = [new_tuple(DispatchRow, (each.index, each.attempt + 1)) for each in commands]
+        if batch.before_commit:
+            self._dispatches.propose_now(batch, rows, deferred=batch.deferred)
+            self._execute(batch)
+        else:
+            self._dispatches.add(batch, rows)
+        return batch
+
+    def _execute(self, batch: Batch) -> None:
+        if not self._authority.valid():
+            # The leader's lease has lapsed. This node may regain it, so put the commands back in the queue.
+            self._give_back(batch, "the leader had not heard a quorum when it was due")
+            return
+        given_up = [
+            self._why_not_repeated(each, batch.doubts[each.index]) if each.index in batch.doubts else ""
+            for each in batch.commands
+        ]
+        # A command whose cancellation was requested is never executed. If it cannot have been applied, recording it as
+        # not attempted completes the cancellation.
+        if any(given_up) or any(each.cancel_ns for each in batch.commands):
+            doubts = [AttemptOutcome(AttemptStatus.DOUBT, b"", why, False) if why else _SKIPPED for why in given_up]
+            self._executed(batch, doubts, None)
+            return
+        authority, resource = self._authority, self._resource
+
+        async def execute() -> list[AttemptOutcome]:
+            # Another handler may have delayed this call, so check again that this node leads. Only the revocation flag
+            # is checked, because the lease may be read only on the node's thread.
+            if authority.revoked:
+                return [_SKIPPED] * len(batch.attempts)
+            try:
+                if has_opentelemetry():
+                    return await execute_with_spans(resource, authority.token, authority.holder, batch.attempts)
+                answer = await resource.execute(authority.token, authority.holder, batch.attempts)
+                return checked(resource.name, answer, len(batch.attempts))
+            except (FenceError, ResourceUnavailable, OSError):
+                raise
+            except Exception as error:
+                outcome = await diagnose(resource, batch.attempts, error)
+                if outcome is None:
+                    raise
+                batch.crashed = True
+                _LOG.warning("effect batch failed", resource=resource.name, error=text_of(error), commands=1)
+                return [outcome]
+
+        def completed(outcomes: list[AttemptOutcome] | None, error: BaseException | None) -> None:
+            self._managed.measures.ended(begun_ns)
+            self._executing -= 1
+            self._managed.executing -= 1
+            self._proposer.wake()
+            self._executed(batch, outcomes, error, called=True)
+
+        self._executing += 1
+        self._managed.executing += 1
+        begun_ns = self._managed.measures.begun(batch.attempts)
+        self._context.runtime.run(execute, completed)
+
+    def _age_ns(self, command: CommandRecord) -> int:
+        """An upper bound on the time since the command's first attempt, given that clocks may disagree. Never 0."""
+        inherited = command.term != self._authority.token.term
+        latest_ns = self._cluster_time_ns() + (self._context.node_loop.time_uncertainty_ns() if inherited else 0)
+        return max(latest_ns - began_ns(command), 1)
+
+    def _why_not_repeated(self, command: CommandRecord, doubt: Doubt) -> str:
+        """Why a command that may have been applied must not be repeated. Empty if a repeat is safe."""
+        guarantee = self._resource.guarantee
+        if command.cancel_ns:
+            return "asked to be cancelled, and an attempt may have been applied"
+        if command.lost_attempts >= self._policy.of(command.effect).lost_max:
+            # The leader was lost during many attempts of this command, so the command may be what crashes leaders.
+            return "too many attempts were lost with their leader; it may have been applied"
+        if guarantee is Guarantee.NAKED:
+            return "an attempt may have been applied, and the resource would not recognise a repeat"
+        merely_inherited = guarantee is Guarantee.FENCED and doubt is Doubt.EARLIER_LEADER
+        if not merely_inherited and 0 < self._dispatch_policy.horizon_ns < self._age_ns(command):
+            return "an attempt may have been applied, and its idempotency key may have expired"
+        return ""
+
+    def _executed(
+        self, batch: Batch, outcomes: list[AttemptOutcome] | None, error: BaseException | None, *, called: bool = False
+    ) -> None:
+        """Handle a batch's outcomes on the node's loop. ``called`` is true if the resource was really called."""
+        if isinstance(error, StaleLeader | DuplicateGeneration):
+            # This leader is deposed. The commands have not failed, and its successor will take them over.
+            if isinstance(error, StaleLeader):
+                self._managed.measures.refused.append((self._authority.token, batch.attempts))
+            self._end(batch)
+            self._on_trouble(error)
+            return
+        if error is not None:
+            outcomes = [self._outcome_of(batch, error)] * len(batch.attempts)
+        assert outcomes is not None
+        batch.outcomes = outcomes
+        self._managed.measures.judged(outcomes)
+        if called:
+            self._observe(batch, error)
+            self._context.unanswered.update(batch.unanswered())
+        if isinstance(error, ResourceUnavailable | FenceError):
+            self._on_trouble(error)
+        self._propose_outcomes(batch)
+        self._proposer.wake()
+
+    def _observe(self, batch: Batch, error: BaseException | None) -> None:
+        now = self._cluster_time_ns()
+        self.breakers.ended(batch.commands, batch.outcomes, now, naked=self._resource.guarantee is Guarantee.NAKED)
+        if text := self.health.record(batch.commands, batch.outcomes, now):
+            remedy = getattr(error, "next_step", "") or capabilities(self._resource).remedy(text)
+            if remedy:
+                self.health.note_error(text, storable(str(remedy)), now)
+
+    def _outcome_of(self, batch: Batch, error: BaseException) -> AttemptOutcome:
+        """What an exception from ``execute`` means for each attempt of the batch."""
+        guarantee, text = self._resource.guarantee, text_of(error)
+        _LOG.warning("effect batch failed", resource=self._resource.name, error=text, commands=len(batch.attempts))
+        outage = isinstance(error, OUTAGES)
+        blamed = not isinstance(error, FenceError) and self.breakers.blames(batch.commands, outage=outage)
+        batch.crashed = not outage
+        if is_definite(error):
+            status = AttemptStatus.RETRY if blamed else AttemptStatus.NOT_ATTEMPTED
+        elif blamed or guarantee is Guarantee.NAKED or (guarantee is Guarantee.KEYED and outage):
+            status = AttemptStatus.UNKNOWN
+        else:
+            # The resource recognises a repeat, so the unanswered attempt need not count against the retry limit.
+            status, batch.no_response = AttemptStatus.NOT_ATTEMPTED, True
+        batch.raised = True
+        return AttemptOutcome(status, b"", text, False)
+
+    def _give_back(self, batch: Batch, why: str) -> None:
+        """Record the batch as not attempted."""
+        outcome = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", why, False)
+        self._executed(batch, [outcome] * len(batch.attempts), None)
+
+    def _propose_outcomes(self, batch: Batch) -> None:
+        if self._authority.revoked:
+            # A deposed leader cannot propose. Keep the successes in case this node leads again.
+            self._end(batch)
+            self.late(batch)
+            return
+        now = self._cluster_time_ns()
+        refusal_tells = capabilities(self._resource).refusal_is_definite and not batch.raised
+        rows = [
+            new_tuple(OutcomeRow, (command.index, attempt.number, _SUCCESS, outcome.result, "", 0))
+            if outcome.status == _SUCCEEDED
+            else judge(
+                command,
+                attempt.number,
+                outcome,
+                guarantee=self._resource.guarantee,
+                policy=self._policy.of(command.effect),
+                cluster_time_ns=now,
+                randomness=self._context.randomness,
+                suspended=self._suspended,
+                no_response=batch.no_response,
+                refusal_tells=refusal_tells and not predates_guarantee(self._context.machine, command),
+                doubt=batch.doubts.get(command.index, Doubt.NONE),
+                level=self._context.machine.level,
+                horizon_ns=0 if batch.crashed else self.retry_horizon_ns,
+            )
+            for command, attempt, outcome in zip(batch.commands, batch.attempts, batch.outcomes, strict=True)
+        ]
+        succeeded = [outcome.status for outcome in batch.outcomes].count(_SUCCEEDED)
+        if succeeded:
+            self._on_success()
+            self._batch_max = min(2 * self._batch_max, self._resource.batch_limit)
+        deferred = batch.deferred and succeeded == len(rows) and not self._proposer.outcomes_awaited()
+        if succeeded == len(rows) and not deferred:
+            # A success is valid however late it is applied. So collect these rows, and propose them together at the end
+            # of this turn of the loop.
+            self._outcomes.add(batch, rows)
+        else:
+            self._outcomes.propose_now(batch, rows, deferred=deferred)
+        self._running -= 1
+        if succeeded == len(batch.outcomes):
+            # The effects are durable at the resource, which recognises them if they are repeated after a crash. So the
+            # next commands in their lanes can start before the outcomes commit.
+            self._release_lanes(batch)
+            self._busy_until_ns = now + BUSY_NS
+
+    def late(self, batch: Batch) -> None:
+        """Keep the successes of a batch whose outcomes could not be committed."""
+        self._batches.discard(batch)
+        rows = [
+            OutcomeRow(command.index, attempt.number, AttemptVerdict.SUCCEEDED, outcome.result, "", 0)
+            for command, attempt, outcome in zip(batch.commands, batch.attempts, batch.outcomes, strict=True)
+            if outcome.status == AttemptStatus.SUCCEEDED
+        ]
+        if rows:
+            self._context.on_late(self._resource.name, self._authority.token, rows)
+
+    def changed(self, command: CommandRecord) -> None:
+        """Update the queue after an entry that this dispatcher did not propose finished a command or
+        made it startable.
+        """
+        if command.state in TERMINAL:
+            self._forget((command,))
+        self.queue.changed(command)
+
+    def hold(self, command: CommandRecord) -> None:
+        """Prepare to cancel the command: from now on it is executed only after its dispatch entry has committed."""
+        self._held.add(command.index)
+
+    def between_attempts(self, command: CommandRecord, then: Callable[[], None]) -> None:
+        """Hold the command, and call ``then`` as soon as none of its attempts lacks an applied outcome."""
+        self.hold(command)
+        for batch in self._batches:
+            if command in batch.commands:
+                batch.afterwards.append(partial(self.between_attempts, command, then))
+                return
+        then()
+
+    def _end(self, batch: Batch) -> None:
+        self._running -= 1
+        self._batches.discard(batch)
+
+    def _release_lanes(self, batch: Batch) -> None:
+        for lane in dict.fromkeys(command.lane for command in batch.commands if command.lane):
+            self.queue.release_lane(lane, [])
+        batch.released = True
+
+    # -- applied entries ---------------------------------------------------------------------------
+
+    def dispatched(self, batch: Batch) -> None:
+        """Called when the batch's dispatch entry is applied. Executes the batch if it was waiting for that entry."""
+        if not batch.before_commit:
+            live = all(
+                command.state is CommandState.DISPATCHED
+                and command.attempt == attempt.number
+                and command.token == self._authority.token
+                for command, attempt in zip(batch.commands, batch.attempts, strict=True)
+            )
+            if live and (self.paused or not self.rate.may_send(len(batch.commands), self._cluster_time_ns())):
+                self._give_back(batch, "")
+            elif live:
+                self._execute(batch)
+            else:
+                self._give_back(batch, "its dispatch was overtaken")
+
+    def finished(self, batch: Batch) -> None:
+        """Called when the batch's outcome entry is applied. Queues the commands that need another attempt."""
+        self._batches.discard(batch)
+        for callback in batch.afterwards:
+            callback()
+        if self._held or self._context.unanswered:
+            self._forget([command for command in batch.commands if command.state in TERMINAL])
+        self.queue.release(batch.commands, lanes_released=batch.released)
+
+    def _forget(self, ended: Sequence[CommandRecord]) -> None:
+        for command in ended:
+            self._held.discard(command.index)
+            if command.state is CommandState.SUCCEEDED or not command.maybe_applied:
+                self._context.unanswered.discard(command.index)
+
+    def _dispatch_lost(self, batch: Batch) -> None:
+        # A batch that did not wait for its dispatch entry is already executing, and ends when the resource answers.
+        if not batch.before_commit:
+            self._end(batch)

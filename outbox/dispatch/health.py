@@ -1,0 +1,138 @@
+"""The health of a resource or source, as the leader sees it. Health never affects whether the node is ready."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from ...base.logs import get_logger
+from ...base.units import SECOND
+from ...base.values import suggested
+from ..resource import AttemptOutcome, AttemptStatus
+from ..state.record import CommandRecord
+from ..status import Health, HealthState
+from .calls.batch import is_transient_failure
+
+_LOG = get_logger("fencepost.effects")
+
+WINDOW_S = 60
+"""The error rate is measured over this many seconds. After this long without a call, the health counts as stale."""
+DEGRADED_SHARE = 0.05
+"""A resource is degraded when more than this share of attempts fail transiently. It is ok again at half this share."""
+RECENT_S = 10
+"""``DEGRADED_SHARE`` is measured over only this many seconds, so that a recovery shows soon."""
+REJECTIONS_IN_A_ROW = 10
+"""This many rejections in a row suggest a fault in the target or its configuration.
+
+A single rejection, such as a declined card, is normal.
+"""
+
+
+@dataclass(slots=True)
+class _Second:
+    number: int
+    attempts: int = 0
+    errors: int = 0
+    transient: int = 0
+
+
+class HealthTracker:
+    """Counts the outcomes of attempts, derives a health state from the counts, and logs each change of state."""
+
+    def __init__(self, name: str, now_ns: int, subject: str = "resource") -> None:
+        self._name, self._subject = name, subject
+        self.state = HealthState.OK
+        self._since_ns = self._checked_ns = now_ns
+        self._seconds: deque[_Second] = deque(maxlen=WINDOW_S)
+        self._rejections = 0
+        self._last_call_failed = False
+        self._keep_error_until_ns = 0
+        self.last_error = self._remedy = ""
+        self._error_ns: int | None = None
+
+    def record(self, commands: Sequence[CommandRecord], outcomes: Sequence[AttemptOutcome], now_ns: int) -> str:
+        """Count the outcomes of a call. If one of their errors becomes the resource's last error, returns that error.
+
+        A single rejection does not replace a recent transient failure as the last error, because the transient failure
+        is what explains the health state.
+        """
+        succeeded = [outcome.status for outcome in outcomes].count(AttemptStatus.SUCCEEDED)
+        self.count(succeeded, 0, now_ns)
+        second, error = self._seconds[-1], ""
+        self._last_call_failed = False
+        for command, outcome in zip(commands, outcomes, strict=True) if succeeded < len(outcomes) else ():
+            if outcome.error:
+                transient = is_transient_failure(outcome)
+                second.attempts += 1
+                second.errors += 1
+                second.transient += transient
+                self._rejections += not transient
+                self._last_call_failed = transient and not succeeded
+                if transient:
+                    self._keep_error_until_ns = now_ns + RECENT_S * SECOND
+                if transient or now_ns >= self._keep_error_until_ns or self._rejections >= REJECTIONS_IN_A_ROW:
+                    error = outcome.error
+                    self.note_error(error, suggested("command show", command.operation_id), now_ns)
+        if succeeded:
+            self._rejections = 0
+        return error
+
+    def count(self, attempts: int, errors: int, now_ns: int) -> None:
+        self._checked_ns = now_ns
+        if not self._seconds or self._seconds[-1].number != now_ns // SECOND:
+            self._seconds.append(_Second(now_ns // SECOND))
+        self._seconds[-1].attempts += attempts
+        self._seconds[-1].errors += errors
+
+    def note_error(self, error: str, remedy: str, now_ns: int) -> None:
+        self.last_error, self._remedy, self._error_ns, self._checked_ns = error, remedy, now_ns, now_ns
+
+    def update(self, now_ns: int, *, paused: bool, failing: bool, held: bool, waiting: bool) -> None:
+        """Recompute the health state.
+
+        ``failing`` means that no call succeeds. ``held`` means that the target's failures are delaying commands.
+        ``waiting`` means that some commands wait to be executed.
+        """
+        recent = [each for each in self._seconds if each.number > now_ns // SECOND - RECENT_S]
+        attempts, transient = sum(each.attempts for each in recent), sum(each.transient for each in recent)
+        share = DEGRADED_SHARE if self.state is HealthState.OK else DEGRADED_SHARE / 2
+        rejecting = self._rejections >= REJECTIONS_IN_A_ROW and not self._is_stale(now_ns)
+        if paused:
+            state = HealthState.PAUSED
+        elif failing or rejecting:
+            state = HealthState.FAILING
+        elif held or transient > share * attempts or (self._last_call_failed and waiting):
+            state = HealthState.DEGRADED
+        else:
+            state = HealthState.OK
+        self.enter(state, now_ns)
+
+    def enter(self, state: HealthState, now_ns: int) -> None:
+        if state is not self.state:
+            before, self.state, self._since_ns = self.state, state, now_ns
+            fields = {self._subject: self._name, "health": state.value, "before": before.value}
+            event = "source_health_changed" if self._subject == "source" else "resource_health_changed"
+            if state in (HealthState.OK, HealthState.PAUSED):
+                _LOG.info(event, **fields)
+            else:
+                _LOG.warning(event, **fields, error=self.last_error, next_step=self._remedy)
+
+    def _is_stale(self, now_ns: int) -> bool:
+        return now_ns - self._checked_ns > WINDOW_S * SECOND
+
+    def reading(self, now_ns: int) -> Health:
+        seconds = [each for each in self._seconds if each.number > now_ns // SECOND - WINDOW_S]
+        attempts = sum(each.attempts for each in seconds)
+        span_s = max(now_ns / SECOND - seconds[0].number, 1.0) if seconds else 1.0
+        return Health(
+            state=self.state,
+            since_ns=self._since_ns,
+            checked_ns=self._checked_ns,
+            stale=self._is_stale(now_ns) and self.state is not HealthState.PAUSED,
+            last_error=self.last_error,
+            last_error_ns=self._error_ns,
+            remedy=self._remedy,
+            attempts_per_s=round(attempts / span_s, 2),
+            error_rate=round(sum(each.errors for each in seconds) / attempts, 4) if attempts else 0.0,
+        )

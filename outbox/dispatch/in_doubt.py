@@ -1,0 +1,131 @@
+"""Resolves commands in doubt by querying their resource."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from functools import partial
+
+from ...base.errors import FenceError
+from ...base.logs import get_logger
+from ..resource import Answered, Found, QueryableResource, is_queryable
+from ..state.codec import Resolve
+from ..state.command_state import CommandState
+from ..state.record import CommandRecord
+from ..state.transitions import Finding
+from ..state.uncertainty import predates_guarantee
+from .authority import Authority
+from .calls.batch import attempt_of, checked_answer, text_of
+from .calls.timeouts import ANSWER_TIMEOUT_S, bounded
+from .context import EffectsContext, ManagedResource
+from .proposing import propose
+
+_LOG = get_logger("fencepost.effects")
+_IN_DOUBT = CommandState.IN_DOUBT
+
+ASK_AGAIN_S = 5.0
+"""The pause before a failed query about a command that is to be cancelled is repeated."""
+
+
+@dataclass
+class InDoubtResolver:
+    """Asks the resource whether commands in doubt were applied, one command at a time.
+
+    It asks only after the fence is claimed, because until then an earlier leader's attempt could still arrive. While
+    the resource is paused, it asks only about the commands that an operator wants to cancel.
+    """
+
+    _context: EffectsContext
+    _managed: ManagedResource
+    _authority: Authority
+    _is_active: Callable[[], bool]
+    _on_trouble: Callable[[BaseException], None]
+    """Called when the resource refuses the token."""
+
+    def __post_init__(self) -> None:
+        resource = self._managed.resource
+        self._resource: QueryableResource | None = resource if is_queryable(resource) else None
+        self._to_ask: dict[int, CommandRecord] = {}
+        self._after_pause: dict[int, CommandRecord] = {}
+        self._asked: CommandRecord | None = None
+        """The command being queried."""
+
+    @property
+    def can_ask(self) -> bool:
+        return self._resource is not None and not self._authority.revoked and self._is_active()
+
+    def consider(self, commands: Iterable[CommandRecord]) -> None:
+        """Queue a query for each command that is in doubt. Also call this when a pause has ended."""
+        if self._resource is not None:
+            if not self._paused():
+                self._to_ask |= self._after_pause
+                self._after_pause = {}
+            doubtful = (each for each in commands if each.state is _IN_DOUBT and each is not self._asked)
+            self._to_ask.update((each.index, each) for each in doubtful)
+            self._next()
+
+    def ask(
+        self, command: CommandRecord, heard: Callable[[Answered | None], None], within_s: float = ANSWER_TIMEOUT_S
+    ) -> None:
+        """Ask the resource whether one command was applied, and pass the result to ``heard``. Requires ``can_ask``.
+
+        The result is None after an error or a timeout. The answer "not applied" is changed to UNKNOWN if an attempt
+        could still arrive at the resource.
+        """
+        resource, attempt = self._resource, attempt_of(command, command.attempt)
+        assert resource is not None
+
+        def answered(answer: Answered | None, error: BaseException | None) -> None:
+            if error is not None:
+                _LOG.warning(
+                    "query_failed", resource=resource.name, operation=attempt.operation_id, error=text_of(error)
+                )
+            if answer is not None and answer.found is Found.NOT_APPLIED and not self._absence_tells(resource, command):
+                answer = Answered(Found.UNKNOWN)
+            heard(None if error is not None or self._authority.revoked else answer)
+            if isinstance(error, FenceError):
+                self._on_trouble(error)
+
+        async def query() -> Answered:
+            # Queries run one at a time, so a hung query would block all the others.
+            async with bounded(within_s, f"resource {resource.name!r} to a query"):
+                return checked_answer(resource.name, await resource.query(attempt))
+
+        self._context.runtime.run(query, answered)
+
+    def _absence_tells(self, resource: QueryableResource, command: CommandRecord) -> bool:
+        """Whether finding no record of the command proves that no attempt was applied, and that none still can be."""
+        if command.index in self._context.unanswered or predates_guarantee(self._context.machine, command):
+            return False
+        return resource.absence_is_final
+
+    def _paused(self) -> bool:
+        return self._managed.resource.name in self._context.pauses()
+
+    def _next(self) -> None:
+        while self._to_ask and self._asked is None and self.can_ask:
+            command = self._to_ask.pop(next(iter(self._to_ask)))
+            if self._paused() and not command.cancel_ns:
+                self._after_pause[command.index] = command
+            elif command.state is _IN_DOUBT:
+                self._asked = command
+                self.ask(command, partial(self._heard, command, command.attempt))
+
+    def _heard(self, command: CommandRecord, attempt: int, answer: Answered | None) -> None:
+        self._asked = None
+        finding = None if answer is None or command.state is not _IN_DOUBT else self._finding(command, answer)
+        if answer is not None and finding is not None:
+            entry = Resolve(
+                command.operation_id, finding, attempt, self._authority.token, answer.result, "asked by its leader"
+            )
+            propose(self._context.node_loop, entry)
+        elif answer is None and command.cancel_ns:
+            self._context.loop.call_later(ASK_AGAIN_S, self._context.node_loop.guarded(self.consider), (command,))
+        self._next()
+
+    def _finding(self, command: CommandRecord, answer: Answered) -> Finding | None:
+        if answer.found is not Found.NOT_APPLIED:
+            return Finding.DONE if answer.found is Found.APPLIED else None
+        if command.lost_attempts >= self._managed.definition.retry.of(command.effect).lost_max:
+            return Finding.NOT_DONE  # The command may be crashing its leaders, so do not retry it.
+        return Finding.ABSENT

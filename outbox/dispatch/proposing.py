@@ -1,0 +1,82 @@
+"""The part of the node's loop that this package uses, and a helper that appends the leader's own entries."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, ParamSpec, Protocol
+
+from ...raft.core.entry import Entry, EntryKind
+from ..state.codec import OutboxEntry, encode
+
+_P = ParamSpec("_P")
+
+
+class NodeLoop(Protocol):
+    """The methods of ``raft.node.loop.RaftLoop`` that this package needs."""
+
+    outcomes_awaited: Callable[[], bool]
+
+    def propose_internal(self, kind: int, data: Sequence[bytes], sink: Any, keys: Sequence[Any]) -> None: ...
+
+    def propose_deferred(self, kind: int, data: Sequence[bytes], sink: Any, keys: Sequence[Any]) -> None: ...
+
+    def wake(self) -> None: ...
+
+    def step_down(self, reason: str) -> None: ...
+
+    def holds_lease(self) -> bool: ...
+
+    def term_start_index(self) -> int:
+        """Index of this leader's no-op."""
+
+    def last_leader_contact_ns(self) -> int:
+        """When another leader was last heard, monotonic nanoseconds; 0 if never."""
+
+    def cluster_time_ns(self) -> int:
+        """The current cluster time. Every deadline in the log refers to it."""
+
+    def knows_time(self) -> bool:
+        """Whether this leader has read the wall clocks of a majority of nodes. Until then its proposals
+        are held back.
+        """
+
+    def time_uncertainty_ns(self) -> int:
+        """How far cluster time may lag behind real time because the clocks disagree."""
+
+    def guarded(self, callback: Callable[_P, None]) -> Callable[_P, None]:
+        """Wrap a callback so that an exception stops the node."""
+
+
+def propose(
+    proposer: NodeLoop,
+    *entries: OutboxEntry,
+    applied: Callable[[], None] = lambda: None,
+    failed: Callable[[], None] = lambda: None,
+    deferred: bool = False,
+) -> None:
+    """Append ``entries``. Calls ``applied`` when the last one is applied, or ``failed`` if leadership ends first."""
+    is_last = [False] * (len(entries) - 1) + [True]
+    append = proposer.propose_deferred if deferred else proposer.propose_internal
+    append(EntryKind.OUTBOX, [encode(entry) for entry in entries], _Sink(applied, failed), is_last)
+
+
+@dataclass(slots=True)
+class _Sink:
+    """Implements ``raft.node.waiters.proposals.ProposalSink``."""
+
+    on_applied: Callable[[], None]
+    on_failed: Callable[[], None]
+
+    def accepted(self, keys: Sequence[bool], first_index: int, term: int) -> None:
+        pass
+
+    def applied(self, keys: Sequence[bool], entries: Sequence[Entry], results: Sequence[Any]) -> None:
+        if any(keys):
+            self.on_applied()
+
+    def refused(self, keys: Sequence[bool], code: str = "", leader: str = "") -> None:
+        if any(keys):
+            self.on_failed()
+
+    lost = unknown = refused

@@ -1,0 +1,370 @@
+"""One resource during one term of leadership: claims its fence, activates it, and claims again after an outage."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection
+from functools import partial
+from itertools import takewhile
+from typing import Any
+
+from ...base.backoff import backoff
+from ...base.errors import DuplicateGeneration, FencepostError, StaleLeader, WrongCluster
+from ...base.logs import get_logger
+from ...base.values import suggested
+from ..resource import Fence
+from ..state.codec import Activation
+from ..state.command_state import CommandState
+from ..state.record import TERMINAL, CommandRecord
+from ..status import Health, HealthState
+from .activation import ActivationState
+from .authority import Authority
+from .calls.batch import checked_fence, text_of
+from .calls.timeouts import ANSWER_TIMEOUT_S, bounded
+from .choosing.breaker import LATELY_NS
+from .choosing.queue import due_of
+from .context import EffectsContext
+from .dispatcher import Dispatcher
+from .explanations import in_words, oldest_due
+from .in_doubt import InDoubtResolver
+from .limits import BacklogWatch
+from .policy import STEP_DOWNS_MAX, OnDead
+from .proposing import propose
+from .pruning import Pruner
+from .scans import Scan, in_slices
+
+_LOG = get_logger("fencepost.effects")
+
+CLAIM_RETRY_MIN_S = 0.1
+CLAIM_RETRY_MAX_S = 2.0
+ASSESS_NS = 500_000_000
+"""How often the resource's health is recomputed. This also limits how often a change of health is logged."""
+
+
+class ResourceSession:
+    """Holds the resource's dispatcher, in-doubt resolver and pruner, and decides when they may act."""
+
+    def __init__(
+        self,
+        name: str,
+        context: EffectsContext,
+        authority: Authority,
+        *,
+        on_claimed: Callable[[], None],
+        on_activation_applied: Callable[[ResourceSession], None],
+        on_success: Callable[[], None],
+    ) -> None:
+        self.name = name
+        self._context = context
+        self._managed = managed = context.resources[name]
+        # The session gets its own ``Authority`` object, so that a reload can revoke this resource's permission to act
+        # without affecting the other resources.
+        self._authority = authority = Authority(authority.token, authority.holder, authority.valid)
+        self._on_claimed = on_claimed
+        self._on_activation_applied = on_activation_applied
+        self._on_success = on_success
+        self._log_fields: dict[str, Any] = {"resource": name, "token": str(authority.token)}
+        self.resource = managed.resource
+        self.dispatcher = Dispatcher(context, managed, authority, self._trouble, self._succeeded)
+        self.resolver = InDoubtResolver(context, managed, authority, self._is_active, self._trouble)
+        self.pruner = Pruner(context, managed, authority, self._is_active, self._trouble)
+        self.enter(ActivationState.ELECTED)
+        self.filling = False
+        self.filled = False
+        """Whether the queue has been filled from the replicated state. From then on, new commands are
+        added one by one.
+        """
+        self.claiming = False
+        self._before = managed.definition.activation.before
+        """The ``before_activation`` hook, or None once it has succeeded."""
+        self.claim_failures = 0
+        """The number of failures since the last successful effect.
+
+        A successful claim does not reset it, because a resource may accept claims and still fail every effect.
+        """
+        self.retry: asyncio.TimerHandle | None = None
+        self.overdue: asyncio.TimerHandle | None = None
+        self.last_error = ""
+        self.blocked = False
+        """Whether the resource must not be used, for example because the feature level is too low. It is then not
+        claimed.
+        """
+        self._reloaded = False
+        """The session was created by a reload, and has neither become active nor failed yet."""
+        self._backlog_watch = BacklogWatch(name, context.machine, managed.definition.dispatch.limits)
+        self._was_paused = False
+        self._assess_at_ns = 0
+
+    def enter(self, state: ActivationState) -> None:
+        self.state = state
+        self._managed.measures.entered(state)
+
+    def fill(self) -> Scan:
+        """Fill the queue from the replicated state. Commands that arrive meanwhile are added by further passes."""
+        self.filling, machine = True, self._context.machine
+        blocks = self._managed.definition.dispatch.on_dead is OnDead.BLOCK
+        for part in in_slices(machine.dead.get(self.name, {}).values() if blocks else ()):
+            for command in part:
+                if command.state is CommandState.DEAD:
+                    self.dispatcher.queue.died(command)
+            yield len(part)
+        unread: Collection[CommandRecord] = machine.pending.get(self.name, {}).values()
+        while unread:
+            last_place = machine.last_applied
+            for part in in_slices(unread):
+                for command in part:
+                    if command.lane_position <= last_place and command.state not in TERMINAL:
+                        self.dispatcher.queue.offer(command)
+                yield len(part)
+            unread = _placed_after(machine.pending[self.name], last_place)
+        self.filling, self.filled = False, True
+
+    def activate(self, draining: bool) -> bool:
+        """Called when the activation entry is applied. Returns whether the resource became active."""
+        if self.claiming or self.retry is not None or self.blocked:
+            return False  # The resource failed again after this claim, so wait for the next claim.
+        self._reloaded = False
+        self.enter(ActivationState.DRAINING if draining else ActivationState.ACTIVE)
+        if not draining:
+            self.dispatcher.resume()
+        self._managed.step_downs = self._assess_at_ns = 0
+        self._cancel_timers()
+        backlog = self._context.machine.backlogs.get(self.name)
+        self.resolver.consider(backlog.in_state(CommandState.IN_DOUBT) if backlog else ())
+        _LOG.info("resource active", **self._log_fields)
+        return True
+
+    def block(self, reason: str, remedy: str) -> None:
+        self.blocked, self.last_error, self._assess_at_ns = True, f"{reason}; run:  {remedy}", 0
+        self.dispatcher.health.note_error(reason, remedy, self._context.node_loop.cluster_time_ns())
+        self._reloaded = False
+        self.enter(ActivationState.FENCING)
+        self.dispatcher.suspend()
+        self._cancel_timers()
+        _LOG.warning("resource_blocked", resource=self.name, reason=self.last_error)
+
+    def unblock(self) -> None:
+        self.blocked, self.last_error = False, ""
+        self.claim()
+
+    def revoke(self) -> None:
+        self.retire()
+        self.dispatcher.revoke()
+
+    def retire(self) -> None:
+        """End this session. Its pending timers, queries and claims no longer have any effect."""
+        self._authority.revoke()
+        self.enter(ActivationState.REVOKED)
+        self._cancel_timers()
+
+    def take_over(self, previous: ResourceSession | None) -> None:
+        """Continue from the session that a reload has replaced. ``previous`` is None if the reload added
+        the resource.
+        """
+        self._reloaded = previous is None or previous._is_active() or previous._reloaded
+        if previous is not None:
+            self.dispatcher.take_over(previous.dispatcher)
+            self.last_error, self._was_paused = previous.last_error, previous._was_paused
+            if self._before == previous._managed.definition.activation.before:
+                self._before = previous._before
+
+    @property
+    def reloading(self) -> bool:
+        """Whether a reload is the only reason that the resource is not active."""
+        return self._reloaded or (self._managed.outgoing and self._is_active())
+
+    def _cancel_timers(self) -> None:
+        for timer in (self.retry, self.overdue):
+            if timer is not None:
+                timer.cancel()
+        self.retry = self.overdue = None
+
+    def _is_active(self) -> bool:
+        return self.state in (ActivationState.ACTIVE, ActivationState.DRAINING)
+
+    def pump(self, now_ns: int) -> int:
+        """Start whatever is ready. Returns the cluster time at which more is due, or 0."""
+        if self._was_paused != self.dispatcher.paused:
+            self._was_paused, self._assess_at_ns = self.dispatcher.paused, 0
+            if not self._was_paused:
+                self.dispatcher.breakers.probe_soon()
+                self.resolver.consider(())
+        if now_ns >= self._assess_at_ns:
+            self._assess(now_ns)
+        if self._managed.outgoing and self.state is ActivationState.ACTIVE:
+            self.enter(ActivationState.DRAINING)
+        return self.dispatcher.pump()
+
+    def _assess(self, now_ns: int) -> None:
+        self._assess_at_ns = now_ns + ASSESS_NS
+        self._backlog_watch.check()
+        breakers, waiting = self.dispatcher.breakers, bool(self._context.machine.pending.get(self.name))
+        unreachable = bool(self.last_error) and not self._is_active()
+        oldest = oldest_due(self._context.machine, self.name, now_ns)
+        undefined = oldest.effect if oldest and oldest.effect not in self.resource.effects else ""
+        obstacle = self.dispatcher.queue.obstacle(now_ns - LATELY_NS, now_ns)
+        if undefined and self.dispatcher.health.state is HealthState.OK:
+            error = f"commands wait for the effect {undefined!r}, which the leader does not define"
+            self.dispatcher.health.note_error(error, "define the effect and reload, or cancel the commands", now_ns)
+        elif obstacle and self.dispatcher.health.state is HealthState.OK:
+            error = f"lane {obstacle.lane!r} waits for {obstacle.operation_id!r} ({obstacle.state}): {obstacle.error}"
+            remedy = suggested("command show", obstacle.operation_id)
+            self.dispatcher.health.note_error(error.removesuffix(": "), remedy, now_ns)
+        self.dispatcher.health.update(
+            now_ns,
+            paused=self.dispatcher.paused,
+            failing=unreachable or (waiting and breakers.is_down(now_ns)),
+            held=bool(undefined or obstacle) or breakers.holds_back(self.dispatcher.queue),
+            waiting=waiting,
+        )
+
+    def health(self, now_ns: int) -> Health:
+        health = self.dispatcher.health.reading(now_ns)
+        if oldest := oldest_due(self._context.machine, self.name, now_ns):
+            health.oldest_id, health.oldest_ns = oldest.operation_id, max(oldest.submitted_ns, oldest.not_before_ns)
+            if self.dispatcher.breakers.ready_at_ns(oldest, now_ns) and not self.dispatcher.paused:
+                health.next_try_ns = self._ready_at_ns(oldest, now_ns)
+        return health
+
+    def retry_now(self, command: CommandRecord) -> None:
+        if self.filled or self.filling:
+            self.dispatcher.queue.retried(command)
+        self.dispatcher.breakers.probe_soon(command)
+
+    def _ready_at_ns(self, command: CommandRecord, now_ns: int) -> int:
+        """The earliest time at which the breaker and the rate limit let the command start."""
+        return max(self.dispatcher.breakers.ready_at_ns(command, now_ns), self.dispatcher.rate.ready_at_ns(), now_ns)
+
+    def earliest_try_ns(self, command: CommandRecord, now_ns: int) -> int | None:
+        """The earliest time of the command's next attempt, or None if it waits for something other than time."""
+        queue = self.dispatcher.queue
+        if self.state is not ActivationState.ACTIVE or self.dispatcher.paused:
+            return None
+        at_ns = max(due_of(command), self._ready_at_ns(command, now_ns))
+        expired = 0 < command.deadline_ns <= at_ns
+        return None if expired or not queue.startable(command) or queue.behind(command) else at_ns
+
+    def queued_reason(self, command: CommandRecord, now_ns: int) -> str:
+        """Why a command of this active resource is not running, and when it is tried next."""
+        name, breakers = f"resource {self.name!r}", self.dispatcher.breakers
+        ready_ns = self._ready_at_ns(command, now_ns)
+        until = in_words(ready_ns - now_ns)
+        if ahead := self.dispatcher.queue.behind(command):
+            return f"it is behind {ahead} in lane {command.lane!r}"
+        if command.next_try_ns > ready_ns:
+            return f"its last attempt did not succeed; the next is in {in_words(command.next_try_ns - now_ns)}"
+        if breakers.is_held(command.effect, now_ns):
+            return f"{name} has asked for a pause, which ends in {until}"
+        if breakers.ready_at_ns(command, now_ns):
+            return f"every call of {command.effect!r} fails, so it gets one command at a time; the next in {until}"
+        if self._managed.definition.dispatch.interval_ns:
+            return f"it is queued behind the rate limit of {name}"
+        return f"it is queued, and starts as soon as {name} has a call free"
+
+    def _succeeded(self) -> None:
+        self.claim_failures = 0
+        self._on_success()
+
+    def claim(self) -> None:
+        if self.claiming or self.blocked or self._authority.revoked:
+            return
+        if self.retry is not None:
+            self.retry.cancel()
+            self.retry = None
+        self.claiming = True
+        self.enter(ActivationState.FENCING)
+        policy = self._managed.definition.activation
+        if policy.required and self.overdue is None:
+            overdue = self._context.node_loop.guarded(self._overdue)
+            self.overdue = self._context.loop.call_later(policy.timeout_ns / 1e9, overdue)
+        token, holder, resource = self._authority.token, self._authority.holder, self.resource
+        variables = self._variables() if self._before else {}
+
+        async def claim() -> Fence | None:
+            if self._before:
+                async with bounded(policy.timeout_ns / 1e9, "before_activation"):
+                    await self._before(variables, self._authority.valid)
+                self._before = None
+                _LOG.info("before_activation_succeeded", **self._log_fields)
+            async with bounded(ANSWER_TIMEOUT_S, f"resource {self.name!r} to the claim of {token}"):
+                await resource.open()
+                return checked_fence(self.name, await resource.claim(token, holder))
+
+        self._context.runtime.run(claim, self._claimed)
+
+    def _variables(self) -> dict[str, str]:
+        """The environment variables for the ``before_activation`` hook.
+
+        The previous leader is taken from the resource's last activation, because later leaders never used the resource.
+        """
+        node, last = self._context.node_id, self._context.machine.tokens.get(self.name)
+        previous = last.holder.partition("/")[0] if last else ""
+        return {
+            "FENCEPOST_RESOURCE": self.name,
+            "FENCEPOST_LEADER": node,
+            "FENCEPOST_PREVIOUS_LEADER": "" if previous == node else previous,
+        }
+
+    def _claimed(self, previous: Fence | None, error: BaseException | None) -> None:
+        self.claiming = False
+        if self._authority.revoked or self.blocked:
+            return
+        if error is not None:
+            if isinstance(error, StaleLeader):
+                # The resource's fence is higher than the token of a newly elected leader. Either terms went backwards
+                # through a restore without a new incarnation, or another cluster uses the resource.
+                _LOG.error("generation_regression", **self._log_fields, error=text_of(error))
+            self._trouble(error)
+            return
+        self.last_error = ""
+        self.enter(ActivationState.RECONCILING)
+        _LOG.info("fence_claimed", **self._log_fields, previous=str(previous.token) if previous is not None else "")
+        self._on_claimed()
+        entry = Activation(self.name, self._authority.token, self._authority.holder, self.resource.guarantee.value)
+        propose(self._context.node_loop, entry, applied=partial(self._on_activation_applied, self))
+
+    def _trouble(self, error: BaseException) -> None:
+        """Handle a resource that refused this node's token or could not be reached."""
+        if isinstance(error, StaleLeader):
+            self._context.stale_refusals[self.name] += 1
+            _LOG.warning("stale token refused", **self._log_fields, error=text_of(error))
+        if self._authority.revoked:
+            return
+        self.dispatcher.suspend()
+        self.last_error, self._reloaded = text_of(error), False
+        remedy = getattr(error, "next_step", "") or "check the resource and its settings"
+        self.dispatcher.health.note_error(self.last_error, remedy, self._context.node_loop.cluster_time_ns())
+        self._assess_at_ns = 0
+        if isinstance(error, WrongCluster) and error.next_step:
+            self.last_error += f"; {error.next_step}"
+        if isinstance(error, StaleLeader):
+            self._context.node_loop.step_down(f"resource {self.name} has seen a higher token")
+            return
+        if isinstance(error, DuplicateGeneration):
+            _LOG.critical("duplicate_generation", **self._log_fields, error=text_of(error))
+            self._context.node_loop.step_down(f"resource {self.name} has another holder of this token")
+            return
+        # The resource is unreachable or misconfigured, so it must be claimed again. Other resources are not affected.
+        self.enter(ActivationState.FENCING)
+        if self.claiming or self.retry is not None:
+            return  # Concurrent batches fail together, but the resource needs to be claimed again only once.
+        self.claim_failures += 1
+        delay = backoff(CLAIM_RETRY_MIN_S, CLAIM_RETRY_MAX_S, self.claim_failures - 1)
+        code = error.code if isinstance(error, FencepostError) else type(error).__name__
+        _LOG.warning("resource not active", resource=self.name, code=code, error=text_of(error), retry_s=delay)
+        self.retry = self._context.loop.call_later(delay, self._context.node_loop.guarded(self.claim))
+
+    def _overdue(self) -> None:
+        """A required resource has been unreachable for too long. Step down, since another node may reach it."""
+        if self._authority.revoked:
+            return
+        self.overdue = None
+        step_down = self._managed.step_downs < STEP_DOWNS_MAX
+        _LOG.error("required_resource_unreachable", resource=self.name, error=self.last_error, hands_on=step_down)
+        if step_down:
+            self._managed.step_downs += 1
+            self._context.node_loop.step_down(f"required resource {self.name} is not active: {self.last_error}")
+
+
+def _placed_after(pending: dict[int, CommandRecord], place: int) -> list[CommandRecord]:
+    return list(takewhile(lambda each: each.lane_position > place, reversed(pending.values())))[::-1]

@@ -1,0 +1,347 @@
+"""One term of leadership: waits for the log to be applied, activates every resource, and feeds their queues."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from ...raft.core.entry import Entry
+from ...raft.core.level import LevelTooLow
+from ..capabilities import capabilities
+from ..resource import Answered
+from ..state.codec import (
+    CANCEL,
+    DISPATCH,
+    INTERVENTIONS,
+    REDRIVE,
+    RESOLVE,
+    RETRY,
+    Dispatch,
+    DispatchRow,
+    Election,
+    Outcome,
+    OutcomeRow,
+)
+from ..state.command_state import CommandState
+from ..state.machine import SubmitResult
+from ..state.record import TERMINAL, CommandRecord
+from ..state.transitions import AttemptVerdict
+from .activation import ActivationState, StageClock
+from .authority import Authority
+from .calls.timeouts import ASK_TIMEOUT_S
+from .context import EffectsContext
+from .deadlines import Deadlines
+from .follow_ups import LEVEL_TOO_LOW, UPGRADE, FollowUps
+from .proposing import propose
+from .resource_session import ResourceSession
+from .scans import Scan, Scans
+from .unrecorded import UnrecordedAttempts
+
+_IN_DOUBT = CommandState.IN_DOUBT
+
+
+class Tenure:
+    """Created when this node is elected, and revoked for good when it is deposed."""
+
+    def __init__(self, context: EffectsContext, authority: Authority, stages: StageClock) -> None:
+        self.authority = authority
+        self.token = authority.token
+        self.recovered = False
+        """Whether this node has applied everything that earlier leaders committed."""
+        self._context = context
+        context.unanswered.clear()
+        self._stages = stages
+        self._term_start_index = context.node_loop.term_start_index()
+        self._draining = False
+        self._nothing_waited = False
+        """Whether no command was waiting when the resources became active.
+
+        The failover's first-effect stage is then timed from the arrival of the first command.
+        """
+        self._scans = Scans()
+        """The scans in progress. They advance only at the end of a turn, when :meth:`applied` has seen every entry."""
+        self._recorded: list[str] = []
+        self._deadlines = Deadlines(context.machine, self.token, context.node_loop)
+        self._follow_ups = FollowUps(context, self.token.incarnation)
+        self._unrecorded: UnrecordedAttempts | None = None
+        self._last_applied = 0
+        self._sessions = {name: self._new_session(name) for name in context.resources}
+
+    def _new_session(self, name: str) -> ResourceSession:
+        return ResourceSession(
+            name,
+            self._context,
+            self.authority,
+            on_claimed=self._claimed,
+            on_activation_applied=lambda session: self._scans.add(self._activate(session)),
+            on_success=self._executed,
+        )
+
+    def renew(self, name: str) -> None:
+        """Update the sessions after a reload added, replaced or removed a resource. Its old session must be idle."""
+        if not self._sessions:  # Time spent without any resource does not count towards the failover.
+            self._stages.begun("fence", self._context.clock.monotonic_ns())
+        if (previous := self._sessions.pop(name, None)) is not None:
+            previous.retire()
+        if name in self._context.resources:
+            session = self._sessions[name] = self._new_session(name)
+            if self.recovered:
+                session.take_over(previous)
+                self.record_definitions()
+                session.claim()
+
+    # -- applied entries ---------------------------------------------------------------------------
+
+    def entries_applied(self, last_applied: int) -> None:
+        """Note how far the log is applied. The leader can start acting once its own no-op has been applied."""
+        self._last_applied = last_applied
+        for session in self._sessions.values():
+            session.enter(ActivationState.RECOVERING)
+        if last_applied < self._term_start_index:
+            return
+        if self.token.incarnation > 1 and not self._context.node_loop.knows_time():
+            return  # Wait for cluster time, which is needed to tell which commands were due before the restore.
+        if self.token.incarnation > 1 and self._context.machine.follow_ups:
+            self._follow_ups.enqueue()
+            # The earlier incarnation may have executed the waiting follow-ups too. They can be marked as possibly
+            # applied only once they have a log index, so wait for that.
+            return
+        self.record_definitions()
+        self._unrecorded = UnrecordedAttempts(self._context, self.token, self._deadlines.watch)
+        if self.token.incarnation == 1:
+            # The cluster was never restored, so no commands need to be marked as possibly applied first.
+            self._begin_acting()
+        else:
+            self._context.late.propose(self._context.node_loop)
+        self._scans.add(self._scan_inherited(self._unrecorded))
+
+    def _scan_inherited(self, unrecorded: UnrecordedAttempts) -> Scan:
+        yield from unrecorded.scan()
+        if not self.recovered:
+            self.record_definitions()  # A reload may have finished during the scan.
+            self._begin_acting()
+
+    def _begin_acting(self) -> None:
+        self.recovered = True
+        self._stages.reached("catch-up", self._context.clock.monotonic_ns())
+        # Propose the successes that this node could not record in an earlier term before any activation entry. The
+        # activation would otherwise put their commands in doubt or repeat them.
+        self._context.late.propose(self._context.node_loop)
+        for session in self._sessions.values():
+            session.claim()
+
+    def _activate(self, session: ResourceSession) -> Scan:
+        """Fill the resource's queue and activate the resource. Starts when its activation entry is applied."""
+        if session.filling:
+            return  # Another scan is filling this session's queue, and will activate the session.
+        if not session.filled:  # After an outage, the queue is already filled.
+            yield from session.fill()
+        if session is not self._sessions.get(session.name):
+            return  # A reload has replaced the session meanwhile.
+        if session.activate(self._draining) and all(each.filled for each in self._sessions.values()):
+            self._reconciled()
+
+    def record_definitions(self) -> None:
+        """Put this node's ``on_end`` definitions into the log.
+
+        If the feature level is too low for that, block the resources that use ``on_end`` until the level is raised.
+        """
+        self._follow_ups.record_definitions()
+        for name, session in self._sessions.items():
+            if name in self._follow_ups.blocked and not session.blocked:
+                session.block(LEVEL_TOO_LOW, UPGRADE)
+            elif session.blocked and name not in self._follow_ups.blocked:
+                session.unblock()
+
+    def applied(self, entries: list[Entry], results: list[Any]) -> None:
+        if self._unrecorded is None:
+            self.entries_applied(entries[-1].index)
+            # The leader is still catching up. It scans all commands afterwards, including those of these entries.
+            return
+        if not any(results):
+            return
+        for entry, result in zip(entries, results, strict=True):
+            if type(result) is SubmitResult and not result.replayed and not result.reused:
+                command = result.record
+                if command.deadline_ns:
+                    self._deadlines.watch((command,))
+                session = self._sessions.get(command.resource)
+                if session is not None and session.filled:
+                    if self._nothing_waited:
+                        self._nothing_waited = False
+                        self._stages.begun("first-effect", self._context.clock.monotonic_ns())
+                    session.dispatcher.queue.offer(command)
+            elif type(result) is list and result and entry.data[1] != DISPATCH:
+                self._changed(entry.data[1], result)
+
+    def _changed(self, kind: int, commands: list[CommandRecord]) -> None:
+        """Update the queue after an entry changed these commands, which all belong to one resource.
+
+        Entries that the dispatcher proposed are handled by the dispatcher itself.
+        """
+        if kind == RESOLVE:
+            # Watch the deadlines again: a deadline that passed while its command was in doubt is no longer watched.
+            self._deadlines.watch(commands)
+        session = self._sessions.get(commands[0].resource)
+        if session is None:
+            return
+        has_queue = session.filled or session.filling
+        affects_queue = kind in INTERVENTIONS or any(
+            each.dispatcher.queue.has_blocked_lanes for each in self._sessions.values()
+        )
+        for command in commands if affects_queue else [each for each in commands if each.state is _IN_DOUBT]:
+            if has_queue and kind == REDRIVE:
+                session.dispatcher.queue.redriven(command, offer=session.filled)
+            elif kind == RETRY:
+                session.retry_now(command)
+            elif has_queue and affects_queue and (command.state in TERMINAL or kind in (RESOLVE, CANCEL)):
+                session.dispatcher.changed(command)  # Any other change leaves the command at its place in the queue.
+            if command.state is _IN_DOUBT:
+                session.resolver.consider((command,))
+
+    # -- operator requests ------------------------------------------------------------------------
+
+    def check_may_end(self, command: CommandRecord) -> None:
+        """Raises :class:`LevelTooLow` if the command needs a follow-up when it ends, but the feature level has none."""
+        if command.resource in self._follow_ups.blocked:
+            raise LevelTooLow(
+                f"resource {command.resource!r} has an effect with on_end, which needs feature level 3",
+                next_step=UPGRADE,
+            )
+
+    def hold(self, command: CommandRecord) -> None:
+        """Prepare a cancellation. See :meth:`Dispatcher.hold`."""
+        if self._unrecorded is not None:
+            self._unrecorded.before_cancel(command)
+        session = self._sessions.get(command.resource)
+        if session is not None:
+            session.dispatcher.hold(command)
+
+    def retry_now(self, command: CommandRecord) -> bool:
+        """Make a due command the next probe of its effect. Returns whether the effect's breaker was holding it."""
+        session = self._sessions.get(command.resource)
+        now_ns = self._context.node_loop.cluster_time_ns()
+        if session is None or not session.dispatcher.breakers.ready_at_ns(command, now_ns):
+            return False
+        session.retry_now(command)
+        self._context.node_loop.wake()
+        return True
+
+    def withdraw(self, command: CommandRecord, then: Callable[[], None]) -> None:
+        """Stop retrying a command and put it in doubt. If an attempt is running, wait for that attempt to end first.
+
+        ``then`` is called afterwards. By the time an entry that ``then`` proposes is applied, the command is in doubt.
+        """
+
+        def put_in_doubt() -> None:
+            # An outcome needs a dispatched command, so record an attempt that is never executed.
+            name, attempt = command.resource, DispatchRow(command.index, command.attempt + 1)
+            row = OutcomeRow(*attempt, AttemptVerdict.IN_DOUBT, b"", "not executed: withdrawn by an operator", 0)
+            propose(self._context.node_loop, Dispatch(name, self.token, [attempt]), Outcome(name, self.token, [row]))
+            then()
+
+        if session := self._sessions.get(command.resource):
+            session.dispatcher.between_attempts(command, put_in_doubt)
+        else:
+            put_in_doubt()
+
+    def ask(self, command: CommandRecord, heard: Callable[[Answered | None], None]) -> None:
+        """Ask the resource whether the command was applied. ``heard`` receives None if there is no quick answer."""
+        session = self._sessions.get(command.resource)
+        if session is not None and session.resolver.can_ask:
+            session.resolver.ask(command, heard, ASK_TIMEOUT_S)
+        else:
+            heard(None)
+
+    def session(self, name: str) -> ResourceSession | None:
+        return self._sessions.get(name)
+
+    def has(self, name: str) -> bool:
+        return name in self._sessions
+
+    def dedupes_by_place(self, name: str) -> bool:
+        """Whether the resource recognises a repeated command only by its lane position."""
+        return name in self._sessions and capabilities(self._sessions[name].resource).dedupes_by_position
+
+    def claim_again(self, name: str) -> None:
+        """Claim a resource's fence again, for example after it was restored from a backup."""
+        self._sessions[name].dispatcher.suspend()
+        self._sessions[name].claim()
+
+    # -- dispatch ----------------------------------------------------------------------------------
+
+    def pump(self) -> int:
+        """Start whatever is ready. Returns the cluster time at which more is due, or 0."""
+        if self._unrecorded is not None:
+            self._unrecorded.pump()
+        elif self._last_applied >= self._term_start_index:
+            # Catching up may have been waiting for cluster time to become known, so try again.
+            self.entries_applied(self._last_applied)
+        scanning = self._scans.advance()
+        if self.recovered:
+            if not self._follow_ups.is_current:
+                self.record_definitions()
+            self._follow_ups.enqueue()
+        if self.recovered and self._sessions:  # A node without resources does not propose a retention.
+            self._deadlines.settle(self._context.retention)
+        now_ns = self._context.node_loop.cluster_time_ns()
+        earliest = self._deadlines.pump(now_ns, self._follow_ups.blocked) if self.recovered else 0
+        for session in self._sessions.values():
+            wake_ns = session.pump(now_ns)
+            if wake_ns and (not earliest or wake_ns < earliest):
+                earliest = wake_ns
+        for session in self._sessions.values():
+            session.pruner.pump()
+        return now_ns if scanning else earliest
+
+    def _claimed(self) -> None:
+        if all(each.state in (ActivationState.RECONCILING, ActivationState.ACTIVE) for each in self._sessions.values()):
+            self._stages.reached("fence", self._context.clock.monotonic_ns())
+
+    def _reconciled(self) -> None:
+        if not self._stages.has("reconcile"):
+            self._stages.reached("reconcile", self._context.clock.monotonic_ns())
+            self._nothing_waited = not any(self._context.machine.pending.get(each) for each in self._sessions)
+        self._record_election()
+
+    def _executed(self) -> None:
+        if not self._stages.has("first-effect"):
+            self._stages.reached("first-effect", self._context.clock.monotonic_ns())
+            self._record_election()
+
+    def _record_election(self) -> None:
+        """Record how long this failover's stages have taken so far."""
+        stages = self._stages.seconds()
+        names = [stage.stage for stage in stages]
+        if names == self._recorded or "reconcile" not in names:
+            return
+        self._recorded = names
+        entry = Election(self._context.node_id, self.authority.token, stages)
+        propose(self._context.node_loop, entry)
+
+    # -- drain and revocation ----------------------------------------------------------------------
+
+    def drain(self) -> None:
+        self._draining = True
+        for session in self._sessions.values():
+            session.dispatcher.suspend()
+            if session.state is ActivationState.ACTIVE:
+                session.enter(ActivationState.DRAINING)
+
+    def resume(self) -> None:
+        """Undo :meth:`drain`."""
+        self._draining = False
+        for session in self._sessions.values():
+            if session.state is ActivationState.DRAINING:
+                session.enter(ActivationState.ACTIVE)
+                session.dispatcher.resume()
+
+    @property
+    def idle(self) -> bool:
+        """Whether no effect is running and every outcome is applied."""
+        return all(session.dispatcher.idle for session in self._sessions.values())
+
+    def revoke(self) -> None:
+        self.authority.revoke()
+        for session in self._sessions.values():
+            session.revoke()

@@ -1,0 +1,137 @@
+"""Records that commands may have been executed without a trace in the log (see ``outbox.state.uncertainty``).
+
+A leader proposes these entries before any claim, expiry or cancellation of its term, so they are applied first.
+
+Below feature level 3 there is no entry type for this. The leader then records an attempt that it does not execute, with
+an unknown outcome. Three kinds of command cannot be dispatched, and so are marked only after the level is raised:
+
+- Commands past their deadline. Until then they are neither expired nor cancelled.
+- Dead letters.
+- Commands that are due only according to a clock that is ahead of cluster time, unless they are dispatched first.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from itertools import chain, groupby
+from operator import attrgetter
+
+from ...base.logs import get_logger
+from ...base.token import FencingToken
+from ...raft.core.level import LevelTooLow
+from ..resource import Guarantee
+from ..state.codec import Dispatch, DispatchRow, OutboxEntry, Outcome, OutcomeRow, Uncertain
+from ..state.command_state import CommandState
+from ..state.earlier_levels import was_fenced
+from ..state.record import CommandRecord
+from ..state.transitions import AttemptVerdict
+from ..state.uncertainty import UNRECORDED, Doubt, incarnation_start, may_have_been_applied
+from .context import EffectsContext
+from .proposing import propose
+from .scans import Scan, in_slices
+
+_LOG = get_logger("fencepost.effects")
+_UPGRADE = "fencepost cluster upgrade"
+_DEAD = CommandState.DEAD
+_resource = attrgetter("resource")
+
+MARKED_AT_ONCE = 256
+"""The most commands that one entry marks as possibly applied."""
+
+
+class UnrecordedAttempts:
+    """Marks the commands that an earlier incarnation may have executed. Created once a leader has caught up.
+
+    ``released`` is called with the commands whose deadlines may now be enforced.
+    """
+
+    def __init__(
+        self, context: EffectsContext, token: FencingToken, released: Callable[[list[CommandRecord]], None]
+    ) -> None:
+        self._context = context
+        self._token = token
+        self._released = released
+        self._held: dict[int, CommandRecord] = {}
+        """The commands that can be marked as possibly applied only once the cluster has feature level 3, by index."""
+        loop = context.node_loop
+        self._start = incarnation_start(context.machine, *token, loop.cluster_time_ns() + loop.time_uncertainty_ns())
+
+    def scan(self) -> Scan:
+        """Mark the commands that an earlier incarnation may have executed. Pass others with a deadline
+        to ``released``.
+        """
+        machine, start = self._context.machine, self._start
+        marked: Counter[str] = Counter()
+        for part in in_slices(chain(*map(dict.values, machine.pending.values()))):
+            self._released([each for each in part if each.deadline_ns and not start.inherited(each)])
+            for resource, group in groupby(filter(start.inherited, part) if start.term else (), _resource):
+                self._mark(inherited := list(group))
+                marked[resource] += len(inherited)
+            yield len(part)
+        for resource, commands in marked.items():
+            _LOG.warning("commands_uncertain_after_restore", resource=resource, commands=commands)
+        for part in in_slices(chain(*map(dict.values, machine.dead.values())) if start.term else ()):
+            self._held |= {each.index: each for each in part if each.state is _DEAD and start.inherited(each)}
+            self.pump()
+            yield len(part)
+
+    def pump(self) -> None:
+        if self._held and self._context.machine.level >= 3:
+            held, self._held = self._held, {}
+            for resource in dict.fromkeys(each.resource for each in held.values()):
+                self._mark(
+                    [each for each in held.values() if each.resource == resource and self._start.inherited(each)]
+                )
+
+    def before_cancel(self, command: CommandRecord) -> None:
+        """Make sure that a command that may have been executed is not reported as definitely cancelled.
+
+        This is needed only below feature level 3. It marks the command as possibly applied, or raises
+        :class:`LevelTooLow`.
+        """
+        machine, token = self._context.machine, self._token
+        if machine.level >= 3:
+            return
+        if self._start.inherited(command) and command.deadline_ns:
+            raise LevelTooLow(
+                f"command {command.operation_id!r} may have been executed before the restore, "
+                "and recording that needs feature level 3; nothing was changed",
+                next_step=_UPGRADE,
+            )
+        # The state machine would overlook an earlier leader's attempt if it has forgotten that leader's activation.
+        doubt = may_have_been_applied(machine, command, token.term)
+        if doubt is Doubt.EARLIER_LEADER and not was_fenced(machine, command):
+            self._mark([command])
+
+    def _mark(self, commands: list[CommandRecord]) -> None:
+        """Propose entries that mark these commands as possibly applied. The commands must all belong to
+        one resource.
+        """
+        for first in range(0, len(commands), MARKED_AT_ONCE):
+            part = commands[first : first + MARKED_AT_ONCE]
+            propose(self._context.node_loop, *self._entries(part), applied=partial(self._marked, part))
+
+    def _entries(self, commands: list[CommandRecord]) -> list[OutboxEntry]:
+        name, token = commands[0].resource, self._token
+        active, managed = self._context.machine.tokens.get(name), self._context.resources.get(name)
+        # It is safe if the guarantee found here is unknown or outdated, because the dispatcher itself never repeats a
+        # command at a naked resource.
+        guarantee = active.guarantee if active else managed.resource.guarantee if managed else None
+        naked = guarantee == Guarantee.NAKED
+        if self._context.machine.level >= 3:
+            return [Uncertain(name, token, [each.index for each in commands], naked)]
+        verdict = AttemptVerdict.IN_DOUBT if naked else AttemptVerdict.NO_RESPONSE
+        attempts = [DispatchRow(each.index, each.attempt + 1) for each in commands]
+        outcomes = [OutcomeRow(*attempt, verdict, b"", UNRECORDED, 0) for attempt in attempts]
+        return [Dispatch(name, token, attempts), Outcome(name, token, outcomes)]
+
+    def _marked(self, commands: list[CommandRecord]) -> None:
+        held = {each.index: each for each in commands if self._start.inherited(each)}
+        self._released([each for each in commands if each.index not in held])
+        if held:
+            self._held |= held
+            _LOG.error(
+                "commands_wait_for_upgrade", resource=commands[0].resource, commands=len(held), next_step=_UPGRADE
+            )

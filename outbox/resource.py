@@ -1,0 +1,317 @@
+"""The protocols that resources implement, and the attempts, outcomes and fences that pass through them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from enum import IntEnum, StrEnum
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeGuard, runtime_checkable
+
+from ..base.metadata import NO_METADATA, CarriesMetadata
+from ..base.token import FencingToken
+
+
+class Guarantee(StrEnum):
+    """What a resource can enforce (docs/guarantees.md)."""
+
+    FENCED = "fenced"
+    """Checks the token and operation id atomically with the effect. See also ``refusal_is_definite``."""
+    KEYED = "keyed"
+    """Deduplicates by operation id within a time window, but does not check the token."""
+    NAKED = "naked"
+    """Checks neither the token nor the operation id."""
+
+
+class Attempt(NamedTuple):
+    """One attempt to execute a command. The token is passed with the batch."""
+
+    operation_id: str
+    index: int  # type: ignore[assignment]  # shadows tuple.index, which is unused
+    """The command's log index, which orders it within its lane."""
+    entry_term: int
+    """The term of the command's log entry. Do not use it as a fencing token."""
+    effect: str
+    lane: str
+    payload: bytes
+    digest: bytes
+    number: int
+    """The attempt number, starting at 1."""
+    age_ns: int = 0
+    """The cluster time elapsed since the first attempt, or since the first attempt after a redrive.
+
+    It is 0 if no earlier attempt can have been applied.
+    """
+
+    @property
+    def metadata(self) -> Mapping[str, str]:
+        """The command's metadata. It is not an item of the tuple."""
+        return NO_METADATA
+
+
+class AttemptWithMetadata(CarriesMetadata, Attempt):
+    @classmethod
+    def of(cls, fields: Iterable[Any], metadata: Mapping[str, str]) -> Attempt:
+        attempt = tuple.__new__(cls, fields)
+        attempt.metadata = dict(metadata)  # A copy, because a resource must not be able to change replicated state.
+        return attempt
+
+
+class AttemptStatus(IntEnum):
+    """How one attempt ended at its resource."""
+
+    SUCCEEDED = 0
+    FAILED = 1
+    """Definitely not applied, and it never will be: do not retry."""
+    RETRY = 2
+    """Definitely not applied this time; may be retried."""
+    NOT_ATTEMPTED = 3
+    """Not applied, for a reason unrelated to the command. Does not count as an attempt."""
+    UNKNOWN = 4
+    """May have been applied."""
+    DOUBT = 5
+    """May have been applied. It is not retried, because a retry would not reveal the outcome or could apply it
+    twice."""
+
+
+class AttemptOutcome(NamedTuple):
+    """The result of one attempt, as ``Resource.execute`` returns it."""
+
+    status: AttemptStatus
+    result: bytes
+    """The command's original result as JSON; empty unless SUCCEEDED."""
+    error: str
+    """A readable error message; empty when SUCCEEDED."""
+    replayed: bool
+    """Whether the resource returned the stored outcome of an earlier attempt.
+
+    If that outcome is FAILED, no attempt was applied.
+    """
+    pause_ns: int = 0
+    """The delay that the target requested before a retry (Retry-After), or 0."""
+
+    @property
+    def final(self) -> bool:
+        """Whether this is a rejection that covers the earlier attempts too. It is not an item of the tuple."""
+        return False
+
+
+class FinalRejection(AttemptOutcome):
+    __slots__ = ()
+
+    @property
+    def final(self) -> bool:
+        return True
+
+
+class Found(StrEnum):
+    """Whether a command was applied, according to its resource."""
+
+    APPLIED = "applied"
+    NOT_APPLIED = "not-applied"
+    UNKNOWN = "unknown"
+
+
+class Answered(NamedTuple):
+    """What a resource's ``query`` found out about a command."""
+
+    found: Found
+    result: bytes = b""
+    """The original result, if applied and known."""
+
+
+QueryResult = Answered
+QueryStatus = Found
+
+
+class Fence(NamedTuple):
+    """The highest token that a resource has accepted, and its holder."""
+
+    token: FencingToken
+    holder: str
+
+
+class StoredFence(NamedTuple):
+    """A fence with the resource and cluster that it belongs to."""
+
+    resource: str
+    cluster: str
+    token: FencingToken
+    holder: str
+
+
+class Resource(Protocol):
+    """An external system that effects are applied to, with its own fence (docs/guarantees.md).
+
+    Methods run on the effects loop, not the node's. ``claim`` and ``execute`` raise :class:`StaleLeader`,
+    :class:`DuplicateGeneration` or :class:`WrongCluster` if the fence refuses them, and :class:`ResourceUnavailable`
+    for an outage. Other exceptions count against the command that causes them.
+
+    Six members are optional. ``missing_effects``: the effects that the target cannot execute yet, for the status.
+    ``remedy(error)``: what an operator can do about an outcome's error, or "".
+    ``retry_horizon_ns``: how long to retry if no attempt limit is set. ``async revoke(token)``: cancels the work of a
+    deposed leader. ``no_modes``: two strings, why it is not a :class:`ModalResource` and what to do instead.
+    ``take_over(previous)``: after a reload, keeps state of the adapter of the same class that this one replaces, which
+    has no call running and is closed next.
+
+    Two flags are optional too, and false by default. ``dedupes_by_position`` (or ``dedupes_by_place``): it drops old
+    records and then recognises old commands only by log position. A redriven command gets a new position, so its
+    earlier outcome must be known first. ``refusal_is_definite`` (or ``refusal_tells``): it deduplicates before
+    refusing, so that a refusal proves that no earlier attempt was applied.
+    """
+
+    name: str
+    effects: frozenset[str]
+    batch_limit: int
+    """Maximum attempts per ``execute`` call."""
+    concurrency: int
+    """Maximum concurrent ``execute`` calls."""
+
+    @property
+    def guarantee(self) -> Guarantee:
+        """The current guarantee. ``open`` and ``claim`` may change it.
+
+        If they weaken it, they can give the reason in the optional attribute ``guarantee_reason``.
+        """
+
+    @property
+    def kind(self) -> str:
+        """The value of ``kind`` in the configuration file."""
+
+    async def open(self) -> None:
+        """Connect and prepare the target. Called before each claim, so it must be harmless to repeat."""
+
+    async def claim(self, token: FencingToken, holder: str) -> Fence | None:
+        """Durably raise the fence to ``token``, and return the previous fence, if any."""
+
+    async def execute(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
+        """Execute in order and return one outcome per attempt. If an attempt does not succeed, the later attempts of
+        its lane are NOT_ATTEMPTED."""
+
+    async def fence(self) -> Fence | None:
+        """The highest fence that the target has stored, or None if it has none."""
+
+    async def close(self) -> None:
+        """Release connections and threads. Called when the node stops, even if ``open`` never was."""
+
+    # Subclasses inherit the two members below at run time. They are hidden from type checkers, which would otherwise
+    # require every resource to define them.
+    if not TYPE_CHECKING:
+        dedupes_by_place = property(lambda self: False, doc="The older name of ``dedupes_by_position``.")
+        refusal_tells = property(lambda self: False, doc="The older name of ``refusal_is_definite``.")
+
+
+@runtime_checkable
+class QueryableResource(Resource, Protocol):
+    """A resource that can report whether a command was applied."""
+
+    @property
+    def absence_is_final(self) -> bool:
+        """Whether an answer of NOT_APPLIED after a claim is final for all attempts with lower tokens.
+
+        If not, such an attempt may still reach the target later. The command must then be neither repeated nor
+        abandoned because of that answer.
+        """
+
+    async def query(self, attempt: Attempt) -> Answered:
+        """Whether any attempt up to ``attempt`` was applied; UNKNOWN if that cannot be determined. Read-only.
+
+        Raises :class:`FenceError` if this process has lost the fence, or :class:`ResourceUnavailable`.
+        """
+
+
+@runtime_checkable
+class PrunableResource(Resource, Protocol):
+    """A resource that can delete its records of commands that the cluster has forgotten."""
+
+    async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
+        """Delete the records of this incarnation's commands below index ``below``, which the cluster has
+        forgotten. Examines at most ``limit`` and returns whether there may be more. Atomic, fenced and safe to
+        repeat.
+
+        Raises what ``execute`` raises.
+        """
+
+
+def is_queryable(resource: Resource) -> TypeGuard[QueryableResource]:
+    """Whether the resource supports ``query``.
+
+    Unlike ``isinstance``, this check does not require the optional members of :class:`Resource`.
+    """
+    return hasattr(resource, "query") and hasattr(resource, "absence_is_final")
+
+
+def is_prunable(resource: Resource) -> TypeGuard[PrunableResource]:
+    return hasattr(resource, "forget")
+
+
+@runtime_checkable
+class ReleasableResource(Protocol):
+    """A resource whose stored fence and command records (its ledger) can pass to another cluster.
+
+    Its methods are called on the effects loop after ``open``, and need no claim.
+    """
+
+    async def foreign_fence(self) -> StoredFence | None:
+        """The stored fence if another cluster owns the ledger, otherwise None. Writes nothing."""
+
+    async def release(self, token: FencingToken, holder: str, owner: str) -> bool:
+        """Take the ledger from cluster ``owner``, and return whether there was one to take.
+
+        One atomic, durable step: delete the command records, lane positions, claims and refusals, then store the
+        fence as this cluster's first claim would. The protected data and the fence mode are kept. The ledger is
+        never without an owner, or a surviving node of the old cluster could claim it and repeat its commands.
+        """
+
+
+class FenceMode(StrEnum):
+    """How a resource treats other programs' writes, which carry no token. Tokens are checked in every mode."""
+
+    OFF = "off"
+    """Writes without a token are not tracked."""
+    OBSERVE = "observe"
+    """Writes without a token are applied and counted."""
+    ENFORCE = "enforce"
+    """Writes without a token are refused."""
+
+    @property
+    def rank(self) -> int:
+        return list(FenceMode).index(self)
+
+
+class ModeReport(NamedTuple):
+    """A resource's mode and counters. Times are nanoseconds since the Unix epoch, 0 for never."""
+
+    mode: FenceMode
+    since_ns: int
+    """When this mode was set."""
+    observed_ns: int
+    """When observation began."""
+    unfenced: int
+    """How many writes were applied without a token. The unit is rows, statements or requests, depending on the kind."""
+    would_reject: int
+    """Applied writes that ``enforce`` would have refused."""
+    last_unfenced_ns: int
+    guarded: list[str]
+    """The tables, or their equivalent, in which writes without a token are detected."""
+    unguarded: list[str]
+    """The tables that effects write to, but in which writes without a token cannot be detected."""
+
+
+OFF = ModeReport(FenceMode.OFF, 0, 0, 0, 0, 0, [], [])
+
+
+@runtime_checkable
+class ModalResource(Protocol):
+    """A resource that can detect writes without a token. Called on the effects loop."""
+
+    @property
+    def mode_seen(self) -> ModeReport | None:
+        """The latest report, or None if modes are unsupported. Readable from any thread."""
+
+    async def mode(self) -> ModeReport: ...
+
+    async def set_mode(self, token: FencingToken, holder: str, mode: FenceMode, quiet_ns: int) -> ModeReport:
+        """Advance to the next mode.
+
+        Raises the same errors as ``execute``. It also raises :class:`ModeRefused` for going back, for skipping a mode,
+        and for enforcing less than ``quiet_ns`` after a write without a token.
+        """

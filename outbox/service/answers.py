@@ -1,0 +1,328 @@
+"""Answers clients once their entries are applied or their commands end.
+
+A turn's answers leave in one frame per connection.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from typing import Any
+from weakref import WeakSet
+
+from msgspec.structs import replace
+
+from ...base.errors import FencepostError, OperationIdExpired
+from ...raft.core.entry import Entry, Snapshot, new_tuple
+from ...raft.core.events import Role, RoleChange
+from ...raft.node.calls import request_failure
+from ...raft.node.loop import RaftLoop
+from ...raft.node.observers import LoopObserver
+from ...raft.node.waiters.proposals import ProposalSink
+from ..requests import COMMIT_NOTICE, DONE_WITH_NOTICE, Answer, AnswerStatus, Connection, Wait
+from ..state.changes import Changes
+from ..state.command_state import CommandState
+from ..state.listing import records_at
+from ..state.machine import Expired, OutboxMachine, SubmitResult
+from ..state.record import AT_REST, TERMINAL, CommandRecord
+from ..state.revival import may_be_revived
+from ..state.uncertainty import Doubt, incarnation_start, may_have_been_applied
+from .admission import Admission
+
+_DONE = int(AnswerStatus.DONE)
+_UNTIL_ACCEPTED, _UNTIL_DONE = int(Wait.ACCEPTED), int(Wait.DONE)
+_IN_DOUBT, _DEAD, _LEADER = CommandState.IN_DOUBT, CommandState.DEAD, Role.LEADER
+_UNSUCCESSFUL = TERMINAL - {CommandState.SUCCEEDED}
+_STATE_NAMES = {state: state.value for state in CommandState}
+_LAGGING = "but this node is not up to date"
+_REDRIVEN_BEFORE_RESTORE = "it is a dead letter, but may have been redriven before the cluster was restored"
+_UNCOMMITTED = "leadership was lost before it committed"
+
+
+Key = tuple[Connection, int, int]
+"""A request's connection, id and :class:`Wait`."""
+_WAIT = 2
+_DoneWaiter = tuple[Connection, int, bool]
+"""A request's connection and id, and whether it repeated a known command."""
+
+
+class ClientAnswers(LoopObserver):
+    """Turns applied entries into answers, and keeps the requests that wait for a command to end."""
+
+    def __init__(
+        self,
+        loop: RaftLoop,
+        machine: OutboxMachine,
+        incarnation: int,
+        leader_address: Callable[[str], str],
+        admission: Admission,
+    ) -> None:
+        """``leader_address(node_id)`` returns a node's client address, or "" if it is unknown."""
+        self._loop = loop
+        self._machine = machine
+        self._incarnation = incarnation
+        self._leader_address = leader_address
+        self.admission = admission
+        self._submissions = _SubmissionSink(self)
+        self._proposals = _ClientSink(self)
+        self._answers: defaultdict[Connection, list[Answer]] = defaultdict(list)
+        self._done_waiters: dict[int, list[_DoneWaiter]] = {}
+        loop.outcomes_awaited = lambda: bool(self._done_waiters)
+        self._done_expire_at = 0
+        self.replayed = 0
+        """Repeated submissions of a known command."""
+        self.reused = 0
+        """Submissions refused because their id belongs to another command."""
+        self._closed: set[Connection] = set()
+        """Connections closed in this turn, whose waiters are still to be removed."""
+        self._gone: WeakSet[Connection] = WeakSet()
+        """All closed connections. Their submissions may still commit, and must then leave no waiter."""
+
+    def closed(self, connection: Connection) -> None:
+        self._answers.pop(connection, None)
+        self._gone.add(connection)
+        if self._done_waiters:
+            self._closed.add(connection)
+            self._turn_or_flush()
+
+    # -- LoopObserver -----------------------------------------------------------------------------
+
+    def role_changed(self, change: RoleChange) -> None:
+        if change.role is Role.LEADER:
+            self._done_expire_at = 0
+        elif self._done_waiters and not self._done_expire_at:
+            self._done_expire_at = self._loop.now() + 2 * self._loop.raft.options.election_timeout
+
+    def commands_changed(self, changes: Changes) -> None:
+        if self._done_waiters:
+            self._answer_waiters(changes.settled)
+
+    def restored(self, snapshot: Snapshot) -> None:
+        """Check every command that a client waits for, because it may have finished in the entries the snapshot
+        covers."""
+        awaited = records_at(self._machine, sorted(self._done_waiters))
+        self._answer_waiters([each for each in awaited if each.state in AT_REST])
+
+    def before_turn_ends(self, now: int) -> None:
+        if self._machine.archive.failure is not None and not self._loop.stopped:
+            raise self._machine.archive.failure
+        if self._closed:
+            self._forget_closed()
+        if self._done_expire_at and now >= self._done_expire_at:
+            self._end_done_waiters("leadership was lost; it is committed, its outcome is not known here")
+        answers = self._answers
+        if answers:
+            self._answers = defaultdict(list)
+            for connection, batch in answers.items():
+                connection.answer(batch)
+
+    def stopped(self) -> None:
+        self._end_done_waiters("the node is stopping; it is committed, its outcome is not known here")
+        self.before_turn_ends(0)
+
+    def _turn_or_flush(self) -> None:
+        """Make sure that queued answers are sent: schedule a turn, or send them now if the node has stopped."""
+        if self._loop.stopped:
+            self.stopped()
+        else:
+            self._loop.wake()
+
+    def _forget_closed(self) -> None:
+        """Drop the waiters of closed connections, since a command may stay unfinished long after its client has
+        gone."""
+        closed, self._closed = self._closed, set()
+        for index, waiters in list(self._done_waiters.items()):
+            if any(waiter[0] in closed for waiter in waiters):
+                left = [waiter for waiter in waiters if waiter[0] not in closed]
+                if left:
+                    self._done_waiters[index] = left
+                else:
+                    del self._done_waiters[index]
+
+    # -- answers ----------------------------------------------------------------------------------
+
+    def queue(self, connection: Connection, answer: Answer) -> None:
+        self._answers[connection].append(answer)
+
+    def answer_all(self, keys: Sequence[Key], status: AnswerStatus, code: str, detail: str) -> None:
+        term = self._loop.raft.current_term
+        for connection, request_id, _ in keys:
+            self.queue(connection, Answer(request_id, int(status), 0, term, False, "", b"", code, detail))
+        self._loop.wake()
+
+    def refused(self, keys: Sequence[Key], code: str, leader: str) -> None:
+        if code == "TOO_LARGE":
+            limit = self._loop.raft.options.entry_bytes_max
+            self.answer_all(keys, AnswerStatus.REFUSED, code, f"an entry holds at most {limit} bytes")
+            return
+        detail = self._leader_address(leader) if code == "NOT_LEADER" and leader else ""
+        self.answer_all(keys, AnswerStatus.RETRY, code, detail)
+
+    def _refuse(self, connection: Connection, request_id: int, error: FencepostError) -> None:
+        status = int(AnswerStatus.REFUSED)
+        self.queue(connection, Answer(request_id, status, 0, 0, False, "", b"", error.code, error.message))
+        self._loop.wake()
+
+    def _failed(self, key: Key, error: Exception, *, committed: bool) -> None:
+        connection, request_id, _ = key
+        failure = request_failure("submit", error)
+        if committed:
+            self.answer_all([key], AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", failure.message)
+        else:
+            self._refuse(connection, request_id, failure)
+
+    def _answer_submission(self, key: Key, result: SubmitResult | Expired) -> None:
+        connection, request_id, wait = key
+        if isinstance(result, Expired):
+            self._refuse(connection, request_id, expired_error(result.operation_id))
+            return
+        command, replayed, reused = result
+        self.replayed += replayed
+        self.reused += reused
+        if command.state is _DEAD and self._doubt_about(command) is Doubt.RESTORE:
+            # This dead letter may have been redriven in history that a restore lost. Clients take "dead" to mean "not
+            # applied", so report the command as in doubt.
+            command = replace(command, state=_IN_DOUBT, error=_REDRIVEN_BEFORE_RESTORE)
+        if reused:
+            status = int(AnswerStatus.REFUSED)
+            detail = f"operation id {command.operation_id!r} belongs to another command, at index {command.index}"
+            self.queue(connection, _answer_about(request_id, command, False, status, "OPERATION_ID_REUSED", detail))
+        elif wait < _UNTIL_DONE or command.state in TERMINAL:
+            self._answers[connection].append(_done_answer(request_id, command, replayed))
+        elif command.state is _IN_DOUBT:
+            self.queue(connection, _unknown_answer(request_id, command, replayed, _doubt(command)))
+        elif self._loop.raft.role is not _LEADER:
+            # A follower may be partitioned and never learn the outcome.
+            self.queue(connection, _unknown_answer(request_id, command, replayed, "but this node is not the leader"))
+        elif connection not in self._gone:
+            self._done_waiters.setdefault(command.index, []).append((connection, request_id, replayed))
+            if wait == DONE_WITH_NOTICE:
+                self.queue(connection, _answer_about(request_id, command, replayed, COMMIT_NOTICE, "", ""))
+
+    def _doubt_about(self, command: CommandRecord) -> Doubt:
+        term = self._loop.raft.current_term
+        start = incarnation_start(self._machine, self._incarnation, term, self._loop.cluster_time_ns())
+        return may_have_been_applied(self._machine, command, term, start)
+
+    def _answer_waiters(self, settled: list[CommandRecord]) -> None:
+        """Answer the clients that wait for these commands, which finished or went in doubt."""
+        waiters_of, answers = self._done_waiters.pop, self._answers
+        raft = self._loop.raft
+        # A node that is catching up may apply an old failure of a command that was redriven since. So only a leader
+        # that has caught up may report an outcome which a redrive can change.
+        current = raft.role is _LEADER and self._machine.last_applied >= raft.term_start_index
+        for command in settled:
+            for connection, request_id, replayed in waiters_of(command.index, ()):
+                if not current and (command.state is _DEAD or may_be_revived(command)):
+                    answers[connection].append(_unknown_answer(request_id, command, replayed, _LAGGING))
+                elif command.state in TERMINAL:
+                    answers[connection].append(_done_answer(request_id, command, replayed))
+                else:
+                    answers[connection].append(_unknown_answer(request_id, command, replayed, _doubt(command)))
+
+    def _end_done_waiters(self, detail: str) -> None:
+        self._done_expire_at = 0
+        waiting, self._done_waiters = self._done_waiters, {}
+        for index, waiters in waiting.items():
+            for connection, request_id, replayed in waiters:
+                answer = Answer(
+                    request_id, int(AnswerStatus.UNKNOWN), index, 0, replayed, "", b"", "OUTCOME_UNKNOWN", detail
+                )
+                self.queue(connection, answer)
+
+
+def expired_error(operation_id: str) -> OperationIdExpired:
+    return OperationIdExpired(
+        f"operation id {operation_id!r} is older than the retention; it may already have been executed",
+        next_step="check the resource; if it was not executed, submit it under a new id",
+    )
+
+
+def _doubt(command: CommandRecord) -> str:
+    return f"and in doubt: {command.error or 'its leader was lost during the attempt'}"
+
+
+def _answer_about(
+    request_id: int, command: CommandRecord, replayed: bool, status: int, code: str, detail: str
+) -> Answer:
+    index, term, state = command.index, command.term, command.state.value
+    return Answer(request_id, int(status), index, term, replayed, state, b"", code, detail)
+
+
+def _unknown_answer(request_id: int, command: CommandRecord, replayed: bool, why: str) -> Answer:
+    detail = f"committed at index {command.index}, {why}"
+    return _answer_about(request_id, command, replayed, AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", detail)
+
+
+def _done_answer(request_id: int, command: CommandRecord, replayed: bool) -> Answer:
+    failed = command.state in _UNSUCCESSFUL
+    fields = (
+        request_id,
+        _DONE,
+        command.index,
+        command.term,
+        replayed,
+        _STATE_NAMES[command.state],
+        command.result,
+        "COMMAND_FAILED" if failed else "",
+        command.error if failed else "",
+    )
+    return new_tuple(Answer, fields)
+
+
+class _ClientSink(ProposalSink):
+    """Answers clients with the results of their entries."""
+
+    def __init__(self, service: ClientAnswers) -> None:
+        self._service = service
+
+    def refused(self, keys: Sequence[Key], code: str, leader: str) -> None:
+        self._service.refused(keys, code, leader)
+
+    def applied(self, keys: Sequence[Key], entries: Sequence[Entry], results: Sequence[Any]) -> None:
+        answers = self._service._answers
+        for (connection, request_id, _), entry, result in zip(keys, entries, results, strict=True):
+            body = result if type(result) is bytes else b""
+            fields = (request_id, _DONE, entry.index, entry.term, False, "", body, "", "")
+            answers[connection].append(new_tuple(Answer, fields))
+
+    def lost(self, keys: Sequence[Key]) -> None:
+        keys = [key for key in keys if key[_WAIT] != _UNTIL_ACCEPTED]
+        self._service.answer_all(keys, AnswerStatus.RETRY, "LEADERSHIP_LOST", "")
+
+    def unknown(self, keys: Sequence[Key]) -> None:
+        keys = [key for key in keys if key[_WAIT] != _UNTIL_ACCEPTED]
+        self._service.answer_all(keys, AnswerStatus.UNKNOWN, "OUTCOME_UNKNOWN", _UNCOMMITTED)
+
+
+class _SubmissionSink(_ClientSink):
+    """Answers submissions of commands, at the stage that each client chose to wait for."""
+
+    def refused(self, keys: Sequence[Key], code: str, leader: str) -> None:
+        self._service.admission.release(keys)
+        super().refused(keys, code, leader)
+
+    def lost(self, keys: Sequence[Key]) -> None:
+        self._service.admission.release(keys)
+        super().lost(keys)
+
+    def unknown(self, keys: Sequence[Key]) -> None:
+        self._service.admission.release(keys)
+        super().unknown(keys)
+
+    def accepted(self, keys: Sequence[Key], first_index: int, term: int) -> None:
+        for index, (connection, request_id, wait) in enumerate(keys, first_index):
+            if wait == _UNTIL_ACCEPTED:
+                answer = Answer(request_id, _DONE, index, term, False, "accepted", b"", "", "")
+                self._service.queue(connection, answer)
+                self._service._loop.wake()
+
+    def applied(self, keys: Sequence[Key], entries: Sequence[Entry], results: Sequence[Any]) -> None:
+        self._service.admission.release(keys)
+        for key, result in zip(keys, results, strict=True):
+            # A client that waited only for acceptance was answered when its entry was appended.
+            if key[_WAIT] != _UNTIL_ACCEPTED:
+                try:
+                    self._service._answer_submission(key, result)
+                except Exception as error:
+                    self._service._failed(key, error, committed=True)

@@ -1,0 +1,37 @@
+"""Takes snapshots less often while many commands are unfinished (Raft thesis section 5.1.2).
+
+Finished commands are written once, to the archive, but every snapshot writes all unfinished ones again. At the usual
+interval, a million of them would keep the node busy with snapshots and slow down every other resource.
+"""
+
+from __future__ import annotations
+
+from ...base.units import SECOND
+from ...raft.node.loop import RaftLoop
+from ...raft.node.observers import LoopObserver
+from ..state.state import OutboxState
+
+UNFINISHED_MIN = 100_000
+"""Below this many unfinished commands, only the settings decide when a snapshot is taken."""
+EXPANSION = 3
+"""With more unfinished commands than ``UNFINISHED_MIN``, a snapshot also waits for the log to grow.
+
+The growth must be this many times the unfinished commands' number or total size.
+"""
+_COMMAND_BYTES = 256
+
+
+class SnapshotPacer(LoopObserver):
+    def __init__(self, loop: RaftLoop, state: OutboxState) -> None:
+        self._raft = loop.raft
+        self._state = state
+        self._next_at = 0
+
+    def before_turn_ends(self, now: int) -> None:
+        if now < self._next_at:
+            return
+        self._next_at = now + SECOND // 2
+        commands = sum(map(len, self._state.pending.values()))
+        size = sum([each.payload_bytes + each.scheduled_bytes for each in self._state.backlogs.values()])
+        factor = EXPANSION if commands >= UNFINISHED_MIN else 0
+        self._raft.snapshot_floor = factor * commands, factor * (size + _COMMAND_BYTES * commands)

@@ -1,0 +1,270 @@
+"""Handles client requests (``ports.RequestHandler``): submissions, plain proposals and admin calls.
+
+A frame of requests becomes one batch of proposals.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from operator import itemgetter
+from typing import Any
+
+from ...base.errors import CommandInvalid, FencepostError, NotLeader, OperationIdReused, StorageError
+from ...base.metadata import METADATA_LEVEL, without_trace
+from ...raft.core.entry import EntryKind
+from ...raft.core.events import Role
+from ...raft.core.level import LevelTooLow
+from ...raft.node.budget import WorkQueue
+from ...raft.node.calls import request_failure
+from ...raft.node.loop import RaftLoop
+from ...raft.node.reads import LocalReads
+from ..requests import AnswerStatus, Connection, ProposeRequest, SubmitRequest, Wait
+from ..state.backlog_limits import Limits
+from ..state.codec import PAYLOAD_BYTES_MAX, Command, decode_submission, encode, with_metadata
+from ..state.command_state import CommandState
+from ..state.machine import OutboxMachine, SubmitResult
+from ..state.retention import is_expired
+from ..state.revival import may_be_revived
+from .admission import Admission
+from .answers import ClientAnswers, Key, expired_error
+
+LANE_READS_MAX = 256
+"""For this many commands with a lane, a frame reads the archive at once instead of leaving that to a later turn.
+
+The archive's check in memory takes a new id for a known one now and then. Put off, that command would lose its place.
+"""
+
+_UNTIL_DONE = int(Wait.DONE)
+_DEAD, _LEADER = CommandState.DEAD, Role.LEADER
+_body = itemgetter(-1)
+
+
+class ClientService(ClientAnswers):
+    """Turns client frames into proposals. Its base class turns applied entries into answers."""
+
+    def __init__(
+        self,
+        *,
+        loop: RaftLoop,
+        machine: OutboxMachine,
+        incarnation: int,
+        leader_address: Callable[[str], str],
+        require_level: Callable[[str, int], None],
+        limits: Callable[[str], Limits | None],
+        reads: LocalReads,
+        call: Callable[[Connection, int, str, dict[str, Any]], None],
+    ) -> None:
+        super().__init__(loop, machine, incarnation, leader_address, Admission(machine, limits))
+        self._require_level = require_level
+        self.reads = reads
+        self._call = call
+        self._frames = WorkQueue(loop)
+        """The queue of incoming frames, each of which holds a batch of a client's submissions.
+
+        A frame's commands are proposed together and in order. If a change of leader truncates the log, it can then drop
+        only the frame's last commands. Losing a command from the middle would break the order of its lane.
+        """
+        self._repeats = WorkQueue(loop)
+        """The queue of submissions whose id is in the archive.
+
+        They add nothing to the log, so new commands may go first.
+        """
+        self.admits_proposal: Callable[[bytes], bool] = lambda data: True
+        """Returns False for a proposal that is for the next leader, and raises an error to refuse one."""
+        self.draining = False
+
+    # -- RequestHandler ---------------------------------------------------------------------------
+
+    def stop_admitting(self) -> None:
+        """Refuse new commands because the node is about to stop. Queries and replays are still answered."""
+        self.draining = True
+
+    def submit(
+        self, connection: Connection, requests: list[SubmitRequest], authorize: Callable[[Command], None] | None = None
+    ) -> None:
+        """``authorize`` sees each command before the state is consulted, and raises to refuse it."""
+        if not self._frames.offer(partial(self._submit, connection, requests, authorize), map(_body, requests)):
+            self._overloaded(connection, requests)
+
+    def _submit(
+        self,
+        connection: Connection,
+        requests: list[SubmitRequest],
+        authorize: Callable[[Command], None] | None = None,
+        *,
+        may_read: bool = False,
+        confirmed: bool = False,
+    ) -> None:
+        """Handle a frame of submissions.
+
+        ``may_read`` allows reading the archive from disk. ``confirmed`` says that a linearizable read has shown the
+        applied state to be at least as recent as the requests.
+        """
+        keys: list[Key] = []
+        data: list[bytes] = []
+        commands: list[Command | None] = []
+        resident, archive = self._machine.by_id.get, self._machine.archive
+        entry_bytes_max = self._loop.raft.options.entry_bytes_max
+        low_level, level_unknown = self._machine.level < METADATA_LEVEL, False
+        lane_reads = 0
+        for request_id, wait, body in requests:
+            key = (connection, request_id, wait)
+            record = None
+            try:
+                command = decode_submission(body)
+                if authorize is not None:
+                    authorize(command)
+                record = resident(command.operation_id)
+                if record is None and archive.may_hold(command.operation_id):
+                    if command.lane and lane_reads < LANE_READS_MAX:
+                        lane_reads += 1
+                    elif not may_read:
+                        self._repeat(connection, SubmitRequest(request_id, wait, body))
+                        continue
+                    record = archive.get(command.operation_id)
+                if record is not None and not confirmed and may_be_revived(record):
+                    self._repeat_when_current(connection, SubmitRequest(request_id, wait, body))
+                    continue
+                if record is not None and record.state is not _DEAD:
+                    # Answer a known command without going through the log. This is correct on any node, because applied
+                    # state is committed. Dead letters are excluded: "dead" promises "not applied", but a redrive that
+                    # this node has not seen yet may have applied the command.
+                    same = record.is_command(command)
+                    self._answer_submission(key, SubmitResult(record, same, not same))
+                    continue
+                if (low_level or len(body) > entry_bytes_max) and command.metadata:
+                    if low_level and not self._check_level(command):
+                        level_unknown = True
+                    body = encode(with_metadata(command, without_trace(command.metadata)))
+                if len(body) > entry_bytes_max:  # Refuse only this command, or the core would refuse the whole batch.
+                    self.refused([key], "TOO_LARGE", "")
+                else:
+                    keys.append(key)
+                    data.append(body)
+                    commands.append(command if record is None else None)
+            # The archive cannot be read, so this node cannot tell whether the id is known. The node stops at the end of
+            # the turn, so send the client to another node.
+            except StorageError:
+                self.answer_all([key], AnswerStatus.RETRY, "NOT_LEADER", "")
+            except Exception as error:
+                self._failed(key, error, committed=record is not None)
+        if keys and (self.draining or level_unknown):  # The whole frame is retried, so that lanes keep their order.
+            self.answer_all(keys, AnswerStatus.RETRY, "NOT_LEADER", "")
+        elif keys:
+            self._admit(keys, data, commands)
+        self._turn_or_flush()
+
+    def _admit(self, keys: list[Key], data: list[bytes], commands: list[Command | None]) -> None:
+        if self._loop.raft.role is _LEADER:  # Only the leader checks backlog limits. Other nodes refuse all proposals.
+            refusals = self.admission.admit(keys, commands, self._loop.cluster_time_ns())
+            for position, reason in refusals.items():
+                self.answer_all([keys[position]], AnswerStatus.RETRY, "BUSY", reason)
+            if refusals:
+                keys = [key for position, key in enumerate(keys) if position not in refusals]
+                data = [body for position, body in enumerate(data) if position not in refusals]
+        if keys:
+            self._loop.propose(EntryKind.OUTBOX, data, self._submissions, keys)
+
+    def _check_level(self, command: Command) -> bool:
+        """Check a command that has metadata while the cluster's feature level is too low for metadata.
+
+        Returns True if the metadata is only a trace context, which can be dropped, and False if this node cannot tell
+        the level yet. Raises :class:`LevelTooLow` for any other metadata.
+        """
+        if not without_trace(command.metadata):
+            raft = self._loop.raft
+            return raft.role is not _LEADER or self._loop.applier.last_applied >= raft.term_start_index
+        with suppress(NotLeader):  # The level is not known here, so the client is sent to the leader.
+            self._require_level("metadata", METADATA_LEVEL)
+        return False
+
+    def _repeat_when_current(self, connection: Connection, request: SubmitRequest) -> None:
+        """Answer a replay of a failed command only after a linearizable read, since the command may have been
+        redriven."""
+
+        def read(_: None, error: BaseException | None) -> None:
+            if error is None:
+                self._repeat(connection, request, confirmed=True)
+                return
+            raft = self._loop.raft
+            leader = "" if raft.role is _LEADER else raft.leader
+            self.refused([(connection, request.request_id, request.wait)], "NOT_LEADER", leader)
+            self._turn_or_flush()
+
+        self.reads.read(lambda: None, read)
+
+    def _repeat(self, connection: Connection, request: SubmitRequest, *, confirmed: bool = False) -> None:
+        def look_up() -> None:
+            if connection not in self._gone:
+                self._submit(connection, [request], may_read=True, confirmed=confirmed)
+
+        if not self._repeats.offer(look_up, (_body(request),)):
+            self._overloaded(connection, [request])
+
+    def _overloaded(self, connection: Connection, requests: Sequence[SubmitRequest | ProposeRequest]) -> None:
+        keys = [(connection, each.request_id, _UNTIL_DONE) for each in requests]
+        self.answer_all(keys, AnswerStatus.RETRY, "BUSY", "too many requests wait for this node")
+        self._turn_or_flush()
+
+    def propose(self, connection: Connection, requests: list[ProposeRequest], *, checked: bool = False) -> None:
+        """``checked`` says that this node encoded the proposals itself, so its state machine can decode them."""
+        if not self._frames.offer(partial(self._propose, connection, requests, checked), map(_body, requests)):
+            self._overloaded(connection, requests)
+
+    def _propose(self, connection: Connection, requests: list[ProposeRequest], checked: bool) -> None:
+        check = None if checked else self._loop.applier.check_proposal
+        keys: list[Key] = []
+        data: list[bytes] = []
+        entry_bytes_max = self._loop.raft.options.entry_bytes_max
+        for request_id, body in requests:
+            if len(body) > PAYLOAD_BYTES_MAX:
+                error = CommandInvalid(f"entry of {len(body)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes")
+                self._refuse(connection, request_id, error)
+            elif len(body) > entry_bytes_max:
+                self.refused([(connection, request_id, _UNTIL_DONE)], "TOO_LARGE", "")
+            else:
+                try:
+                    if check is not None:
+                        body = check(body)
+                    admitted = self.admits_proposal(body)
+                except Exception as failure:
+                    self._refuse(connection, request_id, request_failure("propose", failure))
+                    continue
+                if admitted:
+                    keys.append((connection, request_id, _UNTIL_DONE))
+                    data.append(body)
+                else:
+                    self.refused([(connection, request_id, _UNTIL_DONE)], "NOT_LEADER", "")
+        if keys and self.draining:
+            self.answer_all(keys, AnswerStatus.RETRY, "NOT_LEADER", "")
+        elif keys:
+            self._loop.propose(EntryKind.EMBEDDED, data, self._proposals, keys)
+        self._turn_or_flush()
+
+    def call(self, connection: Connection, request_id: int, method: str, parameters: dict[str, Any]) -> None:
+        self._call(connection, request_id, method, parameters)
+
+    def refusal(self, command: Command) -> FencepostError | None:
+        """The error with which the applied state would refuse this command."""
+        known = self._machine.commands.get(command.operation_id)
+        if known is None:
+            if self._machine.level < METADATA_LEVEL and command.metadata:
+                try:
+                    self._check_level(command)
+                except LevelTooLow as error:
+                    return error
+            return expired_error(command.operation_id) if is_expired(self._machine, command.operation_id) else None
+        if known.is_command(command):
+            return None
+        return OperationIdReused(
+            f"operation id {command.operation_id!r} belongs to another command, at index {known.index}"
+        )
+
+    def is_archived(self, operation_id: str) -> bool:
+        """Whether :meth:`refusal` has to read the disk."""
+        return self._machine.archive.may_hold(operation_id)
+
+    def knows(self, operation_id: str) -> bool:
+        return operation_id in self._machine.commands

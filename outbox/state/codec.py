@@ -1,0 +1,457 @@
+"""The encoding of outbox entries. Each starts with a format version and a type.
+
+The client encodes a submission once, and the same bytes are appended, replicated and stored.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import Annotated, Any, NamedTuple
+
+import msgspec
+
+from ...base.errors import CommandInvalid, UnknownEntry
+from ...base.metadata import NO_METADATA, CarriesMetadata, add_trace, check_metadata, plain_metadata
+from ...base.token import FencingToken
+from ...base.values import UNPRINTABLE, InvalidValue, check_limits
+from ...raft.core.entry import new_tuple
+from .on_end import FOLLOW_UP_PREFIX, OnEnd, is_follow_up_id
+
+FORMAT_VERSION = 1
+
+SUBMIT = 1
+DISPATCH = 2
+OUTCOME = 3
+ACTIVATION = 4
+ELECTION = 5
+CANCEL = 6
+REDRIVE = 7
+RESOLVE = 8
+DISCARD = 9
+EXPIRY = 10
+TICK = 11
+RETENTION = 12
+UNCERTAIN = 13
+DEFINITIONS = 14
+ENQUEUE = 15
+RETRY = 16
+
+INTERVENTIONS = {
+    CANCEL: "cancel",
+    REDRIVE: "redrive",
+    RESOLVE: "resolve",
+    DISCARD: "discard",
+    EXPIRY: "deadline",
+    RETRY: "retry",
+}
+"""The entry types that change a command other than by an attempt, with their names in metrics."""
+
+OPERATION_ID_BYTES_MAX = 256
+NAME_BYTES_MAX = 128
+LANE_BYTES_MAX = 512
+NOTE_BYTES_MAX = 1000
+TIME_NS_MAX = 1 << 62
+PAYLOAD_BYTES_MAX = 1 << 20
+
+
+class Command(NamedTuple):
+    """A command to submit (docs/guarantees.md). Commands with an empty ``lane`` are unordered."""
+
+    operation_id: str
+    resource: str
+    effect: str
+    lane: str
+    payload: bytes
+    """The payload in canonical form: JSON has sorted keys and no spaces, and other bytes are left as they are."""
+    not_before_ns: int = 0
+    """No attempt begins before this cluster time, in nanoseconds since the Unix epoch; 0 for no restriction."""
+    deadline_ns: int = 0
+    """No attempt begins at or after this cluster time; 0 for no deadline."""
+
+    @property
+    def metadata(self) -> Mapping[str, str]:
+        """Strings that travel with the command. They are ignored when two submissions of one id are compared."""
+        return NO_METADATA
+
+
+class CommandWithMetadata(CarriesMetadata, Command):
+    pass
+
+
+def with_metadata(command: Command, metadata: Mapping[str, str] | None) -> Command:
+    """A copy of the command whose metadata is replaced by ``metadata``."""
+    if metadata is command.metadata:
+        return command
+    copy: CommandWithMetadata = new_tuple(CommandWithMetadata, command)
+    if metadata is not None:
+        copy.metadata = metadata
+    return copy
+
+
+def with_trace(command: Command, trace: Mapping[str, str]) -> Command:
+    """Add a trace context to the command's metadata, unless the metadata already has one or would become too large."""
+    return with_metadata(command, add_trace(command.metadata, trace)) if trace else command
+
+
+class DispatchRow(NamedTuple):
+    index: int  # type: ignore[assignment]  # shadows tuple.index
+    attempt: int
+
+
+class Dispatch(NamedTuple):
+    """Records that the leader with ``token`` starts an attempt of each listed command."""
+
+    resource: str
+    token: FencingToken
+    rows: list[DispatchRow]
+
+
+class OutcomeRow(NamedTuple):
+    index: int  # type: ignore[assignment]  # shadows tuple.index
+    attempt: int
+    verdict: int
+    """An :class:`AttemptVerdict`."""
+    result: bytes
+    error: str
+    next_try_ns: int
+    """The cluster time of the next attempt, if the command is to be retried."""
+
+
+class Outcome(NamedTuple):
+    resource: str
+    token: FencingToken
+    rows: list[OutcomeRow]
+
+
+class Activation(NamedTuple):
+    """A leader has claimed a resource's fence and takes over the commands dispatched under lower tokens.
+
+    They become dispatchable again (``fenced``, ``keyed``) or go in doubt (``naked``). The guarantee is in the entry so
+    that the result does not depend on the configuration of the node that applies it.
+    """
+
+    resource: str
+    token: FencingToken
+    holder: str
+    guarantee: str
+
+
+class StageSeconds(NamedTuple):
+    stage: str
+    seconds: float
+
+
+class Election(NamedTuple):
+    """The duration of each stage of a failover."""
+
+    node: str
+    token: FencingToken
+    stages: list[StageSeconds]
+
+
+class Cancel(NamedTuple):
+    """Cancels a command.
+
+    ``absent`` is true if the leader queried the resource after its claim, and learned that no attempt was applied or
+    still can be.
+    """
+
+    operation_id: str
+    token: FencingToken
+    absent: bool
+    note: str
+
+
+class Redrive(NamedTuple):
+    """Retries a dead letter under the same id, at the end of its lane."""
+
+    operation_id: str
+    note: str
+
+
+class Retry(NamedTuple):
+    """Skips the rest of the backoff after the command's attempt number ``attempt``. Needs feature level 3."""
+
+    operation_id: str
+    attempt: int
+    note: str
+
+
+class Resolve(NamedTuple):
+    """Resolves a command in doubt, by an operator's decision or a query of its resource."""
+
+    operation_id: str
+    finding: int
+    """A :class:`~.transitions.Finding`."""
+    attempt: int
+    """The number of the attempt that the query was about; 0 for an operator's decision, which covers all attempts."""
+    token: FencingToken | None
+    """The token of the leader that queried; None for an operator's decision."""
+    result: bytes
+    note: str
+
+
+class Discard(NamedTuple):
+    """Marks a dead letter as permanently failed."""
+
+    operation_id: str
+    note: str
+
+
+class Expiry(NamedTuple):
+    """Records that the deadlines of these commands had passed at the cluster time of this entry."""
+
+    resource: str
+    token: FencingToken
+    indexes: list[int]
+
+
+class Uncertain(NamedTuple):
+    """These commands may have been executed without a record in the log. From feature level 3."""
+
+    resource: str
+    token: FencingToken
+    indexes: list[int]
+    in_doubt: bool
+    """Whether the commands go in doubt. They do if the resource would not recognise a repeated attempt."""
+
+
+class Definitions(NamedTuple):
+    """Replaces all ``on_end`` definitions by the leader's, keyed by resource and effect. Needs feature level 3."""
+
+    incarnation: int
+    on_end: list[tuple[str, str, OnEnd]]
+
+
+class Enqueue(NamedTuple):
+    """Turns the oldest waiting follow-up into a command with this entry's log index. Needs feature level 3.
+
+    From feature level 4 the leader names that follow-up, and says which of its parts are JSON. Otherwise every node has
+    to parse them when it applies the entry.
+    """
+
+    follow_up_id: str = ""
+    request_is_json: bool = False
+    result_is_json: bool = False
+
+
+class Tick(NamedTuple):
+    """An empty entry, which only advances cluster time."""
+
+
+SUSPENDED = 1 << 63
+"""An offset that marks a retention window as suspended, so that no command is forgotten because of its age.
+
+A window of ``SUSPENDED + t`` is suspended until cluster time ``t``, and ``SUSPENDED`` alone indefinitely. Only leaders
+interpret the offset. The state machine, in any version, just sees a window of centuries.
+"""
+
+
+class Retention(NamedTuple):
+    """How long finished commands are kept. A cluster-wide setting."""
+
+    window_ns: int = 0
+    """The maximum age since finishing, in cluster time; 0 for no limit."""
+    ended_max: int = 0
+    """The maximum number of finished commands to keep; 0 for no limit."""
+
+    @property
+    def age_limit_ns(self) -> int:
+        """The age at which finished commands are forgotten; 0 if there is no age limit, or the limit is suspended."""
+        return 0 if self.window_ns >= SUSPENDED else self.window_ns
+
+
+OutboxEntry = (
+    Command
+    | Dispatch
+    | Outcome
+    | Activation
+    | Election
+    | Cancel
+    | Redrive
+    | Resolve
+    | Discard
+    | Expiry
+    | Tick
+    | Retention
+    | Uncertain
+    | Definitions
+    | Enqueue
+    | Retry
+)
+
+_ENCODER = msgspec.msgpack.Encoder()
+_KIND_OF: dict[type, int] = {
+    Command: SUBMIT,
+    Dispatch: DISPATCH,
+    Outcome: OUTCOME,
+    Activation: ACTIVATION,
+    Election: ELECTION,
+    Cancel: CANCEL,
+    Redrive: REDRIVE,
+    Resolve: RESOLVE,
+    Discard: DISCARD,
+    Expiry: EXPIRY,
+    Tick: TICK,
+    Retention: RETENTION,
+    Uncertain: UNCERTAIN,
+    Definitions: DEFINITIONS,
+    Enqueue: ENQUEUE,
+    Retry: RETRY,
+}
+_HEADS = {kind: bytes((FORMAT_VERSION, kind)) for kind in _KIND_OF.values()}
+_DECODERS: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
+    _HEADS[kind]: msgspec.msgpack.Decoder(made) for made, kind in _KIND_OF.items()
+}
+SUBMIT_HEAD = _HEADS[SUBMIT]
+_SUBMIT_DECODER = _DECODERS[SUBMIT_HEAD]
+METADATA_HEAD = SUBMIT_HEAD + b"\x98"
+"""The first bytes of a submission that has metadata. The last byte starts a msgpack array of eight items."""
+# An empty metadata map is rejected. The command would seem to have no metadata and so escape the feature level check,
+# although nodes below level 3 could not decode its entry.
+_METADATA_DECODER = msgspec.msgpack.Decoder(
+    tuple[str, str, str, str, bytes, int, int, Annotated[dict[str, str], msgspec.Meta(min_length=1)]]
+)
+
+# Plain tuples decode in half the time of named ones, which matters when entries are applied.
+UNTIMED_DECODER = msgspec.msgpack.Decoder(tuple[str, str, str, str, bytes])
+_PLAIN_DECODERS: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
+    **_DECODERS,
+    _HEADS[DISPATCH]: msgspec.msgpack.Decoder(tuple[str, FencingToken, list[tuple[int, int]]]),
+    _HEADS[OUTCOME]: msgspec.msgpack.Decoder(tuple[str, FencingToken, list[tuple[int, int, int, bytes, str, int]]]),
+}
+
+
+def encode(entry: OutboxEntry) -> bytes:
+    if isinstance(entry, Command):
+        # Unpacking fails if Command gains a field, which therefore cannot be left out of the log by accident.
+        operation_id, resource, effect, lane, payload, not_before_ns, deadline_ns = entry
+        if metadata := entry.metadata:
+            return SUBMIT_HEAD + _ENCODER.encode((*entry, plain_metadata(metadata)))
+        if not not_before_ns and not deadline_ns:  # Omit unset times, so that older versions can read the entry.
+            return SUBMIT_HEAD + _ENCODER.encode((operation_id, resource, effect, lane, payload))
+        return SUBMIT_HEAD + _ENCODER.encode(entry)
+    if type(entry) is Enqueue and not entry.follow_up_id:
+        return _HEADS[ENQUEUE] + _ENCODER.encode(())
+    return _HEADS[_KIND_OF[type(entry)]] + _ENCODER.encode(entry)
+
+
+def unknown_entry(what: str) -> UnknownEntry:
+    return UnknownEntry(f"{what}, which this version does not know", next_step="install the version that wrote it")
+
+
+def decode(data: bytes, *, plain: bool = False) -> OutboxEntry:
+    """Decode a committed entry. Raises :class:`UnknownEntry`, after which the node must stop and not skip the entry.
+
+    With ``plain``, dispatch and outcome entries and their rows are returned as plain tuples, which is faster.
+    """
+    decoder = (_PLAIN_DECODERS if plain else _DECODERS).get(data[:2])
+    if decoder is None:
+        version, kind = (*data[:2], "-", "-")[:2]
+        raise unknown_entry(f"outbox entry of format {version} and type {kind}")
+    try:
+        if decoder is _SUBMIT_DECODER and data[:3] == METADATA_HEAD:
+            return _decode_with_metadata(data)
+        entry: OutboxEntry = decoder.decode(memoryview(data)[2:])
+    except msgspec.DecodeError as error:
+        raise UnknownEntry(f"outbox entry that cannot be decoded: {error}") from error
+    return entry
+
+
+def _decode_with_metadata(data: bytes) -> Command:
+    fields = _METADATA_DECODER.decode(memoryview(data)[2:])
+    command: CommandWithMetadata = new_tuple(CommandWithMetadata, fields[:-1])
+    command.metadata = fields[-1]
+    return command
+
+
+def decode_submission(data: bytes) -> Command:
+    """Decode and validate a client's submission before it is appended. Raises :class:`CommandInvalid`."""
+    if data[:2] != SUBMIT_HEAD:
+        raise CommandInvalid("not a submission of format 1")
+    try:
+        if data[:3] == METADATA_HEAD:
+            command = _decode_with_metadata(data)
+            check_metadata(command.metadata)
+        else:
+            command = _SUBMIT_DECODER.decode(memoryview(data)[2:])
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise CommandInvalid(f"submission cannot be decoded: {error}") from error
+    # The leader does not parse payloads. If a client submits an invalid payload, the command fails when it is executed.
+    _check_sizes(command)
+    return command
+
+
+def check_command(command: Command) -> None:
+    """Raise :class:`CommandInvalid` unless the names, sizes (bytes of UTF-8) and payload are within their limits."""
+    _check_sizes(command)
+    if (metadata := command.metadata) is not NO_METADATA:
+        check_metadata(metadata)
+    try:
+        check_limits(bytes(command.payload))
+    except InvalidValue as error:
+        raise CommandInvalid(f"invalid payload: {error}") from error
+    except TypeError:
+        raise CommandInvalid(f"the payload is {type(command.payload).__name__}, not bytes") from None
+
+
+def _check_sizes(command: Command) -> None:
+    operation_id, resource, effect, lane, payload, not_before_ns, deadline_ns = command
+    names = operation_id + resource + effect + lane if operation_id and resource and effect else ""
+    # Fast path: if the four names together are short, printable ASCII, they need not be checked one by one.
+    if not (0 < len(names) <= NAME_BYTES_MAX and names.isascii() and names.isprintable()):
+        _check_name("operation id", operation_id, OPERATION_ID_BYTES_MAX, required=True)
+        _check_name("resource", resource, NAME_BYTES_MAX, required=True)
+        _check_name("effect", effect, NAME_BYTES_MAX, required=True)
+        _check_name("lane", lane, LANE_BYTES_MAX, required=False)
+    if FOLLOW_UP_PREFIX in operation_id and is_follow_up_id(operation_id):
+        raise CommandInvalid(f"operation id {operation_id!r} has the form that is reserved for follow-ups")
+    if len(payload) > PAYLOAD_BYTES_MAX:
+        raise CommandInvalid(
+            f"payload of {len(command.payload)} bytes; the limit is {PAYLOAD_BYTES_MAX} bytes",
+            next_step="store the bulk elsewhere and submit a reference to it",
+        )
+    if not_before_ns or deadline_ns:
+        if not (0 <= not_before_ns < TIME_NS_MAX and 0 <= deadline_ns < TIME_NS_MAX):
+            raise CommandInvalid("not_before and deadline are nanoseconds since the Unix epoch")
+        if deadline_ns and deadline_ns <= not_before_ns:
+            raise CommandInvalid("the deadline is not after not_before: it could never be executed")
+
+
+def check_note(note: str) -> None:
+    """Raise :class:`CommandInvalid` unless an operator's note can be printed and is not too long."""
+    _check_name("note", note, NOTE_BYTES_MAX, required=False)
+
+
+def _check_name(what: str, value: str, limit: int, *, required: bool) -> None:
+    if required and not value:
+        raise CommandInvalid(f"{what} is empty")
+    # This check comes first because it rejects lone surrogates, which encode() below would raise on.
+    if not value.isprintable() and UNPRINTABLE.search(value):
+        raise CommandInvalid(f"{what} {value[:limit]!r} has characters that cannot be printed")
+    # A character has at most four bytes, so short names need no encoding.
+    if len(value) * 4 > limit and len(value.encode()) > limit:
+        raise CommandInvalid(f"{what} of {len(value.encode())} bytes; the limit is {limit} bytes")
+
+
+def digest(command: Command) -> bytes:
+    """A 16-byte digest of a command's resource, effect, lane and payload.
+
+    Length prefixes make the input unambiguous. Times and metadata are left out, so that running a script with
+    ``--not-before +10m`` again counts as the same command. The times and metadata of the first submission apply.
+    """
+    return digest_fields(command.resource, command.effect, command.lane, command.payload)
+
+
+def digest_fields(resource: str, effect: str, lane: str, payload: bytes) -> bytes:
+    hashed = _hashed_names(resource, effect, lane).copy()
+    hashed.update(payload)
+    return hashed.digest()
+
+
+@lru_cache(maxsize=1024)
+def _hashed_names(resource: str, effect: str, lane: str) -> hashlib.blake2b:
+    head = f"{len(resource)}:{len(effect)}:{len(lane)}:{resource}{effect}{lane}"
+    return hashlib.blake2b(head.encode(), digest_size=16)

@@ -1,0 +1,243 @@
+"""Follow-up commands: one for each ending of a command whose effect has ``on_end`` (docs/follow-ups.md).
+
+A follow-up is created by the entry that ends its command. It cannot take that entry's index, because one entry ends
+many commands, and everything from the archive to the resources' ledgers needs one index per command. So it waits in a
+replicated queue until a leader appends an ``Enqueue`` entry, which gives its index to the oldest follow-up in the
+queue. Such an entry is harmless if it is lost, late or repeated.
+
+Ids, lanes and payloads are replicated state: a change to any of them needs a new feature level.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+from itertools import islice
+
+import msgspec
+
+from ...base.values import InvalidValue, parse
+from ...raft.core.entry import Entry
+from .bookkeeping import HISTORY_ROWS_MAX
+from .codec import PAYLOAD_BYTES_MAX, Definitions, Enqueue, digest_fields
+from .command_state import CommandState
+from .lifecycle import SubmitResult
+from .on_end import FOLLOW_UP_PREFIX, is_follow_up_id
+from .record import AT_REST, CommandRecord, HistoryRow, attach_metadata
+from .state import FollowUp, OutboxState
+from .state_digest import command_hash_sum, follow_up_hash, sum_of
+
+_LAST_ENDINGS = (CommandState.SUCCEEDED, CommandState.CANCELLED)
+"""The states that a command can never leave, so that it has no further follow-up."""
+_UNDELIVERED = (CommandState.DEAD, CommandState.FAILED, CommandState.CANCELLED)
+_WAITING = (CommandState.COMMITTED, CommandState.RETRY_WAIT)
+_RESUMED = "\n"
+"""In ``newer_endings``, this prefix and a command's id lead to its previous follow-up. No id has a line break."""
+
+
+class _Origin(msgspec.Struct):
+    command_id: str
+
+
+def apply_definitions(state: OutboxState, entry: Entry, definitions: Definitions) -> None:
+    state.on_end = {(resource, effect): on_end for resource, effect, on_end in definitions.on_end}
+    if state.incarnation != definitions.incarnation:
+        state.incarnations.append((entry.index, definitions.incarnation))
+
+
+def create_follow_ups(state: OutboxState, entry: Entry, changed: list[CommandRecord]) -> None:
+    """Create a follow-up for each of the ``changed`` commands that has just entered a state listed in
+    its ``on_end``.
+    """
+    for command in dict.fromkeys(changed):
+        resumed = command.state in _WAITING and command.rows[-2].state in AT_REST
+        if resumed and state.level >= 4 and (previous := _previous_follow_up(state, command)):
+            # The command runs again, and its attempts may push the ending out of its history.
+            state.newer_endings[_RESUMED + command.operation_id] = previous
+        on_end = state.on_end.get((command.resource, command.effect))
+        if on_end is None or command.state not in on_end.states:
+            continue
+        if command.rows[-2].state == command.state:
+            # The state has not changed. This happens, for example, when a dead letter is marked as possibly applied.
+            continue
+        follow_up = FollowUp(
+            id=_id_of(state, command, command.rows[-1]),
+            resource=on_end.resource,
+            effect=on_end.effect,
+            lane=_lane_of(command),
+            term=entry.term,
+            time_ns=entry.time_ns,
+            command_id=command.operation_id,
+            command_resource=command.resource,
+            command_effect=command.effect,
+            state=command.state,
+            result=command.result,
+            error=command.error,
+            request=command.payload,
+            metadata=dict(sorted(command.metadata.items())),
+        )
+        if follow_up.lane and state.level >= 4:
+            _link_to_earlier_ending(state, command, follow_up)
+        state.follow_ups[follow_up.id] = follow_up
+        state.hash_sum = sum_of(state.hash_sum + follow_up_hash(follow_up))
+
+
+def _link_to_earlier_ending(state: OutboxState, command: CommandRecord, follow_up: FollowUp) -> None:
+    """Record that ``follow_up`` comes after the command's previous follow-up.
+
+    The command's history shows that too, but the command may be forgotten long before a dead follow-up is redriven.
+    """
+    links = state.newer_endings
+    # Check two old links for each new one, so that the links of delivered follow-ups cannot pile up.
+    for older_id in list(islice(links, 2)):
+        newer_id = links.pop(older_id)
+        if _may_yet_be_delivered(state, newer_id if older_id.startswith(_RESUMED) else older_id):
+            links[older_id] = newer_id
+    if previous := _previous_follow_up(state, command):
+        links.setdefault(previous, follow_up.id)
+
+
+def _previous_follow_up(state: OutboxState, command: CommandRecord) -> str:
+    """The id of the command's latest follow-up that may yet be delivered, or else empty. Uses up the noted id."""
+    earlier = [_id_of(state, command, row) for row in reversed(command.rows[:-1]) if row.state in AT_REST]
+    if noted := state.newer_endings.pop(_RESUMED + command.operation_id, ""):
+        earlier.append(noted)
+    return next((each for each in earlier if _may_yet_be_delivered(state, each)), "")
+
+
+def _may_yet_be_delivered(state: OutboxState, follow_up_id: str) -> bool:
+    known = state.commands.get(follow_up_id)
+    return follow_up_id in state.follow_ups or (known is not None and known.state is not CommandState.SUCCEEDED)
+
+
+def overtaken_by(state: OutboxState, command: CommandRecord) -> str:
+    """The id of a newer ending's follow-up that would reach the target first if this one were redriven; else empty.
+
+    A redriven command goes to the end of its lane. So the order holds only if no newer follow-up is in the lane or has
+    been delivered.
+    """
+    newer_id = command.operation_id
+    while (newer_id := state.newer_endings.get(newer_id, "")) and newer_id not in state.follow_ups:
+        newer = state.commands.get(newer_id)
+        if newer is None or newer.state not in _UNDELIVERED or newer.maybe_applied:
+            return newer_id
+    return ""
+
+
+def enqueue_entry(follow_up: FollowUp) -> Enqueue:
+    """The entry that gives the follow-up its index. Building it parses the request and the result."""
+    return Enqueue(follow_up.id, _is_json(follow_up.request), _is_json(follow_up.result))
+
+
+def apply_enqueue(state: OutboxState, entry: Entry, enqueue: Enqueue) -> SubmitResult | None:
+    if not state.follow_ups or enqueue.follow_up_id not in ("", next(iter(state.follow_ups))):
+        return None
+    _, follow_up = state.follow_ups.popitem(last=False)
+    command = _command_of(follow_up, enqueue if enqueue.follow_up_id else enqueue_entry(follow_up), entry.index)
+    while command.operation_id in state.commands:
+        # The id is taken. Clients may no longer submit ids in the form of a follow-up's, but earlier versions allowed
+        # it.
+        command.operation_id += "+"
+    state.hash_sum = sum_of(state.hash_sum - follow_up_hash(follow_up) + command_hash_sum(command))
+    state.place_record(command)
+    return SubmitResult(command, False, False)
+
+
+def _command_of(follow_up: FollowUp, enqueue: Enqueue, index: int = 0) -> CommandRecord:
+    """Build the command for a follow-up. Its index is 0 while the follow-up still waits for a log index.
+
+    The command gets the term and time at which the original command ended. So if a backup holds a waiting follow-up,
+    the restored cluster sees that the command is old, and that the earlier incarnation may have executed it.
+    """
+    fields = follow_up.resource, follow_up.effect, follow_up.lane, _payload_of(follow_up, enqueue)
+    command = CommandRecord(
+        follow_up.id,
+        *fields,
+        digest_fields(*fields),
+        index,
+        follow_up.term,
+        follow_up.time_ns,
+        rows=[HistoryRow(index, follow_up.time_ns, CommandState.COMMITTED, 0, None, "")],
+        lane_position=index,
+    )
+    return attach_metadata(command, follow_up.metadata)
+
+
+def find_command(state: OutboxState, operation_id: str) -> CommandRecord | None:
+    """The command with this id, for display. It may be a follow-up that has no index yet."""
+    follow_up = state.follow_ups.get(operation_id)
+    return state.commands.get(operation_id) if follow_up is None else _command_of(follow_up, enqueue_entry(follow_up))
+
+
+def follow_ups_of(state: OutboxState, command: CommandRecord) -> Iterator[tuple[HistoryRow, CommandRecord]]:
+    """Yield the command's remembered follow-ups, each preceded by the history row of the state that it reports."""
+    for row in command.rows if state.incarnations else ():
+        if row.state in AT_REST and (found := find_command(state, _id_of(state, command, row))):
+            yield row, found
+
+
+def origin_of(command: CommandRecord) -> str | None:
+    """If the command is a follow-up, the id of the original command that it reports on; otherwise None."""
+    if not is_follow_up_id(command.operation_id):
+        return None
+    try:
+        return msgspec.json.decode(command.payload, type=_Origin).command_id
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        return None  # This is not a follow-up. Earlier versions let clients submit ids of the same form.
+
+
+def _id_of(state: OutboxState, command: CommandRecord, ending: HistoryRow) -> str:
+    """The id of the follow-up that reports the history row ``ending``.
+
+    The hash includes the incarnation, because log indexes repeat after a restore. It includes the time, so that the id
+    is hard to predict.
+    """
+    incarnation = next((number for since, number in reversed(state.incarnations) if since < ending.index), 0)
+    text = f"{incarnation}:{ending.index}:{ending.time_ns}:{command.operation_id}"
+    return FOLLOW_UP_PREFIX + hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
+
+
+def _lane_of(command: CommandRecord) -> str:
+    """The lane for a command's follow-ups, so that several follow-ups of one command are delivered in order.
+
+    Resources store a row for each lane. To save that row, no lane is used if the command can have only one follow-up.
+    """
+    earlier = command.rows[:-1]
+    ended_before = len(command.rows) >= HISTORY_ROWS_MAX or any(row.state in AT_REST for row in earlier)
+    return FOLLOW_UP_PREFIX + command.operation_id if ended_before or command.state not in _LAST_ENDINGS else ""
+
+
+def _payload_of(follow_up: FollowUp, enqueue: Enqueue) -> bytes:
+    """The follow-up's JSON payload.
+
+    If the payload would be too large, the request or the result or both are set to null, and named in ``omitted``.
+    """
+    request = _embedded(follow_up.request, is_json=enqueue.request_is_json)
+    result = _embedded(follow_up.result, is_json=enqueue.result_is_json)
+    for omitted in ((), ("request",), ("result",), ("request", "result")):
+        fields = {
+            "command_id": follow_up.command_id,
+            "effect": follow_up.command_effect,
+            "error": follow_up.error or None,
+            **({"omitted": omitted} if omitted else {}),
+            "request": None if "request" in omitted else request,
+            "resource": follow_up.command_resource,
+            "result": None if "result" in omitted else result,
+            "state": follow_up.state,
+        }
+        payload = msgspec.json.encode(fields)
+        if len(payload) <= PAYLOAD_BYTES_MAX:
+            break
+    return payload
+
+
+def _embedded(data: bytes, *, is_json: bool) -> msgspec.Raw | str | None:
+    return msgspec.Raw(data) if is_json else data.decode("utf-8", "backslashreplace") or None
+
+
+def _is_json(data: bytes) -> bool:
+    """Whether ``data`` can be embedded unchanged. It is parsed inside brackets, because the payload nests it too."""
+    try:
+        return len(parse(b"[%b]" % data)) == 1
+    except InvalidValue:
+        return False

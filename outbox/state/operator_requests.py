@@ -1,0 +1,169 @@
+"""Applies cancel, retry, redrive, resolve and discard requests, and expired deadlines.
+
+History notes are replicated state: rewording one would make nodes of different versions diverge.
+"""
+
+from __future__ import annotations
+
+from ...raft.core.entry import Entry
+from . import earlier_levels
+from .bookkeeping import begin_change, finish_change, is_current
+from .codec import Cancel, Discard, Expiry, Redrive, Resolve, Retry, unknown_entry
+from .command_state import CommandState
+from .follow_ups import overtaken_by
+from .record import CommandRecord
+from .revival import REVIVAL_LEVEL, may_be_revived, revive
+from .state import OutboxState
+from .transitions import TRANSITIONS, Finding, Trigger
+from .uncertainty import may_have_been_applied
+
+_COMMITTED = CommandState.COMMITTED
+_IN_DOUBT = CommandState.IN_DOUBT
+_DEAD = CommandState.DEAD
+_FINDINGS = frozenset(int(finding) for finding in Finding)
+
+
+def apply_cancel(state: OutboxState, entry: Entry, cancel: Cancel) -> list[CommandRecord]:
+    command = state.commands.get(cancel.operation_id)
+    if command is None or not is_current(state, entry, command.resource, cancel.token):
+        return []
+    trigger = _cancel_trigger(state, entry, command, cancel)
+    after = TRANSITIONS[trigger].get(command.state)
+    if after is None or (trigger is Trigger.CANCEL_LATER and command.cancel_ns):
+        return []  # The command is finished or in doubt, or its cancellation was already requested.
+    begin_change(state, command)
+    command.next_try_ns = command.next_try_ns if trigger is Trigger.CANCEL_LATER else 0
+    command.cancel_ns = entry.time_ns
+    note = cancel.note or "cancelled"
+    if trigger is Trigger.CANCEL_LATER:
+        note = f"asked to be cancelled: {cancel.note}".rstrip(": ")
+    elif trigger is Trigger.CANCEL_UNSURE:
+        note = f"asked to be cancelled, and an attempt may have been applied: {cancel.note}".rstrip(": ")
+    if trigger is not Trigger.CANCEL_LATER:
+        command.error = note
+    if trigger is Trigger.CANCEL and state.level >= 4:
+        command.maybe_applied = False  # The leader's query has ruled out the unanswered attempts.
+    finish_change(state, entry, command, after, command.attempt, command.token, note)
+    return [command]
+
+
+def _cancel_trigger(state: OutboxState, entry: Entry, command: CommandRecord, cancel: Cancel) -> Trigger:
+    """Choose the transition for a cancel. None of them leaves the command waiting for another attempt."""
+    if state.level < 4:
+        return earlier_levels.cancel_trigger(state, entry, command, cancel)
+    if command.state is CommandState.DISPATCHED:
+        # Nobody will report on an earlier leader's attempt, and this leader may lack the resource to take it over.
+        return Trigger.CANCEL_LATER if command.token == cancel.token else Trigger.CANCEL_UNSURE
+    if cancel.absent or not may_have_been_applied(state, command, entry.term):
+        return Trigger.CANCEL
+    return Trigger.CANCEL_UNSURE
+
+
+def apply_retry(state: OutboxState, entry: Entry, retry: Retry) -> list[CommandRecord]:
+    """End a command's backoff by making its next attempt due now. That attempt must still pass the usual checks."""
+    command = state.commands.get(retry.operation_id)
+    if command is None or command.state not in TRANSITIONS[Trigger.SKIP_BACKOFF]:
+        return []
+    if command.attempt != retry.attempt or command.next_try_ns <= entry.time_ns:
+        return []  # The backoff that the operator wanted to skip has already ended.
+    begin_change(state, command)
+    command.next_try_ns = entry.time_ns
+    note = f"backoff skipped: {retry.note}".rstrip(": ")
+    finish_change(state, entry, command, command.state, command.attempt, command.token, note)
+    return [command]
+
+
+def apply_redrive(state: OutboxState, entry: Entry, redrive: Redrive) -> list[CommandRecord]:
+    command = state.commands.get(redrive.operation_id)
+    if command is None or command.state not in TRANSITIONS[Trigger.REDRIVE] or overtaken_by(state, command):
+        return []
+    if command.state is _DEAD:
+        del state.dead[command.resource][command.index]
+    elif state.level >= REVIVAL_LEVEL and may_be_revived(command, state.level):
+        revive(state, command)
+    else:
+        return []
+    begin_change(state, command)
+    command.lane_position = entry.index
+    command.failures = command.lost_attempts = 0
+    command.deadline_ns = command.cancel_ns = command.finished_ns = 0
+    command.maybe_applied = False
+    command.error = ""
+    state.pending[command.resource][command.index] = command
+    note = f"redriven: {redrive.note}".rstrip(": ")
+    finish_change(state, entry, command, _COMMITTED, command.attempt, command.token, note)
+    return [command]
+
+
+def apply_discard(state: OutboxState, entry: Entry, discard: Discard) -> list[CommandRecord]:
+    command = state.commands.get(discard.operation_id)
+    if command is None or command.state not in TRANSITIONS[Trigger.DISCARD]:
+        return []
+    begin_change(state, command)
+    note = f"discarded: {discard.note}".rstrip(": ")
+    command.error = f"{command.error} ({note})" if command.error else note
+    after = TRANSITIONS[Trigger.DISCARD][command.state]
+    finish_change(state, entry, command, after, command.attempt, command.token, note)
+    return [command]
+
+
+def apply_resolve(state: OutboxState, entry: Entry, resolve: Resolve) -> list[CommandRecord]:
+    if resolve.finding not in _FINDINGS:
+        raise unknown_entry(f"resolution at index {entry.index} with finding {resolve.finding}")
+    command = state.commands.get(resolve.operation_id)
+    mistaken = command is not None and command.state is _DEAD and resolve.finding == Finding.DONE
+    if command is None or (command.state is not _IN_DOUBT and not mistaken):
+        return []
+    if resolve.token is not None and not (
+        is_current(state, entry, command.resource, resolve.token) and resolve.attempt == command.attempt
+    ):
+        return []  # The query's answer is stale: it is from an earlier term, or about an earlier attempt.
+    finding = Finding(resolve.finding)
+    who = "resolved as" if resolve.token is None else "its resource says"
+    word = "done" if finding is Finding.DONE else "failed" if resolve.token is None else "not applied"
+    note = f"{who} {word}: {resolve.note}".rstrip(": ")
+    begin_change(state, command)
+    command.maybe_applied = False
+    trigger = {Finding.DONE: Trigger.SUCCESS, Finding.NOT_DONE: Trigger.GIVE_UP}.get(finding, Trigger.ABSENT)
+    if trigger is Trigger.ABSENT and command.cancel_ns:
+        trigger = Trigger.DROP
+    elif trigger is Trigger.ABSENT and 0 < command.deadline_ns <= entry.time_ns:
+        trigger, note = Trigger.GIVE_UP, f"its deadline passed while it was in doubt; {note}"
+    if trigger is Trigger.SUCCESS:
+        command.result, command.error = resolve.result, ""
+    elif trigger is Trigger.ABSENT:
+        command.next_try_ns = entry.time_ns
+    else:
+        command.error = note
+    after = TRANSITIONS[trigger][command.state]
+    finish_change(state, entry, command, after, command.attempt, command.token, note)
+    return [command]
+
+
+def apply_expiry(state: OutboxState, entry: Entry, expiry: Expiry) -> list[CommandRecord]:
+    pending = state.pending.get(expiry.resource)
+    if not pending or not is_current(state, entry, expiry.resource, expiry.token):
+        return []
+    changed = []
+    transitions = TRANSITIONS[Trigger.EXPIRE]
+    for index in expiry.indexes:
+        command = pending.get(index)
+        if command is None or not 0 < command.deadline_ns <= entry.time_ns:
+            continue
+        after = transitions.get(command.state)
+        if after is None:
+            continue
+        if _is_uncertain(state, entry, command):
+            after = _IN_DOUBT  # An attempt may have been applied, and no further attempt will find out.
+        begin_change(state, command)
+        command.next_try_ns = 0
+        command.error = f"its deadline passed before attempt {command.attempt + 1}"
+        finish_change(state, entry, command, after, command.attempt, command.token, command.error)
+        changed.append(command)
+    return changed
+
+
+def _is_uncertain(state: OutboxState, entry: Entry, command: CommandRecord) -> bool:
+    if state.level < 4:
+        return earlier_levels.is_uncertain(state, entry, command)
+    return bool(may_have_been_applied(state, command, entry.term))

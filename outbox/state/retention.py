@@ -1,0 +1,133 @@
+"""Forgets finished commands by age or by count. Unfinished commands and dead letters are always kept.
+
+Commands that finished at the same time are forgotten together, so their order need not survive a snapshot.
+
+Forgetting a command leaves its bytes in the first volume of the archive, which may stay in use for weeks. So from
+feature level 3 the forgetting is followed by a *purge*, which cuts them out. It is part of applying, so that all nodes
+keep the same volumes. Each node then deletes the files that predate the purge (``node.purging``).
+"""
+
+from __future__ import annotations
+
+from itertools import takewhile
+
+from ...raft.core.entry import Entry
+from .codec import Retention
+from .operation_id import believed_time_ns, has_uuid_variant, latest_believed_ns, time_in_id_ns
+from .state import OutboxState, Purge
+from .state_digest import command_hash_sum, hidden_hash, record_hash, sum_of
+
+COUNT_AGE_NS = 600 * 1_000_000_000
+"""The count limit never removes commands that finished less than this long ago, since clients may still retry."""
+
+FORGOTTEN_AT_ONCE = 64
+"""The most commands that applying one entry forgets, so that no entry takes much longer than others.
+
+Commands that finished at the same time are always forgotten together, even beyond this limit.
+"""
+
+PURGE_INTERVAL_NS = 3600 * 1_000_000_000
+"""How often forgotten commands are erased from the archive's files. A shorter retention shortens the interval.
+
+Each such purge makes every node take a snapshot.
+"""
+
+
+def apply_retention(state: OutboxState, entry: Entry, retention: Retention) -> None:
+    was = state.retention
+    state.hash_sum -= record_hash(was) if any(was) else 0
+    state.retention = retention
+    state.hash_sum = sum_of(state.hash_sum + (record_hash(retention) if any(retention) else 0))
+
+
+def is_expired(state: OutboxState, operation_id: str) -> bool:
+    """Whether the timestamp in an unknown id is so old that the cluster may have had the command and forgotten it."""
+    if not 0 < time_in_id_ns(operation_id) <= state.forgotten_ids_ns:
+        return False
+    return state.level < 3 or has_uuid_variant(operation_id)
+
+
+def next_due_ns(state: OutboxState) -> int:
+    """The cluster time at which :func:`forget_old` next has work; 0 if it has none."""
+    forgetting_ns, purge_ns = _forgetting_due_ns(state), _purge_due_ns(state)
+    return min(forgetting_ns, purge_ns) if forgetting_ns and purge_ns else forgetting_ns or purge_ns
+
+
+def _purge_due_ns(state: OutboxState) -> int:
+    if state.level < 3 or state.forgotten == state.purge.forgotten:
+        return 0
+    return state.purge.time_ns + min(state.retention.age_limit_ns or PURGE_INTERVAL_NS, PURGE_INTERVAL_NS)
+
+
+def _forgetting_due_ns(state: OutboxState) -> int:
+    """Cluster time at which the next command is to be forgotten; 0 if none is."""
+    count = state.archive.count + len(state.ended)
+    if not count:
+        return 0
+    window_ns, ended_max = state.retention.age_limit_ns, state.retention.ended_max
+    if ended_max and count > ended_max:
+        window_ns = min(window_ns or COUNT_AGE_NS, COUNT_AGE_NS)
+    return _oldest_ns(state) + window_ns if window_ns else 0
+
+
+def _oldest_ns(state: OutboxState) -> int:
+    return state.archive.oldest().finished_ns if state.archive.count else state.ended[0].finished_ns
+
+
+def forget_old(state: OutboxState) -> None:
+    """Forget the commands whose retention has ended, and purge the archive if a purge is due."""
+    enough, last_ns = state.forgotten + FORGOTTEN_AT_ONCE, -1
+    while state.archive.count or state.ended:
+        ended_ns = _oldest_ns(state)
+        if ended_ns != last_ns and (state.forgotten >= enough or not _is_due(state, _forgetting_due_ns(state))):
+            break
+        last_ns = ended_ns
+        count, time_ns = forget_run(state) if state.archive.count else _forget_resident(state)
+        state.forgotten += count
+        # An outdated copy of a redriven command is not counted as forgotten, but removing it uses up the budget too.
+        enough -= not count
+        if time_ns > state.forgotten_ids_ns:
+            state.forgotten_ids_ns = time_ns
+    # If more commands are due to be forgotten, postpone the purge until they are. Otherwise their bytes would stay on
+    # disk for another interval.
+    if _is_due(state, _purge_due_ns(state)) and not _is_due(state, _forgetting_due_ns(state)):
+        state.hash_sum = sum_of(state.hash_sum + state.archive.cut_forgotten())
+        state.purge = Purge(state.last_applied, state.cluster_time_ns, state.forgotten, _last_forgotten_index(state))
+
+
+def _is_due(state: OutboxState, time_ns: int) -> bool:
+    return 0 < time_ns <= state.cluster_time_ns
+
+
+def _last_forgotten_index(state: OutboxState) -> int:
+    """An upper bound on the log index at which any forgotten command finished.
+
+    Commands are forgotten in the order in which they finished, so the bound lies just before the oldest remembered one.
+    """
+    archive, ended = state.archive, state.ended
+    if archive.count:
+        return archive.record(archive.first, archive.skipped).rows[-1].index - 1
+    tied = takewhile(lambda each: each.finished_ns == ended[0].finished_ns, ended)
+    return min((each.rows[-1].index - 1 for each in tied), default=state.last_applied)
+
+
+def forget_run(state: OutboxState) -> tuple[int, int]:
+    """Forget the oldest run of archived commands. Returns their number, and the latest timestamp in their ids."""
+    run, key = state.archive.oldest(), state.archive.oldest_key()
+    ids, emptied = state.archive.forget_oldest()
+    if emptied is not None:
+        state.hash_sum = sum_of(state.hash_sum - emptied.hash)
+    # This is only the outdated copy of a redriven command, so the command itself is not forgotten.
+    if state.archive.hidden.pop(key, None) is not None:
+        state.hash_sum = sum_of(state.hash_sum - hidden_hash(*key))
+        return 0, 0
+    state.counts[run.resource][run.state] -= run.length
+    return run.length, latest_believed_ns(ids, run.submitted_ns)
+
+
+def _forget_resident(state: OutboxState) -> tuple[int, int]:
+    command = state.ended.popleft()
+    state.remove_records([command])
+    state.hash_sum = sum_of(state.hash_sum - command_hash_sum(command))
+    state.counts[command.resource][command.state] -= 1
+    return 1, believed_time_ns(command.operation_id, command.submitted_ns)

@@ -1,0 +1,49 @@
+"""Makes a failed command unfinished again, so that it can be redriven. Needs feature level 3.
+
+A failed command may already be in the archive, whose blocks never change. The command is then loaded back into memory
+with its index and history, and lookups skip the archived copy until the retention removes that copy.
+"""
+
+from __future__ import annotations
+
+from ...raft.core.level import SUPPORTED_LEVEL
+from .command_state import CommandState
+from .record import CommandRecord
+from .state import OutboxState
+from .state_digest import command_hash_sum, hidden_hash, sum_of
+
+REVIVAL_LEVEL = 3
+
+STORED_ANSWER = " (the resource's stored answer)"
+"""A suffix for the error text, added when the resource only repeated its stored answer to an earlier request.
+
+The state machine tests for this suffix, so it cannot be reworded.
+"""
+_FROM_THE_LEDGER = ("OPERATION_ID_REUSED", "LANE_SUPERSEDED")
+
+
+def why_final(command: CommandRecord, level: int) -> str:
+    """Why a failed command cannot be sent again at this feature level; empty if it can."""
+    if command.rows[-2].state == CommandState.DEAD:
+        return "it was discarded, which is permanent"
+    if level < 4 and (command.maybe_applied or command.lost_attempts):
+        return "an earlier attempt went unanswered, so sending it again needs feature level 4"
+    if command.error.endswith(STORED_ANSWER) or command.error.startswith(_FROM_THE_LEDGER):
+        return "the resource answered from its record of an earlier request, so it is not sent again"
+    return ""
+
+
+def may_be_revived(command: CommandRecord, level: int = SUPPORTED_LEVEL) -> bool:
+    """Whether the command has failed and can be redriven. A node that may lag must not pass its own ``level``."""
+    return command.state is CommandState.FAILED and not why_final(command, level)
+
+
+def revive(state: OutboxState, command: CommandRecord) -> None:
+    """Remove a failed command from the finished commands. The caller must update its state and the counts."""
+    if command.operation_id in state.by_id:
+        state.ended.remove(command)
+        return
+    copy = state.archive.hide(command)
+    state.hash_sum = sum_of(state.hash_sum + hidden_hash(*copy) + command_hash_sum(command))
+    state.by_id[command.operation_id] = command
+    state.by_index.insert(command)

@@ -1,0 +1,340 @@
+"""The outbox's snapshot format: a versioned head, chunks of commands, and a tail with a digest.
+
+Derived tables (``by_index``, ``pending``, ``counts``) are rebuilt on load, so a snapshot cannot contradict itself.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from typing import NamedTuple
+
+import msgspec
+
+from ...base.errors import StateMiscounted, StorageCorrupt, StorageFormatUnknown
+from ...raft.core.contents import Contents, Volume, VolumeName
+from .blocks import Block
+from .codec import Activation, Retention
+from .command_state import CommandState
+from .on_end import OnEnd
+from .record import FINAL, CommandRecord, RecordWithMetadata, as_stored
+from .retention import forget_run
+from .state import ActivationRecord, ElectionRecord, FollowUp, OutboxState, Purge
+from .state_digest import command_hash_sum, other_hash_sum, sum_of
+
+FORMAT_VERSION = 6
+"""Version 2 added ``Head.hash_sum``. Version 3 added retention and the command fields after ``rows``.
+Version 4 added the archive and compact commands. Version 5 added the chunk of :class:`Additions`.
+Version 6 added two fields to that chunk."""
+_VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5, 4: 6}
+"""The version that is written at each feature level."""
+COMMANDS_PER_CHUNK = 256
+CHUNK_BYTES = 1 << 20
+"""The target size of a chunk. Chunks are small because encoding holds the GIL, which blocks the node's loop."""
+
+_HEAD = b"H"
+_COMMANDS = b"O"
+_ARCHIVE = b"A"
+_ADDITIONS = b"X"
+_BLOCK = b"B"
+_FOLLOW_UP = b"F"
+_TAIL = b"T"
+_DIGEST_BYTES = 16
+
+
+class Head(NamedTuple):
+    last_applied: int
+    cluster_time_ns: int
+    commands: int
+    tokens: list[Activation]
+    elections: list[ElectionRecord]
+    activations: list[ActivationRecord]
+    hash_sum: int = -1
+    """The hash sum of the state (see ``state_digest``); -1 in version 1."""
+    retention: Retention = Retention()
+    forgotten: int = 0
+    forgotten_ids_ns: int = 0
+
+
+class ArchiveHead(NamedTuple):
+    first: int
+    skipped: int
+    unsealed: int
+    inputs: int
+    volumes: list[VolumeName]
+
+
+class Additions(msgspec.Struct, omit_defaults=True):
+    """The state of feature levels 3 and 4. It is stored as a map, so the field names are part of the format."""
+
+    fenced_terms: list[tuple[str, int]] = []
+    purge: Purge | None = None
+    on_end: list[tuple[str, str, OnEnd]] = []
+    incarnations: list[tuple[int, int]] = []
+    hidden: list[tuple[int, int, str]] = []
+    strengthened: list[tuple[str, int]] = []
+    newer_endings: list[tuple[str, str]] = []
+
+
+_ENCODER = msgspec.msgpack.Encoder()
+_HEAD_DECODER = msgspec.msgpack.Decoder(Head)
+_COMMANDS_DECODER = msgspec.msgpack.Decoder(list[CommandRecord])
+_WITH_METADATA_DECODER = msgspec.msgpack.Decoder(list[RecordWithMetadata])
+
+
+def head_of(state: OutboxState) -> Head:
+    """The snapshot's head, which holds the current state except for the commands."""
+    return Head(
+        state.last_applied,
+        state.cluster_time_ns,
+        len(state.commands),
+        [state.tokens[resource] for resource in sorted(state.tokens)],
+        list(state.elections),
+        list(state.activations),
+        state.hash_sum,
+        state.retention,
+        state.forgotten,
+        state.forgotten_ids_ns,
+    )
+
+
+class CapturedChunks(Iterator[bytes]):
+    """The snapshot chunks of the state at the time of creation. They can be read once, later and on any thread."""
+
+    def __init__(self, state: OutboxState) -> None:
+        self._capture = state.captures.take(state.by_index, state.last_applied)
+        self._chunks = encode_state(head_of(state), self._capture.records(), _level_chunks(state), state.level)
+
+    def __next__(self) -> bytes:
+        try:
+            return next(self._chunks)
+        except BaseException:
+            self._capture.ended = True
+            raise
+
+    def __del__(self) -> None:
+        # The chunks will not be read any more, so the machine can stop saving copies of changed commands.
+        self._capture.ended = True
+
+
+def _level_chunks(state: OutboxState) -> Iterable[bytes]:
+    """The chunks that the feature levels above 1 add between the head and the commands."""
+    if not state.compact:
+        return ()
+    archive = state.archive
+    names, loose = [volume.name for volume in archive.volumes], [block.volume for block in archive.loose]
+    head = ArchiveHead(archive.first, archive.skipped, state.unsealed, state.inputs, names)
+    chunks = [_ARCHIVE + _ENCODER.encode(head)]
+    if state.level >= 3:
+        additions = Additions(
+            fenced_terms=sorted(state.fenced_terms.items()),
+            purge=state.purge if state.purge.index else None,
+            on_end=[(resource, effect, on_end) for (resource, effect), on_end in sorted(state.on_end.items())],
+            incarnations=state.incarnations,
+            hidden=[(*key, resource) for key, resource in sorted(archive.hidden.items())],
+            strengthened=sorted(state.strengthened.items()),
+            newer_endings=list(state.newer_endings.items()),
+        )
+        chunks.append(_ADDITIONS + _ENCODER.encode(additions))
+    follow_ups = (_FOLLOW_UP + _ENCODER.encode(each) for each in list(state.follow_ups.values()))
+    return chain(chunks, follow_ups, (_BLOCK + each.read(0, each.name.size) for each in loose))
+
+
+def encode_state(
+    head: Head, records: Iterable[CommandRecord], middle: Iterable[bytes] = (), level: int = 1
+) -> Iterator[bytes]:
+    """Lazily encode the chunks of a snapshot."""
+    hasher = hashlib.blake2b(digest_size=_DIGEST_BYTES)
+    for chunk in _body(head, records, middle, level):
+        hasher.update(chunk)
+        yield chunk
+    yield _TAIL + hasher.digest()
+
+
+def _body(head: Head, records: Iterable[CommandRecord], middle: Iterable[bytes], level: int) -> Iterator[bytes]:
+    yield _HEAD + bytes((_VERSION_OF_LEVEL[level],)) + _ENCODER.encode(head)
+    yield from middle
+    part: list[CommandRecord] = []
+    size = 0
+    for record in records:
+        part.append(record)
+        size += len(record.payload) + len(record.result)
+        if len(part) == COMMANDS_PER_CHUNK or size >= CHUNK_BYTES:
+            yield _COMMANDS + _ENCODER.encode(part)
+            part, size = [], 0
+    if part:
+        yield _COMMANDS + _ENCODER.encode(part)
+
+
+def load(chunks: Iterable[bytes]) -> OutboxState:
+    """Decode a snapshot and verify its digests. Raises :class:`StorageCorrupt` or :class:`StorageFormatUnknown`."""
+    state = OutboxState()
+    hasher = hashlib.blake2b(digest_size=_DIGEST_BYTES)
+    contents = Contents.of(chunks)
+    stream = iter(contents.body)
+    first = next(stream, b"")
+    head = _load_head(state, first)
+    hasher.update(first)
+    skipped = 0
+    if first[1] >= 4:
+        hasher.update(second := next(stream, b""))
+        skipped = _load_archive(state, second, list(contents.volumes))
+    if first[1] >= 5:
+        hasher.update(third := next(stream, b""))
+        _load_additions(state, third)
+        state.level = 3 if first[1] == 5 else 4
+    for chunk in stream:
+        kind = chunk[:1]
+        if kind == _TAIL:
+            _check_tail(state, chunk, hasher.digest(), head.commands, stream)
+            _check_hash_sum(state, head)
+            _arrange(state)
+            return state
+        hasher.update(chunk)
+        if kind == _BLOCK and state.compact:
+            _load_block(state, state.archive.loose_block(chunk[1:]), skipped)
+        elif kind == _FOLLOW_UP and state.level >= 3:
+            _load_follow_up(state, chunk)
+        elif kind == _COMMANDS:
+            _load_records(state, chunk)
+        else:
+            raise _corrupt(f"a chunk of kind {kind!r}")
+    raise _corrupt("it ends before its last chunk")
+
+
+def _load_head(state: OutboxState, chunk: bytes) -> Head:
+    if chunk[:1] != _HEAD or len(chunk) < 2:
+        raise _corrupt("it does not start with a head")
+    if not 1 <= chunk[1] <= FORMAT_VERSION:
+        raise StorageFormatUnknown(
+            f"outbox snapshot of format {chunk[1]}; this version reads up to {FORMAT_VERSION}",
+            next_step="install the version that wrote it",
+        )
+    try:
+        head: Head = _HEAD_DECODER.decode(memoryview(chunk)[2:])
+    except msgspec.DecodeError as error:
+        raise _corrupt(f"its head cannot be decoded: {error}") from error
+    state.last_applied = head.last_applied
+    state.cluster_time_ns = head.cluster_time_ns
+    state.tokens = {activation.resource: activation for activation in head.tokens}
+    state.elections.extend(head.elections)
+    state.activations.extend(head.activations)
+    state.retention = head.retention
+    state.forgotten = head.forgotten
+    state.forgotten_ids_ns = head.forgotten_ids_ns
+    if (head.hash_sum < 0) is (chunk[1] > 1):
+        raise _corrupt(f"a hash sum in a head of format {chunk[1]}: {head.hash_sum}")
+    return head
+
+
+def _load_archive(state: OutboxState, chunk: bytes, volumes: list[Volume]) -> int:
+    """Read the head of each block in the volumes. Returns how many commands of the first block are forgotten."""
+    try:
+        head = msgspec.msgpack.decode(chunk[1:], type=ArchiveHead)
+    except msgspec.DecodeError as error:
+        raise _corrupt(f"the head of its archive cannot be decoded: {error}") from error
+    if head.volumes != [volume.name for volume in volumes]:
+        raise _corrupt("it does not come with the volumes that it refers to")
+    state.level, state.unsealed, state.inputs, state.archive.first = 2, head.unsealed, head.inputs, head.first
+    state.archive.volumes.extend(volumes)
+    for volume in volumes:
+        number, offset = volume.name.number, 0
+        while offset < volume.name.size:
+            block = Block(volume, offset)
+            if number >= head.first:
+                _load_block(state, block, head.skipped)
+            number, offset = number + 1, offset + block.size
+    return head.skipped
+
+
+def _load_additions(state: OutboxState, chunk: bytes) -> None:
+    try:
+        additions = msgspec.msgpack.decode(chunk[1:], type=Additions)
+    except (msgspec.DecodeError, UnicodeError) as error:
+        raise _corrupt(f"the chunk of additions cannot be decoded: {error}") from error
+    state.fenced_terms, state.strengthened = dict(additions.fenced_terms), dict(additions.strengthened)
+    state.newer_endings = dict(additions.newer_endings)
+    state.purge = additions.purge or Purge()
+    state.on_end = {(resource, effect): on_end for resource, effect, on_end in additions.on_end}
+    state.incarnations = additions.incarnations
+    for number, index, resource in additions.hidden:
+        state.archive.hidden[number, index] = resource
+        # This is the outdated archived copy of a redriven command. Loading the archive will count it as a failed
+        # command, so subtract it here.
+        state.counts_of(resource)[CommandState.FAILED] -= 1
+
+
+def _load_follow_up(state: OutboxState, chunk: bytes) -> None:
+    try:
+        follow_up = msgspec.msgpack.decode(memoryview(chunk)[1:], type=FollowUp)
+    except (msgspec.DecodeError, UnicodeError) as error:
+        raise _corrupt(f"a follow-up that cannot be decoded: {error}") from error
+    state.follow_ups[follow_up.id] = follow_up
+
+
+def _load_block(state: OutboxState, block: Block, skipped: int) -> None:
+    head = block.head()
+    state.archive.register(block, head)
+    state.hash_sum += block.hash
+    for run in head.runs:
+        state.counts_of(run.resource)[run.state] += run.length
+    while state.archive.count and state.archive.skipped < skipped:
+        forget_run(state)
+
+
+def _decode_records(data: memoryview) -> list[CommandRecord]:
+    try:
+        return _COMMANDS_DECODER.decode(data)
+    except msgspec.ValidationError:
+        # Some commands have metadata. If the chunk is damaged instead, the next decoder fails too.
+        return [as_stored(each) for each in _WITH_METADATA_DECODER.decode(data)]
+
+
+def _load_records(state: OutboxState, chunk: bytes) -> None:
+    try:
+        records = _decode_records(memoryview(chunk)[1:])
+    except msgspec.DecodeError as error:
+        raise _corrupt(f"commands that cannot be decoded: {error}") from error
+    hash_sum = 0
+    for command in records:
+        if not command.lane_position:
+            command.lane_position = command.index  # Snapshots before version 3 have no lane position.
+        hash_sum += command_hash_sum(command)
+        if command.operation_id in state.commands or command.index in state.by_index:
+            raise _corrupt(f"command {command.operation_id!r} at index {command.index} appears twice")
+        state.place_record(command)
+    state.hash_sum = sum_of(state.hash_sum + hash_sum)
+
+
+def _arrange(state: OutboxState) -> None:
+    """Sort the tables that are not in log order."""
+    for resource, pending in state.pending.items():
+        if any(command.lane_position != index for index, command in pending.items()):
+            in_places = sorted(pending.values(), key=lambda command: command.lane_position)
+            state.pending[resource] = {command.index: command for command in in_places}
+    final = [command for command in state.in_order if command.state in FINAL]
+    state.ended.extend(sorted(final, key=lambda command: command.finished_ns))
+
+
+def _check_tail(state: OutboxState, chunk: bytes, digest: bytes, commands: int, stream: Iterator[bytes]) -> None:
+    if chunk[1:] != digest:
+        raise _corrupt("its digest does not match")
+    if len(state.commands) != commands:
+        raise _corrupt(f"{len(state.commands)} commands, and its head says {commands}")
+    if next(stream, None) is not None:
+        raise _corrupt("chunks after its last one")
+
+
+def _check_hash_sum(state: OutboxState, head: Head) -> None:
+    """An end-to-end check that the loaded state matches the captured one."""
+    state.hash_sum = sum_of(state.hash_sum + other_hash_sum(state))
+    if head.hash_sum >= 0 and state.hash_sum != head.hash_sum:
+        raise StateMiscounted(
+            "outbox snapshot does not add up to the digest of the state it was taken from",
+            next_step="take the snapshot of another node; fencepost explain STATE_DIVERGED",
+        )
+
+
+def _corrupt(what: str) -> StorageCorrupt:
+    return StorageCorrupt(f"outbox snapshot is damaged: {what}", next_step="take the snapshot of another node")

@@ -1,0 +1,162 @@
+"""Answers one question for the whole project: may a command have been applied?
+
+Cancel, expiry, redrive, the dispatcher and the replies to clients all use :func:`may_have_been_applied`.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from itertools import islice, pairwise, takewhile
+from typing import NamedTuple
+
+from ...raft.core.entry import Entry
+from . import earlier_levels
+from .bookkeeping import HISTORY_ROWS_MAX, begin_change, finish_change, is_current
+from .codec import Uncertain
+from .command_state import CommandState
+from .record import AT_REST, TERMINAL, CommandRecord
+from .revival import may_be_revived
+from .state import OutboxState
+from .transitions import TRANSITIONS, Trigger
+
+UNRECORDED = "an attempt may have been applied without a record, for example before a restore"
+"""The history note of a command that may have run without a record. It is replicated, so it cannot be reworded."""
+
+LOOKED_AHEAD = 256
+"""How many unfinished commands are searched for a scheduled one. Cancel entries depend on it, so it cannot change."""
+
+_MARKABLE = TRANSITIONS[Trigger.UNCERTAIN]
+
+
+class Doubt(IntEnum):
+    """Why a command may have been applied. Only ``NONE`` is false."""
+
+    NONE = 0
+    OPEN = 1
+    """The latest attempt is running, or has left the command in doubt."""
+    UNANSWERED = 2
+    """The log records that an earlier attempt may have been applied."""
+    EARLIER_LEADER = 3
+    """An earlier leader may have executed the command at a fenced resource."""
+    RESTORE = 4
+    """An earlier incarnation may have executed the command, in history that was lost."""
+
+
+class IncarnationStart(NamedTuple):
+    """A point, as a term and a cluster time, by which an incarnation had already begun."""
+
+    incarnation: int
+    term: int
+    time_ns: int
+
+    def inherited(self, command: CommandRecord) -> bool:
+        """Whether an earlier incarnation may have executed the command, and its history does not show that yet."""
+        if command.term >= self.term or command.state not in _MARKABLE or command.not_before_ns > self.time_ns:
+            return False
+        if any(before.state in AT_REST and row.time_ns > self.time_ns for before, row in pairwise(command.rows)):
+            # The command was resolved or redriven in this incarnation. The token check below would miss that, because
+            # such history rows carry the old attempt's token.
+            return False
+        return not any(row.token and row.token.incarnation == self.incarnation for row in command.rows)
+
+
+_NEVER_RESTORED = IncarnationStart(1, 0, 0)
+
+
+def incarnation_start(state: OutboxState, incarnation: int, term: int, now_ns: int) -> IncarnationStart:
+    """The earliest election or activation of this incarnation on record, or else the current ``term`` and ``now_ns``.
+
+    Returning a point after the true start is safe, because more commands are then treated as possibly executed.
+    """
+    if incarnation == 1:
+        return _NEVER_RESTORED
+    events = [(each.election.token, each.time_ns) for each in state.elections]
+    events += [(each.activation.token, each.time_ns) for each in state.activations]
+    points = [(token.term, time_ns) for token, time_ns in events if token.incarnation == incarnation]
+    return IncarnationStart(incarnation, *min(points, default=(term, now_ns)))
+
+
+def may_have_been_applied(
+    state: OutboxState, command: CommandRecord, term: int, start: IncarnationStart = _NEVER_RESTORED
+) -> Doubt:
+    """Whether an attempt with an unknown outcome may have taken effect, or still can, as seen in ``term``.
+
+    The answer never depends on a node's configuration, because an earlier leader may have had another. An attempt can
+    lack a known outcome in four ways:
+
+    - A restore lost it. The earlier incarnation went on after the backup, and may have executed any command that was
+      due, or redriven one that had not succeeded. A leader marks these commands in the log before it dispatches,
+      cancels or expires any, so those rules need no ``start``.
+    - It went unanswered. The entry that reports this sets ``maybe_applied``.
+    - It is the latest attempt, and has no outcome yet.
+    - An earlier leader made it at a fenced resource. There a call does not wait for its dispatch entry, so the log may
+      not show it at all. The current leader's first attempt replaces this doubt: either the resource's answer rules
+      such attempts out, or the leader reports the command as unanswered.
+    """
+    if start.inherited(command) or _may_have_been_redriven(command, start):
+        return Doubt.RESTORE
+    if command.maybe_applied:
+        return Doubt.UNANSWERED
+    if command.state in TERMINAL:
+        return Doubt.NONE
+    if command.state in (CommandState.DISPATCHED, CommandState.IN_DOUBT):
+        return Doubt.OPEN
+    last_term = command.term if command.token is None else command.token.term
+    if last_term == term or (command.waits_for_its_dispatch and not command.lost_attempts):
+        return Doubt.NONE
+    if state.level < 3:
+        fenced = earlier_levels.is_fenced(state, command) or earlier_levels.was_fenced(state, command)
+    else:
+        fenced = state.fenced_terms.get(command.resource, 0) >= last_term
+    return Doubt.EARLIER_LEADER if fenced and not _is_behind_scheduled(state, command) else Doubt.NONE
+
+
+def _is_behind_scheduled(state: OutboxState, command: CommandRecord) -> bool:
+    """Whether the command's lane has not got past a scheduled command, whose attempts are all on record."""
+    backlog = state.backlogs.get(command.resource)
+    if not command.lane or command.attempt or backlog is None or not backlog.scheduled:
+        return False
+    ahead = takewhile(lambda each: each is not command, islice(state.pending[command.resource].values(), LOOKED_AHEAD))
+    return any(
+        each.lane == command.lane and each.not_before_ns > each.submitted_ns and not each.attempt for each in ahead
+    )
+
+
+def _may_have_been_redriven(command: CommandRecord, start: IncarnationStart) -> bool:
+    """Whether the command had ended in an earlier incarnation, which may have redriven it after the backup."""
+    if command.state is CommandState.DEAD:
+        # Only the mark after a restore leaves a dead letter dead.
+        return command.rows[-2].state == CommandState.DEAD
+    return command.token is not None and command.token.incarnation < start.incarnation and may_be_revived(command)
+
+
+def predates_guarantee(state: OutboxState, command: CommandRecord) -> bool:
+    """Whether the command may have had an attempt while its resource had a weaker guarantee than now.
+
+    Such an attempt carried no key, or no token. So the resource may have no record of it, and the fence may not stop
+    it. Neither a refusal nor a query that finds nothing then rules it out.
+    """
+    since, rows = state.strengthened.get(command.resource, 0), command.history[1:]
+    if command.lane_position > since or not rows:
+        return False
+    return rows[0].index <= since or len(command.rows) >= HISTORY_ROWS_MAX
+
+
+def apply_uncertain(state: OutboxState, entry: Entry, uncertain: Uncertain) -> list[CommandRecord]:
+    """Mark commands that an earlier incarnation may have executed. The rules for an unanswered attempt then apply."""
+    if not is_current(state, entry, uncertain.resource, uncertain.token):
+        return []
+    transitions = TRANSITIONS[Trigger.UNCERTAIN_NAKED if uncertain.in_doubt else Trigger.UNCERTAIN]
+    changed = []
+    for index in uncertain.indexes:
+        command = state.by_index.get(index)
+        if command is None or command.state not in transitions:
+            continue
+        after = transitions[command.state]
+        begin_change(state, command)
+        command.maybe_applied = True
+        if after is CommandState.IN_DOUBT:
+            command.next_try_ns, command.error = 0, UNRECORDED
+        finish_change(state, entry, command, after, command.attempt, uncertain.token, UNRECORDED)
+        changed.append(command)
+    return changed

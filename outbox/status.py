@@ -1,0 +1,139 @@
+"""What a node reports about its resources. A field has a default if some versions do not send it."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+from msgspec import UNSET, Struct, UnsetType
+
+from ..base.replies import Int64, Token
+from ..raft.reports import Pause
+
+
+class HealthState(StrEnum):
+    """Whether work gets through to a resource, or comes in from a source."""
+
+    OK = "ok"
+    DEGRADED = "degraded"
+    """Some calls fail, or the target has asked for a pause."""
+    FAILING = "failing"
+    """Nothing gets through."""
+    PAUSED = "paused"
+    """An operator has paused the resource."""
+
+
+class Health(Struct, kw_only=True):
+    """The health as the leader sees it.
+
+    `checked_ns` is the time of the last call, and `stale` means that this was over a minute ago. The two rates cover
+    the last minute. `oldest_id` is the first unfinished command that is due, and it has been due since `oldest_ns`.
+    `next_try_ns` is set while a breaker holds that command. A source counts rows as attempts.
+    """
+
+    state: HealthState
+    since_ns: Int64
+    checked_ns: Int64
+    stale: bool = False
+    last_error: str = ""
+    last_error_ns: Int64 | None = None
+    remedy: str = ""
+    attempts_per_s: float = 0.0
+    error_rate: float = 0.0
+    oldest_id: str | None = None
+    oldest_ns: Int64 | None = None
+    next_try_ns: Int64 | None = None
+
+
+class Mode(Struct):
+    """A fence's mode and counters, as in ``ports.ModeReport``."""
+
+    mode: str
+    since_ns: int | None
+    observed_ns: int | None
+    unfenced: int
+    would_reject: int
+    last_unfenced_ns: int | None
+    guarded: list[str]
+    unguarded: list[str]
+
+
+class Paused(Struct):
+    """The reply to a pause or resume.
+
+    `in_flight` counts the attempts that are still running, and `in_flight_ids` lists the operation ids of the first
+    hundred.
+    """
+
+    resource: str
+    paused: bool
+    changed: bool
+    waiting: int
+    in_flight: int
+    in_flight_ids: list[str]
+    warnings: list[str]
+
+
+class BlockedLane(Struct):
+    """A blocked lane, the command that blocks it, and the number of commands waiting after that command."""
+
+    lane: str
+    reason: str
+    id: str
+    effect: str
+    attempt: int
+    error: str
+    waiting: int
+
+
+class BlockedLanes(Struct):
+    count: int
+    lanes: list[BlockedLane]
+
+
+class BacklogStatus(Struct, kw_only=True):
+    """A resource's unfinished commands. Commands scheduled for later are counted separately, with the same limits.
+
+    `used` is the largest fraction of any limit that is in use. At 0.75 `warning` is set, and at 1 new commands are
+    refused as BUSY.
+    """
+
+    commands: int
+    payload_bytes: int
+    scheduled: int
+    scheduled_bytes: int
+    max_commands: int
+    max_bytes: int
+    used: float
+    warning: bool
+
+
+class ResourceStatus(Struct, kw_only=True):
+    kind: str
+    guarantee: str
+    guarantee_reason: str
+    effects: list[str] | UnsetType = UNSET
+    missing_effects: list[str] | UnsetType = UNSET
+    """The resource's effects for which its workers have no handler. Only the leader reports this field."""
+    activation: str
+    required: bool
+    token: Token | None
+    pending: int
+    """All unfinished commands, including the `scheduled` ones."""
+    scheduled: int = 0
+    """The commands whose not-before time is still ahead. The first of them is due at `next_due_ns`."""
+    next_due_ns: int | None = None
+    backlog: BacklogStatus | None = None
+    in_flight: int
+    blocked_lanes: BlockedLanes | UnsetType = UNSET
+    dead: int
+    in_doubt: int
+    stale_refusals: int
+    fence_mode: Mode | None
+    last_error: str
+    health: Health | None = None
+    """Only the leader measures a resource's health. Other nodes report None."""
+    pause: Pause | None = None
+    reloading: bool = False
+    """Whether the resource is being drained or activated because its definition or secret has changed."""
+    states: dict[str, int] | None = None
+    """The number of remembered commands in each state."""

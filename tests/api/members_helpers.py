@@ -1,0 +1,11 @@
+"""Adds a member to a simulated cluster."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ..world import SimNode, World
+
+
+def add(world: World, leader: SimNode, node: str, **others: Any) -> Any:
+    return world.reply(leader, "member.add", node=node, address=f"{node}:1", **others)

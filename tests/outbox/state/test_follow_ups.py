@@ -1,0 +1,243 @@
+"""The state machine's rules for follow-up commands."""
+
+import json
+
+import pytest
+
+from fencepost import CommandInvalid, OnEnd
+from fencepost.base.values import DEPTH_MAX, parse
+from fencepost.outbox.state import codec, follow_ups
+from fencepost.outbox.state.bookkeeping import HISTORY_ROWS_MAX
+from fencepost.outbox.state.codec import Cancel, Command, Definitions, Discard, Enqueue, Outcome, OutcomeRow, Resolve
+from fencepost.outbox.state.follow_ups import find_command, follow_ups_of, origin_of
+from fencepost.outbox.state.machine import OutboxMachine
+from fencepost.outbox.state.on_end import ENDINGS
+from fencepost.outbox.state.transitions import AttemptVerdict, Finding
+
+from .script import RESOURCE, Script
+
+
+def script_with(states=ENDINGS, incarnation=1, level=3):
+    script = Script()
+    script.machine.level_raised(level, 0)
+    script.write(Definitions(incarnation, [(RESOURCE, "credit", OnEnd("shop", "settle", states))]))
+    script.activate(1, guarantee="naked")
+    return script
+
+
+def end(script, name="a", verdict=AttemptVerdict.SUCCEEDED, payload=b"{}", **outcome):
+    command = script.submit(name, payload)
+    script.dispatch((command, 1))
+    script.outcome(command, 1, verdict, **outcome)
+    return command
+
+
+def enqueue(script):
+    return [script.write(Enqueue()).record for _ in range(len(script.machine.follow_ups))]
+
+
+def test_follow_up_is_created_by_the_entry_that_ends_its_command():
+    script = script_with()
+    command = end(script, payload=b'{"cents":0.10000000000000000001}', result=b'{"id":7}')
+    [(_, waiting)] = follow_ups_of(script.machine, command)
+    assert (waiting.index, waiting.resource, waiting.effect, waiting.lane) == (0, "shop", "settle", "")
+    assert waiting.payload == (
+        b'{"command_id":"a","effect":"credit","error":null,"request":{"cents":0.10000000000000000001},'
+        b'"resource":"ledger","result":{"id":7},"state":"succeeded"}'
+    )
+    [placed] = enqueue(script)
+    assert (placed.operation_id, placed.index, origin_of(placed)) == (waiting.operation_id, script.index, "a")
+    assert script.write(Enqueue()) is None
+
+
+def test_follow_ups_created_by_one_entry_get_distinct_indexes():
+    script = script_with()
+    commands = [script.submit(name) for name in ("é" * 128, "b", "c")]
+    script.dispatch(*[(each, 1) for each in commands])
+    script.write(Outcome(RESOURCE, script.token, [OutcomeRow(each.index, 1, 0, b"1", "", 0) for each in commands]))
+    ended = script.index
+    placed = [(origin_of(each), each.index - ended) for each in enqueue(script)]
+    assert placed == [("é" * 128, 1), ("b", 2), ("c", 3)]
+
+
+def test_follow_ups_of_one_command_share_a_lane():
+    script = script_with()
+    command = end(script, verdict=AttemptVerdict.IN_DOUBT, error="no answer")
+    script.write(Resolve("a", Finding.NOT_DONE, 0, None, b"", "checked"))
+    # This entry leaves the command a dead letter, so it creates no follow-up.
+    script.write(codec.Uncertain(RESOURCE, script.token, [command.index], True))
+    script.write(Resolve("a", Finding.DONE, 0, None, b"7", "checked again"))
+    placed = enqueue(script)
+    assert [json.loads(each.payload)["state"] for each in placed] == ["in-doubt", "dead", "succeeded"]
+    assert {each.lane for each in placed} == {"on-end-a"}
+    assert [each for _, each in follow_ups_of(script.machine, command)] == placed
+
+
+def test_follow_up_is_created_only_for_the_configured_end_states():
+    script = script_with(("failed", "cancelled"))
+    end(script, "succeeds")
+    end(script, "dies", AttemptVerdict.DEAD, error="503")
+    script.write(Discard("dies", ""))
+    script.submit("unwanted")
+    script.write(Cancel("unwanted", script.token, False, ""))
+    assert [(each.command_id, each.state) for each in script.machine.follow_ups.values()] == [
+        ("dies", "failed"),
+        ("unwanted", "cancelled"),
+    ]
+
+
+def test_follow_up_created_again_after_a_restore_has_another_id():
+    ids = set()
+    for incarnation in (1, 2):
+        script = script_with(incarnation=incarnation)
+        command = end(script)
+        ids |= set(script.machine.follow_ups)
+        script.write(Definitions(3, []))
+        assert len(list(follow_ups_of(script.machine, command))) == 1
+    assert len(ids) == 2
+
+
+def test_a_client_cannot_take_the_id_of_a_follow_up():
+    script = script_with()
+    end(script)
+    [taken] = script.machine.follow_ups
+    command = Command(taken, "shop", "settle", "", b"{}")
+    with pytest.raises(CommandInvalid, match="reserved"):
+        codec.decode_submission(codec.encode(command))
+    codec.check_command(command._replace(operation_id=f"{taken}-receipt"))
+    script.write(command)  # A leader of an earlier version would have accepted this id.
+    assert json.loads(enqueue(script)[0].payload)["command_id"] == "a"
+
+
+LARGE = b'"%b"' % (b"x" * (codec.PAYLOAD_BYTES_MAX - 2))
+DEEP = b"[" * DEPTH_MAX + b"]" * DEPTH_MAX
+
+
+@pytest.mark.parametrize(
+    ("payload", "result", "expected"),
+    [
+        (LARGE, b"1", (None, 1, ["request"])),
+        (b"1", LARGE, (1, None, ["result"])),
+        (LARGE, LARGE, (None, None, ["request", "result"])),
+        (b"1,2", b"", ("1,2", None, None)),
+        (b"\xff", b"null", ("\\xff", None, None)),
+        (DEEP, b"1", (DEEP.decode(), 1, None)),
+    ],
+    ids=["large request", "large result", "both large", "text", "bytes", "deep"],
+)
+@pytest.mark.parametrize("level", [3, 4])
+def test_any_request_and_result_give_a_valid_payload(payload, result, expected, level, monkeypatch):
+    script = script_with(level=level)
+    end(script, payload=payload, result=result)
+    entry = Enqueue()
+    if level == 4:
+        [entry] = map(follow_ups.enqueue_entry, script.machine.follow_ups.values())
+        monkeypatch.delattr(follow_ups, "parse")  # Applying the entry must not need it.
+    follow_up = script.write(entry).record
+    fields = parse(follow_up.payload)
+    assert (fields["request"], fields["result"], fields.get("omitted")) == expected
+    assert len(follow_up.payload) <= codec.PAYLOAD_BYTES_MAX
+
+
+def test_a_follow_up_inherits_the_metadata():
+    script = script_with()
+    script.write(codec.with_metadata(Command("a", RESOURCE, "credit", "", b"{}"), {"tenant": "7", "by": "web"}))
+    script.write(Cancel("a", script.token, False, ""))
+    restored = OutboxMachine()
+    restored.restore(script.machine.snapshot())
+    [follow_up] = enqueue(script)
+    restored.apply(script.entries[-1])
+    assert (follow_up.metadata, restored.state_hash()) == ({"tenant": "7", "by": "web"}, script.machine.state_hash())
+
+
+def test_snapshot_keeps_follow_up_definitions_and_follow_ups_not_yet_enqueued():
+    script = script_with()
+    end(script, "a")
+    end(script, "b")
+    before, snapshot = script.machine.state_digest(), script.machine.snapshot()
+    ids = [each.operation_id for each in enqueue(script)]
+    copy = OutboxMachine()
+    copy.restore(snapshot)
+    assert (copy.state_digest(), origin_of(find_command(copy, ids[1]))) == (before, "b")
+    end(script, "c")
+    copy.apply_batch([each for each in script.entries if each.index > copy.last_applied])
+    assert copy.state_hash() == script.machine.state_hash()
+
+
+def test_late_entry_does_not_enqueue_another_follow_up():
+    script = script_with(level=4)
+    end(script, "a")
+    end(script, "b", payload=b"text")
+    first, _ = map(follow_ups.enqueue_entry, script.machine.follow_ups.values())
+    assert origin_of(script.write(first).record) == "a"
+    assert script.write(first) is None
+
+
+def three_endings():
+    script = script_with(level=4)
+    end(script, verdict=AttemptVerdict.IN_DOUBT, error="no answer")
+    script.write(Resolve("a", Finding.NOT_DONE, 0, None, b"", "checked"))
+    script.write(Resolve("a", Finding.DONE, 0, None, b"7", "checked again"))
+    return script, enqueue(script)
+
+
+def deliver(script, follow_up, verdict):
+    attempt = follow_up.attempt + 1
+    script.write(codec.Dispatch("shop", script.token, [codec.DispatchRow(follow_up.index, attempt)]))
+    script.write(Outcome("shop", script.token, [OutcomeRow(follow_up.index, attempt, verdict, b"", "503", 0)]))
+
+
+def redrive(script, follow_up):
+    return bool(script.write(codec.Redrive(follow_up.operation_id, "")))
+
+
+def test_dead_follow_ups_can_be_redriven_in_order_but_not_behind_a_newer_one():
+    script, (first, second, third) = three_endings()
+    deliver(script, first, AttemptVerdict.DEAD)
+    assert not redrive(script, first), "the newer ones wait in the lane"
+    deliver(script, second, AttemptVerdict.FAILED)
+    deliver(script, third, AttemptVerdict.DEAD)
+    assert [redrive(script, each) for each in (first, third, second)] == [True, True, False]
+
+
+def test_follow_up_stays_outdated_after_its_command_and_the_newer_follow_up_are_forgotten():
+    script, (first, *newer) = three_endings()
+    deliver(script, first, AttemptVerdict.DEAD)
+    for each in newer:
+        deliver(script, each, AttemptVerdict.SUCCEEDED)
+    script.write(codec.Retention(1000, 0))
+    script.time_ns += 2000
+    script.write(codec.Tick())
+    restored = OutboxMachine()
+    restored.restore(script.machine.snapshot())
+    assert (restored.level, restored.state_digest()) == (4, script.machine.state_digest())
+    script.machine = restored
+    assert list(restored.commands) == [first.operation_id]
+    assert not redrive(script, first)
+
+
+def test_follow_up_is_outdated_although_many_attempts_have_pushed_its_ending_out_of_the_history():
+    script = script_with(level=4)
+    command = end(script, verdict=AttemptVerdict.DEAD, error="503")
+    [first] = enqueue(script)
+    deliver(script, first, AttemptVerdict.DEAD)
+    assert redrive(script, command)
+    for attempt in range(2, HISTORY_ROWS_MAX):
+        script.dispatch((command, attempt))
+        script.outcome(command, attempt, AttemptVerdict.NOT_ATTEMPTED)
+    for name in "bc":  # Other endings make the state machine drop the links that it no longer needs.
+        end(script, name, AttemptVerdict.FAILED, error="declined")
+    script.dispatch((command, HISTORY_ROWS_MAX))
+    script.outcome(command, HISTORY_ROWS_MAX, AttemptVerdict.SUCCEEDED)
+    deliver(script, enqueue(script)[-1], AttemptVerdict.SUCCEEDED)
+    assert not redrive(script, first)
+
+
+def test_links_between_delivered_follow_ups_do_not_pile_up():
+    script = script_with(level=4)
+    for name in "abcdef":
+        end(script, name, AttemptVerdict.IN_DOUBT, error="no answer")
+        script.write(Resolve(name, Finding.DONE, 0, None, b"7", "checked"))
+        for each in enqueue(script):
+            deliver(script, each, AttemptVerdict.SUCCEEDED)
+    assert len(script.machine.newer_endings) == 1

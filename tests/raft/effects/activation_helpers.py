@@ -1,9 +1,0 @@
-"""Reads the activation state of a resource on a simulated node."""
-
-from __future__ import annotations
-
-from ..node.world import SimNode
-
-
-def activation(node: SimNode, resource: str = "ledger") -> str:
-    return str(node.effects.status()[resource].activation)
