@@ -11,7 +11,7 @@ from ...jepsen.cluster.audit import audit
 from ...jepsen.cluster.logs import committed_entries
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.machine import OutboxMachine
-from ...resources.common.audit import check_ledger
+from ...resources.common.ledger.audit import check_ledger
 from .evidence import Evidence, replay
 
 

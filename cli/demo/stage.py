@@ -18,8 +18,8 @@ from ...base.errors import FencepostError
 from ...jepsen.cluster.local import QUESTION_TIMEOUT_S, LocalCluster, until
 from ...jepsen.cluster.network import LocalNetwork
 from ...raft.reports import Consistency
-from ...resources.common.audit import read_ledger
-from ...resources.common.ledger import Refusal
+from ...resources.common.ledger.audit import read_ledger
+from ...resources.common.ledger.records import Refusal
 from ..app import in_background
 from ..output import token_text
 from .narrator import Narrator

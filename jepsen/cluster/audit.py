@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.record import CommandRecord
-from ...resources.common.ledger import AcceptedOperation, Ledger
+from ...resources.common.ledger.records import AcceptedOperation, Ledger
 
 
 def audit(commands: Mapping[str, CommandRecord], ledger: Ledger, effects: Iterable[str]) -> Iterator[str]:

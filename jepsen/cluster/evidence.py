@@ -16,8 +16,8 @@ from ...base.token import FencingToken
 from ...outbox.resource import Guarantee
 from ...outbox.state.codec import Command
 from ...raft.core.entry import Entry
-from ...resources.common.audit import read_ledger
-from ...resources.common.ledger import Ledger
+from ...resources.common.ledger.audit import read_ledger
+from ...resources.common.ledger.records import Ledger
 from ...resources.postgres import audit as postgres_audit
 from ...storage.directory.identity import read_identity
 from ...storage.disk import RealDisk

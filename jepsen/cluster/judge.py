@@ -12,10 +12,10 @@ from ...outbox.resource import Guarantee
 from ...outbox.state.codec import digest
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.record import CommandRecord
-from ...resources.common.audit import check_ledger
-from ..invariants.calls import effects_of
-from ..invariants.effects import FirstResult
-from ..invariants.fence import MarkDurable, TokenElected
+from ...resources.common.ledger.audit import check_ledger
+from ..invariants.outbox.calls import effects_of
+from ..invariants.outbox.effects import FirstResult
+from ..invariants.outbox.fence import MarkDurable, TokenElected
 from ..invariants.properties import RESOURCE_PROPERTIES
 from ..invariants.property import Property, PropertyViolated
 from .audit import compare_commands, compare_effects, compare_results

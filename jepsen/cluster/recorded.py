@@ -17,7 +17,7 @@ from ...outbox.resource import AttemptOutcome, AttemptStatus, Guarantee
 from ...outbox.state.codec import Activation, Command, Outcome, OutcomeRow, decode, digest
 from ...outbox.state.transitions import AttemptVerdict
 from ...raft.core.entry import EntryKind
-from ...resources.common.ledger import AcceptedOperation, ClaimRecord, Refusal
+from ...resources.common.ledger.records import AcceptedOperation, ClaimRecord, Refusal
 from ..invariants.ledger import Ledger
 from ..invariants.observed import Leadership
 from ..sim.memory_resource import MemoryStore

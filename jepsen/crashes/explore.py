@@ -11,7 +11,7 @@ from typing import NamedTuple
 from ...base.errors import FencepostError, StorageError
 from ...raft.core.entry import Entry, EntryKind, HardState
 from ...raft.core.events import Persist
-from ..sim.disk import Image, SimDisk
+from ..sim.files.disk import Image, SimDisk
 from ..sim.quiet import logging_to
 from .crash_states import crash_states
 from .judge import Known, Opened, judge, known_after, leftovers, match, opened, refusal

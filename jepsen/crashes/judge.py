@@ -15,7 +15,7 @@ from typing import NamedTuple
 from ...base.errors import FencepostError
 from ...outbox.state.codec import Outcome, decode
 from ...raft.core.entry import Entry, Snapshot
-from ...resources.common.audit import check_ledger, read_ledger
+from ...resources.common.ledger.audit import check_ledger, read_ledger
 from ...storage.directory.identity import DataDirectory
 from ...storage.disk import Disk
 from ...storage.log.recovery import Recovered

@@ -20,8 +20,8 @@ from ...base.units import MILLISECOND, SECOND
 from ...runtime.extensions import Platform
 from ..sim.agenda import Agenda, Handle
 from ..sim.clock import SimClock
-from ..sim.disk import SimDisk
-from ..sim.disk_workers import LogWriter, SimRunner
+from ..sim.files.disk import SimDisk
+from ..sim.files.disk_workers import LogWriter, SimRunner
 from ..sim.loop import SimLoop
 
 T = TypeVar("T")

@@ -25,10 +25,10 @@ from ..checkers import (
     settle,
     violations,
 )
-from ..sim.jobs import Fate, Job
 from ..sim.memory_resource import MemoryStore
 from ..sim.node import CLUSTER_ID, DATA_DIRECTORY, SimNode
 from ..sim.resource import OutsideResource
+from ..sim.users.jobs import Fate, Job
 from .histories import History, Past, is_list, of_fence, of_log, of_registers, repeated, unrequested
 from .image import LogImage
 from .observed import ObservedNode

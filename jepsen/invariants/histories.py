@@ -11,9 +11,9 @@ from ...base.errors import StaleLeader
 from ...outbox.resource import AttemptStatus
 from ...raft.core.entry import Entry, EntryKind
 from ..checkers import Answer, ApplyValue, CasValue, Operation, Status, identity_of
-from ..sim.jobs import Fate, Job, Kind
 from ..sim.memory_resource import MemoryStore
 from ..sim.resource import OutsideResource, ResourceCall
+from ..sim.users.jobs import Fate, Job, Kind
 from .ledger import is_submission
 
 LOG = "log"

@@ -17,41 +17,41 @@ from ...raft.core.entry import Entry
 from ...raft.core.events import Actions, Durable, Event, Propose, Receive, Role, Tick
 from ...raft.core.invariants import Summary
 from ...raft.core.messages import AppendEntries, AppendEntriesResponse, ClockQuery, ClockReading, Message, StateDigest
-from ..sim.jobs import Invocation, Job, Reply
 from ..sim.memory_resource import MemoryStore
 from ..sim.observer import Observer
 from ..sim.resource import OutsideResource, ResourceCall
-from .acknowledged import Acknowledged
-from .activation_barrier import ActivationBarrier
-from .answers import TrueAnswers
-from .authority import Authority
-from .bounded_concurrency import BoundedConcurrency
-from .committed_by_quorum import CommittedByQuorum
-from .committed_for_ever import CommittedForEver
-from .configuration import ConfigurationInForce
-from .core import Core
-from .durable_before_said import DurableBeforeSaid
-from .effects import EffectCommitted, EffectOnce, FirstResult, LaneOrder, OutcomeRecorded
-from .election_safety import ElectionSafety
-from .equal_state import EqualState
-from .fence import MarkDurable, StaleMeansHigher, TokenElected, TokenOrder
-from .follow_ups import OneFollowUp
-from .leader_append_only import LeaderAppendOnly
-from .leader_completeness import LeaderCompleteness
-from .lease import Lease
+from ..sim.users.jobs import Invocation, Job, Reply
 from .ledger import Commit, Ledger
-from .log_matching import LogMatching
-from .majority_time import MajorityTime
-from .monotone import Monotone
 from .observed import Leadership, ObservedNode, runs_of
-from .one_change_in_flight import OneChangeInFlight
-from .outbox_rules import OutboxRules
+from .outbox.activation_barrier import ActivationBarrier
+from .outbox.answers import TrueAnswers
+from .outbox.bounded_concurrency import BoundedConcurrency
+from .outbox.effects import EffectCommitted, EffectOnce, FirstResult, LaneOrder, OutcomeRecorded
+from .outbox.fence import MarkDurable, StaleMeansHigher, TokenElected, TokenOrder
+from .outbox.follow_ups import OneFollowUp
+from .outbox.requests import CancelHolds, SubmissionOrder
+from .outbox.rules import OutboxRules
+from .outbox.throttling import PauseHolds, RateHolds
 from .property import HOOKS, DiskFate, Property
-from .reads import Reads
-from .requests import CancelHolds, SubmissionOrder
-from .snapshot_equals_replay import SnapshotEqualsReplay
-from .state_machine_safety import StateMachineSafety
-from .throttling import PauseHolds, RateHolds
+from .raft.acknowledged import Acknowledged
+from .raft.authority import Authority
+from .raft.committed_by_quorum import CommittedByQuorum
+from .raft.committed_for_ever import CommittedForEver
+from .raft.configuration import ConfigurationInForce
+from .raft.core import Core
+from .raft.durable_before_said import DurableBeforeSaid
+from .raft.election_safety import ElectionSafety
+from .raft.equal_state import EqualState
+from .raft.leader_append_only import LeaderAppendOnly
+from .raft.leader_completeness import LeaderCompleteness
+from .raft.lease import Lease
+from .raft.log_matching import LogMatching
+from .raft.majority_time import MajorityTime
+from .raft.monotone import Monotone
+from .raft.one_change_in_flight import OneChangeInFlight
+from .raft.reads import Reads
+from .raft.snapshot_equals_replay import SnapshotEqualsReplay
+from .raft.state_machine_safety import StateMachineSafety
 from .watch import is_settled, note_contact, state_of, watched
 
 if TYPE_CHECKING:

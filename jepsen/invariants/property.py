@@ -15,8 +15,8 @@ from ...raft.core.messages import Message
 from ..sim.violation import Violation
 
 if TYPE_CHECKING:
-    from ..sim.jobs import Invocation, Reply
     from ..sim.resource import OutsideResource, ResourceCall
+    from ..sim.users.jobs import Invocation, Reply
     from .ledger import Ledger
     from .observed import Leadership, ObservedNode
 

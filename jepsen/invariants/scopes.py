@@ -15,9 +15,9 @@ from ...leases.state.token import ScopeToken
 from ...raft.core.entry import Entry
 from ...transport.client.holder import Leader
 from ...transport.client.lease import DRIFT, LeaseState
-from ..sim.holders import Exchange
 from ..sim.node import SimNode
 from ..sim.observer import Observer
+from ..sim.users.holders import Exchange
 from ..sim.world import World
 from .property import PropertyViolated
 

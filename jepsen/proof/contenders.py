@@ -16,8 +16,8 @@ from ...storage.backup.forced_recovery import force_recovery, recovered_configur
 from ...transport.client.holder import Leader
 from ..invariants.property import PropertyViolated
 from ..invariants.scopes import STARVES, ScopeProperties
-from ..sim.holders import HolderProcess
 from ..sim.node import DATA_DIRECTORY
+from ..sim.users.holders import HolderProcess
 from ..sim.world import World
 
 SCOPES = ("a", "b")

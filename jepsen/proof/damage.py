@@ -6,7 +6,7 @@ from pathlib import Path
 
 from ...storage.log.records import SECTOR_BYTES, header_at
 from ...storage.log.segments import HEADER_BYTES, decode_segment_header
-from ..sim.disk import NO_LIMIT, SimDisk
+from ..sim.files.disk import NO_LIMIT, SimDisk
 
 
 def rot_somewhere(disk: SimDisk, place: int, mask: int) -> bool:

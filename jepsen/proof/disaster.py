@@ -14,7 +14,7 @@ from ...storage.backup.files import BackupDraft, BackupFile, BackupLabel
 from ...storage.backup.forced_recovery import RecoveryPlan, force_recovery, recovered_configuration
 from ...storage.backup.restore import restore_directory, restored_configuration
 from ..invariants.reference import Replay
-from ..sim.disk import SimDisk
+from ..sim.files.disk import SimDisk
 from ..sim.node import DATA_DIRECTORY, peer_address
 
 if TYPE_CHECKING:

@@ -8,8 +8,8 @@ from ...base.errors import AcknowledgedLost
 from ...outbox.requests import Answer, AnswerStatus, Wait
 from ...outbox.state.record import TERMINAL
 from ..invariants import PropertyViolated
-from ..sim.jobs import Invocation, Kind, Reply
 from ..sim.observer import Observer
+from ..sim.users.jobs import Invocation, Kind, Reply
 
 if TYPE_CHECKING:
     from ..invariants.image import LogImage

@@ -16,12 +16,12 @@ from ...outbox.state.backlog_limits import Limits
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.record import TERMINAL
 from ...raft.core.level import SUPPORTED_LEVEL
-from ..sim.clients import Client
-from ..sim.decisions import Decisions
+from ..sim.users.clients import Client
+from ..sim.users.decisions import Decisions
 
 if TYPE_CHECKING:
-    from ..sim.load import Load
     from ..sim.node import SimNode
+    from ..sim.users.load import Load
     from ..sim.world import World
     from .stage import Stage
 

@@ -12,9 +12,9 @@ from ...base.units import MILLISECOND, SECOND
 from ...outbox.requests import Wait
 from ...outbox.resource import Guarantee
 from ..invariants import final_scan
-from ..sim.jobs import Kind
-from ..sim.load import Load, LoadSettings
 from ..sim.streams import stream
+from ..sim.users.jobs import Kind
+from ..sim.users.load import Load, LoadSettings
 from ..sim.violation import Violation
 from .disaster import Disaster
 from .faults import KINDS

@@ -12,10 +12,10 @@ from ...base.units import MILLISECOND, SECOND
 from ...outbox.requests import Wait
 from ...raft.core.events import Role, RoleChange
 from ..invariants import DiskFate, Properties, all_properties
-from ..invariants.waiting import BoundedWait
-from ..sim.clients import Client
-from ..sim.disk import SimDisk
-from ..sim.pipelining import PipeliningClient
+from ..invariants.outbox.waiting import BoundedWait
+from ..sim.files.disk import SimDisk
+from ..sim.users.clients import Client
+from ..sim.users.pipelining import PipeliningClient
 from .contenders import Contenders
 from .damage import clear_faults, rot_somewhere
 from .fault_checks import FaultChecks

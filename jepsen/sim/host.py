@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from .agenda import Agenda
 from .clock import SimClock
-from .disk import SimDisk
-from .disk_workers import HANGS
+from .files.disk import SimDisk
+from .files.disk_workers import HANGS
 from .settings import DiskSettings
 
 if TYPE_CHECKING:

@@ -8,9 +8,9 @@ from ...base.errors import FenceError, Outcome, ResourceUnavailable
 from ...base.token import FencingToken
 from ...outbox.handlers import Permanent, Retryable
 from ...outbox.resource import Answered, Attempt, AttemptOutcome, AttemptStatus, Fence, Guarantee
-from ...resources.common.ledger import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence, check_fence
+from ...resources.common.ledger.query import UNKNOWN, answer, still_holds
+from ...resources.common.ledger.records import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence, check_fence
 from ...resources.common.outcomes import Known, failed, replay, superseded, unknown_effect
-from ...resources.common.query import UNKNOWN, answer, still_holds
 
 Effect = Callable[[Attempt], bytes]
 """Applies one attempt and returns its result (JSON). May raise ``Permanent`` or ``Retryable``."""

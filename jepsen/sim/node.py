@@ -18,11 +18,11 @@ from ...runtime.assembly import Ports, Settings, WiredNode
 from ...runtime.sources.coordinator import Source
 from ...storage.directory.identity import DataDirectory
 from .clock import SimClock
-from .disk_workers import DiskWorker, LogWriter, SimRunner
 from .effects import QueryableClient, ResourceClient, SimRuntime
+from .files.disk_workers import DiskWorker, LogWriter, SimRunner
+from .net.transport import SimTransport
 from .process import Process
 from .table import SOURCE, SimTable
-from .transport import SimTransport
 
 if TYPE_CHECKING:
     from .host import Host

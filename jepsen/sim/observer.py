@@ -13,9 +13,9 @@ from ...raft.core.invariants import Summary
 from ...raft.core.messages import Message
 
 if TYPE_CHECKING:
-    from .jobs import Invocation, Reply
     from .node import SimNode
     from .resource import OutsideResource, ResourceCall
+    from .users.jobs import Invocation, Reply
 
 
 class Observer:

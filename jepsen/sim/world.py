@@ -23,11 +23,10 @@ from ...raft.core.level import SUPPORTED_LEVEL
 from ...raft.core.options import Options
 from ...raft.node.loop import RaftLoop
 from .agenda import Agenda, Handle, ProcessEnded
-from .clients import Client
 from .clock import SimClock
 from .host import Host, Loss
 from .members import Question
-from .network import Network
+from .net.network import Network
 from .node import CLUSTER_ID, SimNode
 from .observer import Hooks, Observer
 from .process import Process
@@ -38,6 +37,7 @@ from .settings import DiskSettings, NetworkSettings
 from .streams import stream
 from .table import Database
 from .trace import Trace
+from .users.clients import Client
 from .violation import Violation
 
 RUNAWAY = 2_000_000

@@ -11,9 +11,9 @@ from typing import Any, ClassVar, TypeVar
 from ...base.token import FencingToken
 from ...outbox.capabilities import Capabilities
 from ...outbox.resource import Attempt, AttemptOutcome, Fence, Guarantee, StoredFence
-from .claim import Claim
 from .errors import misconfigured, unavailable
-from .ledger import check_fence
+from .ledger.claim import Claim
+from .ledger.records import check_fence
 
 T = TypeVar("T")
 

@@ -14,8 +14,8 @@ from ...base.token import FencingToken
 from ...base.units import SECOND
 from ...outbox.resource import Answered, Attempt, AttemptOutcome, AttemptStatus, Found, Guarantee
 from .adapter import LocalFenceAdapter
+from .ledger.query import UNKNOWN, Lookup, past_horizon
 from .outcomes import replayed, waits
-from .query import UNKNOWN, Lookup, past_horizon
 from .registration import ResourceSettings
 
 TIMEOUT_NS = 30 * SECOND

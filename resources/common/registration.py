@@ -32,7 +32,7 @@ from ...outbox.resource import Guarantee, Resource
 from ...outbox.state.backlog_limits import Limits
 from ...outbox.state.on_end import OnEnd
 from .activation_command import ACTIVATION_COMMAND, ActivationCommand
-from .ledger import Ledger
+from .ledger.records import Ledger
 from .secret_files import SecretFile, read_secret
 
 

@@ -16,12 +16,12 @@ from ...base.token import FencingToken
 from ...base.values import encode
 from ...outbox.resource import Answered, Attempt, AttemptOutcome
 from ..common.adapter import ResourceThread
-from ..common.bounded_adapter import BoundedAdapter, Change
 from ..common.errors import unavailable
-from ..common.ledger import StoredFence, check_release
+from ..common.ledger.bounded_adapter import BoundedAdapter, Change
+from ..common.ledger.query import UNKNOWN
+from ..common.ledger.records import StoredFence, check_release
 from ..common.outcomes import failed, succeeded, unknown_effect, waits
-from ..common.payload_template import NotBindable
-from ..common.query import UNKNOWN
+from ..common.templates.template import NotBindable
 from .calls import Calls
 from .effect import Deferred, Plan
 from .state import State

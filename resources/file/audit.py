@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from ...base.errors import CheckFailed, FencepostError
-from ..common.bounded_ledger import read_refusals
-from ..common.ledger import Ledger
+from ..common.ledger.bounded_ledger import read_refusals
+from ..common.ledger.records import Ledger
 from .calls import Calls
 from .store import FileStore
 

@@ -13,9 +13,9 @@ from typing import Any
 from ...base.settings import setting
 from ...outbox.resource import Attempt
 from ..common.errors import unusable
-from ..common.payload_escaping import document, file_name
-from ..common.payload_template import NotBindable, Template, Values
 from ..common.shared_settings import STEPS
+from ..common.templates.escaping import document, file_name
+from ..common.templates.template import NotBindable, Template, Values
 from .calls import Calls
 
 STATE_FOLDER = ".fencepost"

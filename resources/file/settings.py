@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ...base.settings import PATH, setting
 from ...outbox.resource import Guarantee, Resource
-from ..common.ledger import Ledger
+from ..common.ledger.records import Ledger
 from ..common.shared_settings import BoundedLedgerSettings
 from .adapter import FileResource
 from .audit import read_ledger

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from ...base.errors import ConfigurationError
-from ..common.bounded_ledger import BoundedLedger
+from ..common.ledger.bounded_ledger import BoundedLedger
 
 FORMAT = 1
 

@@ -21,7 +21,7 @@ from ...base.errors import FenceError, Outcome, ResourceUnavailable
 from ...base.forks import withhold
 from ...base.token import FencingToken
 from ..common.errors import unavailable
-from ..common.ledger import StoredFence, check_fence
+from ..common.ledger.records import StoredFence, check_fence
 from .calls import Calls
 from .effect import STATE_FOLDER, Plan, open_parent
 from .state import Extension, Move, State

@@ -30,13 +30,13 @@ from ...outbox.resource import (
 )
 from ..common.adapter import LocalFenceAdapter
 from ..common.errors import misconfigured, unavailable
-from ..common.http_client import HttpClient, uses_tls
-from ..common.http_request import HEADER_VALUE, InvalidRequest, NoAnswer, NotSent, Reply
-from ..common.http_secrets import Secrets, origin
-from ..common.modes import check_step
+from ..common.http.client import HttpClient, uses_tls
+from ..common.http.request import HEADER_VALUE, InvalidRequest, NoAnswer, NotSent, Reply
+from ..common.http.secrets import Secrets, origin
+from ..common.ledger.modes import check_step
+from ..common.ledger.query import Lookup, past_horizon
 from ..common.outcomes import doubt, failed, replayed, unknown, unknown_effect
-from ..common.payload_template import NotBindable, Values
-from ..common.query import Lookup, past_horizon
+from ..common.templates.template import NotBindable, Values
 from .answer import StoredErrors, is_busy, outcome_of
 from .effect import RequestTemplate, joined, key_of
 from .headers import as_sent

@@ -13,9 +13,9 @@ from collections.abc import Mapping
 
 from ...base.values import InvalidValue, encode, parse
 from ...outbox.resource import AttemptOutcome, AttemptStatus
-from ..common.http_client import charset_of, retry_after_ns
-from ..common.http_request import Reply
-from ..common.http_secrets import Secrets
+from ..common.http.client import charset_of, retry_after_ns
+from ..common.http.request import Reply
+from ..common.http.secrets import Secrets
 from ..common.outcomes import RESULT_BYTES_MAX, failed, waits
 
 REMEMBERED = 10_000

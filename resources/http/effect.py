@@ -9,9 +9,9 @@ from typing import NamedTuple
 from ...base.settings import TEXT, Kind, choice, setting
 from ...outbox.resource import Attempt
 from ..common.errors import unusable
-from ..common.http_client import charset_of
-from ..common.payload_escaping import document, url
-from ..common.payload_template import NotBindable, Template, Values
+from ..common.http.client import charset_of
+from ..common.templates.escaping import document, url
+from ..common.templates.template import NotBindable, Template, Values
 from .headers import HEADERS, as_sent
 
 METHODS = ("POST", "PUT", "PATCH", "DELETE")

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from ...base.settings import Kind, show
-from ..common.http_request import HEADER_NAME, HEADER_VALUE
+from ..common.http.request import HEADER_NAME, HEADER_VALUE
 from ..common.shared_settings import SECRET_FILE, VARIABLE
 
 Headers = tuple[tuple[str, str], ...]

@@ -10,9 +10,9 @@ from ...base.token import FencingToken
 from ...base.values import json_or_text
 from ...outbox.resource import OFF, AttemptOutcome, AttemptStatus, Fence, FenceMode, Guarantee, ModeReport
 from ..common.errors import unavailable
-from ..common.http_client import HttpClient
-from ..common.http_request import NoAnswer, NotSent, Reply
-from ..common.http_secrets import origin
+from ..common.http.client import HttpClient
+from ..common.http.request import NoAnswer, NotSent, Reply
+from ..common.http.secrets import origin
 from ..common.outcomes import doubt, failed, unknown
 
 PROXY_HEADER = "X-Fencepost-Proxy"

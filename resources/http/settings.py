@@ -11,7 +11,7 @@ from ...base.settings import BOOL, DURATION, NAME, choice, count, setting, size
 from ...base.units import SECOND
 from ...outbox.resource import Guarantee, Resource
 from ..common.errors import misconfigured
-from ..common.http_request import basic_credentials
+from ..common.http.request import basic_credentials
 from ..common.registration import Finding
 from ..common.shared_settings import VARIABLE, http_url, parse_http_url, secret_key
 from ..common.tls import TlsSettings

@@ -17,7 +17,7 @@ from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Fence, Gu
 from ..common.adapter import LocalFenceAdapter
 from ..common.errors import unavailable
 from ..common.outcomes import doubt, failed, unknown, unknown_effect, waits
-from ..common.payload_template import NotBindable
+from ..common.templates.template import NotBindable
 from .connection import Connection, Denied, NoAnswer, NotDelivered, Pool
 from .message import MessageTemplate, message_id, overlaps
 

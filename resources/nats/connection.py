@@ -13,8 +13,8 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from ...base.errors import ConfigurationError
-from ..common.payload_template import NotBindable
 from ..common.server_url import MALFORMED
+from ..common.templates.template import NotBindable
 from ..common.tls import ClientTls
 
 

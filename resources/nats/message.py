@@ -10,8 +10,8 @@ from urllib.parse import quote
 
 from ...base.errors import ConfigurationError
 from ...outbox.resource import Attempt
-from ..common.payload_escaping import document
-from ..common.payload_template import NotBindable, Template, Values
+from ..common.templates.escaping import document
+from ..common.templates.template import NotBindable, Template, Values
 
 SUBJECT_BYTES_MAX = 2048
 """The longest subject allowed. By default, a server disconnects a client whose protocol line exceeds 4 KiB."""

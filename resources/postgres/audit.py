@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from ...base.errors import CheckFailed
-from ..common.audit import QUERIES, ledger_of
-from ..common.ledger import Ledger
+from ..common.ledger.audit import QUERIES, ledger_of
+from ..common.ledger.records import Ledger
 from ..common.tls import TlsFiles
 from .connector import Connector, NoHost
 from .url import UnusableUrl

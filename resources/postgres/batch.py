@@ -6,15 +6,15 @@ from collections.abc import Mapping
 from typing import Any
 
 from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus
-from ..common.decisions import Decisions
+from ..common.ledger.decisions import Decisions
 from ..common.outcomes import (
     failed,
     succeeded,
     unknown_effect,
     waits,
 )
-from ..common.payload_template import NotBindable
-from ..common.sql_ledger import RetryWithSavepoints
+from ..common.sql.ledger import RetryWithSavepoints
+from ..common.templates.template import NotBindable
 from .connection import Session
 from .effect import Statement
 from .errors import Cause, cause_of, outcome_of

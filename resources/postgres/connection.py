@@ -21,7 +21,7 @@ from ...base.errors import ConfigurationError, FencepostError, Outcome, Resource
 from ...base.logs import get_logger
 from ..common.errors import library, misconfigured, unavailable
 from ..common.server_url import place_of
-from ..common.sql_ledger import BatchRefused
+from ..common.sql.ledger import BatchRefused
 from ..common.tls import TlsFiles
 from .connector import Connector, NoHost, Unsuitable
 from .errors import (

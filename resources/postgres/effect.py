@@ -11,8 +11,8 @@ from ...base.errors import ConfigurationError
 from ...base.settings import SQL, setting
 from ...outbox.resource import Attempt
 from ..common.errors import unusable
-from ..common.named_parameters import number_parameters
-from ..common.sql_values import parameters_of, result_keys, result_of
+from ..common.sql.named_parameters import number_parameters
+from ..common.sql.values import parameters_of, result_keys, result_of
 from .connection import Session
 from .plans import ScaleProbe, plan_of, targets_of
 from .run import Runs

@@ -18,7 +18,7 @@ from typing import Any
 from ...base.errors import ConfigurationError
 from ...base.logs import get_logger
 from ...outbox.resource import OFF, FenceMode, ModeReport
-from ..common.modes import check_step
+from ..common.ledger.modes import check_step
 from .effect import Statement
 from .errors import Cause, cause_of, sqlstate
 from .guard_tables import (

@@ -7,7 +7,7 @@ from typing import Any
 
 from ...base.logs import get_logger
 from ..common.errors import misconfigured
-from ..common.sql_ledger import check_format, schema_error
+from ..common.sql.ledger import check_format, schema_error
 from ..common.tls import TlsFiles
 from . import tables
 from .connection import PostgresBounds, PostgresConnection, Session

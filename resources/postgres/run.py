@@ -10,8 +10,8 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from ..common.named_parameters import Numbered
-from ..common.sql_values import result_keys
+from ..common.sql.named_parameters import Numbered
+from ..common.sql.values import result_keys
 from .errors import Cause, cause_of
 
 RUN_BYTES_MAX = 16 * 1024

@@ -9,7 +9,7 @@ from typing import Any
 from ...base.settings import DURATION, SQL, choice, count, format_duration, setting
 from ...outbox.resource import Guarantee, Resource
 from ..common.errors import misconfigured
-from ..common.ledger import Ledger
+from ..common.ledger.records import Ledger
 from ..common.server_url import is_malformed
 from ..common.shared_settings import ServerSettings, less_than_a_batch
 from ..common.tls import TlsSettings

@@ -15,8 +15,8 @@ import msgspec
 
 from ...base.logs import get_logger
 from ...base.values import as_decimal, encode, json_or_text
-from ..common.payload_template import NotBindable
-from ..common.sql_values import keeps_digits, misfit
+from ..common.sql.values import keeps_digits, misfit
+from ..common.templates.template import NotBindable
 
 _log = get_logger(__name__)
 

@@ -10,9 +10,9 @@ from ...base.errors import ConfigurationError
 from ...base.token import FencingToken
 from ...outbox.resource import Attempt, AttemptOutcome, Fence, Guarantee
 from ..common.handlers import CLAIM_TIMEOUT_S, HORIZON_NS, HandlerAdapter
-from ..common.ledger import check_fence
+from ..common.ledger.query import Lookup
+from ..common.ledger.records import check_fence
 from ..common.outcomes import unknown_effect
-from ..common.query import Lookup
 from .around import AroundHook
 from .runner import ClaimHook, Handler, HandlerRunner, Leader, PythonEffect
 

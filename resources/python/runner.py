@@ -20,8 +20,8 @@ from ...outbox.handlers import ClaimContext, EffectContext, Permanent, Retryable
 from ...outbox.resource import Attempt, AttemptOutcome, Found
 from ..common.errors import unavailable
 from ..common.handlers import TIMEOUT_NS
+from ..common.ledger.query import Lookup
 from ..common.outcomes import RESULT_BYTES_MAX, again, failed, replayed, succeeded, unknown, waits
-from ..common.query import Lookup
 from .around import AroundHook
 from .call import HandlerCall, HandlerCrashed, Interrupted, printable
 

@@ -15,7 +15,8 @@ from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ...outbox.resource import Answered, Attempt, AttemptOutcome, Fence
 from ..common.adapter import LedgerAdapter, fence_of
-from ..common.ledger import StoredFence, check_fence, check_kept, check_release, log_refusal
+from ..common.ledger.query import UNKNOWN, answer
+from ..common.ledger.records import StoredFence, check_fence, check_kept, check_release, log_refusal
 from ..common.outcomes import (
     BEHIND,
     Known,
@@ -28,8 +29,7 @@ from ..common.outcomes import (
     unknown_effect,
     waits,
 )
-from ..common.payload_template import NotBindable
-from ..common.query import UNKNOWN, answer
+from ..common.templates.template import NotBindable
 from . import script as script
 from .connection import RedisConnection
 from .effect import Template, result_json

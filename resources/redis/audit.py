@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from ...base.errors import CheckFailed
-from ..common.ledger import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence
+from ..common.ledger.records import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence
 from ..common.tls import ClientTls
 from .connection import pool_of
 from .script import KEYS, key_prefix, token_of, unpack

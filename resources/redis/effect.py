@@ -11,12 +11,12 @@ from typing import Any
 from ...base.settings import setting
 from ...base.values import encode
 from ...outbox.resource import Attempt
-from ..common import payload_template
 from ..common.errors import unusable
 from ..common.outcomes import RESULT_BYTES_MAX
-from ..common.payload_escaping import document
-from ..common.payload_template import Escape, NotBindable, Slot, Values
 from ..common.shared_settings import word_lists
+from ..common.templates import template as payload_template
+from ..common.templates.escaping import document
+from ..common.templates.template import Escape, NotBindable, Slot, Values
 from .script import KEY_PREFIX, READS, undo_commands, unpack
 
 COMMANDS = frozenset(

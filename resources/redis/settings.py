@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from ...base.settings import BOOL, DURATION, PAUSE, count, setting
 from ...base.units import SECOND
 from ...outbox.resource import Guarantee, Resource
-from ..common.ledger import Ledger
+from ..common.ledger.records import Ledger
 from ..common.shared_settings import ServerSettings
 from ..common.tls import ClientTls, TlsSettings
 from .adapter import RedisResource

@@ -18,13 +18,13 @@ from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ...base.values import InvalidValue
 from ...outbox.resource import Answered, Attempt, AttemptOutcome
-from ..common.bounded_adapter import BoundedAdapter, Change
-from ..common.bounded_ledger import BoundedLedger
-from ..common.compare_and_set import CompareAndSet
-from ..common.ledger import StoredFence
+from ..common.ledger.bounded_adapter import BoundedAdapter, Change
+from ..common.ledger.bounded_ledger import BoundedLedger
+from ..common.ledger.compare_and_set import CompareAndSet
+from ..common.ledger.query import UNKNOWN
+from ..common.ledger.records import StoredFence
 from ..common.outcomes import failed, succeeded, unknown_effect, waits
-from ..common.payload_template import NotBindable
-from ..common.query import UNKNOWN
+from ..common.templates.template import NotBindable
 from .effect import Step, run_all
 from .object import S3Object
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ...base.errors import CheckFailed, FencepostError
-from ..common.ledger import Ledger
+from ..common.ledger.records import Ledger
 from .adapter import read_object
 from .object import S3Object, S3Place
 from .signature import Credentials

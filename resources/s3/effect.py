@@ -14,9 +14,9 @@ from ...base.settings import setting
 from ...base.values import encode, parse
 from ...outbox.resource import Attempt
 from ..common.errors import unusable
-from ..common.payload_escaping import document
-from ..common.payload_template import NotBindable, Template, Values
 from ..common.shared_settings import STEPS
+from ..common.templates.escaping import document
+from ..common.templates.template import NotBindable, Template, Values
 
 
 @dataclass(frozen=True, slots=True)

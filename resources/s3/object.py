@@ -12,10 +12,10 @@ from urllib.parse import quote, urlsplit
 
 from ...base.errors import ConfigurationError, ResourceUnavailable
 from ...base.logs import get_logger
-from ..common.compare_and_set import AnswerLost, Conflict, Versioned
 from ..common.errors import unavailable
-from ..common.http_client import HttpClient, retry_after_ns
-from ..common.http_request import NoAnswer, NotSent, Reply
+from ..common.http.client import HttpClient, retry_after_ns
+from ..common.http.request import NoAnswer, NotSent, Reply
+from ..common.ledger.compare_and_set import AnswerLost, Conflict, Versioned
 from ..common.tls import ClientTls
 from .signature import Credentials, signed
 

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from ...base.settings import DURATION, NAME, TEXT, setting, size
 from ...base.units import SECOND
 from ...outbox.resource import Guarantee, Resource
-from ..common.http_client import uses_tls
-from ..common.ledger import Ledger
+from ..common.http.client import uses_tls
+from ..common.ledger.records import Ledger
 from ..common.secret_files import SecretFile
 from ..common.shared_settings import VARIABLE, BoundedLedgerSettings, http_url
 from ..common.tls import TlsSettings

@@ -21,12 +21,12 @@ from ...base.token import FencingToken
 from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
 from ..common.errors import unavailable
 from ..common.handlers import CLAIM_TIMEOUT_S, TIMEOUT_NS, HandlerAdapter
-from ..common.http_client import HttpClient, uses_tls
-from ..common.http_request import NoAnswer, NotSent
-from ..common.http_secrets import origin
-from ..common.ledger import check_fence
+from ..common.http.client import HttpClient, uses_tls
+from ..common.http.request import NoAnswer, NotSent
+from ..common.http.secrets import origin
+from ..common.ledger.query import Lookup
+from ..common.ledger.records import check_fence
 from ..common.outcomes import RESULT_BYTES_MAX, failed, succeeded, unknown, unknown_effect
-from ..common.query import Lookup
 from . import protocol
 from .protocol import Action, Command, Reply, Token, WorkerCall
 

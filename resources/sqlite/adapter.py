@@ -18,13 +18,13 @@ from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ...outbox.resource import Answered, Attempt, AttemptOutcome, Fence, FenceMode, ModeReport
 from ..common.adapter import LedgerAdapter, ResourceThread, fence_of
-from ..common.decisions import Decisions
-from ..common.ledger import StoredFence, check_fence, check_release
-from ..common.modes import check_step
+from ..common.ledger.decisions import Decisions
+from ..common.ledger.modes import check_step
+from ..common.ledger.pruning import Row, choose_pruned
+from ..common.ledger.query import UNKNOWN, answer
+from ..common.ledger.records import StoredFence, check_fence, check_release
 from ..common.outcomes import Known
-from ..common.pruning import Row, choose_pruned
-from ..common.query import UNKNOWN, answer
-from ..common.sql_ledger import (
+from ..common.sql.ledger import (
     BatchRefused,
     Lookups,
     OneByOne,

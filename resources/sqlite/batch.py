@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 
 from ...base.errors import ConfigurationError
 from ...outbox.resource import Attempt, AttemptOutcome
-from ..common.decisions import Decisions
+from ..common.ledger.decisions import Decisions
 from ..common.outcomes import (
     again,
     failed,
@@ -16,8 +16,8 @@ from ..common.outcomes import (
     unknown_effect,
     waits,
 )
-from ..common.payload_template import NotBindable
-from ..common.sql_ledger import RetryWithSavepoints
+from ..common.sql.ledger import RetryWithSavepoints
+from ..common.templates.template import NotBindable
 from .connection import primary_code
 from .effect import Statement, TableMissing
 

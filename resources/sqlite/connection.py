@@ -15,7 +15,7 @@ from ...base.errors import ConfigurationError, FencepostError, Outcome, Resource
 from ...base.logs import get_logger
 from ..common.errors import misconfigured, unavailable
 from ..common.outcomes import failed
-from ..common.sql_ledger import BatchRefused, check_format, schema_error
+from ..common.sql.ledger import BatchRefused, check_format, schema_error
 from .guard import FORMAT as GUARD_FORMAT
 from .guard import MESSAGE as GUARD_MESSAGE
 from .guard import SCHEMA as GUARD_SCHEMA

@@ -13,8 +13,8 @@ from ...base.errors import ConfigurationError
 from ...base.settings import PAUSE, SQL, setting
 from ...outbox.resource import Attempt
 from ..common.errors import unusable
-from ..common.payload_template import NotBindable
-from ..common.sql_values import columns_of, parameters_of, result_keys, result_of
+from ..common.sql.values import columns_of, parameters_of, result_keys, result_of
+from ..common.templates.template import NotBindable
 from .guard import GUARD_PREFIX
 from .multi_insert import MultiInsert, plain_insert
 from .tables import TABLE_PREFIX

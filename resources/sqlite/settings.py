@@ -13,8 +13,8 @@ from ...base.errors import ConfigurationError
 from ...base.settings import BOOL, DURATION, PATH, SQL, count, setting
 from ...base.units import SECOND
 from ...outbox.resource import Guarantee, Resource
-from ..common.audit import read_ledger
-from ..common.ledger import Ledger
+from ..common.ledger.audit import read_ledger
+from ..common.ledger.records import Ledger
 from ..common.registration import Finding, ResourceSettings
 from .adapter import SqliteResource
 from .effect import SqliteEffect, Statement, TableMissing

@@ -9,8 +9,8 @@ from decimal import Decimal
 from typing import Any
 
 from ...base.values import encode, shown
-from ..common.payload_template import NotBindable
-from ..common.sql_values import keeps_digits, misfit
+from ..common.sql.values import keeps_digits, misfit
+from ..common.templates.template import NotBindable
 
 _SAFE_DIGITS = 15
 """SQLite keeps this many digits when it converts between TEXT and REAL (Datatypes In SQLite, Type Affinity)."""

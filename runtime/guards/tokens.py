@@ -11,7 +11,7 @@ from uuid import UUID
 from ...base.errors import StaleLeader, TokenMissing, WrongCluster
 from ...base.token import FencingToken
 from ...leases.state.token import ScopeToken
-from ...resources.common.ledger import StoredFence, check_fence
+from ...resources.common.ledger.records import StoredFence, check_fence
 
 VARIABLES = ("FENCEPOST_FENCING_CLUSTER", "FENCEPOST_FENCING_SCOPE", "FENCEPOST_FENCING_TOKEN")
 

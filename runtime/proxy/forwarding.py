@@ -33,8 +33,8 @@ from ...base.errors import (
 from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ...outbox.resource import FenceMode
-from ...resources.common.http_client import HttpClient
-from ...resources.common.http_request import InvalidRequest, NoAnswer, NotSent, Reply
+from ...resources.common.http.client import HttpClient
+from ...resources.common.http.request import InvalidRequest, NoAnswer, NotSent, Reply
 from ...resources.http.answer import is_busy
 from ...resources.http.proxied import PROXY_HEADER
 from ...transport.http.messages import HttpAnswer, HttpRequest, idempotency_key, json_answer, problem_of

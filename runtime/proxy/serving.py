@@ -10,8 +10,8 @@ from functools import partial
 
 from ...base.forks import handle_signal
 from ...base.logs import get_logger
-from ...resources.common.http_client import HttpClient
-from ...resources.common.http_secrets import origin
+from ...resources.common.http.client import HttpClient
+from ...resources.common.http.secrets import origin
 from ...resources.common.secret_files import POLL_S, SecretFile, file_contents
 from ...transport.descriptors import provide_descriptors
 from ...transport.http.messages import buffered

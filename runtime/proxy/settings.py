@@ -25,7 +25,7 @@ from ...base.settings import (
 )
 from ...base.units import SECOND
 from ...outbox.resource import FenceMode
-from ...resources.common.http_client import uses_tls
+from ...resources.common.http.client import uses_tls
 from ...resources.common.secret_files import SecretFile, read_secret
 from ...resources.common.shared_settings import VARIABLE
 from ...resources.common.tls import ClientTls, TlsFiles

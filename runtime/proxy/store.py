@@ -20,8 +20,8 @@ import msgspec
 from ...base.errors import ConfigurationError, FenceError, FencepostError, OperationIdReused
 from ...base.token import FencingToken
 from ...outbox.resource import FenceMode
-from ...resources.common.http_secrets import origin
-from ...resources.common.ledger import StoredFence, check_fence
+from ...resources.common.http.secrets import origin
+from ...resources.common.ledger.records import StoredFence, check_fence
 
 FORMAT = 1
 

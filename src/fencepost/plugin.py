@@ -2,9 +2,9 @@
 
 from .base.settings import BOOL, DURATION, NAME, PATH, TEXT, choice, count, setting, size
 from .resources.common.outcomes import again, failed, succeeded, unknown, unknown_effect
-from .resources.common.payload_template import NotBindable, Template, Values
 from .resources.common.registration import Finding, ResourceSettings
 from .resources.common.shared_settings import VARIABLE, ServerSettings
+from .resources.common.templates.template import NotBindable, Template, Values
 
 __all__ = [
     "BOOL",

@@ -6,7 +6,7 @@ import pytest
 from msgspec import structs
 
 from fencepost.jepsen.sim import node as sim_node
-from fencepost.jepsen.sim import transport as sim_transport
+from fencepost.jepsen.sim.net import transport as sim_transport
 from fencepost.raft.core import level as level_module
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.level import LevelUnsupported

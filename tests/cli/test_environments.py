@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from fencepost.base.errors import ConfigurationError
-from fencepost.cli.commands.member_file import shared_tables
+from fencepost.cli.commands.cluster.member_file import shared_tables
 from fencepost.runtime.config_file import load
 from fencepost.transport.client.settings import resolve
 

@@ -10,7 +10,7 @@ from typing import Any
 from fencepost.api.cluster import Election, Events, Stage
 from fencepost.base.errors import NoEndpoint
 from fencepost.base.replies import Token
-from fencepost.cli.commands.events import merged
+from fencepost.cli.commands.cluster.events import merged
 
 from .nodes import THREE, Cluster, unused_address
 from .running import run, run_json, start

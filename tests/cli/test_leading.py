@@ -159,7 +159,7 @@ def test_the_default_timeout_does_not_end_a_process_waiting_to_lead(launch):
 
 
 def test_list_reads_all_pages_and_a_dry_run_resigns_nobody(node, monkeypatch):
-    monkeypatch.setattr("fencepost.cli.commands.scope.PAGE", 1)
+    monkeypatch.setattr("fencepost.cli.commands.scopes.scope.PAGE", 1)
     with SyncClient([node.endpoints["n1"]]) as client, client.lead("p/1", ttl_s=600), client.lead("p/2", ttl_s=600):
         assert run("scope", "resign", "p/1", "--dry-run").exit_code == 0
         items = run_json("scope", "list", "--prefix=p/")[1]["items"]

@@ -11,7 +11,7 @@ import pytest
 
 from fencepost import OnEnd
 from fencepost.base.token import FencingToken
-from fencepost.cli.commands.log import _tail_directory
+from fencepost.cli.commands.cluster.log import _tail_directory
 from fencepost.outbox.state.codec import Definitions, Election, Enqueue, StageSeconds, encode
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, HardState, Snapshot

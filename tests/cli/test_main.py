@@ -315,7 +315,7 @@ def test_an_internal_error_exits_with_1(monkeypatch: pytest.MonkeyPatch) -> None
     def broken(_: str) -> None:
         raise ZeroDivisionError("oops")
 
-    monkeypatch.setattr("fencepost.cli.commands.explain.describe", broken)
+    monkeypatch.setattr("fencepost.cli.commands.tools.explain.describe", broken)
     result = run("explain", "BUSY", "-o", "json")
     assert result.exit_code == 1
     error = error_of(result)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from fencepost.base.errors import ConfigurationError
-from fencepost.cli.commands.member_file import shared_tables
+from fencepost.cli.commands.cluster.member_file import shared_tables
 from fencepost.runtime.cluster_files import node_tables
 from fencepost.runtime.config_file import load
 

@@ -15,7 +15,7 @@ import pytest
 
 from fencepost.api.members import Member, Membership
 from fencepost.base.errors import TransferRefused
-from fencepost.cli.commands.member import consequences
+from fencepost.cli.commands.cluster.member import consequences
 from fencepost.cli.output import NotPromoted, Renderer
 from fencepost.raft.core.configuration import Configuration
 

@@ -9,8 +9,8 @@ import pytest
 
 from fencepost import Command, Wait
 from fencepost.base.errors import OutcomeUnknown, WrongState
-from fencepost.cli.commands import operator_requests
-from fencepost.cli.commands.request_batch import CONCURRENT_LANES
+from fencepost.cli.commands.outbox import operator_requests
+from fencepost.cli.commands.outbox.request_batch import CONCURRENT_LANES
 
 from .nodes import Cluster
 from .running import error_of, run

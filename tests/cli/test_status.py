@@ -14,9 +14,9 @@ import pytest
 from fencepost.api.method import to_wire
 from fencepost.api.status import GetStatus, Status
 from fencepost.base.errors import NoEndpoint
-from fencepost.cli.commands.cluster_view import leader_of
-from fencepost.cli.commands.status import show, summarise
-from fencepost.cli.commands.status_notes import member_lines, warnings
+from fencepost.cli.commands.health.cluster_view import leader_of
+from fencepost.cli.commands.health.status import show, summarise
+from fencepost.cli.commands.health.status_notes import member_lines, warnings
 from fencepost.cli.output import Renderer
 
 from .nodes import LEDGER, THREE, TOKEN, Cluster, unused_address
@@ -345,7 +345,7 @@ def test_wait_reports_why_a_resource_is_inactive_and_ends_when_it_is_active(tmp_
 
 
 def test_a_frozen_node_does_not_use_up_the_timeout(trio: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("fencepost.cli.commands.wait.STATUS_TIMEOUT_S", 0.2)
+    monkeypatch.setattr("fencepost.cli.commands.health.wait.STATUS_TIMEOUT_S", 0.2)
     trio.tap.frozen.add("n3")
     code, body = run_json("wait", "--for", "ready", "--endpoints", trio.endpoints, "--timeout", "60s")
     assert (code, body["found"]) == (0, "leader n2 in term 1; ledger:active")

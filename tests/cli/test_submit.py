@@ -141,7 +141,7 @@ def test_no_answer_is_an_unknown_outcome_and_suggests_a_next_step(cluster: Clust
 
 def test_submit_reports_why_a_committed_command_is_still_waiting(cluster: Cluster, monkeypatch) -> None:
     """A command with a misspelt effect is committed but cannot run. The submitter must be told the reason."""
-    monkeypatch.setattr("fencepost.cli.commands.submit.LOOKUP_TIMEOUT_S", 60)
+    monkeypatch.setattr("fencepost.cli.commands.outbox.submit.LOOKUP_TIMEOUT_S", 60)
     submit = ("submit", "ledger", "credti", "--endpoints", cluster.endpoints, "--id", "misspelt")
     index = run_json(*submit, "--wait", "committed")[1]["index"]
     result = run(*submit, "--timeout", "300ms")

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from fencepost.api.members import Member
-from fencepost.cli.commands.wait import CaughtUp
+from fencepost.cli.commands.health.wait import CaughtUp
 
 
 @dataclass

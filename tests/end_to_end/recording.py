@@ -18,7 +18,7 @@ from fencepost.outbox.state.codec import Activation, Command, Dispatch, Dispatch
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.outbox.state.transitions import AttemptVerdict
 from fencepost.raft.core.entry import Entry, EntryKind
-from fencepost.resources.common.audit import read_ledger
+from fencepost.resources.common.ledger.audit import read_ledger
 from fencepost.resources.sqlite.adapter import SqliteResource
 from fencepost.resources.sqlite.effect import SqliteEffect
 

@@ -23,7 +23,7 @@ from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.raft.core.entry import Entry
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.apply.plain_log import PlainLog
-from fencepost.resources.common.audit import check_ledger, read_ledger
+from fencepost.resources.common.ledger.audit import check_ledger, read_ledger
 from fencepost.runtime.machines import state_machines
 from fencepost.storage.directory.identity import DataDirectory, read_identity
 from fencepost.storage.disk import RealDisk

@@ -11,7 +11,7 @@ import pytest
 
 from fencepost.base.errors import FencepostError
 from fencepost.jepsen.cluster.local import LocalCluster, node_command
-from fencepost.resources.common.audit import read_ledger
+from fencepost.resources.common.ledger.audit import read_ledger
 
 from ..waiting import eventually_async
 from .support import CAMPAIGNS_FIRST, LEDGER, STEADY, audit, credit, unfinished

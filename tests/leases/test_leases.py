@@ -9,10 +9,10 @@ import pytest
 from fencepost import Busy, CommandInvalid, LeaseLost, NotLeader, ScopeHeld, TooLarge, WrongState
 from fencepost.api.handlers import leases as holder_calls
 from fencepost.base.units import MILLISECOND, SECOND
-from fencepost.jepsen.sim.holders import HolderProcess
 from fencepost.jepsen.sim.node import DATA_DIRECTORY
 from fencepost.jepsen.sim.quiet import logging_to
 from fencepost.jepsen.sim.settings import DiskSettings, NetworkSettings
+from fencepost.jepsen.sim.users.holders import HolderProcess
 from fencepost.jepsen.sim.world import World
 from fencepost.leases.service import keeper, polls
 from fencepost.raft.core.options import Options

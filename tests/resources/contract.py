@@ -11,7 +11,7 @@ import pytest_asyncio
 
 from fencepost.base.errors import DuplicateGeneration, FenceError, StaleLeader, WrongCluster
 from fencepost.outbox.resource import AttemptStatus, Fence, Guarantee, Resource
-from fencepost.resources.common.audit import check_ledger
+from fencepost.resources.common.ledger.audit import check_ledger
 
 from .query_contract import Nodes, QueryContract
 from .subjects import Subject, attempt, token

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from fencepost.resources.common.ledger import Ledger
+from fencepost.resources.common.ledger.records import Ledger
 from fencepost.resources.file import audit as file_audit
 from fencepost.resources.file.adapter import FileResource
 from fencepost.resources.file.effect import FileEffect

@@ -10,8 +10,8 @@ import pytest
 
 from fencepost.base.errors import StaleLeader
 from fencepost.outbox.resource import AttemptStatus, PrunableResource, Resource
-from fencepost.resources.common.audit import check_ledger
-from fencepost.resources.common.ledger import Ledger
+from fencepost.resources.common.ledger.audit import check_ledger
+from fencepost.resources.common.ledger.records import Ledger
 
 from .subjects import attempt, token
 

@@ -5,7 +5,7 @@ from functools import partial
 
 from fencepost.base.errors import ResourceUnavailable
 from fencepost.outbox.resource import AttemptStatus
-from fencepost.resources.common.audit import check_ledger
+from fencepost.resources.common.ledger.audit import check_ledger
 
 from ..waiting import eventually_async
 from .subjects import attempt, token

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from fencepost.resources.common.ledger import Ledger
+from fencepost.resources.common.ledger.records import Ledger
 from fencepost.resources.s3 import audit as s3_audit
 from fencepost.resources.s3.adapter import S3Resource
 from fencepost.resources.s3.effect import S3Effect

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from fencepost.resources.common.ledger import Ledger
+from fencepost.resources.common.ledger.records import Ledger
 from fencepost.resources.postgres import audit as postgres_audit
 from fencepost.resources.postgres.adapter import PostgresResource
 from fencepost.resources.postgres.effect import PostgresEffect

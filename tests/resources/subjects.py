@@ -13,8 +13,8 @@ from fencepost.base.token import FencingToken
 from fencepost.jepsen.sim.memory_resource import FakeResource, MemoryStore
 from fencepost.outbox.handlers import Permanent
 from fencepost.outbox.resource import Attempt, FenceMode, Resource
-from fencepost.resources.common.audit import read_ledger
-from fencepost.resources.common.ledger import Ledger
+from fencepost.resources.common.ledger.audit import read_ledger
+from fencepost.resources.common.ledger.records import Ledger
 from fencepost.resources.sqlite.adapter import SqliteResource
 from fencepost.resources.sqlite.effect import SqliteEffect
 from fencepost.resources.sqlite.guard import SCHEMA as GUARD_TABLES

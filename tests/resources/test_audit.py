@@ -12,8 +12,8 @@ import pytest
 from fencepost.base.errors import CheckFailed
 from fencepost.base.token import FencingToken
 from fencepost.outbox.resource import Attempt
-from fencepost.resources.common.audit import check_ledger, read_ledger
-from fencepost.resources.common.ledger import AcceptedOperation, ClaimRecord, Ledger, StoredFence
+from fencepost.resources.common.ledger.audit import check_ledger, read_ledger
+from fencepost.resources.common.ledger.records import AcceptedOperation, ClaimRecord, Ledger, StoredFence
 from fencepost.resources.common.outcomes import Known
 from fencepost.resources.sqlite.adapter import SqliteResource
 from fencepost.resources.sqlite.effect import SqliteEffect

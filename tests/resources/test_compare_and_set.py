@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from fencepost.base.errors import Outcome, ResourceUnavailable, StaleLeader
-from fencepost.resources.common.compare_and_set import TRIES_MAX, AnswerLost, CompareAndSet, Conflict, Versioned
+from fencepost.resources.common.ledger.compare_and_set import TRIES_MAX, AnswerLost, CompareAndSet, Conflict, Versioned
 
 MISHAPS = ("none", "lost", "lost and done", "lost, done and overwritten", "lost and done late", "overtaken", "unread")
 

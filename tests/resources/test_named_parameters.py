@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from fencepost.resources.common.named_parameters import number_parameters
+from fencepost.resources.common.sql.named_parameters import number_parameters
 
 
 @pytest.mark.parametrize(

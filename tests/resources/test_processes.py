@@ -17,7 +17,7 @@ import pytest
 from fencepost.base.errors import Outcome, ResourceUnavailable
 from fencepost.base.token import FencingToken
 from fencepost.outbox.resource import AttemptStatus, Fence
-from fencepost.resources.common.audit import check_ledger, read_ledger
+from fencepost.resources.common.ledger.audit import check_ledger, read_ledger
 from fencepost.resources.sqlite.adapter import SqliteResource
 from fencepost.resources.sqlite.effect import SqliteEffect
 

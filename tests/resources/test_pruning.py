@@ -12,7 +12,7 @@ import pytest
 
 from fencepost.base.errors import ResourceUnavailable
 from fencepost.outbox.resource import Resource
-from fencepost.resources.common.pruning import Row, choose_pruned
+from fencepost.resources.common.ledger.pruning import Row, choose_pruned
 from fencepost.resources.postgres.tables import Dedupe
 from fencepost.resources.sqlite.adapter import SqliteResource
 from fencepost.resources.sqlite.effect import SqliteEffect

@@ -11,7 +11,7 @@ from fencepost.base.errors import ConfigurationError, ResourceUnavailable, Wrong
 from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.outbox.resource import FenceMode
 from fencepost.outbox.state.codec import Command
-from fencepost.resources.common.audit import check_ledger
+from fencepost.resources.common.ledger.audit import check_ledger
 from fencepost.resources.common.server_url import is_malformed
 from fencepost.resources.postgres.settings import Settings
 from fencepost.resources.sqlite import connection as sqlite_connection

@@ -10,7 +10,7 @@ from hypothesis import example, given, settings
 
 from fencepost.base.errors import WrongCluster
 from fencepost.outbox.resource import AttemptStatus, Fence
-from fencepost.resources.common.audit import check_ledger
+from fencepost.resources.common.ledger.audit import check_ledger
 from fencepost.resources.http.adapter import HttpResource
 from fencepost.resources.http.effect import HttpEffect
 

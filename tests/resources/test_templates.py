@@ -11,7 +11,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from structlog.testing import capture_logs
 
-from fencepost.resources.common.payload_template import NotBindable, Values
+from fencepost.resources.common.templates.template import NotBindable, Values
 from fencepost.resources.file.effect import Step
 from fencepost.resources.http.effect import HttpEffect, RequestTemplate
 

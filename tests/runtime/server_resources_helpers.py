@@ -8,7 +8,7 @@ from typing import Any
 
 from fencepost.api.method import to_wire
 from fencepost.outbox.state.codec import Command
-from fencepost.resources.common.audit import check_ledger
+from fencepost.resources.common.ledger.audit import check_ledger
 from fencepost.runtime.config import NodeConfiguration
 from fencepost.transport.client.api import Client
 

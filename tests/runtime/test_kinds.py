@@ -82,7 +82,7 @@ def test_no_code_branches_on_resource_kind():
         for folder in ("cli", "runtime", "raft", "transport", "resources/common")
         for path in (ROOT / folder).rglob("*.py")
         # These two files branch on the database of a guard or a source, which is not a resource kind.
-        if path not in (ROOT / "cli/commands/scope.py", ROOT / "runtime/sources/settings.py")
+        if path not in (ROOT / "cli/commands/scopes/scope.py", ROOT / "runtime/sources/settings.py")
         and path != ROOT / "runtime/embedding/outbox.py"  # ``Outbox.sqlite`` adds a resource of that kind.
         for node in filter(asks_for_a_kind, ast.walk(ast.parse(path.read_text())))
     ]

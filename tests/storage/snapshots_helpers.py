@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from fencepost.jepsen.sim.disk import SimDisk
+from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.storage.snapshots.store import FileSnapshotStore
 
 from .world import open_directory

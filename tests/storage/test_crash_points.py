@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from fencepost.jepsen.sim.disk import SimDisk
+from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.entry import Entry, HardState
 
 from .crashes import crash_at_every_step

@@ -15,7 +15,7 @@ from random import Random
 import pytest
 
 from fencepost.base.errors import StorageCorrupt
-from fencepost.jepsen.sim.disk import SimDisk
+from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.entry import Entry, HardState, Snapshot
 from fencepost.storage.log.recovery import Recovered
 from fencepost.storage.log.store import FileLogStore

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from fencepost.base.errors import Outcome, StorageError, StorageFull
-from fencepost.jepsen.sim.disk import SimDisk, SimFile
+from fencepost.jepsen.sim.files.disk import SimDisk, SimFile
 from fencepost.raft.core.entry import HardState
 from fencepost.storage.disk import RealDisk
 from fencepost.storage.log import segments

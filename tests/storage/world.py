@@ -14,7 +14,7 @@ from typing import Any, Protocol, cast
 import google_crc32c
 
 from fencepost.base.errors import StorageError
-from fencepost.jepsen.sim.disk import SimDisk
+from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, HardState, Snapshot
 from fencepost.raft.core.events import Persist

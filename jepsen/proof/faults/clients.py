@@ -7,12 +7,12 @@ from uuid import UUID
 
 from ....base.units import MILLISECOND
 from ....outbox.requests import Wait
-from ...sim import garbage
 from ...sim.application import journal_entry
-from ...sim.clients import Client
 from ...sim.clock import WALL_CLOCK_NS
 from ...sim.node import SimNode
 from ...sim.resource import OutsideResource
+from ...sim.users import garbage
+from ...sim.users.clients import Client
 from ..stage import Stage
 from .kind import kind, lasting, number, one_of
 

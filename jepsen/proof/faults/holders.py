@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from ....base.units import MILLISECOND
-from ...sim.holders import HolderProcess
 from ...sim.node import SimNode
+from ...sim.users.holders import HolderProcess
 from ..contenders import SCOPES
 from ..stage import Stage
 from .kind import kind, lasting, number, one_of, share

@@ -12,10 +12,10 @@ from ....outbox.resource import Guarantee
 from ....outbox.state.command_state import CommandState
 from ....outbox.state.record import FINAL
 from ....outbox.state.state import EVENTS_KEPT
-from ...sim.clients import Client
-from ...sim.decisions import Decisions, recent_failures
 from ...sim.node import SimNode
 from ...sim.resource import OutsideResource
+from ...sim.users.clients import Client
+from ...sim.users.decisions import Decisions, recent_failures
 from ...sim.world import World
 from ..disaster import Disaster, Recovery, keep_disk, save_backup
 from ..stage import Stage

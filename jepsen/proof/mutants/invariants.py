@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ...invariants.activation_barrier import ActivationBarrier
-from ...invariants.committed_by_quorum import CommittedByQuorum
-from ...invariants.core import Core
-from ...invariants.effects import EffectOnce, LaneOrder
-from ...invariants.fence import MarkDurable, StaleMeansHigher
-from ...invariants.leader_completeness import LeaderCompleteness
-from ...invariants.log_matching import LogMatching
+from ...invariants.outbox.activation_barrier import ActivationBarrier
+from ...invariants.outbox.effects import EffectOnce, LaneOrder
+from ...invariants.outbox.fence import MarkDurable, StaleMeansHigher
 from ...invariants.property import Property
-from ...invariants.snapshot_equals_replay import SnapshotEqualsReplay
+from ...invariants.raft.committed_by_quorum import CommittedByQuorum
+from ...invariants.raft.core import Core
+from ...invariants.raft.leader_completeness import LeaderCompleteness
+from ...invariants.raft.log_matching import LogMatching
+from ...invariants.raft.snapshot_equals_replay import SnapshotEqualsReplay
 from .mutant import Mutant
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ....resources.common import ledger
+from ....resources.common.ledger import records as ledger
 from ...sim.memory_resource import FakeResource
 from .mutant import mutants_of
 

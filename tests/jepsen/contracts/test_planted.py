@@ -12,7 +12,7 @@ from fencepost import EffectContext
 from fencepost.base.token import FencingToken
 from fencepost.jepsen.sim.memory_resource import FakeResource, MemoryStore
 from fencepost.outbox.resource import Attempt, Fence, Guarantee
-from fencepost.resources.common.ledger import StoredFence
+from fencepost.resources.common.ledger.records import StoredFence
 from fencepost.resources.python.adapter import PythonEffect
 from fencepost.testing import Report, World, effect_contract
 

@@ -11,9 +11,9 @@ import pytest
 from fencepost.base.units import MILLISECOND, SECOND
 from fencepost.jepsen.invariants import Properties, Property, PropertyViolated, all_properties
 from fencepost.jepsen.invariants.observed import ObservedNode
-from fencepost.jepsen.sim.load import Load
 from fencepost.jepsen.sim.registers import write
 from fencepost.jepsen.sim.resource import ResourceCall, ResourceSpec
+from fencepost.jepsen.sim.users.load import Load
 from fencepost.jepsen.sim.world import World
 from fencepost.outbox.resource import Guarantee
 from fencepost.outbox.state.command_state import CommandState

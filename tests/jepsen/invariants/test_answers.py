@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from fencepost.jepsen.invariants.answers import TrueAnswers
-from fencepost.jepsen.invariants.effects import EffectOnce
-from fencepost.jepsen.sim.jobs import Invocation, Job, Kind, Reply
+from fencepost.jepsen.invariants.outbox.answers import TrueAnswers
+from fencepost.jepsen.invariants.outbox.effects import EffectOnce
 from fencepost.jepsen.sim.resource import ResourceCall
+from fencepost.jepsen.sim.users.jobs import Invocation, Job, Kind, Reply
 
 from .scene import Scene, scene
 

@@ -10,10 +10,10 @@ import pytest
 from fencepost.base.token import FencingToken
 from fencepost.jepsen.invariants import PropertyViolated, all_properties, final_scan, properties_of
 from fencepost.jepsen.invariants.histories import is_list, of_fence, of_log, of_registers, repeated
-from fencepost.jepsen.invariants.reads import Reads
-from fencepost.jepsen.sim.jobs import Fate, Kind
-from fencepost.jepsen.sim.load import Load, LoadSettings
+from fencepost.jepsen.invariants.raft.reads import Reads
 from fencepost.jepsen.sim.registers import append, cas
+from fencepost.jepsen.sim.users.jobs import Fate, Kind
+from fencepost.jepsen.sim.users.load import Load, LoadSettings
 from fencepost.jepsen.sim.violation import Violation
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.entry import HardState

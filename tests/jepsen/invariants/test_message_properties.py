@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from fencepost.jepsen.invariants import DiskFate
-from fencepost.jepsen.invariants.authority import Authority
-from fencepost.jepsen.invariants.core import Core
-from fencepost.jepsen.invariants.durable_before_said import DurableBeforeSaid
-from fencepost.jepsen.invariants.lease import Lease
-from fencepost.jepsen.invariants.reads import Reads
-from fencepost.jepsen.invariants.snapshot_equals_replay import SnapshotEqualsReplay
+from fencepost.jepsen.invariants.raft.authority import Authority
+from fencepost.jepsen.invariants.raft.core import Core
+from fencepost.jepsen.invariants.raft.durable_before_said import DurableBeforeSaid
+from fencepost.jepsen.invariants.raft.lease import Lease
+from fencepost.jepsen.invariants.raft.reads import Reads
+from fencepost.jepsen.invariants.raft.snapshot_equals_replay import SnapshotEqualsReplay
 from fencepost.raft.core.entry import Snapshot
 from fencepost.raft.core.events import Actions, Campaign, Read, ReadReady, Tick
 from fencepost.raft.core.messages import (

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from fencepost.base.token import FencingToken
-from fencepost.jepsen.invariants.outbox_rules import OutboxRules
+from fencepost.jepsen.invariants.outbox.rules import OutboxRules
 from fencepost.outbox.state.codec import (
     Activation,
     Cancel,

@@ -5,16 +5,16 @@ from __future__ import annotations
 import pytest
 
 from fencepost.jepsen.invariants import DiskFate
-from fencepost.jepsen.invariants.committed_by_quorum import CommittedByQuorum
-from fencepost.jepsen.invariants.committed_for_ever import CommittedForEver
-from fencepost.jepsen.invariants.core import Core
-from fencepost.jepsen.invariants.election_safety import ElectionSafety
-from fencepost.jepsen.invariants.leader_append_only import LeaderAppendOnly
-from fencepost.jepsen.invariants.leader_completeness import LeaderCompleteness
-from fencepost.jepsen.invariants.log_matching import LogMatching
-from fencepost.jepsen.invariants.monotone import Monotone
 from fencepost.jepsen.invariants.property import Property
-from fencepost.jepsen.invariants.state_machine_safety import StateMachineSafety
+from fencepost.jepsen.invariants.raft.committed_by_quorum import CommittedByQuorum
+from fencepost.jepsen.invariants.raft.committed_for_ever import CommittedForEver
+from fencepost.jepsen.invariants.raft.core import Core
+from fencepost.jepsen.invariants.raft.election_safety import ElectionSafety
+from fencepost.jepsen.invariants.raft.leader_append_only import LeaderAppendOnly
+from fencepost.jepsen.invariants.raft.leader_completeness import LeaderCompleteness
+from fencepost.jepsen.invariants.raft.log_matching import LogMatching
+from fencepost.jepsen.invariants.raft.monotone import Monotone
+from fencepost.jepsen.invariants.raft.state_machine_safety import StateMachineSafety
 from fencepost.raft.core.entry import HardState, Snapshot
 from fencepost.raft.core.events import Actions, Tick
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from fencepost.jepsen.invariants.requests import CancelHolds, SubmissionOrder
+from fencepost.jepsen.invariants.outbox.requests import CancelHolds, SubmissionOrder
 from fencepost.jepsen.sim.resource import ResourceCall
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.codec import Command

@@ -10,8 +10,14 @@ import pytest
 
 from fencepost.base.token import FencingToken
 from fencepost.jepsen.invariants import all_properties
-from fencepost.jepsen.invariants.effects import EffectCommitted, EffectOnce, FirstResult, LaneOrder, OutcomeRecorded
-from fencepost.jepsen.invariants.fence import MarkDurable, StaleMeansHigher, TokenElected, TokenOrder
+from fencepost.jepsen.invariants.outbox.effects import (
+    EffectCommitted,
+    EffectOnce,
+    FirstResult,
+    LaneOrder,
+    OutcomeRecorded,
+)
+from fencepost.jepsen.invariants.outbox.fence import MarkDurable, StaleMeansHigher, TokenElected, TokenOrder
 from fencepost.jepsen.sim.resource import ResourceCall
 from fencepost.jepsen.sim.world import World
 from fencepost.outbox.resource import AttemptOutcome, AttemptStatus

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from fencepost.jepsen.invariants import all_properties, final_scan
-from fencepost.jepsen.sim.load import Load, LoadSettings
 from fencepost.jepsen.sim.resource import ResourceSpec
 from fencepost.jepsen.sim.settings import ResourceSettings
+from fencepost.jepsen.sim.users.load import Load, LoadSettings
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.events import Role
 from fencepost.raft.core.options import Options

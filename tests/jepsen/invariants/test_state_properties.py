@@ -7,17 +7,17 @@ from typing import Any
 import pytest
 
 from fencepost.base.token import FencingToken
-from fencepost.jepsen.invariants.acknowledged import Acknowledged
-from fencepost.jepsen.invariants.activation_barrier import ActivationBarrier
-from fencepost.jepsen.invariants.bounded_concurrency import BoundedConcurrency
-from fencepost.jepsen.invariants.configuration import ConfigurationInForce
-from fencepost.jepsen.invariants.equal_state import EqualState
-from fencepost.jepsen.invariants.one_change_in_flight import OneChangeInFlight
-from fencepost.jepsen.invariants.reads import Reads
+from fencepost.jepsen.invariants.outbox.activation_barrier import ActivationBarrier
+from fencepost.jepsen.invariants.outbox.bounded_concurrency import BoundedConcurrency
+from fencepost.jepsen.invariants.raft.acknowledged import Acknowledged
+from fencepost.jepsen.invariants.raft.configuration import ConfigurationInForce
+from fencepost.jepsen.invariants.raft.equal_state import EqualState
+from fencepost.jepsen.invariants.raft.one_change_in_flight import OneChangeInFlight
+from fencepost.jepsen.invariants.raft.reads import Reads
+from fencepost.jepsen.invariants.raft.snapshot_equals_replay import SnapshotEqualsReplay
 from fencepost.jepsen.invariants.reference import Reference
-from fencepost.jepsen.invariants.snapshot_equals_replay import SnapshotEqualsReplay
-from fencepost.jepsen.sim.jobs import Invocation, Reply
 from fencepost.jepsen.sim.members import End
+from fencepost.jepsen.sim.users.jobs import Invocation, Reply
 from fencepost.outbox.requests import Answer, AnswerStatus, Wait
 from fencepost.raft.core.configuration import Change, ChangeKind, Configuration, encode_configuration
 from fencepost.raft.core.entry import EntryKind, Snapshot

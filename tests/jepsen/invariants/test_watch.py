@@ -10,8 +10,8 @@ import pytest
 
 from fencepost.jepsen.invariants.observed import ObservedNode
 from fencepost.jepsen.invariants.watch import is_settled, state_of, watched
-from fencepost.jepsen.sim.load import Load, LoadSettings
 from fencepost.jepsen.sim.observer import Observer
+from fencepost.jepsen.sim.users.load import Load, LoadSettings
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import HardState, Snapshot
 from fencepost.raft.core.events import Actions, Event, ReadChunk, ReadReady, Receive, Refused, Send, Tick, TransferEnded

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from fencepost.jepsen.proof.damage import rot_somewhere
-from fencepost.jepsen.sim.disk import SimDisk
+from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.storage.log.records import RecordType, encode_record, salt_seed
 from fencepost.storage.log.segments import HEADER_BYTES, SegmentHeader, encode_segment_header
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from fencepost.jepsen.sim.load import Load, LoadSettings
 from fencepost.jepsen.sim.resource import ResourceSpec
 from fencepost.jepsen.sim.settings import NetworkSettings
+from fencepost.jepsen.sim.users.load import Load, LoadSettings
 from fencepost.jepsen.sim.world import World
 from fencepost.outbox.resource import Guarantee
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from fencepost.jepsen.sim.jobs import Fate, Kind
-from fencepost.jepsen.sim.load import Load, LoadSettings
 from fencepost.jepsen.sim.resource import ResourceSpec
+from fencepost.jepsen.sim.users.jobs import Fate, Kind
+from fencepost.jepsen.sim.users.load import Load, LoadSettings
 from fencepost.jepsen.sim.world import World
 from fencepost.outbox.requests import Answer, Wait
 from fencepost.outbox.resource import Guarantee

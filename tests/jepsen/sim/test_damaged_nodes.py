@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from fencepost.base.errors import StorageCorrupt
-from fencepost.jepsen.sim.disk import NO_LIMIT
+from fencepost.jepsen.sim.files.disk import NO_LIMIT
 from fencepost.jepsen.sim.world import World
 
 from .observers import SECOND, running_world

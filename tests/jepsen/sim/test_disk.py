@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from fencepost.jepsen.sim.agenda import ProcessEnded
-from fencepost.jepsen.sim.disk import SimDisk, SimFile
+from fencepost.jepsen.sim.files.disk import SimDisk, SimFile
 
 FILE = Path("/a")
 SECTOR = 512

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from fencepost.base.errors import StateDiverged
-from fencepost.jepsen.sim.jobs import Fate
 from fencepost.jepsen.sim.node import POINT_ENTRIES, SimNode
+from fencepost.jepsen.sim.users.jobs import Fate
 from fencepost.jepsen.sim.violation import Violation
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.entry import Entry

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from fencepost.jepsen.sim.clients import Client
-from fencepost.jepsen.sim.jobs import Fate, Reply
 from fencepost.jepsen.sim.members import End
 from fencepost.jepsen.sim.registers import append, cas, write
+from fencepost.jepsen.sim.users.clients import Client
+from fencepost.jepsen.sim.users.jobs import Fate, Reply
 from fencepost.jepsen.sim.world import World
 from fencepost.raft.core.configuration import Change, ChangeKind
 from fencepost.raft.core.messages import InstallSnapshot

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from fencepost.base.errors import FrameInvalid
-from fencepost.jepsen.sim.bytestream import ByteStream, damaged
+from fencepost.jepsen.sim.net.bytestream import ByteStream, damaged
 from fencepost.jepsen.sim.settings import NetworkSettings
 from fencepost.jepsen.sim.violation import Violation
 from fencepost.jepsen.sim.world import World

@@ -9,7 +9,7 @@ import pytest
 from fencepost.base.token import FencingToken
 from fencepost.outbox.requests import AnswerStatus, Wait
 from fencepost.outbox.state.command_state import CommandState
-from fencepost.resources.common.ledger import StoredFence
+from fencepost.resources.common.ledger.records import StoredFence
 
 from ...world import ResourceSpec, World
 from .activation_helpers import activation

@@ -8,7 +8,7 @@ import pytest
 from fencepost import LeaseLost, StaleLeader
 from fencepost.base.units import MILLISECOND
 from fencepost.guards import guard
-from fencepost.jepsen.sim.holders import HolderProcess
+from fencepost.jepsen.sim.users.holders import HolderProcess
 from fencepost.raft.core.options import Options
 
 from ...world import World

@@ -9,9 +9,9 @@ import pytest
 
 from fencepost.base.units import MILLISECOND, SECOND
 from fencepost.jepsen.invariants import all_properties, final_scan
-from fencepost.jepsen.sim.load import Load, LoadSettings
 from fencepost.jepsen.sim.observer import Observer
 from fencepost.jepsen.sim.resource import ResourceSpec
+from fencepost.jepsen.sim.users.load import Load, LoadSettings
 from fencepost.jepsen.sim.world import World
 from fencepost.outbox.handlers import Retryable
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from fencepost.base.errors import StorageError
-from fencepost.jepsen.sim.disk import SimDisk
+from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Entry, EntryKind, Snapshot
 from fencepost.raft.core.events import Event, ReadChunk, SnapshotReceived, SnapshotTaken, StoreChunk

@@ -14,7 +14,7 @@ import pytest
 
 from fencepost.base.errors import Outcome, ResourceUnavailable, StaleLeader
 from fencepost.outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Fence
-from fencepost.resources.common.audit import check_ledger
+from fencepost.resources.common.ledger.audit import check_ledger
 from fencepost.resources.file.calls import Calls
 
 from ...servers.program import shared_folder

@@ -13,7 +13,7 @@ import pytest_asyncio
 
 from fencepost.base.errors import ConfigurationError, DuplicateGeneration, Outcome, ResourceUnavailable, StaleLeader
 from fencepost.outbox.resource import Answered, AttemptOutcome, AttemptStatus, Fence, Found
-from fencepost.resources.common.http_client import retry_after_ns
+from fencepost.resources.common.http.client import retry_after_ns
 from fencepost.resources.http.adapter import HttpResource
 from fencepost.resources.http.effect import HttpEffect
 

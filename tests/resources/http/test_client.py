@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fencepost.resources.common import http_pool
-from fencepost.resources.common.http_client import HttpClient
-from fencepost.resources.common.http_request import InvalidRequest, NoAnswer, NotSent, build_request, server_of
+from fencepost.resources.common.http import pool as http_pool
+from fencepost.resources.common.http.client import HttpClient
+from fencepost.resources.common.http.request import InvalidRequest, NoAnswer, NotSent, build_request, server_of
 
 from ...servers.raw import raw_server
 from ..closing import closing

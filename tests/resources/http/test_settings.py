@@ -11,7 +11,7 @@ import pytest
 
 from fencepost import ConfigurationError, Outcome, ResourceUnavailable
 from fencepost.outbox.resource import AttemptWithMetadata
-from fencepost.resources.common import http_pool
+from fencepost.resources.common.http import pool as http_pool
 from fencepost.runtime.config_file import load
 
 from ...servers.raw import forward_proxy, raw_server

@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 
 from fencepost.base.errors import ConfigurationError, ResourceUnavailable, StorageFormatUnknown
 from fencepost.outbox.resource import AttemptOutcome, AttemptStatus
-from fencepost.resources.common.audit import check_ledger
+from fencepost.resources.common.ledger.audit import check_ledger
 from fencepost.resources.postgres.adapter import PostgresResource
 from fencepost.resources.postgres.errors import Cause, cause_of
 from fencepost.resources.postgres.tables import Dedupe

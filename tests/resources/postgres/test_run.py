@@ -11,8 +11,8 @@ import asyncpg
 import pytest
 
 from fencepost.outbox.resource import Attempt, AttemptOutcome, AttemptStatus
-from fencepost.resources.common.decisions import Decisions
-from fencepost.resources.common.named_parameters import number_parameters
+from fencepost.resources.common.ledger.decisions import Decisions
+from fencepost.resources.common.sql.named_parameters import number_parameters
 from fencepost.resources.postgres.batch import Batch
 from fencepost.resources.postgres.effect import Statement
 from fencepost.resources.postgres.run import QUICK_S, RUN_BYTES_MAX, RUN_LENGTH_FIRST, RUN_LENGTH_MAX, Runs, size_of

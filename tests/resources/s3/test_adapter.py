@@ -14,7 +14,7 @@ from structlog.testing import capture_logs
 
 from fencepost.base.errors import ConfigurationError, Outcome, ResourceUnavailable
 from fencepost.outbox.resource import AttemptStatus, Guarantee
-from fencepost.resources.common.audit import check_ledger
+from fencepost.resources.common.ledger.audit import check_ledger
 from fencepost.resources.s3.adapter import S3Resource
 from fencepost.resources.s3.effect import S3Effect
 from fencepost.resources.s3.object import S3Place

@@ -12,7 +12,7 @@ import pytest
 import pytest_asyncio
 
 from fencepost.outbox.resource import AttemptOutcome, AttemptStatus
-from fencepost.resources.common.audit import check_ledger, read_ledger
+from fencepost.resources.common.ledger.audit import check_ledger, read_ledger
 from fencepost.resources.sqlite.adapter import SqliteResource
 from fencepost.resources.sqlite.effect import SqliteEffect
 

@@ -13,7 +13,7 @@ import pytest
 
 from fencepost.base.errors import StaleLeader
 from fencepost.outbox.resource import AttemptOutcome
-from fencepost.resources.common.audit import read_ledger
+from fencepost.resources.common.ledger.audit import read_ledger
 from fencepost.resources.sqlite.effect import SqliteEffect
 
 from ..subjects import attempt_of, token

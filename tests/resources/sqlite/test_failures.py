@@ -13,7 +13,7 @@ import pytest
 
 from fencepost.base.errors import ConfigurationError, Outcome, ResourceUnavailable, StorageFormatUnknown
 from fencepost.outbox.resource import AttemptOutcome, AttemptStatus, Fence
-from fencepost.resources.common.audit import read_ledger
+from fencepost.resources.common.ledger.audit import read_ledger
 from fencepost.resources.sqlite.adapter import SqliteResource
 
 from ..adapters import make_adapter

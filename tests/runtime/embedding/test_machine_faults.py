@@ -11,7 +11,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from fencepost import CommandInvalid, FencepostError, Node
-from fencepost.cli.commands.status_notes import node_notes
+from fencepost.cli.commands.health.status_notes import node_notes
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.runtime.embedding.codec import MsgpackCodec, codecs_of
 from fencepost.runtime.embedding.envelope import Envelope, encode_envelope

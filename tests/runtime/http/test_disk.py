@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from fencepost import OutcomeUnknown, Wait
-from fencepost.cli.commands.status_notes import warnings
+from fencepost.cli.commands.health.status_notes import warnings
 from fencepost.storage import disk
 from fencepost.storage.log import sync_times
 from fencepost.storage.log.sync_times import SyncTimes

@@ -15,7 +15,7 @@ import pytest_asyncio
 from fencepost.base.errors import ConfigurationError
 from fencepost.base.token import FencingToken
 from fencepost.outbox.resource import FenceMode
-from fencepost.resources.common.http_client import HttpClient
+from fencepost.resources.common.http.client import HttpClient
 from fencepost.runtime.proxy.forwarding import FencedProxy
 from fencepost.runtime.proxy.settings import ProxySettings
 from fencepost.runtime.proxy.store import FenceHeaders, ProxyStore, StoredResponse

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from fencepost.base.errors import DirectoryLocked, DirectoryMismatch, DirectoryUnfinished, StorageError
-from fencepost.jepsen.sim.disk import SimDisk
+from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration, encode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind, HardState
 from fencepost.storage.backup.forced_recovery import (

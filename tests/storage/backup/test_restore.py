@@ -19,7 +19,7 @@ from fencepost.base.errors import (
     StorageFormatUnknown,
     StorageFull,
 )
-from fencepost.jepsen.sim.disk import SimDisk
+from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import HardState
 from fencepost.storage.backup.files import BackupDraft, backup_contents, read_backup

@@ -12,7 +12,7 @@ import pytest
 import structlog
 
 from fencepost.base.errors import StorageFull
-from fencepost.jepsen.sim.disk import SimDisk
+from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.storage.directory.disk_space import MEASURE_EVERY_BYTES
 from fencepost.storage.directory.identity import DataDirectory

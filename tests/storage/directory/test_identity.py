@@ -18,7 +18,7 @@ from fencepost.base.errors import (
     StorageFormatUnknown,
     StorageFull,
 )
-from fencepost.jepsen.sim.disk import SimDisk
+from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.storage import statefiles
 from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.disk import RealDisk

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from fencepost.base.errors import StorageError
-from fencepost.jepsen.sim.disk import SimDisk
+from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.storage.directory.formatting import RECOVERING, RESTORING
 from fencepost.storage.directory.identity import DataDirectory

@@ -7,7 +7,7 @@ import errno
 import pytest
 
 from fencepost.base.errors import StorageCorrupt, StorageError, StorageFormatUnknown, StorageFull
-from fencepost.jepsen.sim.disk import SimDisk
+from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.storage.log import segments
 from fencepost.storage.log.chain import Manifest, read_manifest

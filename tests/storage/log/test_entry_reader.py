@@ -13,7 +13,7 @@ from threading import Thread
 import pytest
 
 from fencepost.base.errors import NotFound, StorageCorrupt, StorageError
-from fencepost.jepsen.sim.disk import SimDisk
+from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.configuration import Configuration, encode_configuration
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.core.log import OlderEntries

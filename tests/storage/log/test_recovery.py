@@ -10,7 +10,7 @@ import pytest
 import structlog
 
 from fencepost.base.errors import StorageCorrupt
-from fencepost.jepsen.sim.disk import SimDisk
+from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.entry import Entry, HardState
 from fencepost.storage.log import progress, recovery
 from fencepost.storage.log.chain import Manifest

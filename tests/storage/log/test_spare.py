@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from fencepost.base.errors import StorageCorrupt
-from fencepost.jepsen.sim.disk import SimDisk
+from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.storage.log import segments
 from fencepost.storage.log.records import header_after, record_at, salt_seed

@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from fencepost.base.errors import StorageError, StorageFull
-from fencepost.jepsen.sim.disk import SimDisk
+from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core.entry import HardState
 from fencepost.storage.directory.identity import read_identity
 from fencepost.storage.log.recovery import load_log

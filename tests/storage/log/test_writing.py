@@ -8,7 +8,7 @@ from typing import cast
 
 import pytest
 
-from fencepost.jepsen.sim.disk import SimDisk, SimFile
+from fencepost.jepsen.sim.files.disk import SimDisk, SimFile
 from fencepost.storage.disk import Buffer, File, write_fully
 from fencepost.storage.log import store as log_store
 

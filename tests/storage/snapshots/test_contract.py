@@ -9,7 +9,7 @@ import google_crc32c
 import pytest
 
 from fencepost.base.errors import FencepostError
-from fencepost.jepsen.sim.disk import SimDisk, SimFile
+from fencepost.jepsen.sim.files.disk import SimDisk, SimFile
 from fencepost.raft.core.entry import Snapshot
 from fencepost.raft.ports import SnapshotStore
 from fencepost.storage.snapshots import files as snapshot_files

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from fencepost.base.errors import NotFound, StorageCorrupt, StorageError, StorageFormatUnknown, StorageFull
-from fencepost.jepsen.sim.disk import SimDisk
+from fencepost.jepsen.sim.files.disk import SimDisk
 from fencepost.raft.core import configuration as configurations
 from fencepost.raft.core.configuration import Configuration
 from fencepost.raft.core.entry import Snapshot

@@ -5,7 +5,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from fencepost.base.errors import StorageCorrupt, StorageFull
-from fencepost.jepsen.sim.disk import NO_LIMIT, SimDisk
+from fencepost.jepsen.sim.files.disk import NO_LIMIT, SimDisk
 from fencepost.raft.core.contents import Contents, Volume, VolumeName
 from fencepost.storage.snapshots.volumes import VolumeFiles
 

@@ -1,0 +1,65 @@
+"""``fencepost cluster transfer-leader|step-down``: planned changes of leader."""
+
+from __future__ import annotations
+
+import time
+
+import click
+
+from ....api.cluster import Leader, StepDown, TransferLeader
+from ....api.status import GetStatus
+from ...app import Session, subcommand
+from ...output import Column
+from ..completers import voter_names
+from .member import change
+
+HANDOVER_TIMEOUT_S = 30.0
+
+_COLUMNS = (
+    "leader",
+    "term",
+    "before=previous_leader",
+    "drained",
+    Column("seconds", lambda row: f"{row['seconds']:.3f}"),
+)
+
+
+@subcommand(
+    examples=("fencepost cluster transfer-leader", "fencepost cluster transfer-leader n2"),
+    short_help="Transfer leadership.",
+    help="Transfer leadership to NODE, or to the most up-to-date voter. Running effects get up to 3 s to finish; "
+    "then the target catches up and takes over. If it does not, the current leader continues.",
+)
+@click.argument("node", required=False, default="", shell_complete=voter_names)
+def transfer_leader(session: Session, node: str) -> None:
+    _hand_over(session, TransferLeader(node))
+
+
+@subcommand(
+    examples=("fencepost cluster step-down", "fencepost cluster step-down --timeout 10s -o json"),
+    short_help="Make the leader step down.",
+    help="Make the leader step down immediately, without a successor. A new one is elected after an election "
+    "timeout. Prefer `transfer-leader`.",
+)
+def step_down(session: Session) -> None:
+    _hand_over(session, StepDown())
+
+
+def _hand_over(session: Session, request: TransferLeader | StepDown) -> None:
+    deadline = session.deadline(HANDOVER_TIMEOUT_S)
+    before = session.ask(GetStatus(), timeout_s=HANDOVER_TIMEOUT_S)
+    previous, started = before.node_id, time.monotonic()
+    if isinstance(request, TransferLeader) and request.target == previous:
+        done = Leader(previous, before.term)
+    else:
+        done = change(session, request, deadline)
+    body = {
+        "leader": done.leader,
+        "term": done.term,
+        "previous_leader": previous,
+        "drained": done.drained,
+        "seconds": time.monotonic() - started,
+    }
+    session.render.show("LeadershipChange", body, _COLUMNS)
+    if done.drained is False:
+        session.render.warning("effects were still running; the new leader reconciles them")

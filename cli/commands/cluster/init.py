@@ -1,0 +1,146 @@
+"""``fencepost cluster init``: writes one TOML file per node, and a client file with the nodes' addresses."""
+
+from __future__ import annotations
+
+import shlex
+import tomllib
+import uuid
+from pathlib import Path
+from typing import Any
+
+import click
+
+from ....base.settings import parse_address, parse_name, read_file_text
+from ....runtime.cluster_files import (
+    ADMIN,
+    CLIENT_PORT_OFFSET,
+    HTTP_PORT_OFFSET,
+    TLS_FOLDER,
+    client_address,
+    write_cluster,
+)
+from ....runtime.tls import exposure_warnings
+from ....transport.address import is_wildcard
+from ...app import PATH, Session, UsageProblem, subcommand
+
+_RESOURCE_EXAMPLE = """
+# A resource is what commands act on. Every node needs the same definitions.
+#
+# [resources.ledger]
+# kind = "sqlite"                  # fenced: the database refuses a deposed leader's late write
+# path = "ledger.db"
+# schema = "CREATE TABLE IF NOT EXISTS entries(account TEXT NOT NULL, cents INTEGER NOT NULL)"
+# [resources.ledger.effects.credit]
+# sql = "INSERT INTO entries(account, cents) VALUES (:account, :cents)"
+"""
+
+
+@subcommand(
+    examples=(
+        "fencepost cluster init --nodes n1=127.0.0.1:7001,n2=127.0.0.1:7002,n3=127.0.0.1:7003 --out cluster",
+        "fencepost cluster init --nodes n1=127.0.0.1:7001 --tls --out single --resources resources.toml",
+    ),
+    short_help="Write the configuration files of a cluster.",
+    help="Write one configuration file per node, and a client file, into a folder. The address of a node is the "
+    f"one its peers use; clients use the port {CLIENT_PORT_OFFSET} above it. Nothing is overwritten.",
+)
+@click.option("--nodes", required=True, metavar="ID=HOST:PORT,…", help="The nodes and their peer addresses.")
+@click.option("--out", required=True, metavar="DIR", type=PATH, help="Folder to write to.")
+@click.option("--cluster-id", metavar="ID", help="Default: a random one.")
+@click.option(
+    "--resources",
+    metavar="FILE",
+    type=PATH,
+    help="TOML with [resources.…] and [sources.…] tables for every node's file. Relative paths in it start at DIR.",
+)
+@click.option(
+    "--tls",
+    is_flag=True,
+    help=f"Require TLS, serve HTTPS on the port {HTTP_PORT_OFFSET} above, and write a development authority with "
+    "certificates for the nodes and an administrator into DIR/tls.",
+)
+@click.option(
+    "--http", is_flag=True, help=f"Serve the status page, HTTP API and metrics on the port {HTTP_PORT_OFFSET} above."
+)
+def init(
+    session: Session, nodes: str, out: Path, cluster_id: str | None, resources: Path | None, tls: bool, http: bool
+) -> None:
+    addresses = parse_nodes(nodes, tls=tls, http=http)
+    try:
+        cluster = parse_name(cluster_id) if cluster_id is not None else f"c-{uuid.uuid4().hex[:12]}"
+    except ValueError as error:
+        raise UsageProblem(f"--cluster-id: {error}; nothing was written") from error
+    definitions = _RESOURCE_EXAMPLE if resources is None else "\n" + _read_resources(resources)
+    insecure = session.settings.sources.get("insecure") == "flag --insecure"
+    if tls and insecure:
+        raise UsageProblem("--tls and --insecure exclude each other; nothing was written")
+    files = write_cluster(
+        out, addresses, cluster_id=cluster, definitions=definitions, tls=tls, http=tls or http, insecure=insecure
+    )
+    for warning in exposure_warnings(() if tls or insecure else addresses.values()):
+        session.render.warning(f"{warning} (cluster init --tls or --insecure)")
+    starts = [f"fencepost node start --config {shlex.quote(str(out / f'{node}.toml'))}" for node in addresses]
+    body: dict[str, Any] = {
+        "cluster_id": cluster,
+        "files": [str(path) for path in files],
+        "next": starts,
+    }
+    lines = [
+        f"cluster {cluster}: wrote {', '.join(str(path) for path in files if path.suffix == '.toml')}",
+        *([f"Certificates are in {out / TLS_FOLDER}. Keep ca.key secret; no node needs it."] if tls else []),
+        "Start each node in a separate shell:",
+        *(f"  {line}" for line in starts),
+        "Then:" if out == Path() else f"Then, in {out}:",
+        "  fencepost status",
+    ]
+    if tls or http:
+        scheme = "https" if tls else "http"
+        body["pages"] = [f"{scheme}://{client_address(peer, HTTP_PORT_OFFSET)}/" for peer in addresses.values()]
+        lines.append(f"The status page is at {body['pages'][0]}")
+    session.render.show_text("ClusterInit", body, lines)
+
+
+def parse_nodes(text: str, *, tls: bool = False, http: bool = False) -> dict[str, str]:
+    """``{id: peer address}`` in the order given. Raises UsageProblem that lists every problem."""
+    found: dict[str, str] = {}
+    problems: list[str] = []
+    used: dict[str, str] = {}
+    for part in text.split(","):
+        node, equals, address = part.strip().partition("=")
+        try:
+            if not equals:
+                raise ValueError("write ID=HOST:PORT")
+            parse_name(node)
+            if node in found or node == "fencepost":
+                raise ValueError("the id is taken" if node in found else "the id would name the client file")
+            if tls and node.lower() in ("ca", ADMIN, TLS_FOLDER):
+                raise ValueError("--tls needs that name for its own files")
+            if is_wildcard(address):
+                raise ValueError("the other nodes cannot dial that; give the address at which they reach this one")
+            offsets = (CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET) if tls or http else (CLIENT_PORT_OFFSET,)
+            for each in (parse_address(address), *(client_address(address, offset) for offset in offsets)):
+                if each in used:
+                    raise ValueError(f"{each} is already an address of {used[each]}")
+                used[each] = node
+            found[node] = address
+        except ValueError as error:
+            problems.append(f"{part.strip() or '(empty)'}: {error}")
+    if problems:
+        raise UsageProblem("--nodes is invalid; nothing was written", tried=problems)
+    return found
+
+
+def _read_resources(path: Path) -> str:
+    """Read the file of resource definitions, which is appended to each node's file. Raises UsageProblem."""
+    try:
+        text = read_file_text(path)
+        others = [key for key in tomllib.loads(text) if key not in ("resources", "sources")]
+    except tomllib.TOMLDecodeError as error:
+        raise UsageProblem(f"--resources: {path} is not TOML: {error}; nothing was written") from error
+    except ValueError as error:
+        raise UsageProblem(f"--resources: {error}; nothing was written") from error
+    if others:
+        # Other keys would be duplicated in the node's file, or end up in the wrong section.
+        names = ", ".join(f"{key!r}" for key in others)
+        raise UsageProblem(f"--resources: {path} holds {names} besides 'resources'; nothing was written")
+    return text

@@ -1,0 +1,278 @@
+"""``fencepost member list|add|promote|remove``: cluster membership."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+
+import click
+
+from ....api.cluster import TransferLeader
+from ....api.members import (
+    AddMember,
+    ListMembers,
+    Member,
+    MemberChange,
+    MemberList,
+    MemberRequest,
+    Membership,
+    PromoteMember,
+    RemoveMember,
+)
+from ....api.method import R, Request, to_wire
+from ....base.errors import FencepostError, NotCaughtUp, OutcomeUnknown
+from ....base.settings import parse_address, parse_name
+from ....raft.reports import Consistency
+from ....transport.address import is_wildcard
+from ....transport.client.api import Client
+from ...app import Session, UsageProblem, confirm, current_session, dry_run_option, subcommand, yes_option
+from ...output import Column, Columns, NotPromoted
+from ..completers import learner_names, member_names
+
+CHANGE_TIMEOUT_S = 60.0
+"""The default --timeout of a change, long enough for a new node to catch up."""
+SILENT_S = 5.0
+"""A member that has not answered the leader for more than this many seconds counts as down."""
+
+_CHANGE_COLUMNS = (
+    "node",
+    "part",
+    Column("dry run", lambda row: row["dry_run"] or None),
+    "index",
+    "term",
+    Column("voters", lambda row: " ".join(row["configuration"].voters)),
+    Column("learners", lambda row: " ".join(row["configuration"].learners)),
+    Column("joint", lambda row: row["configuration"].joint or None),
+)
+
+
+# -- list -------------------------------------------------------------------------------------------
+
+
+@subcommand(
+    "list",
+    examples=("fencepost member list", "fencepost member list --stale -o json"),
+    short_help="List the members and their progress.",
+    help="List the members and their progress, as the leader sees it. BEHIND is the lag in entries, and LAST HEARD "
+    "the age of the member's last answer.",
+)
+@click.option("--stale", is_flag=True, help="Accept any node's view, however old. Works without a leader.")
+def list_members(session: Session, stale: bool) -> None:
+    body = session.ask(ListMembers(consistency=Consistency.STALE), leader=False) if stale else session.run(members_of)
+    footer = _state_of(body)
+    if stale:
+        age = body.read.age_s if body.read else None
+        footer.append("not confirmed; " + ("of unknown age" if age is None else f"at most {age:.1f} s old"))
+    columns: Columns = [
+        "node",
+        "part",
+        Column("leader", lambda row: row.leader or None),
+        "address",
+        "connected",
+        "match=match_index",
+        "behind",
+        Column("last heard", _last_heard),
+    ]
+    document = {"items": body.members} | {key: value for key, value in to_wire(body).items() if key != "members"}
+    session.render.show("MemberList", document, columns, rows="items", footer=footer)
+
+
+async def members_of(client: Client) -> MemberList:
+    """Ask the leader for the list of members, with a linearizable read."""
+    try:
+        return await client.ask(ListMembers())
+    except FencepostError as error:
+        if not error.next_step or error.next_step == "fencepost status":
+            error.next_step = "fencepost member list --stale  shows the view of any running node"
+        raise
+
+
+def _last_heard(row: Member) -> str | None:
+    if row.behind is None:
+        return None  # There is no contact to report: the member is the leader itself, or a follower answered.
+    return "never" if row.last_contact_s is None else f"{row.last_contact_s:.1f} s ago"
+
+
+def _state_of(body: MemberList) -> list[str]:
+    configuration = body.configuration
+    # Only the leader reports the members' lag, so any lag in the answer shows that the leader sent it.
+    from_leader = any(row.behind is not None for row in body.members)
+    silent = [row.node for row in body.members if not is_responsive(row)]
+    lines = [_tolerance_text(configuration, silent) if from_leader else _quorum_text(configuration)]
+    if configuration.joint:
+        lines.append(
+            f"a change is in progress: from {' '.join(configuration.outgoing)} to {' '.join(configuration.voters)}"
+        )
+    elif not body.committed:
+        lines.append(f"a change is in progress, at index {body.configuration_index}")
+    if configuration.retired:
+        lines.append(f"removed permanently: {' '.join(configuration.retired)}")
+    return lines
+
+
+def _quorum_text(configuration: Membership) -> str:
+    voters, quorum = len(configuration.voters), configuration.quorum
+    if voters == 1:
+        return "1 voter: the cluster stops if it fails"
+    return f"{voters} voters, a majority is {quorum}"
+
+
+def _tolerance_text(configuration: Membership, silent: Sequence[str]) -> str:
+    """How many more voters may fail. A joint configuration needs a majority of both sets."""
+    sets = [voters for voters in (configuration.voters, configuration.outgoing) if voters]
+    spare = min(len(set(voters) - set(silent)) - (len(voters) // 2 + 1) for voters in sets)
+    gone = [node for node in silent if any(node in voters for voters in sets)]
+    text = _quorum_text(configuration)
+    if gone:
+        text += f"; {', '.join(gone)} {'does' if len(gone) == 1 else 'do'} not answer"
+    if spare < 0:
+        return f"{text}: the majority is lost"
+    return f"{text}: {spare or 'none'} may be lost" if len(configuration.voters) > 1 else text
+
+
+# -- add and promote --------------------------------------------------------------------------------
+
+
+@subcommand(
+    examples=("fencepost member add n4 127.0.0.1:7004", "fencepost member add n5 127.0.0.1:7005 --learner"),
+    short_help="Add a node to the cluster.",
+    help="Add a node as a learner, which receives the log but does not vote, and promote it once it has caught up. "
+    "HOST:PORT is its peer address. `fencepost member config` writes its configuration file. A node that never "
+    "starts stays a learner and does not affect the quorum.",
+)
+@click.argument("node")
+@click.argument("address", metavar="HOST:PORT")
+@click.option("--learner", is_flag=True, help="Do not promote it.")
+@dry_run_option
+def add(session: Session, node: str, address: str, learner: bool, dry_run: bool) -> None:
+    check_new_node(node, address)
+    deadline = session.deadline(CHANGE_TIMEOUT_S)
+    done = change(session, AddMember(node, address, learner or not dry_run, dry_run=dry_run), deadline)
+    if not learner and not dry_run:
+        session.render.notice(f"{node} is a learner, at index {done.index}; a voter once it has caught up")
+        try:
+            done = change(session, PromoteMember(node), deadline)
+        except NotCaughtUp as error:
+            raise NotPromoted(
+                f"{node} is a learner and not yet a voter: {error.message}",
+                tried=error.tried,
+                next_step=f"is it started? Then:  fencepost member promote {node}",
+            ) from error
+    show_change("add", node, "learner" if learner else "voter", done)
+
+
+def check_new_node(node: str, address: str) -> None:
+    """Check the id and address of a node that is to be added. Raises UsageProblem if either is invalid."""
+    try:
+        parse_name(node)
+        parse_address(address)
+    except ValueError as error:
+        raise UsageProblem(f"{error}; nothing was sent") from error
+    if is_wildcard(address):
+        raise UsageProblem(
+            f"{address}: the other nodes cannot dial that; nothing was sent",
+            next_step=f"give the address at which they reach {node}",
+        )
+
+
+@subcommand(
+    examples=("fencepost member promote n4", "fencepost member promote n4 --timeout 5m"),
+    short_help="Make a learner a voter.",
+    help="Make a learner a voter. Waits up to --timeout (default 60s) for it to catch up.",
+)
+@click.argument("node", shell_complete=learner_names)
+@dry_run_option
+def promote(session: Session, node: str, dry_run: bool) -> None:
+    done = change(session, PromoteMember(node, dry_run=dry_run), session.deadline(CHANGE_TIMEOUT_S))
+    show_change("promote", node, "voter", done)
+
+
+# -- remove -----------------------------------------------------------------------------------------
+
+
+@subcommand(
+    examples=("fencepost member remove n2 --dry-run", "fencepost member remove n2 --yes"),
+    short_help="Remove a node permanently.",
+    help="Remove a node permanently: its id cannot be reused. Shows the consequences and asks first. A leader "
+    "transfers leadership before it is removed. Stop the node's process afterwards.",
+)
+@click.argument("node", shell_complete=member_names)
+@dry_run_option
+@yes_option
+def remove(session: Session, node: str, dry_run: bool, yes: bool) -> None:
+    deadline = session.deadline(CHANGE_TIMEOUT_S)
+    members = session.run(members_of, timeout_s=CHANGE_TIMEOUT_S).members
+    plan = change(session, RemoveMember(node, dry_run=True), deadline)
+    warnings = consequences(members, plan.configuration, node)
+    if dry_run:
+        show_change("remove", node, "none", plan, warnings)
+        return
+    for warning in warnings:
+        session.render.warning(warning)
+    if not yes:
+        confirm(f"Remove {node}")
+        # Start the timeout now, so that time spent at the prompt is not counted.
+        deadline = session.deadline(CHANGE_TIMEOUT_S)
+    if any(row.leader and row.node == node for row in members):
+        moved = change(session, TransferLeader(), deadline)
+        session.render.notice(f"{moved.leader} leads now, in term {moved.term}")
+    done = change(session, RemoveMember(node), deadline)
+    show_change("remove", node, "none", done)
+
+
+def consequences(members: Sequence[Member], after: Membership, node: str) -> list[str]:
+    """Warnings about removing ``node``. ``after`` is the resulting configuration."""
+    row = next(row for row in members if row.node == node)
+    found = [f"{node} is removed permanently: its id cannot be reused"]
+    if row.leader:
+        found.append(f"{node} is the leader, and transfers leadership first")
+    if row.part == "learner":
+        return found
+    silent = [each.node for each in members if each.node in after.voters and not is_responsive(each)]
+    voters, quorum = len(after.voters), after.quorum
+    if voters - len(silent) < quorum:
+        found.append(
+            f"NOTHING COULD BE COMMITTED: of the voters left, {', '.join(after.voters)}, a majority of {quorum} is "
+            f"needed, and {', '.join(silent)} {'does' if len(silent) == 1 else 'do'} not answer"
+        )
+    elif voters - len(silent) == quorum:
+        found.append(f"no further failure can be tolerated: {quorum} of {voters} voters are needed and no more are up")
+    return found
+
+
+def is_responsive(row: Member, within_s: float = SILENT_S) -> bool:
+    """Whether a member is the leader, or has answered it recently."""
+    heard = row.last_contact_s
+    return row.leader or (bool(row.connected) and heard is not None and heard <= within_s)
+
+
+# -- shared -----------------------------------------------------------------------------------------
+
+
+def change(session: Session, request: Request[R], deadline: float) -> R:
+    """Ask the leader for a membership change. Raises the leader's error, NoLeader, NoEndpoint or OutcomeUnknown."""
+    left_s = max(deadline - time.monotonic(), 0.1)
+    try:
+        return session.run(lambda client: client.ask(request, timeout_s=left_s))
+    except OutcomeUnknown as error:
+        if isinstance(request, MemberRequest):
+            error.next_step = "fencepost member list"
+        raise
+
+
+def show_change(action: str, node: str, part: str, done: MemberChange, warnings: Sequence[str] = ()) -> None:
+    configuration = done.configuration
+    body = {
+        "action": action,
+        "node": node,
+        "part": part,
+        "dry_run": done.dry_run,
+        "index": done.index or None,
+        "term": done.term or None,
+        "configuration": configuration,
+        "warnings": list(warnings),
+    }
+    footer = [_quorum_text(configuration), *warnings]
+    if action == "remove" and not done.dry_run:
+        footer.append(f"stop the process of {node}: it is no longer a member")
+    current_session().render.show("MemberChange", body, _CHANGE_COLUMNS, footer=footer)

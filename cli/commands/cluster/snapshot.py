@@ -1,0 +1,252 @@
+"""``fencepost snapshot save|inspect|restore``: backups."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import sys
+from contextlib import closing, redirect_stdout, suppress
+from pathlib import Path
+from typing import IO, Any
+
+import click
+
+from ....storage.backup.files import BackupFile, BackupLabel, verified_backup
+from ....storage.backup.paths import BackupWriter, is_stream, open_backup, open_stream, sync_if_regular
+from ....storage.backup.restore import restore_directory, restored_configuration
+from ....storage.disk import Disk
+from ....storage.failures import disk_errors
+from ....transport.client.backup import Backup, backup_of, new_label
+from ...app import PATH, Session, UsageProblem, subcommand
+from ...offline import MEMBERS, committed_state, counts_of, label_json, read_contents
+from ...output import Column, Columns
+from ...restore_warnings import restore_warnings
+from ..parameters import data_dir_option, incarnation_option
+from .init import parse_nodes
+
+SAVE_TIMEOUT_S = 30.0
+"""The timeout for each call to the node. Saving a large snapshot takes many calls."""
+_APPLICATION = "the application's own: {size_bytes:,} bytes"
+
+
+# -- save -------------------------------------------------------------------------------------------
+
+
+@subcommand(
+    examples=(
+        "fencepost snapshot save monday.snapshot",
+        "fencepost snapshot save tuesday.snapshot --data-dir n1",
+    ),
+    short_help="Save the state of the cluster in a file.",
+    help="Save a consistent snapshot of a running cluster. It includes every command acknowledged before the call, "
+    "also with --from. With --data-dir it is read from disk and holds what that node knew to be committed; "
+    "commands of an application's own state machine need a running node. FILE appears only once it is complete. "
+    "With - it goes to standard output, and the summary to standard error. A pipe or descriptor is written in place. "
+    "Resource databases are not included: back them up afterwards.",
+)
+@click.argument("file", metavar="FILE", type=click.Path(readable=False))
+@click.option("--from", "source", metavar="HOST:PORT", help="The client address of the node to ask.")
+@data_dir_option
+@click.option("--force", is_flag=True, help="Replace FILE if it exists.")
+def save(session: Session, file: str, source: str | None, data_dir: Path | None, force: bool) -> None:
+    if source and data_dir:
+        raise UsageProblem("--from and --data-dir cannot be combined; nothing was written")
+    to_stdout = _is_stdout(file)
+    target = _stdout() if to_stdout else _target(Path(file), force)
+    if data_dir is None:
+        saved = session.run(
+            lambda client: client.backup(target, overwrite=force, endpoint=source), timeout_s=SAVE_TIMEOUT_S
+        )
+    else:
+        saved = _save_offline(session, target, data_dir, force)
+    if not isinstance(target, Path):
+        with disk_errors("syncing", Path("/dev/stdout" if to_stdout else file)):
+            sync_if_regular(target)
+    with redirect_stdout(sys.stderr if to_stdout else sys.stdout):
+        path = saved.path if isinstance(target, Path) else Path(file)
+        session.render.show("SnapshotSave", backup_json(path, saved._label), _COLUMNS)
+
+
+def _is_stdout(file: str) -> bool:
+    """Whether the file name means standard output. That includes /dev/stdout, /dev/fd/1 and links to them."""
+    with suppress(OSError):
+        return file == "-" or (is_stream(Path(file)) and os.path.samestat(os.stat(file), os.fstat(1)))
+    return False
+
+
+def _stdout() -> IO[bytes]:
+    if sys.stdout is None:
+        raise UsageProblem("standard output is closed; nothing was written")
+    return _not_a_terminal(sys.stdout.buffer, "> FILE")
+
+
+def _target(file: Path, force: bool) -> Path | IO[bytes]:
+    """The path to save to, or an open stream if it is a pipe or device.
+
+    Opening a pipe waits for its reader, so it is done here on the main thread, where Ctrl-C can interrupt it.
+    """
+    with disk_errors("opening", file):
+        if not is_stream(file):
+            return file
+        stream = click.get_current_context().with_resource(open_stream(file, overwrite=force))
+    return _not_a_terminal(stream, "> FILE")
+
+
+def _not_a_terminal(stream: IO[bytes], redirection: str) -> IO[bytes]:
+    if stream.isatty():
+        raise UsageProblem(
+            "a snapshot is binary data and cannot pass through a terminal",
+            next_step=f"use a pipe, or add {redirection}",
+        )
+    return stream
+
+
+def _save_offline(session: Session, target: Path | IO[bytes], data_dir: Path, force: bool) -> Backup:
+    with closing(BackupWriter(target, overwrite=force)) as writer:
+        identity, state = committed_state(data_dir)
+        writer.begin(new_label(identity.cluster_id, identity.incarnation, identity.node_id, state.label))
+        for chunk in state.contents:
+            writer.append(chunk)
+        saved = backup_of(writer.publish())
+    if state.last_index > state.label.last_index:
+        session.render.warning(
+            f"the log of {data_dir} continues to index {state.last_index}; everything after index "
+            f"{state.label.last_index} was not known to be committed there, and is not in the file"
+        )
+    return saved
+
+
+def _open(file: str) -> tuple[Disk, BackupFile]:
+    """Open a backup file, or standard input for ``-``. It stays open until the subcommand ends."""
+    source = _not_a_terminal(sys.stdin.buffer, "< FILE") if file == "-" else Path(file)
+    return click.get_current_context().with_resource(open_backup(source))
+
+
+def backup_json(path: Path, label: BackupLabel) -> dict[str, Any]:
+    return {
+        "file": str(path),
+        "cluster_id": label.cluster_id,
+        "incarnation": label.incarnation,
+        "node": label.node_id,
+        "program": label.program,
+        "saved_ns": label.saved_ns,
+        **label_json(label.snapshot),
+    }
+
+
+_COLUMNS: Columns = [
+    "file",
+    "cluster=cluster_id",
+    "incarnation",
+    "from=node",
+    "index",
+    "term",
+    "time=time_ns",
+    "saved=saved_ns",
+    Column("program", lambda row: f"fencepost {row['program']}"),
+    MEMBERS,
+    Column("bytes", lambda row: f"{row['size_bytes']:,}"),
+    "checksum",
+]
+
+
+# -- inspect ----------------------------------------------------------------------------------------
+
+
+@subcommand(
+    examples=("fencepost snapshot inspect backup.snapshot", "fencepost snapshot inspect backup.snapshot -o json"),
+    short_help="Check a saved snapshot, and show what is in it.",
+    help="Verify a saved snapshot, and show its cluster, time, members and command counts. The state of an "
+    "application's own state machine is checksummed but not interpreted. FILE may be a pipe, or - for standard "
+    "input. Exit code 8 if the file is damaged.",
+)
+@click.argument("file", metavar="FILE", type=click.Path())
+def inspect(session: Session, file: str) -> None:
+    disk, found = _open(file)
+    machine, application = read_contents(verified_backup(disk, found), found.label.snapshot.last_index)
+    commands = counts_of(machine)
+    body = {
+        **backup_json(found.path, found.label),
+        "verified": True,
+        "commands": commands,
+        "state_machine": application.summary,
+    }
+    columns: Columns = [
+        *_COLUMNS,
+        "verified",
+        Column.fixed("state machine", application.summary and _APPLICATION.format(**application.summary)),
+        *(Column.fixed(f"commands of {name}", _tally(counts)) for name, counts in commands.items()),
+    ]
+    session.render.show(
+        "SnapshotInspect", body, columns, footer=() if commands or application.summary else ["it contains no commands"]
+    )
+
+
+def _tally(counts: dict[str, int]) -> str:
+    return ", ".join(f"{number:,} {state}" for state, number in counts.items())
+
+
+# -- restore ----------------------------------------------------------------------------------------
+
+
+@subcommand(
+    examples=(
+        "fencepost snapshot restore backup.snapshot restored-n1 --node n1",
+        "fencepost snapshot restore backup.snapshot new-n1 --node n1 --nodes n1=127.0.0.1:7001,n2=127.0.0.1:7002",
+    ),
+    short_help="Make a new data directory from a saved snapshot.",
+    help="Create one node's data directory from a saved snapshot. Repeat for every node, with the same file and the "
+    "same --nodes. The cluster starts a new incarnation, so its nodes and resources refuse any surviving old "
+    "node. FILE may be a pipe, or - for standard input. DIR must be empty or missing.",
+)
+@click.argument("file", metavar="FILE", type=click.Path())
+@click.argument("directory", metavar="DIR", type=PATH)
+@click.option("--node", required=True, metavar="ID", help="The node whose directory this is.")
+@click.option(
+    "--nodes", metavar="ID=HOST:PORT,…", help="The voters of the restored cluster. Default: the members of the file."
+)
+@incarnation_option
+def restore(
+    session: Session, file: str, directory: Path, node: str, nodes: str | None, incarnation: int | None
+) -> None:
+    session.log_to_stderr("warning")
+    disk, found = _open(file)
+    members = None if nodes is None else parse_nodes(nodes)
+    configuration = restored_configuration(found.label.snapshot.configuration, members)
+    inherited = restore_warnings(read_contents(verified_backup(disk, found), found.label.snapshot.last_index)[0])
+    for warning in inherited.lines:
+        session.render.warning(warning)
+    made = restore_directory(
+        directory,
+        found,
+        node_id=node,
+        configuration=configuration,
+        incarnation=found.label.incarnation + 1 if incarnation is None else incarnation,
+        disk=disk,
+        read_state=lambda contents: read_contents(contents, found.label.snapshot.last_index),
+    )
+    others = [other for other in configuration.members if other != node]
+    options = [*(["--nodes", nodes] if nodes else []), *(["--incarnation", str(incarnation)] if incarnation else [])]
+    source = f"./{file}" if file.startswith("-") and file != "-" else file
+    commands = [
+        shlex.join(["fencepost", "snapshot", "restore", source, f"DIR-of-{other}", "--node", other, *options])
+        for other in others
+    ]
+    commands.append("fencepost node start --config FILE")
+    body = {
+        "directory": str(made.path),
+        "cluster_id": made.identity.cluster_id,
+        "node": node,
+        "incarnation": made.identity.incarnation,
+        "instance_id": made.identity.instance_id,
+        **label_json(made.snapshot),
+        "uncertain": inherited.uncertain,
+        "warnings": inherited.lines,
+        "next": commands,
+    }
+    columns: Columns = ["directory", "cluster=cluster_id", "node", "incarnation", "index", "term", MEMBERS]
+    footer = []
+    if others:
+        footer += ["Make the others from the same file:", *(f"  {line}" for line in commands[:-1])]
+    footer += [f"Set data_dir in the file of {node} to {directory}, then start it:", f"  {commands[-1]}"]
+    session.render.show("SnapshotRestore", body, columns, footer=footer)

@@ -1,0 +1,184 @@
+"""``fencepost check``: one-shot health checks for scripts and probes. ``fencepost wait`` polls instead."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import click
+
+from ....api.members import Member
+from ....api.resources import GetFences
+from ....api.status import GetStatus
+from ....base.errors import CheckFailed, FencepostError, NotFound
+from ....outbox.status import HealthState
+from ...app import Session, subcommand
+from ...output import token_text
+from ..cluster.member import SILENT_S, is_responsive, members_of
+from ..completers import member_names, resource_names
+from . import health_notes
+from .cluster_view import STATUS_TIMEOUT_S, require_answer, require_leader, statuses
+
+LAG_ENTRIES_MAX = 10_000
+
+_COLUMNS = ("what=name", "ok", "found")
+
+Row = dict[str, Any]
+
+
+def _row(name: str, ok: bool, found: str, **more: Any) -> Row:
+    return {"name": name, "ok": ok, "found": found, **more}
+
+
+def _show(session: Session, check: str, rows: Sequence[Row], failed: str, next_step: str) -> None:
+    """Print the results of the checks. If any check failed, raise CheckFailed with the names of the failed checks."""
+    bad = [row["name"] for row in rows if not row["ok"]]
+    session.render.show("Check", {"check": check, "ok": not bad, "items": list(rows)}, _COLUMNS, rows="items")
+    if bad:
+        raise CheckFailed(f"{failed}: {', '.join(bad)}", next_step=next_step)
+
+
+# -- live and ready ---------------------------------------------------------------------------------
+
+
+@subcommand(
+    examples=("fencepost check live", "fencepost check live -o json"),
+    short_help="Whether every endpoint answers.",
+    help="Check that every endpoint answers. A node without a quorum still passes, because restarting it would not "
+    "help. Exit code 8 if one does not answer, 3 if none does.",
+)
+def live(session: Session) -> None:
+    answers = session.run(lambda client: client.ask_all(GetStatus()), timeout_s=STATUS_TIMEOUT_S)
+    require_answer(answers)
+    rows = []
+    for endpoint, answer in answers.items():
+        if isinstance(answer, FencepostError):
+            rows.append(_row(endpoint, False, answer.message.removeprefix(f"{endpoint} ")))
+        else:
+            rows.append(_row(endpoint, True, f"{answer.node_id}, {answer.role} in term {answer.term}"))
+    _show(session, "live", rows, "no answer from", "fencepost status")
+
+
+@subcommand(
+    examples=("fencepost check ready", "fencepost check ready --timeout 1s -o json"),
+    short_help="Whether commands are being executed.",
+    help="Check that the leader is confirmed and every required resource is active. Optional resources are shown but "
+    "cannot fail the check. Exit code 8 if not ready, 4 if there is no leader.",
+)
+def ready(session: Session) -> None:
+    answers = session.run(statuses, timeout_s=STATUS_TIMEOUT_S)
+    checks = require_leader(answers).readiness(answers)
+    rows = [
+        _row(name.replace(".", " ", 1), check.ok, check.detail)
+        for name, check in sorted(checks.items())
+        if not check.ok or name.startswith(("leader", "resource."))
+    ]
+    _show(session, "ready", rows, "not ready", "fencepost wait --for ready")
+
+
+@subcommand(
+    examples=("fencepost check health", "fencepost check health ledger --allow degraded --allow paused"),
+    short_help="Whether resources and sources are healthy.",
+    help="Check the health of the named resources and sources, or of all. Exit code 8 if one is not ok, 4 if there "
+    "is no leader. A stale reading counts as its last state.",
+)
+@click.argument("names", metavar="[NAME]...", nargs=-1, shell_complete=resource_names)
+@click.option("--allow", multiple=True, type=click.Choice(["degraded", "paused"]), help="Let this state pass too.")
+def health(session: Session, names: Sequence[str], allow: Sequence[str]) -> None:
+    readings, passing = health_notes.of_all(session.ask(GetStatus())), (HealthState.OK, *allow)
+    if unknown := sorted(set(names) - {each.name for each in readings}):
+        raise NotFound(f"the leader has no resource or source {unknown[0]!r}", next_step="fencepost status")
+    rows = [
+        _row(f"{each.subject} {each.name}", each.state in passing, each.summary(session.render), health=each.health)
+        for each in readings
+        if not names or each.name in names
+    ]
+    _show(session, "health", rows, "not healthy", "fencepost status")
+
+
+# -- lag and quorum ----------------------------------------------------------------------------------
+
+
+@subcommand(
+    examples=("fencepost check lag", "fencepost check lag --entries 100 -o json"),
+    short_help="Whether every member keeps up.",
+    help="Check replication lag as the leader sees it. Exit code 8 if a member is more than --entries behind, or has "
+    f"not answered for {SILENT_S:g} s.",
+)
+@click.option(
+    "--entries",
+    type=click.IntRange(0),
+    default=LAG_ENTRIES_MAX,
+    show_default=True,
+    help="The maximum lag in entries.",
+)
+def lag(session: Session, entries: int) -> None:
+    members = session.run(members_of).members
+    rows = []
+    for member in members:
+        behind = 0 if member.leader else member.behind or 0
+        ok = is_responsive(member) and behind <= entries
+        found = f"{_last_contact(member)}; lacks {behind} entries"
+        rows.append(_row(member.node, ok, found, behind=behind, part=member.part))
+    _show(session, "lag", rows, "lagging or unresponsive", "fencepost member list")
+
+
+def _last_contact(member: Member) -> str:
+    if member.leader:
+        return "leads"
+    return "never heard from" if member.last_contact_s is None else f"heard {member.last_contact_s:.1f} s ago"
+
+
+@subcommand(
+    examples=("fencepost check quorum-critical n3", "fencepost check quorum-critical n3 -o json"),
+    short_help="Whether the cluster can spare a node.",
+    help="Check that NODE can be stopped without losing the majority. A voter that has not answered the leader for "
+    f"{SILENT_S:g} s does not count. Exit code 8 if NODE is needed.",
+)
+@click.argument("node", shell_complete=member_names)
+def quorum_critical(session: Session, node: str) -> None:
+    body = session.run(members_of)
+    members = {member.node: member for member in body.members}
+    if node not in members:
+        raise NotFound(f"{node} is not a member of this cluster", next_step="fencepost member list")
+    there = {name for name, member in members.items() if name != node and is_responsive(member)}
+    rows = []
+    for name, voters in (("voters", body.configuration.voters), ("outgoing", body.configuration.outgoing)):
+        if not voters:
+            continue
+        left = [voter for voter in voters if voter in there]
+        needed = len(voters) // 2 + 1
+        enough = node not in voters or len(left) >= needed
+        role = "" if node in voters else f"; {node} has no vote there"
+        rows.append(_row(name, enough, f"{len(left)} of {len(voters)} without it, {needed} needed{role}", left=left))
+    if members[node].leader:
+        rows.append(
+            _row("leader", True, f"{node} leads: fencepost cluster transfer-leader first avoids an election timeout")
+        )
+    _show(session, "quorum-critical", rows, f"without {node} there is no majority of", "fencepost member list")
+
+
+# -- the fences -------------------------------------------------------------------------------------
+
+
+@subcommand(
+    examples=("fencepost check fences", "fencepost check fences -o json"),
+    short_help="Whether every fence has the leader's token.",
+    help="Check that the token stored in each resource equals the leader's. A lower one admits a deposed leader; a "
+    "higher one refuses this leader. Exit code 8 if one differs or cannot be read.",
+)
+def fences(session: Session) -> None:
+    rows = []
+    for name, fence in session.ask(GetFences()).resources.items():
+        wanted, token = fence.leader_token, fence.token
+        if fence.error:
+            found = fence.error
+        elif token is None:
+            found = "never claimed"
+        elif wanted is None or token == wanted:
+            found = f"{token_text(token)}, held by {fence.holder}"
+        else:
+            found = f"is {token_text(token)}, but the leader's token is {token_text(wanted)}"
+        ok = not fence.error and token is not None and token == wanted
+        rows.append(_row(name, ok, found, guarantee=fence.guarantee, token=token, leader_token=wanted))
+    _show(session, "fences", rows, "not the leader's fence", "fencepost resource fences")

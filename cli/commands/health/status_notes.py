@@ -1,0 +1,234 @@
+"""What ``status`` reports in and under its table: notes on nodes, lanes and sources, and warnings."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any
+
+from ....api.cluster import Election
+from ....api.method import to_wire
+from ....api.status import SourceStatus, Status
+from ....base.settings import format_duration
+from ....base.values import suggested
+from ....outbox.status import BlockedLane, ResourceStatus
+from ...output import Column, Renderer, retention_text
+from .cluster_view import Answers, best_informed, members_in, reached
+
+_REASONS = {
+    "in-doubt": "is in doubt",
+    "dead": "is a dead letter",
+    "unknown-effect": "has effect {effect!r}, which the leader does not define",
+    "expired": "is past its deadline",
+    "retrying": "is being retried after attempt {attempt}",
+}
+_ERROR_LENGTH_MAX = 200
+
+_SHARED_SETTINGS: dict[str, Callable[[Status], str]] = {
+    "the endpoints belong to different clusters": lambda each: each.cluster_id,
+    "the nodes are of different incarnations of the cluster, and refuse each other": lambda each: str(each.incarnation),
+    "the nodes' resource and effect definitions differ": lambda each: each.definitions_digest,
+    # Each leader applies its own retention setting, so retention would change with the leader.
+    "the nodes' [outbox] retention differs, and the leader's applies": lambda each: retention_text(
+        each.retention_wanted.window_ns, each.retention_wanted.ended_max
+    ),
+    # A leader's lease lasts for the leader's own election timeout. A node with a shorter timeout could be elected
+    # before that lease ends.
+    "the nodes' [raft] times differ, so a leader's lease may outlast the others' election timeout": lambda each: (
+        f"{format_duration(each.timing.election_timeout_ns)} with heartbeats of "
+        f"{format_duration(each.timing.heartbeat_ns)}"
+    ),
+}
+"""For each setting that all nodes should share: the warning if they differ, and how to show the setting."""
+
+
+def node_notes(status: Status) -> Iterator[str]:
+    if status.history.excluded:
+        yield "excluded: it does not vote or lead"
+    yield from (f"{name}: {each.last_error}" for name, each in status.resources.items() if each.last_error)
+    yield from status.configuration.problems
+    if status.snapshot_error:
+        yield f"its log is not compacted, because {status.snapshot_error}: fencepost explain SNAPSHOT_FAILED"
+    if error := status.configuration.reload_error:
+        yield f"its last reload was refused: {error}"
+    if settings := status.configuration.needs_restart:
+        yield f"needs a restart to apply {', '.join(settings)}"
+    yield from (f"{name}: not defined here, and {count} waiting for it" for name, count in status.undefined.items())
+    if status.state_digest and (differences := status.state_digest.differences):
+        yield f"its state differs from another node's ({differences} times): fencepost explain STATE_DIVERGED"
+    for peer, link in status.peers.items():
+        if snapshot := link.snapshot:
+            share = snapshot.received_bytes * 100 // max(snapshot.size_bytes, 1)
+            yield f"{peer} is being sent a snapshot of {snapshot.size_bytes:,} bytes: {share}%"
+    if status.transfer_to:
+        yield f"transferring leadership to {status.transfer_to}"
+
+
+def member_lines(status: Status) -> Iterator[str]:
+    if status.joint:
+        yield f"a membership change is in progress: from {' '.join(status.outgoing)} to {' '.join(status.voters)}"
+    if status.learners:
+        yield f"learners, which do not vote: {' '.join(status.learners)}"
+
+
+def stages_text(election: Election) -> str:
+    return ", ".join(f"{each.stage} {each.seconds:.3f} s" for each in election.stages)
+
+
+def _blocked(resources: Mapping[str, ResourceStatus]) -> tuple[int, list[tuple[str, BlockedLane]]]:
+    """The total number of blocked lanes on a node, and the blocked lanes that its status lists by name."""
+    found = {name: each.blocked_lanes for name, each in resources.items() if each.blocked_lanes}
+    lanes = [(name, lane) for name, each in found.items() for lane in each.lanes]
+    return sum(each.count for each in found.values()), lanes
+
+
+def blocked_lanes(resources: Mapping[str, ResourceStatus]) -> dict[str, Any]:
+    count, lanes = _blocked(resources)
+    return {"count": count, "lanes": [{"resource": name, **to_wire(lane)} for name, lane in lanes]}
+
+
+def blocked_lane_lines(resources: Mapping[str, ResourceStatus]) -> Iterator[str]:
+    count, lanes = _blocked(resources)
+    if count:
+        yield f"blocked lanes: {count:,}"
+    for name, lane in lanes:
+        reason = _REASONS.get(lane.reason, "is {reason}").format_map(to_wire(lane))
+        error = f": {lane.error[:_ERROR_LENGTH_MAX]!r}" if lane.error else ""
+        yield f"  {name} lane {lane.lane!r}, {lane.waiting:,} waiting: {lane.id} {reason}{error}"
+        if step := _next_step(lane):
+            yield f"    {step}"
+    if (more := count - len(lanes)) > 0:
+        yield f"  and {more:,} more"
+
+
+def _next_step(lane: BlockedLane) -> str:
+    if lane.reason == "in-doubt":
+        return f"check the resource, then resolve it:  {suggested('command show', lane.id, '--history')}"
+    if lane.reason == "dead":
+        return f"discard it, or fix the cause and run:  {suggested('command redrive', lane.id)}"
+    if lane.reason == "unknown-effect":
+        return f"define the effect, or run:  {suggested('command cancel', lane.id)}"
+    return ""
+
+
+def tls_lines(nodes: Sequence[Status], render: Renderer) -> Iterator[str]:
+    expiries = [(each.tls.expires_s, each.node_id) for each in nodes]
+    expiries += [(each.tls.authority_expires_s, f"an authority of {each.node_id}") for each in nodes]
+    if expiries := [each for each in expiries if each[0]]:
+        expires_s, first = min(expiries, key=lambda each: each[0])
+        lax = ", ".join(each.node_id for each in nodes if each.tls.mode != "required")
+        plain = sum(each.tls.plain_connections or 0 for each in nodes)
+        mode = f"not required by {lax}; plain connections to nodes with TLS: {plain}" if lax else "required"
+        yield f"TLS: {mode}; next certificate expiry: {first}, {render.time(expires_s * 10**9)}"
+
+
+def _scheduled_text(status: ResourceStatus | SourceStatus, render: Renderer) -> str:
+    return f"{status.scheduled:,} scheduled, the next is due {render.time(status.next_due_ns)}"
+
+
+def scheduled_lines(resources: Mapping[str, ResourceStatus], render: Renderer) -> Iterator[str]:
+    return (f"resource {name}: {_scheduled_text(each, render)}" for name, each in resources.items() if each.scheduled)
+
+
+def pending_column(render: Renderer) -> Column:
+    """A table shows the scheduled commands apart. In TSV, which scripts read, the column stays their plain sum."""
+
+    def read(row: Mapping[str, Any]) -> Any:
+        pending, scheduled = row["pending"], row["scheduled"]
+        return f"{pending - scheduled} + {scheduled} scheduled" if scheduled and render.format == "table" else pending
+
+    return Column("pending", read)
+
+
+def source_lines(sources: Mapping[str, SourceStatus], render: Renderer) -> Iterator[str]:
+    for name, each in sources.items():
+        line = f"source {name}: {'no leader reports it' if each.state == 'follower' else each.state}"
+        if each.backlog is not None:
+            line += f", backlog {each.backlog:,}, oldest {_span(each.oldest_s or 0)}, refused {each.refused:,}"
+        if each.scheduled:
+            line += f", {_scheduled_text(each, render)}"
+        yield line if each.health else f"{line}: {each.last_error}".removesuffix(": ")
+        for row in each.refused_rows:
+            yield f"  row {row.id}, lane {row.lane!r}: {row.error[:_ERROR_LENGTH_MAX]!r}"
+        # If the source reports its health, the health note already includes this advice.
+        if each.refused and not each.health:
+            yield "  in fencepost_outbox, correct each row and set its error to NULL, or delete it"
+
+
+def warnings(answers: Answers) -> Iterator[str]:
+    if not (nodes := reached(answers)):
+        return
+    for what, text in _SHARED_SETTINGS.items():
+        groups: dict[str, list[str]] = {}
+        for each in nodes:
+            groups.setdefault(text(each), []).append(each.node_id)
+        if len(groups) > 1:
+            yield f"{what}: " + "; ".join(f"{', '.join(names)} {value}" for value, names in groups.items())
+    yield from history_warnings(nodes)
+    for each in nodes:
+        yield from (f"{each.node_id}: {warning}" for warning in each.tls.warnings)
+        if each.disk.low:
+            reserve = "" if each.disk.reserve_held else ", and the reserve is used up"
+            yield f"{each.node_id} has {each.disk.free_bytes >> 20} MiB left on its disk{reserve}"
+        if each.disk.slow:
+            yield f"{each.node_id} has a slow disk: a sync of its log takes {each.disk.sync_ms:.0f} ms"
+        for name, resource in each.resources.items():
+            if missing := resource.missing_effects:
+                yield f"the service of resource {name} lacks these effects, whose commands wait: {', '.join(missing)}"
+    newest = best_informed(nodes)
+    yield from guarantee_warnings(newest)
+    yield from backlog_warnings(newest)
+    yield from clock_warnings(newest)
+    known = {peer: link.client_address for each in nodes for peer, link in each.peers.items() if link.client_address}
+    for node in members_in(newest):
+        if node in known and known[node] not in answers and all(each.node_id != node for each in nodes):
+            yield f"{node} is a member, and its address {known[node]} is not among the endpoints; it did not answer"
+
+
+def history_warnings(nodes: Sequence[Status]) -> Iterator[str]:
+    excluded = {each.node_id: each.history.excluded for each in nodes if each.history.excluded}
+    found = [f"{node} is excluded: {reason}" for node, reason in excluded.items()]
+    # Both nodes of a pair report their conflict.
+    conflicts = {
+        " and ".join(sorted((each.node_id, peer))): reason
+        for each in nodes
+        for peer, reason in each.history.conflicts.items()
+        if not excluded.keys() & {each.node_id, peer}
+    }
+    found += [f"{pair} have different histories: {reason}" for pair, reason in conflicts.items()]
+    yield from (f"{text}; fencepost explain HISTORY_CONFLICT" for text in found)
+    lacking = [each.node_id for each in nodes if each.state_machine is False]
+    if lacking and any(each.state_machine for each in nodes):
+        yield f"the application's state machine is missing on {', '.join(lacking)}, which its first command will stop"
+
+
+def guarantee_warnings(status: Status) -> Iterator[str]:
+    for name, each in status.resources.items():
+        if reason := each.guarantee_reason:
+            yield f"the guarantee of resource {name} is {each.guarantee}: {reason}"
+
+
+def backlog_warnings(status: Status) -> Iterator[str]:
+    for name, each in status.resources.items():
+        if (backlog := each.backlog) and backlog.warning:
+            refused = "are" if backlog.used >= 1 else "will be"
+            yield (
+                f"the backlog of resource {name} is at {int(backlog.used * 100)}% of its limit ({each.pending:,} "
+                f"commands, {backlog.payload_bytes + backlog.scheduled_bytes:,} bytes), at which new commands "
+                f"{refused} refused; find out why they wait, or raise max_pending or max_pending_size"
+            )
+
+
+def clock_warnings(status: Status) -> Iterator[str]:
+    if (clock := status.clock) is None:
+        return
+    for node in clock.skewed:
+        skew_s = clock.skew_s[node]
+        direction = "ahead of" if skew_s > 0 else "behind"
+        yield f"clock skew: {node} is {_span(skew_s)} {direction} the majority; check its time synchronisation"
+    if ahead_s := clock.ahead_s:
+        yield f"clock skew: cluster time is {_span(ahead_s)} ahead of the nodes' clocks, and never goes back"
+
+
+def _span(seconds: float) -> str:
+    size, unit = next((each for each in ((86_400, "days"), (3600, "h")) if abs(seconds) >= each[0]), (1, "s"))
+    return f"{abs(seconds) / size:.1f} {unit}"

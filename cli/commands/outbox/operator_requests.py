@@ -1,0 +1,231 @@
+"""``fencepost command cancel|retry|redrive|resolve|discard``: operator requests, for one command or a selection."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import click
+
+from ....api.commands import (
+    CancelCommand,
+    CommandSummary,
+    DiscardCommand,
+    GetCommand,
+    RedriveCommand,
+    ResolveCommand,
+    RetryCommand,
+)
+from ....base import values
+from ....base.errors import CommandInvalid, OutcomeUnknown, WrongState
+from ...app import Session, UsageProblem, confirm, dry_run_option, subcommand, yes_option
+from ...output import PARTLY_COMMITTED
+from .command import filter_options, find_commands, list_columns
+from .request_batch import MakeRequest, RequestBatch
+
+_STATES = {
+    "cancel": ("committed", "dispatched", "retry-wait"),
+    "retry": ("committed", "retry-wait"),
+    "redrive": ("dead", "failed"),
+    "resolve": ("in-doubt", "dead", "retry-wait"),
+    "discard": ("dead",),
+}
+"""The values that ``--state`` accepts, for each subcommand."""
+
+_COLUMNS = ("id", "answer=did", "definite", "state", "attempt", "error")
+
+_SELECTION_HELP = (
+    "\n\nGive an ID, or select commands with filters or --all. A selection asks for confirmation, and --timeout "
+    "applies to each of its requests. Exit code 6 if a command is in the wrong state."
+)
+
+_note = click.option("--note", default="", metavar="TEXT", help="The reason, recorded in the command's history.")
+
+
+def _selection(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the click arguments and options that select commands, which are passed on to :func:`_run`."""
+    for add in (
+        yes_option,
+        dry_run_option,
+        click.option("--all", "everything", is_flag=True, help="Every command that the request applies to."),
+        filter_options(_STATES[command.__name__]),
+        click.argument("operation_id", metavar="[ID]", required=False),
+    ):
+        command = add(command)
+    return command
+
+
+@subcommand(
+    examples=(
+        "fencepost command cancel order-1001 --note 'ordered twice'",
+        "fencepost command cancel --resource ledger --lane alice --dry-run",
+    ),
+    short_help="Cancel commands that have not ended.",
+    help="Cancel a command. The answer is definite if no attempt can have taken effect. Otherwise it is 'requested': "
+    "no further attempt starts, and the command is cancelled once it turns out not to have been applied."
+    + _SELECTION_HELP,
+)
+@_selection
+@_note
+def cancel(session: Session, note: str, **selection: Any) -> None:
+    _run(session, "cancel", lambda each: CancelCommand(each, note), **selection)
+
+
+@subcommand(
+    examples=(
+        "fencepost command retry order-1001",
+        "fencepost command retry --resource ledger --error 'HTTP 503' --yes",
+    ),
+    short_help="Skip the backoff of waiting commands.",
+    help="Try a waiting command now: skip its backoff, and make it the next probe of an open breaker. A pause, the "
+    "rate limit, a not-before time and the order of its lane still apply. The answer is 'unchanged' if there was no "
+    "backoff. Filters select commands in retry-wait unless --state is given." + _SELECTION_HELP,
+)
+@_selection
+@_note
+def retry(session: Session, note: str, **selection: Any) -> None:
+    states = (*_STATES["retry"], "dispatched", "succeeded") if selection["operation_id"] else ("retry-wait",)
+    _run(session, "retry", lambda each: RetryCommand(each, note), states, **selection)
+
+
+@subcommand(
+    examples=(
+        "fencepost command redrive order-1001",
+        "fencepost command redrive --state failed --error 'HTTP 404' --since 1h --dry-run",
+    ),
+    short_help="Retry dead letters and failed commands.",
+    help="Retry a dead letter under the same id. It keeps its history and moves to the end of its lane. Dead letters "
+    "of one lane keep the order in which they were submitted; if one is refused, those after it are skipped. If the "
+    "resource reports that a command was applied, it succeeds and the answer is 'resolved'. A failed command can be "
+    "redriven too, but filters select those only with --state failed." + _SELECTION_HELP,
+)
+@_selection
+@_note
+@click.option("--not-applied", is_flag=True, help="You have checked that no earlier attempt took effect.")
+def redrive(session: Session, note: str, not_applied: bool, **selection: Any) -> None:
+    states = ("dead", "failed") if selection["operation_id"] else ("dead",)
+    _run(session, "redrive", lambda each: RedriveCommand(each, note, not_applied), states, **selection)
+
+
+@subcommand(
+    examples=(
+        "fencepost command resolve order-1001 --as done --note 'seen in the bank statement'",
+        "fencepost command resolve --resource ledger --as failed --note 'not in the bank statement' --dry-run",
+    ),
+    short_help="Record the outcome of commands in doubt.",
+    help="Record the outcome of a command in doubt, after you have checked the resource. Nothing is executed. done: "
+    "it succeeded. failed: it was not applied, and becomes a dead letter. A dead letter that was applied after all "
+    "can be resolved as done. A command that is being retried after an unknown outcome can be resolved too. "
+    "Filters select commands in doubt unless --state is given." + _SELECTION_HELP,
+)
+@_selection
+@click.option("--as", "outcome", type=click.Choice(["done", "failed"]), required=True, help="The outcome.")
+@click.option("--note", required=True, metavar="TEXT", help="Who checked, and where; recorded in the history.")
+@click.option("--result", default="", metavar="JSON", help="The result to record with --as done.")
+def resolve(session: Session, outcome: str, note: str, result: str, **selection: Any) -> None:
+    try:
+        text = values.encode(values.parse(result, unique_keys=True)).decode() if result else ""
+    except values.InvalidValue as error:
+        raise CommandInvalid(f"--result: {error}; nothing was committed") from error
+    if outcome == "failed" and selection["state"] == "dead":
+        raise UsageProblem("a dead letter already counts as not applied; nothing was sent")
+    states = ("in-doubt", "dead") if outcome == "done" and selection["operation_id"] else ("in-doubt",)
+    _run(session, "resolve", lambda each: ResolveCommand(each, note, finding=outcome, result=text), states, **selection)
+
+
+@subcommand(
+    examples=(
+        "fencepost command discard order-1001 --note 'refunded by hand'",
+        "fencepost command discard --all --dry-run",
+    ),
+    short_help="Discard dead letters permanently.",
+    help="Discard a dead letter permanently: it counts as failed, and its lane continues." + _SELECTION_HELP,
+)
+@_selection
+@_note
+def discard(session: Session, note: str, **selection: Any) -> None:
+    _run(session, "discard", lambda each: DiscardCommand(each, note), **selection)
+
+
+def _run(
+    session: Session,
+    verb: str,
+    request: MakeRequest,
+    states: Sequence[str] = (),
+    *,
+    operation_id: str | None,
+    state: str | None,
+    everything: bool,
+    dry_run: bool,
+    yes: bool,
+    **filters: Any,
+) -> None:
+    filtered = everything or any(value is not None for value in (state, *filters.values()))
+    if filtered == (operation_id is not None):
+        raise click.UsageError("give either an ID, or filters or --all")
+    # An empty filter is probably an unset shell variable. Ignoring it would select too many commands.
+    if "" in filters.values():
+        raise click.UsageError("a filter is empty")
+    states = [state] if state else states or _STATES[verb]
+    if operation_id is None:
+        rows, following = session.run(lambda client: find_commands(client, states, **filters))
+        if following is not None:
+            session.render.notice(f"more may match: --after-index {following}")
+    elif dry_run:
+        rows = [found := session.ask(GetCommand(operation_id))]
+        retried = verb == "resolve" and found.may_have_been_applied and found.state in _STATES["cancel"]
+        if (found.state not in states and not retried) or (found.state == "failed" and not found.redrivable):
+            raise WrongState(f"cannot {verb} command {operation_id!r}: it is {found.state}")
+    else:
+        _send_one(session, request, operation_id)
+        return
+    if dry_run:
+        body = {"action": verb, "dry_run": True, "matched": len(rows), "items": rows}
+        footer = [f"would {verb} {_describe(rows)}; nothing was changed"]
+        session.render.show("CommandList", body, list_columns(session.render, rows), rows="items", footer=footer)
+        return
+    if rows and not yes:
+        confirm(f"{verb.capitalize()} {_describe(rows)}")
+    _send_many(session, verb, RequestBatch(verb, rows, request))
+
+
+def _describe(rows: Sequence[CommandSummary]) -> str:
+    counts = Counter(f"{row.state} on {row.resource}" for row in rows)
+    return f"{len(rows):,} command{'' if len(rows) == 1 else 's'}" + (f" ({_tally(counts)})" if rows else "")
+
+
+def _tally(counts: Counter[str]) -> str:
+    return ", ".join(f"{count:,} {what}" for what, count in counts.most_common())
+
+
+def _send_one(session: Session, request: MakeRequest, operation_id: str) -> None:
+    show = values.suggested("command show", operation_id, "--history")
+    try:
+        body = session.ask(request(operation_id))
+    except OutcomeUnknown as error:
+        error.next_step = show
+        raise
+    session.render.show("CommandDecision", body, _COLUMNS)
+    if not body.definite:
+        session.render.warning(f"an attempt is running or may have been applied; {show}")
+
+
+def _send_many(session: Session, verb: str, batch: RequestBatch) -> None:
+    try:
+        session.run(batch.run)
+    finally:  # Report the requests that were completed, even after an interrupt.
+        items = list(batch.answers.values())
+        counts = Counter(item["did"] for item in items)
+        summary = f"{len(items):,} matched: {_tally(counts)}" if items else "no command matches"
+        body = {"action": verb, "dry_run": False, "matched": len(items), "counts": dict(counts), "items": items}
+        session.render.show("CommandDecisionList", body, _COLUMNS, rows="items", footer=[summary])
+    if counts["requested"]:
+        session.render.warning("'requested' is not definite: an attempt is running or may have been applied")
+    if batch.errors:
+        error = next((each for each in batch.errors if isinstance(each, OutcomeUnknown)), batch.errors[0])
+        done = len(items) - counts["refused"] - counts["skipped"] - counts["unknown"]
+        error.message = f"{done:,} of {len(items):,} requests are known to be committed; {error.message}"
+        if done:
+            error.add_note(PARTLY_COMMITTED)
+        raise error

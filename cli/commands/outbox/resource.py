@@ -1,0 +1,141 @@
+"""``fencepost resource list|pause|resume|fences|claim|release``: the protected resources, and their fences."""
+
+from __future__ import annotations
+
+import click
+
+from ....api.method import to_wire
+from ....api.resources import ClaimResource, GetFences, PauseResource, ReleaseResource, ResumeResource
+from ....api.status import GetStatus
+from ....outbox.status import Paused
+from ...app import Session, confirm, dry_run_option, subcommand, yes_option
+from ...output import Column
+from ..completers import resource_names
+from ..health import health_notes
+from ..health.status_notes import guarantee_warnings, pending_column, scheduled_lines
+
+RELEASE_TIMEOUT_S = 300.0
+"""The timeout of ``resource release``, which deletes another cluster's records from the ledger and can be slow."""
+
+_COLUMNS = ("resource=name", "kind", "guarantee", "token", "holder", "activation", "error")
+
+
+@subcommand(
+    examples=("fencepost resource fences", "fencepost resource fences -o json"),
+    short_help="Show the fence of every resource.",
+    help="Read the fence stored in each resource: token (incarnation.term), holder and activation state.",
+)
+def fences(session: Session) -> None:
+    rows = [{"name": name, **to_wire(each)} for name, each in session.ask(GetFences()).resources.items()]
+    session.render.show("ResourceFenceList", {"items": rows}, _COLUMNS, rows="items")
+
+
+_LIST_COLUMNS = (
+    "resource=name",
+    "kind",
+    "guarantee",
+    "activation",
+    "token",
+    "pending",
+    "under way=in_flight",
+    "dead",
+    "in doubt",
+    "error=last_error",
+)
+
+
+@subcommand(
+    "list",
+    examples=("fencepost resource list", "fencepost resource list -o json"),
+    short_help="List resources and their state.",
+    help="List the leader's resources with their health, guarantee, activation state, and the number of commands "
+    "that are pending, running, dead or in doubt.",
+)
+def list_resources(session: Session) -> None:
+    status = session.ask(GetStatus())
+    rows = [{"name": name, **to_wire(each)} for name, each in sorted(status.resources.items())]
+    render, readings = session.render, health_notes.of_resources(status)
+    labels = {each.name: each.label for each in readings}
+    columns: list[Column | str] = [pending_column(render) if each == "pending" else each for each in _LIST_COLUMNS]
+    # Scripts read TSV columns by position, so in TSV the health column, which was added later, comes last.
+    columns.insert(len(columns) if render.format == "tsv" else 3, Column("health", lambda row: labels[row["name"]]))
+    footer = [*health_notes.trouble_lines(readings, render), *scheduled_lines(status.resources, render)]
+    render.show("ResourceList", {"items": rows}, columns, rows="items", footer=footer)
+    for warning in guarantee_warnings(status):
+        render.warning(warning)
+
+
+_note = click.option("--note", default="", metavar="TEXT", help="The reason, recorded in the log.")
+
+
+@subcommand(
+    examples=("fencepost resource pause ledger", "fencepost resource pause ledger --note 'bank maintenance'"),
+    short_help="Start no more attempts at a resource.",
+    help="Start no more attempts at a resource until it is resumed, also after a failover or restart. Submissions "
+    "are still accepted. Attempts that have started run to their end; repeat the command to see whether any is left. "
+    "Deadlines and retry horizons keep running, and a warning names the first of each.",
+)
+@click.argument("name", shell_complete=resource_names)
+@_note
+def pause(session: Session, name: str, note: str) -> None:
+    _show_pause(session, session.ask(PauseResource(name, note)))
+
+
+@subcommand(
+    examples=("fencepost resource resume ledger", "fencepost resource resume ledger --note 'bank is back'"),
+    short_help="End the pause of a resource.",
+    help="End the pause of a resource. It starts with one call, and speeds up as calls succeed.",
+)
+@click.argument("name", shell_complete=resource_names)
+@_note
+def resume(session: Session, name: str, note: str) -> None:
+    _show_pause(session, session.ask(ResumeResource(name, note)))
+
+
+def _show_pause(session: Session, reply: Paused) -> None:
+    ids = Column("in flight ids", lambda row: " ".join(row.in_flight_ids))
+    session.render.show("ResourcePause", reply, ("resource", "paused", "changed", "waiting", "in flight", ids))
+    for warning in reply.warnings:
+        session.render.warning(warning)
+
+
+@subcommand(
+    examples=("fencepost resource claim ledger", "fencepost resource claim ledger -o json"),
+    short_help="Claim a resource's fence again.",
+    help="Make the leader claim a resource's fence again. Use it after restoring the resource from a backup, which "
+    "has an older token. Nothing is executed there until the claim succeeds.",
+)
+@click.argument("name", shell_complete=resource_names)
+def claim(session: Session, name: str) -> None:
+    session.render.show("ResourceClaim", session.ask(ClaimResource(name)), ("resource", "token"))
+
+
+@subcommand(
+    examples=("fencepost resource release ledger --dry-run", "fencepost resource release ledger --yes"),
+    short_help="Take over the ledger of a deleted cluster.",
+    help="Free a resource that answers WRONG_CLUSTER because its ledger belongs to a cluster that no longer exists. "
+    "Run it against the new cluster. It deletes the old cluster's deduplication records and lane positions, and keeps "
+    "your data and the fence mode. Asks for the old cluster's id first.",
+)
+@click.argument("name", shell_complete=resource_names)
+@dry_run_option
+@yes_option
+def release(session: Session, name: str, dry_run: bool, yes: bool) -> None:
+    body = session.ask(ReleaseResource(name))
+    owner = body.owner
+    if owner is None:
+        session.render.notice(
+            f"nothing to release: no other cluster owns {name}. A cluster that was recreated with the same id "
+            "cannot be told from the old one; give it a new id"
+        )
+    else:
+        session.render.warning(
+            f"{name} belongs to cluster {owner}. After a release that cluster is refused there, and its operation "
+            "ids take effect again if they are resubmitted. Your data is kept"
+        )
+        if not dry_run:
+            if not yes:
+                confirm(f"Release {name}", cluster_id=owner)
+            body = session.ask(ReleaseResource(name, owner), timeout_s=RELEASE_TIMEOUT_S)
+    columns = ("resource", "owner", "token", "holder", "released")
+    session.render.show("ResourceRelease", {**to_wire(body), "dry_run": dry_run}, columns)

@@ -1,0 +1,66 @@
+"""``fencepost source init``."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from pathlib import Path
+
+import click
+
+from ....base.errors import ConfigurationError
+from ....base.settings import did_you_mean
+from ....runtime.config_file import load
+from ....runtime.sources.settings import SourceSettings, as_source
+from ....runtime.sources.table import Location
+from ...app import PATH, Session, subcommand
+
+
+@subcommand(
+    examples=("fencepost source init shop --config n1.toml", "fencepost source init shop --config n1.toml --sql"),
+    short_help="Create a source's outbox table.",
+    help="Create the table fencepost_outbox in the database of [sources.NAME]. It adds the columns that an "
+    "existing table lacks, is safe to repeat, and needs no running node.",
+)
+@click.argument("name")
+@click.option(
+    "--config", "path", required=True, envvar="FENCEPOST_CONFIG", metavar="FILE", type=PATH, help="A node's TOML file."
+)
+@click.option("--sql", is_flag=True, help="Print the SQL for a migration instead of connecting.")
+@click.option("--upgrade", is_flag=True, help="With --sql: print the SQL for a table created before 0.3.0.")
+@click.option(
+    "--schema",
+    "in_schema",
+    default="",
+    metavar="SCHEMA",
+    help="Create it in this PostgreSQL schema, even if a later schema of the search_path has one.",
+)
+async def init(session: Session, name: str, path: Path, sql: bool, upgrade: bool, in_schema: str) -> None:
+    if sql and in_schema:
+        raise click.UsageError("--sql takes no --schema: a migration uses the first schema of its own search_path")
+    sources = load(path).sources
+    if name not in sources:
+        raise ConfigurationError(
+            f"{path} has no source {name!r}{did_you_mean(name, sources)}",
+            next_step=f"add [sources.{name}] with kind, and url_env or path",
+        )
+    schema = sources[name].migration() if upgrade and sql else sources[name].schema()
+    result, lines = {"source": name, "executed": not sql, "sql": schema}, schema.splitlines()
+    if not sql:
+        location = await create_table(sources[name], in_schema)
+        result["table"] = location.table
+        lines = [f"source {name}: the table {location.table} is ready"]
+        if location.migrated:
+            lines.append("Added the columns not_before, deadline and metadata. Nodes before 0.3.0 ignore them.")
+        if first := location.skipped_schema:
+            lines.append(f"It existed already. For a separate table in {first}, add --schema {shlex.quote(first)}")
+    session.render.show_text("SourceInit", result, lines)
+
+
+async def create_table(source: SourceSettings, schema: str = "") -> Location:
+    table = source.connector(os.environ)()
+    try:
+        with as_source(source.name):
+            return await table.create(schema)
+    finally:
+        await table.close()

@@ -1,0 +1,193 @@
+"""``fencepost dev``: a throw-away node for development."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shlex
+import signal
+import tempfile
+import time
+from contextlib import suppress
+from pathlib import Path
+
+import click
+
+from ....base.errors import ConfigurationError, FencepostError
+from ....base.forks import handle_signal
+from ....base.settings import parse_address
+from ....raft.core.level import SUPPORTED_LEVEL
+from ....runtime.cluster_files import CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET, client_address, node_tables
+from ....runtime.config import SECTIONS, NodeConfiguration
+from ....runtime.config_file import load
+from ....runtime.definitions import check_definitions
+from ....transport.address import is_loopback
+from ...app import PATH, Session, UsageProblem, subcommand
+from ..outbox.source import create_table
+from .node import serve
+
+CLUSTER_ID = "dev"
+DEFAULT_FILE = Path("resources.toml")
+WATCH_S = 0.1
+
+_SAMPLE = """\
+[resources.ledger]
+kind = "sqlite"
+path = "ledger.db"
+schema = "CREATE TABLE IF NOT EXISTS entries(account TEXT, cents INTEGER)"
+
+[resources.ledger.effects.credit]
+sql = "INSERT INTO entries VALUES (:account, :cents)"
+"""
+_PLACEHOLDER = '{"FIELD": "VALUE"}'
+_SAMPLE_PAYLOAD = '{"account": "alice", "cents": 250}'
+
+
+@subcommand(
+    examples=("fencepost dev", "fencepost dev resources.toml --address 127.0.0.1:7005"),
+    short_help="Run a throw-away node for development.",
+    help="Run one node with the status page until SIGINT or SIGTERM. It takes [resources.…] and [sources.…] from FILE, "
+    "creates the sources' tables, and reloads when FILE changes. The default is resources.toml or, if there is none, "
+    "a sample ledger. Commands are forgotten when it stops, including unfinished ones; your databases are kept. "
+    "It logs only warnings and errors, unless you pass --verbose.",
+)
+@click.argument("path", metavar="[FILE]", type=PATH, required=False)
+@click.option(
+    "--address",
+    default="127.0.0.1:7001",
+    show_default=True,
+    metavar="HOST:PORT",
+    help=f"A loopback address. Clients use the port {CLIENT_PORT_OFFSET} above, and the page {HTTP_PORT_OFFSET} above.",
+)
+def dev(session: Session, path: Path | None, address: str) -> int:
+    # Ignore environment variables meant for a real node. They could point the development node at real data or
+    # resources.
+    prefixes = tuple(f"FENCEPOST_{section.upper()}_" for section in SECTIONS)
+    for name in [name for name in os.environ if name.startswith(prefixes)]:
+        del os.environ[name]
+    with tempfile.TemporaryDirectory(prefix="fencepost-dev-", ignore_cleanup_errors=True) as folder:
+        definitions, payload = path or DEFAULT_FILE, _PLACEHOLDER
+        if path is None and not DEFAULT_FILE.exists():
+            definitions, payload = Path(folder, DEFAULT_FILE), _SAMPLE_PAYLOAD
+            definitions.write_text(_SAMPLE, encoding="utf-8")
+        node = DevNode(session, _write_node_file(Path(folder), address, definitions), definitions)
+        configuration = node.load()
+        problems, warnings = check_definitions(configuration, strict=True)
+        if problems:
+            raise node.unusable(problems)
+        for warning in warnings:
+            session.render.warning(warning)
+        return serve(session, configuration, lambda: node.run(configuration, payload))
+
+
+def _write_node_file(folder: Path, address: str, definitions: Path) -> Path:
+    try:
+        peer = parse_address(address)
+        client, http = client_address(peer), client_address(peer, HTTP_PORT_OFFSET)
+        if not is_loopback(peer):
+            raise ValueError("this node has no authentication, so it listens only on loopback")
+    except ValueError as error:
+        raise UsageProblem(f"--address: {error}") from error
+    # The user's databases outlive this node, and remember its cluster id and fencing token. So every run of `fencepost
+    # dev` uses the same cluster id with a higher incarnation. It can then take over a database from earlier runs, but a
+    # database that belongs to a real cluster refuses it.
+    tables = node_tables(
+        CLUSTER_ID,
+        "n1",
+        peer,
+        client,
+        {},
+        incarnation=time.time_ns() // 1_000_000,
+        initial_level=SUPPORTED_LEVEL,
+        http=http,
+        shared=str(definitions.absolute()),
+    )
+    (folder / "n1.toml").write_text(tables, encoding="utf-8")
+    return folder / "n1.toml"
+
+
+class DevNode:
+    def __init__(self, session: Session, node_file: Path, definitions: Path) -> None:
+        self._session = session
+        self._node_file = node_file
+        self._definitions = definitions
+        self._loaded = self._read()
+
+    def load(self) -> NodeConfiguration:
+        """Load the configuration. Errors name the user's file, not the generated one."""
+        try:
+            return load(self._node_file, overrides=["node.log_level=warning"])
+        except ConfigurationError as error:
+            problems = [line.rpartition("node.definitions: ")[2] for line in error.tried]
+            raise self.unusable(problems) from error
+
+    def unusable(self, problems: list[str]) -> ConfigurationError:
+        return ConfigurationError(f"{self._definitions} cannot be used", tried=problems)
+
+    async def run(self, configuration: NodeConfiguration, payload: str) -> int:
+        from ....runtime.process import run_node
+
+        await _create_sources(configuration)
+        return await run_node(configuration, companion=lambda: self._watch_definitions(configuration, payload))
+
+    async def _watch_definitions(self, configuration: NodeConfiguration, payload: str) -> None:
+        """Print how to use the node, then reload it whenever the definitions change."""
+        # A real node reloads on SIGHUP, but a development node should stop when its terminal closes.
+        handle_signal(signal.SIGHUP, lambda: signal.raise_signal(signal.SIGTERM))
+        self._announce(configuration, payload)
+        previous = self._loaded
+        while True:
+            await asyncio.sleep(WATCH_S)
+            current = self._read()
+            # Reload only once two polls in a row see the same files, because an editor may be halfway through saving.
+            if current == previous and current != self._loaded:
+                self._loaded = current
+                await self._reload(configuration.node.client)
+            previous = current
+
+    def _read(self) -> bytes | None:
+        with suppress(OSError):
+            return self._definitions.read_bytes()
+        return None
+
+    async def _reload(self, endpoint: str) -> None:
+        from ....transport.client.api import Client
+
+        render = self._session.render
+        try:
+            await _create_sources(self.load())
+            async with Client([endpoint]) as client:
+                await client.reload(endpoint)
+        except FencepostError as error:
+            reasons = "; ".join(error.tried) or error.message
+            render.warning(f"{self._definitions} was not reloaded: {reasons}")
+        else:
+            render.notice(f"Reloaded {self._definitions}")
+
+    def _announce(self, configuration: NodeConfiguration, payload: str) -> None:
+        node, settings = configuration.node, self._session.settings
+        found_by_default = node.client in settings.endpoints and not settings.cluster_id
+        flags = [] if found_by_default else ["--endpoints", node.client]
+        resources = configuration.resources
+        follow_ups = {
+            (target.resource, target.effect) for each in resources.values() for target in each.on_end.values()
+        }
+        effects = [(name, effect) for name in resources for effect in resources[name].effects]
+        submissions = [["submit", *effect, payload] for effect in effects if effect not in follow_ups]
+        commands = [["status"], *submissions[:1]]
+        first = [shlex.join(["fencepost", *command, *flags]) for command in commands]
+        page = f"http://{node.http}/"
+        body = {"page": page, "client": node.client, "definitions": str(self._definitions), "next": first}
+        lines = [
+            f"A throw-away node is running. It reloads when {self._definitions} changes.",
+            f"Status page:  {page}",
+            f"Clients:      {node.client}",
+            "In another shell, try:",
+            *(f"  {line}" for line in first),
+        ]
+        self._session.render.show_text("Dev", body, lines)
+
+
+async def _create_sources(configuration: NodeConfiguration) -> None:
+    for source in configuration.sources.values():
+        await create_table(source)

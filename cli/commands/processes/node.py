@@ -1,0 +1,186 @@
+"""``fencepost node init|start|check-config``."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Awaitable, Callable, Mapping
+from pathlib import Path
+from typing import Any
+
+import click
+
+from ....base.errors import StorageError
+from ....base.settings import format_duration
+from ....runtime.config import NodeConfiguration, definitions_digest
+from ....runtime.config_file import invalid, load
+from ....runtime.definitions import check_definitions
+from ....runtime.telemetry import exporting_spans
+from ....runtime.tls import load_tls, tls_status
+from ....storage.directory.formatting import IDENTITY
+from ....storage.directory.identity import create_directory
+from ....storage.reader import load_identity
+from ...app import PATH, Session, run_async, schedule_exit, start_wait, subcommand
+from ...output import Column, Columns
+
+_config = click.option(
+    "--config",
+    "path",
+    required=True,
+    envvar="FENCEPOST_CONFIG",
+    metavar="FILE",
+    type=PATH,
+    help="The node's TOML file.",
+)
+_overrides = click.option(
+    "--set", "overrides", multiple=True, metavar="SECTION.KEY=VALUE", help="Override one setting of the file."
+)
+
+
+@subcommand(
+    examples=(
+        "fencepost node init --config n1.toml",
+        "fencepost node init --config n1.toml --set node.data_dir=/var/lib/fencepost/n1",
+    ),
+    short_help="Make the data directory of a new cluster's node.",
+    help="Make the empty data directory of one node of a new cluster. A node needs this once if cluster.bootstrap is "
+    "false, which keeps a restart on an empty disk from founding the cluster again. Never run it for a node that has "
+    "lost its data.",
+)
+@_config
+@_overrides
+def init(session: Session, path: Path, overrides: tuple[str, ...]) -> None:
+    session.log_to_stderr("warning")
+    configuration = load(path, overrides=overrides)
+    cluster, node = configuration.cluster, configuration.node
+    made = create_directory(
+        node.data_dir,
+        cluster_id=cluster.id,
+        node_id=node.id,
+        voters=configuration.voters,
+        incarnation=cluster.incarnation,
+    )
+    body = {"directory": str(node.data_dir), "cluster_id": cluster.id, "node": node.id, "instance_id": made.instance_id}
+    session.render.show("NodeInit", body, ["directory", "cluster=cluster_id", "node"])
+
+
+@subcommand(
+    examples=(
+        "fencepost node start --config n1.toml",
+        "fencepost node start --config n1.toml --set raft.election_timeout=2s",
+    ),
+    help="Run one node until SIGINT or SIGTERM. Logs go to stderr: pretty on a terminal, JSON lines otherwise.",
+    handles_hangup=True,
+)
+@_config
+@_overrides
+@start_wait
+def start(session: Session, path: Path, overrides: tuple[str, ...], start_wait_ns: int) -> int:
+    from ....runtime.process import run_node
+
+    configuration = load(path, overrides=overrides)
+    return serve(session, configuration, lambda: run_node(configuration, start_wait_s=start_wait_ns / 1e9))
+
+
+def serve(session: Session, configuration: NodeConfiguration, run_node: Callable[[], Awaitable[int]]) -> int:
+    """Run a node in this process until it stops, and return the exit code."""
+    session.log_to_stderr(configuration.node.log_level, server=True)
+    # A hung effect thread or disk must not keep the process from exiting.
+    ends: list[threading.Timer] = []
+
+    async def run() -> int:
+        code = 1
+        try:
+            code = await run_node()
+            return code
+        finally:
+            ends.append(schedule_exit(code))
+
+    try:
+        with exporting_spans():
+            return run_async(run, loop_factory=_loop_factory())
+    finally:
+        for end in ends:
+            end.cancel()
+
+
+def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
+    """Use uvloop for a node if it is installed. Other subcommands run on the default event loop."""
+    try:
+        import uvloop
+    except ImportError:
+        return None
+    return uvloop.new_event_loop
+
+
+@subcommand(
+    examples=("fencepost node check-config n1.toml", "fencepost node check-config n1.toml -o json"),
+    short_help="Check a node's configuration file.",
+    help="Check a node's configuration file without starting anything: every problem with its line, and whether "
+    "the SQL of each effect is valid, handlers can be imported, and the data directory is this node's.",
+)
+@click.argument("path", metavar="FILE", type=PATH)
+@_overrides
+@click.option("--strict", is_flag=True, help="Also fail if a handler, library or secret is missing on this machine.")
+def check_config(session: Session, path: Path, overrides: tuple[str, ...], strict: bool) -> None:
+    render = session.render
+    configuration = load(path, overrides=overrides)
+    problems, warnings = check_definitions(configuration, strict=strict)
+    problems += run_async(lambda: _check_directory(configuration))
+    if problems:
+        raise invalid(path, problems)
+    warnings += tls_status(configuration, load_tls(configuration)).warnings
+    for warning in warnings:
+        render.warning(warning)
+    body = _describe(configuration)
+    columns: Columns = [Column(key, _voters) if key == "voters" else key for key in body if key != "join"]
+    if render.format == "table":
+        render.line(f"{path}: ok")
+    render.show("NodeConfiguration", body, columns)
+
+
+def _voters(row: Mapping[str, Any]) -> str:
+    return "none: it waits to be added to its cluster" if row["join"] else " ".join(row["voters"])
+
+
+async def _check_directory(configuration: NodeConfiguration) -> list[str]:
+    """Check that an existing data directory belongs to this node."""
+    path = configuration.node.data_dir
+    if not (path / IDENTITY).exists():
+        return []
+    try:
+        identity = await load_identity(path)
+    except (StorageError, OSError) as error:
+        return [f"node.data_dir: {error}"]
+    owner = (identity.cluster_id, identity.node_id)
+    if owner == (configuration.cluster.id, configuration.node.id):
+        return []
+    return [
+        f"node.data_dir: {path} belongs to node {identity.node_id} of cluster {identity.cluster_id}, "
+        f"but this file is for node {configuration.node.id} of cluster {configuration.cluster.id}"
+    ]
+
+
+def _describe(configuration: NodeConfiguration) -> dict[str, Any]:
+    resources = {
+        name: {
+            "kind": resource.kind,
+            "guarantee": resource.guarantee.value,
+            "effects": sorted(resource.effects),
+            **{key: str(path) for key, path in resource.paths().items()},
+        }
+        for name, resource in configuration.resources.items()
+    }
+    return {
+        "cluster": configuration.cluster.id,
+        "node": configuration.node.id,
+        "voters": list(configuration.voters),
+        "join": configuration.cluster.join,
+        "peer": configuration.node.peer,
+        "client": configuration.node.client,
+        "data_dir": str(configuration.node.data_dir),
+        "heartbeat": format_duration(configuration.raft.heartbeat_ns),
+        "election_timeout": format_duration(configuration.raft.election_timeout_ns),
+        "resources": resources,
+        "definitions_digest": definitions_digest(configuration),
+    }

@@ -1,0 +1,44 @@
+"""``fencepost proxy``: an HTTP proxy that checks fencing tokens for an API that cannot check them itself."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import click
+
+from ...app import PATH, Session, start_wait, subcommand
+
+
+@subcommand(
+    examples=("fencepost proxy --config proxy.toml", "fencepost proxy --config proxy.toml --check"),
+    short_help="A fence in front of an HTTP API that has none.",
+    help="Run a proxy in front of an HTTP API that cannot compare tokens. It compares the token, recognises the "
+    "operation id and records the request in one durable step, then sends it; a repeat gets the first "
+    "answer. Runs until SIGINT or SIGTERM. Run one process per API, and let nothing bypass it.",
+    handles_hangup=True,
+)
+@click.option(
+    "--config",
+    "path",
+    required=True,
+    metavar="FILE",
+    type=PATH,
+    help="A TOML file with a table [proxy].",
+)
+@click.option("--check", is_flag=True, help="Validate the file and exit.")
+@start_wait
+async def proxy(session: Session, path: Path, check: bool, start_wait_ns: int) -> int:
+    from ....runtime.proxy.settings import load_proxy
+
+    settings = load_proxy(path, os.environ, with_secret=check)
+    if check:
+        session.render.line(f"{path}: ok")
+        return 0
+    from ....runtime.proxy.serving import run_proxy
+    from ....runtime.starting import Patience
+
+    session.log_to_stderr(settings.log_level, server=True)
+    patience = Patience(start_wait_ns / 1e9)
+    settings = await patience.retry(lambda: load_proxy(path, os.environ), secrets_of=settings)
+    return await run_proxy(settings, os.environ, patience)

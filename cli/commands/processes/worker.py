@@ -1,0 +1,37 @@
+"""``fencepost worker``: serves an outbox's handlers to a cluster."""
+
+from __future__ import annotations
+
+import click
+
+from ....base.settings import parse_address
+from ....runtime.telemetry import exporting_spans
+from ...app import Session, run_async, start_wait, subcommand
+
+
+@subcommand(
+    examples=("fencepost worker shop.effects:outbox", "fencepost worker shop.effects:outbox --listen 127.0.0.1:7301"),
+    short_help="Serve an outbox's handlers to a cluster.",
+    help="Serve the handlers of an Outbox, which a cluster calls through resources of kind service. An address "
+    "beyond loopback needs a secret in FENCEPOST_WORKER_SECRET, or in the file that FENCEPOST_WORKER_SECRET_FILE "
+    "names. Django is set up first if DJANGO_SETTINGS_MODULE is set. On SIGINT or SIGTERM, it finishes the running "
+    "calls and exits.",
+)
+@click.argument("target", metavar="MODULE:OUTBOX")
+@click.option(
+    "--listen",
+    default="127.0.0.1:7300",
+    show_default=True,
+    metavar="HOST:PORT",
+    type=parse_address,
+    help="The address to listen on.",
+)
+@start_wait
+def worker(session: Session, target: str, listen: str, start_wait_ns: int) -> int:
+    from ....runtime.worker.serving import load_outbox, run_worker
+
+    session.log_to_stderr("info", server=True)
+    # Load the user's module before the event loop starts, because Django refuses queries on a running loop.
+    outbox = load_outbox(target)
+    with exporting_spans():
+        return run_async(lambda: run_worker(outbox, listen, start_wait_ns / 1e9))

@@ -1,0 +1,1 @@
+"""The properties of commands, fences and answers."""

@@ -1,0 +1,111 @@
+"""Each time a command ends in a way that calls for a follow-up, exactly one is created (docs/follow-ups.md).
+
+The expected follow-ups are derived from the simulated resources' own definitions. So the check also catches a leader
+that fails to write those definitions to the log. The properties in ``effects`` check follow-ups like any other command.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+
+from ....outbox.state.codec import ENQUEUE
+from ....outbox.state.record import CommandRecord
+from ....outbox.state.state import FollowUp
+from ....raft.core.entry import Entry, EntryKind
+from ....raft.core.invariants import Summary
+from ...sim.resource import OutsideResource, ResourceCall
+from ..ledger import Ledger
+from ..observed import ObservedNode
+from ..property import Property
+from ..reference import Replay
+from .calls import effects_of, text
+
+
+class OneFollowUp(Property):
+    name = "one follow-up"
+    spans_incarnations = True
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._replay: Replay | None = None
+        self._ids: dict[str, Entry] = {}
+        """The entry that created each follow-up, by id. It includes follow-ups that were lost in a restore."""
+        self._lanes: dict[int, str] = {}
+        """The lane of each command's latest follow-up, by the command's index."""
+        self._endings: dict[str, Entry] = {}
+        """The entry that created each follow-up in this incarnation, by id. Only from feature level 4."""
+        self._delivered: dict[tuple[str, str], int] = {}
+        """The index of the newest ending that took effect, by resource and lane."""
+
+    def incarnation_began(self, kept_index: int) -> None:
+        self._replay, self._lanes, self._endings, self._delivered = None, {}, {}, {}
+
+    def resource_restored(self, resource: OutsideResource) -> None:
+        self._delivered = {}
+
+    def called(self, call: ResourceCall, resource: OutsideResource) -> None:
+        """A target never gets an older ending after a newer one."""
+        for attempt in effects_of(call):
+            ending, lane = self._endings.get(attempt.operation_id), (call.resource, attempt.lane)
+            if ending is None or not attempt.lane:
+                continue
+            if ending.index < self._delivered.get(lane, 0):
+                raise self.broken(f"{attempt.operation_id!r} took effect after a newer ending, in {text(call)}")
+            self._delivered[lane] = ending.index
+
+    def first_committed(self, node: ObservedNode, entries: Sequence[Entry], before: Summary) -> None:
+        if not self.ledger.world.on_end:
+            return
+        replay = self._replay = self.ledger.reference.caught_up(self._replay, entries[0].index - 1)
+        for entry in entries:
+            if entry.index > replay.applier.last_applied:
+                self._apply(replay, entry)
+
+    def _apply(self, replay: Replay, entry: Entry) -> None:
+        machine = replay.machine
+        tables = (*machine.pending.values(), *machine.dead.values())
+        states = {operation: operation.state for table in tables for operation in table.values()}
+        waiting = list(machine.follow_ups.values())
+        replay.applier.apply([entry])
+        if waiting and entry.kind == EntryKind.OUTBOX and entry.data[1] == ENQUEUE:
+            self._enqueued(entry, waiting.pop(0), machine.by_index.get(entry.index))
+        now = list(machine.follow_ups.values())
+        if now[: len(waiting)] != waiting:
+            raise self.broken(f"entry {entry.index} drops or reorders follow-ups: {waiting} became {now}")
+        created = now[len(waiting) :]
+        for operation, state in states.items():
+            on_end = self.ledger.world.on_end.get((operation.resource, operation.effect))
+            if on_end is None or operation.state is state or operation.state not in on_end.states:
+                continue
+            own = [each for each in created if each.command_id == operation.operation_id]
+            expected = [(on_end.resource, on_end.effect, operation.state, operation.result, operation.payload)]
+            if [(each.resource, each.effect, each.state, each.result, each.request) for each in own] != expected:
+                raise self.broken(f"entry {entry.index} makes {operation.operation_id!r} {operation.state}, with {own}")
+            created.remove(own[0])
+            self._check_names(entry, operation, own[0])
+            if machine.level >= 4:
+                self._endings[own[0].id] = entry
+        if created:
+            raise self.broken(f"entry {entry.index} creates follow-ups without an ending: {created}")
+
+    def _check_names(self, entry: Entry, operation: CommandRecord, follow_up: FollowUp) -> None:
+        # A forced recovery commits its surviving entries again. The same entry is the same ending, not a new one.
+        if self._ids.setdefault(follow_up.id, entry) != entry:
+            raise self.broken(f"{follow_up} has the id of an earlier one, so it would be taken for a repeat")
+        earlier = self._lanes.get(operation.index)
+        if earlier is not None and not (earlier and earlier == follow_up.lane):
+            raise self.broken(f"{follow_up} may overtake an earlier ending, whose lane is {earlier!r}")
+        self._lanes[operation.index] = follow_up.lane
+
+    def _enqueued(self, entry: Entry, oldest: FollowUp, placed: CommandRecord | None) -> None:
+        if placed is not None:
+            told = json.loads(placed.payload)
+            found = (placed.operation_id, placed.resource, placed.lane, told["command_id"], told["state"])
+            if found == (oldest.id, oldest.resource, oldest.lane, oldest.command_id, oldest.state):
+                return
+        raise self.broken(f"entry {entry.index} is the place of {oldest}, and holds {placed}")
+
+    def finished(self) -> None:
+        if self._replay is not None and self._replay.machine.follow_ups:
+            raise self.broken(f"follow-ups never got an index: {list(self._replay.machine.follow_ups)}")

@@ -1,0 +1,90 @@
+"""What clients and operators asked for is honoured: the order of their submissions, and their cancellations."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ....base.token import FencingToken
+from ....outbox.state.codec import CANCEL
+from ....raft.core.entry import Entry
+from ...sim.resource import OutsideResource, ResourceCall
+from ..ledger import Ledger, is_outbox
+from ..observed import ObservedNode
+from ..property import Property
+from .calls import effects_of, text
+
+
+class SubmissionOrder(Property):
+    """The commands that one client or one table submitted to a lane take effect in that order, and none is lost.
+
+    A redrive gives a command a new place, and so does submitting it again after a restore has lost it.
+    """
+
+    name = "submission order"
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._latest: dict[tuple[str, str], str] = {}
+        """The command that last took effect, by resource and lane."""
+
+    def called(self, call: ResourceCall, resource: OutsideResource) -> None:
+        ledger, submitted = self.ledger, self.ledger.world.submitted
+        for attempt in effects_of(call):
+            name, lane = attempt.operation_id, (call.resource, attempt.lane)
+            if attempt.lane and name in submitted and name not in ledger.redriven and name not in ledger.unknowable:
+                latest, order = self._latest.get(lane, name), list(submitted)
+                if order.index(name) < order.index(latest):
+                    raise self.broken(
+                        f"{name!r} was submitted before {latest!r}, but took effect later in {text(call)}"
+                    )
+                self._latest[lane] = name
+
+    def resource_restored(self, resource: OutsideResource) -> None:
+        self._latest = {lane: name for lane, name in self._latest.items() if lane[0] != resource.name}
+
+    def finished(self) -> None:
+        lost = [name for name in self.ledger.world.submitted if name not in self.ledger.first_index]
+        if lost and self.ledger.incarnation == 1:
+            raise self.broken(f"these commands were submitted and never committed: {lost}")
+
+
+class CancelHolds(Property):
+    """No attempt starts after a request to cancel its command, unless the command is redriven.
+
+    Only an attempt that was dispatched before the request may still arrive, or one from an earlier leader.
+    """
+
+    name = "no attempt after cancel"
+    spans_incarnations = True
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._requests: dict[str, tuple[int, FencingToken, int]] = {}
+        """By operation id: the index of the request, the token of its leader, and the last attempt before it."""
+
+    def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None:
+        for entry, changed in zip(entries, results, strict=True):
+            # A request that came too late changes no command.
+            for command in changed if is_outbox(entry, CANCEL) else ():
+                token = FencingToken(self.ledger.incarnation, entry.term)
+                for row in command.history:
+                    if row.index == entry.index:
+                        self._requests[command.operation_id] = (entry.index, token, row.attempt)
+
+    def called(self, call: ResourceCall, resource: OutsideResource) -> None:
+        for attempt in call.attempts:
+            index, token, last = self._requests.get(attempt.operation_id, (0, call.token, 0))
+            # A redriven command is sent with the index of its redrive.
+            if attempt.index < index and call.token >= token and attempt.number > last:
+                raise self.broken(
+                    f"entry {index} asked to cancel {attempt.operation_id!r} after attempt {last}, and attempt "
+                    f"{attempt.number} followed in {text(call)}"
+                )
+
+    def incarnation_began(self, kept_index: int) -> None:
+        unknowable = self.ledger.unknowable
+        self._requests = {
+            name: request
+            for name, request in self._requests.items()
+            if request[0] <= kept_index and name not in unknowable
+        }

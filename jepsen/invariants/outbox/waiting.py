@@ -1,0 +1,161 @@
+"""A command that would succeed waits only seconds for the failures of others, and a due row for no scheduled one.
+
+Faults may stop all work for any time, so a bound on plain waiting would hold only after healing. This property instead
+adds up the time for which a command waits *without a reason*: the leader has nothing left to commit, the resource is
+reachable, is not paused and could take another call, and the command is due and first in its lane.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from operator import attrgetter
+from typing import TYPE_CHECKING
+
+from ....base.units import MILLISECOND, SECOND
+from ....outbox.dispatch.calls.batch import attempt_of
+from ....outbox.dispatch.policy import OnDead
+from ....outbox.state.command_state import CommandState
+from ....outbox.state.record import CommandRecord
+from ....raft.core.level import SUPPORTED_LEVEL
+from ...sim.resource import OutsideResource, ResourceCall, ResourceSpec
+from ..ledger import Ledger
+from ..property import Property
+
+if TYPE_CHECKING:
+    from ...sim.node import SimNode
+
+LOOK_NS = 250 * MILLISECOND
+COMMAND_WAIT_NS = 5 * SECOND
+ROW_WAIT_NS = 1500 * MILLISECOND
+"""One second, and the relay's poll interval."""
+REFILL_NS = 3 * SECOND
+PROBE_NS = 500 * MILLISECOND
+"""A target that may be down gets one request in this time."""
+_STARTABLE = (CommandState.COMMITTED, CommandState.RETRY_WAIT)
+
+
+class BoundedWait(Property):
+    name = "bounded wait"
+    spans_incarnations = True
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._term = (0, 0)
+        self._rows: dict[str, int] = {}
+        """How long each row has waited without a reason under this leader, by operation id."""
+        self._commands: dict[str, dict[str, int]] = {name: {} for name in ledger.world.resources}
+        """The same for commands, by resource. An outage of the resource starts their count again."""
+        self._tried: dict[str, set[str]] = {}
+        """For each waiting command, the others of its effect that have been tried meanwhile."""
+        ledger.world.later(LOOK_NS, self._look)
+
+    def _look(self) -> None:
+        world = self.ledger.world
+        world.later(LOOK_NS, self._look)
+        leader = world.leader()
+        if leader is None or not _is_idle(leader):
+            return
+        if self._term != (term := (world.incarnation, leader.raft.current_term)):
+            self._term, self._rows, self._commands = term, {}, {name: {} for name in world.resources}
+        for name, resource in world.resources.items():
+            spec, waits = leader.host.definition(resource.spec), self._commands[name]
+            if spec is None or not resource.serves(leader.name):
+                waits.clear()
+            elif leader.machine.pending.get(name) and _could_call(leader, spec):
+                for command in _startable(leader, spec):
+                    if resource.inner.would_apply(attempt_of(command, command.attempt + 1, 0)):
+                        self._count(waits, command.operation_id, COMMAND_WAIT_NS, f"would succeed at {name}")
+        if world.database is not None and not world.database.failing and world.submitted:
+            for name in self._due_rows(leader, world.database.operation_ids()):
+                self._count(self._rows, name, ROW_WAIT_NS, "is a due row")
+
+    def _count(self, waits: dict[str, int], name: str, bound_ns: int, what: str) -> None:
+        waits[name] = waits.get(name, -LOOK_NS) + LOOK_NS
+        if waits[name] > bound_ns:
+            raise self.broken(f"{name!r} {what}, and has waited for more than {bound_ns / SECOND:g} s without a reason")
+
+    def called(self, call: ResourceCall, resource: OutsideResource) -> None:
+        """Allow for the time that other attempts cost: under a rate limit, and as probes of a target that may be down.
+
+        Nobody can tell a healthy command from a failing one of the same effect without trying both. So each other
+        command excuses one probe, but only the first time that it goes ahead.
+        """
+        waits, leader = self._commands[call.resource], self.ledger.world.leader()
+        for attempt in call.attempts:
+            waits.pop(attempt.operation_id, None)
+            self._tried.pop(attempt.operation_id, None)
+        if not waits or leader is None or (spec := leader.host.definition(resource.spec)) is None:
+            return
+        commands = leader.machine.by_id
+        for name in waits:
+            waits[name] -= len(call.attempts) * spec.dispatch.interval_ns
+            for attempt in call.attempts[:1]:
+                own, other = commands.get(name), commands.get(attempt.operation_id)
+                tried = self._tried.setdefault(name, set())
+                if own and other and own.effect == other.effect and other.operation_id not in tried:
+                    tried.add(other.operation_id)
+                    waits[name] -= PROBE_NS
+
+    def _due_rows(self, leader: SimNode, names: list[str]) -> Iterator[str]:
+        """The rows that the leader could run as soon as it has read them.
+
+        A relay that has met a backlog limit reads on when half of the commands have finished, or after a delay.
+        """
+        world, machine = self.ledger.world, leader.machine
+        if not names:
+            return
+        specs = {name: leader.host.definition(each.spec) for name, each in world.resources.items()}
+        lanes = {(each.resource, each.lane) for pending in machine.pending.values() for each in pending.values()}
+        full = {
+            name
+            for name, spec in specs.items()
+            if sum(each.not_before_ns <= each.submitted_ns for each in machine.pending.get(name, {}).values())
+            >= (spec.dispatch.limits.commands // 2 if spec else 0)
+        }
+        for row in map(world.submitted.__getitem__, names):
+            spec, lane, on_end = specs[row.resource], (row.resource, row.lane), world.on_end.get(row[1:3])
+            first = not row.lane or lane not in lanes
+            lanes.add(lane)
+            room = row.resource not in full and not (on_end and on_end.resource in full)
+            due = row.not_before_ns <= leader.loop.cluster_time_ns() and row.operation_id not in self.ledger.first_index
+            if not room:
+                self._rows[row.operation_id] = -REFILL_NS
+            elif first and due and spec and row.effect in spec.effects:
+                yield row.operation_id
+
+
+def _is_idle(leader: SimNode) -> bool:
+    """Whether the leader may act, and waits for neither its log nor a thread of its own."""
+    tenure = leader.effects.acting
+    return (
+        tenure is not None
+        and leader.applier.last_applied == leader.raft.log.last_index
+        and not (leader.process.loop.hindered or leader.effects_thread.hindered or leader.service.draining)
+        and tenure.authority.valid()
+    )
+
+
+def _could_call(leader: SimNode, spec: ResourceSpec) -> bool:
+    client = leader.resources.get(spec.name)
+    return (
+        client is not None
+        and client.spec is spec
+        and client.under_way < (spec.dispatch.concurrency or spec.concurrency)
+        and spec.name not in leader.applier.cluster.pauses
+        and spec.name not in leader.effects.replacements.waiting
+        and (leader.directory.incarnation == 1 or leader.levels.level == SUPPORTED_LEVEL)
+        and leader.effects.status()[spec.name].activation == "active"
+    )
+
+
+def _startable(leader: SimNode, spec: ResourceSpec) -> Iterator[CommandRecord]:
+    """The commands that are due, and first in their lanes."""
+    now_ns, machine = leader.loop.cluster_time_ns(), leader.machine
+    dead = machine.dead.get(spec.name, {}).values() if spec.dispatch.on_dead is OnDead.BLOCK else ()
+    lanes = {each.lane for each in dead}
+    for command in sorted(machine.pending[spec.name].values(), key=attrgetter("lane_position")):
+        first = not command.lane or command.lane not in lanes
+        lanes.add(command.lane)
+        due = max(command.not_before_ns, command.next_try_ns) <= now_ns and not 0 < command.deadline_ns <= now_ns
+        if first and due and command.state in _STARTABLE and command.effect in spec.effects and not command.cancel_ns:
+            yield command

@@ -1,0 +1,191 @@
+"""A pool of connections to one HTTP server. Taking or returning a connection takes constant time."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+import time
+from collections import deque
+from typing import Any
+
+from ....base.errors import ConfigurationError
+from ..tls import ClientTls
+from .connection import Connection
+from .request import NoAnswer, NotSent, Reply, Request, Server
+
+IDLE_S = 4.0
+"""How long an idle connection may be reused. Many servers close theirs after 5 s, and a request that is sent just as
+the server closes has an unknown outcome.
+"""
+OPENING_MAX = 32
+"""The most connections that are opened at once. Hundreds of parallel TLS handshakes would all time out."""
+LOOKUP_KEPT_S = 1.0
+"""How long a DNS result and the loaded certificates are reused for further connections."""
+NEXT_ADDRESS_S = 0.25
+"""How long to wait for one of the server's IP addresses before also trying the next (RFC 8305)."""
+
+
+class Pool:
+    """Connects to ``server`` directly, or through the forward proxy ``proxy``."""
+
+    def __init__(
+        self, server: Server, proxy: Server | None, tls: ClientTls, *, size: int, connect_s: float, answer_s: float
+    ) -> None:
+        self._tls = tls
+        self._server, self._proxy = server, proxy
+        self._connect_s, self._answer_s = connect_s, answer_s
+        self._slots = asyncio.Semaphore(size)
+        self._openers = asyncio.Semaphore(OPENING_MAX)
+        self._failure: NotSent | None = None
+        """The latest failure to connect."""
+        self._idle: deque[Connection] = deque()
+        self._busy: set[Connection] = set()
+        self._closed = False
+        self._looking_up = asyncio.Lock()
+        self._lookup_expires = 0.0
+        self._addresses: list[Any] = []
+        self._context: ssl.SSLContext | None = None
+
+    async def load_tls(self) -> None:
+        """Load the TLS certificates. Raises :class:`ConfigurationError` if a certificate file is unusable."""
+        if self._server.tls or (self._proxy is not None and self._proxy.tls):
+            self._context = await self._tls.context()
+            self._context.set_alpn_protocols(["http/1.1"])
+
+    async def close(self) -> None:
+        """Close all connections. Requests in flight end with :class:`NoAnswer`."""
+        self._closed = True
+        for connection in (*self._idle, *self._busy):
+            connection.abort()
+        self._idle.clear()
+        await asyncio.sleep(0)  # The transports close their sockets in the next turn of the loop.
+
+    async def send(self, request: Request, body_bytes_max: int, answer_s: float = 0) -> Reply:
+        """Send a request on a pooled connection. Raises :class:`NotSent` or :class:`NoAnswer`."""
+        if self._proxy is not None and not self._server.tls:
+            # Without a tunnel, the proxy reads the request and needs the whole URL (RFC 9112, section 3.2.2).
+            target = f"http://{self._server.authority}{request.target}"
+            request = request._replace(target=target, headers=[*request.headers, *_login(self._proxy)])
+        connection = await self._acquire()
+        self._busy.add(connection)
+        try:
+            return await connection.exchange(
+                request.method, request.encoded(), answer_s or self._answer_s, body_bytes_max
+            )
+        finally:
+            self._busy.remove(connection)
+            if connection.reusable:
+                connection.idle_since = time.monotonic()
+                self._idle.append(connection)
+            self._slots.release()
+
+    async def _acquire(self) -> Connection:
+        """Wait until the connection limit allows another request, and return a connection for it.
+
+        No part of the request is written here, so every failure is :class:`NotSent`.
+        """
+        if not self._slots.locked() and (connection := self._take_idle()):
+            await self._slots.acquire()  # a slot is free, so this returns at once
+            return connection
+        failure = self._failure
+        await self._queue_for(self._slots)
+        try:
+            await self._queue_for(self._openers)
+            try:
+                if connection := self._take_idle():
+                    return connection
+                if self._failure is not failure:
+                    # Another request failed to connect while this one waited. Fail now instead of waiting for a second
+                    # connect timeout.
+                    raise NotSent(str(self._failure))
+                return await self._open()
+            finally:
+                self._openers.release()
+        except BaseException:
+            self._slots.release()
+            raise
+
+    async def _queue_for(self, semaphore: asyncio.Semaphore) -> None:
+        try:
+            async with asyncio.timeout(self._answer_s):
+                await semaphore.acquire()
+        except TimeoutError:
+            raise NotSent(f"no connection became free within {self._answer_s:g}s") from None
+
+    async def _open(self) -> Connection:
+        try:
+            async with asyncio.timeout(self._connect_s):
+                return await self._connect()
+        except TimeoutError:
+            why = f"no connection within {self._connect_s:g}s"
+        except ssl.SSLCertVerificationError as error:
+            why = f"its certificate is not accepted: {error.verify_message}"
+        except ConfigurationError as error:
+            why = error.message
+        except (OSError, UnicodeError, NotSent, NoAnswer) as error:
+            why = str(error) or type(error).__name__
+        route = "" if self._proxy is None else f"through the forward proxy {self._proxy.authority}: "
+        self._failure = NotSent(route + why)
+        raise NotSent(route + why)
+
+    def _take_idle(self) -> Connection | None:
+        """Take the most recently used connection, so that the extra ones opened for a burst expire."""
+        oldest = time.monotonic() - IDLE_S
+        while self._idle and self._idle[0].idle_since < oldest:
+            self._idle.popleft().abort()
+        while self._idle:
+            connection = self._idle.pop()
+            if connection.is_usable():
+                return connection
+            connection.abort()
+        return None
+
+    async def _connect(self) -> Connection:
+        from aiohappyeyeballs import start_connection
+
+        first = self._proxy or self._server
+        await self._look_up(first)
+        _, connection = await asyncio.get_running_loop().create_connection(
+            Connection,
+            sock=await start_connection(self._addresses, happy_eyeballs_delay=NEXT_ADDRESS_S),
+            ssl=(self._context or True) if first.tls else None,
+            server_hostname=first.host.rstrip(".") if first.tls else None,
+        )
+        try:
+            if self._proxy is not None and self._server.tls:
+                await self._tunnel(connection, self._proxy)
+            if self._closed:
+                raise NotSent("the client was closed")
+        except BaseException:
+            connection.abort()
+            raise
+        return connection
+
+    async def _look_up(self, server: Server) -> None:
+        async with self._looking_up:
+            if time.monotonic() >= self._lookup_expires:
+                await self.load_tls()
+                loop = asyncio.get_running_loop()
+                self._addresses = await loop.getaddrinfo(server.host, server.port, type=socket.SOCK_STREAM)
+                self._lookup_expires = time.monotonic() + LOOKUP_KEPT_S
+
+    async def _tunnel(self, connection: Connection, proxy: Server) -> None:
+        server = self._server
+        target = f"[{server.host}]:{server.port}" if ":" in server.host else f"{server.host}:{server.port}"
+        request = Request("CONNECT", target, [("Host", target), *_login(proxy)], b"")
+        reply = await connection.exchange(request.method, request.encoded(), self._connect_s, 0)
+        if reply.status >= 300:
+            raise NotSent(f"it refuses the tunnel with HTTP {reply.status}")
+        if not connection.reusable or self._context is None:
+            raise NotSent("it closed the tunnel")
+        transport = await asyncio.get_running_loop().start_tls(
+            connection.transport, connection, self._context, server_hostname=server.host.rstrip(".")
+        )
+        if transport is None:
+            raise NotSent("the server closed the connection after the TLS handshake")
+        connection.transport = transport
+
+
+def _login(proxy: Server) -> list[tuple[str, str]]:
+    return [("Proxy-Authorization", proxy.credentials)] if proxy.credentials else []

@@ -1,0 +1,1 @@
+"""The fence and the deduplication that fenced resources store."""

@@ -1,0 +1,54 @@
+"""The adapter for targets that replace a whole :class:`BoundedLedger` with each batch."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Callable, Sequence
+from typing import TypeVar
+
+from ....base.errors import FenceError, WrongCluster
+from ....base.token import FencingToken
+from ....outbox.resource import Attempt, AttemptOutcome, Fence
+from ..adapter import LedgerAdapter, fence_of
+from .bounded_ledger import Apply, BoundedLedger
+from .records import check_kept, log_refusal
+
+T = TypeVar("T")
+Change = Callable[[BoundedLedger, Apply], T]
+
+
+class BoundedAdapter(LedgerAdapter):
+    dedupes_by_position = True
+
+    @abstractmethod
+    async def _change(self, token: FencingToken, holder: str, change: Change[T]) -> T:
+        """Call ``change``, perhaps repeatedly. If it changed the ledger, commit the ledger and the effects together."""
+
+    @abstractmethod
+    async def _record_refusal(self, token: FencingToken, holder: str, operations: list[str], code: str) -> None: ...
+
+    async def claim(self, token: FencingToken, holder: str) -> Fence | None:
+        def change(ledger: BoundedLedger, _: Apply) -> Fence | None:
+            return fence_of(ledger.pass_fence(self._cluster_id, token, holder, self._time_ns()))
+
+        before = await self._fenced(token, holder, (), change)
+        self._claimed.made(token, holder)
+        return before
+
+    async def _batch(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
+        def change(ledger: BoundedLedger, apply: Apply) -> list[AttemptOutcome]:
+            check_kept(self.name, ledger.fence, self._claimed.token)
+            now_ns = self._time_ns()
+            ledger.pass_fence(self._cluster_id, token, holder, now_ns)
+            return ledger.execute(token, holder, attempts, apply, now_ns)
+
+        return await self._fenced(token, holder, attempts, change)
+
+    async def _fenced(self, token: FencingToken, holder: str, attempts: Sequence[Attempt], change: Change[T]) -> T:
+        try:
+            return await self._change(token, holder, change)
+        except FenceError as error:
+            log_refusal(self.name, error.code, token, len(attempts))
+            if not isinstance(error, WrongCluster):
+                await self._record_refusal(token, holder, [each.operation_id for each in attempts], error.code)
+            raise

@@ -1,0 +1,69 @@
+"""Answers a query: was this command applied?
+
+A missing record proves that the command was not applied only after this process has claimed the fence. Until then, an
+attempt of a deposed leader could still arrive.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ....base.token import FencingToken
+from ....outbox.resource import Answered, Attempt, AttemptOutcome, Found
+from ..outcomes import Known, doubt, replayed, waits
+from .records import StoredFence, check_fence, check_kept
+
+UNKNOWN = Answered(Found.UNKNOWN)
+NOTHING_FORGOTTEN = (0, 0)
+FIRST_INCARNATION = 1
+
+
+def still_holds(
+    resource: str, stored: StoredFence | None, cluster: str, claimed: FencingToken | None, holder: str
+) -> bool:
+    """Whether the fence still has this process's token; False if this process has not claimed it.
+
+    Raises :class:`FenceError` if another leader has raised the fence since, and :class:`ResourceUnavailable` if the
+    resource was restored to an earlier state.
+    """
+    check_kept(resource, stored, claimed)
+    if claimed is None:
+        return False
+    check_fence(resource, stored, cluster, claimed, holder)
+    return True
+
+
+def answer(
+    attempt: Attempt, known: Known | None, claimed: FencingToken, forgotten: tuple[int, int] = NOTHING_FORGOTTEN
+) -> Answered:
+    """Answer a query from ``known``, the ledger's record of the command, if it has one.
+
+    The ledger may have dropped its records up to the position ``forgotten``.
+    """
+    if known is not None and known.digest == attempt.digest:
+        return Answered(Found.APPLIED, known.result)
+    if known is not None or forgotten == NOTHING_FORGOTTEN:
+        return Answered(Found.NOT_APPLIED)
+    # Log indexes are comparable only within one incarnation. After a restore we cannot tell in which incarnation the
+    # earlier attempts were made, so the answer is unknown.
+    is_above = claimed.incarnation == FIRST_INCARNATION and attempt.index > forgotten[1]
+    return Answered(Found.NOT_APPLIED) if is_above else UNKNOWN
+
+
+class Lookup(NamedTuple):
+    """The answer of the query that a user has defined for an effect, for a target that has no ledger."""
+
+    found: Found = Found.UNKNOWN
+    result: bytes = b""
+    error: str = ""
+    transient: bool = False
+
+
+def past_horizon(attempt: Attempt, lookup: Lookup) -> AttemptOutcome | None:
+    """The outcome of an attempt whose idempotency key may have expired, or None if it is safe to send it."""
+    if lookup.found is not Found.UNKNOWN:
+        return replayed(lookup.result) if lookup.found is Found.APPLIED else None
+    hours = attempt.age_ns / 3600e9
+    why = f"its first attempt was {hours:.1f} h ago, and the target may have forgotten its key (horizon)"
+    why += lookup.error and f"; the query failed: {lookup.error}"
+    return waits(why) if lookup.transient else doubt(why)

@@ -1,0 +1,1 @@
+"""Templates that take their values from a payload."""

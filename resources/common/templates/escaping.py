@@ -1,0 +1,200 @@
+"""How a template escapes a value for the place where it goes. The choice is made once, when the template is parsed."""
+
+from __future__ import annotations
+
+import html
+import re
+from collections.abc import Callable
+from functools import cache
+from typing import Any
+from urllib.parse import quote
+
+from ....base.logs import get_logger
+from ....base.values import InvalidValue, encode, parse
+from .template import Escape, Slot, Syntax
+
+_JSON_START = re.compile(r'\s*(?:[{\[]\s*)+"')
+_JSON_STRING = re.compile(r'"(?:[^"\\]|\\.)*"')
+_NOT_XML = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]")
+
+_log = get_logger(__name__)
+
+
+def document(kind: str = "") -> Syntax:
+    """The escaping for content of the media type or file extension ``kind``.
+
+    If ``kind`` is unknown, a template that starts like JSON is escaped as JSON.
+    """
+    name = re.split(r"[/+.-]", kind.partition(";")[0].strip().lower())[-1]
+    syntax = _DOCUMENTS.get(name, _untyped)
+    # A field with nothing around it is the whole document.
+    return lambda slot: _unless_enveloped(syntax, slot) if (slot.before + slot.after).strip() else None
+
+
+def _unless_enveloped(syntax: Syntax, slot: Slot) -> Escape | None:
+    """Choose the escaping for a template field, but do not escape a ``{payload}`` that the template only wraps.
+
+    The template only wraps a payload that is already XML, CSV or form data, and is placed where elements, rows or form
+    fields belong.
+    """
+    escape = syntax(slot)
+    if escape is None or slot.name != "payload" or syntax not in _ENVELOPES:
+        return escape
+    before, content = _ENVELOPES[syntax]
+    if not re.search(before, slot.before):
+        return escape
+    return lambda text, value: text if re.match(content, text) and not _is_json(text) else escape(text, value)
+
+
+def url(slot: Slot) -> Escape:
+    """The escaping for a URL path with an optional query string."""
+    if "?" in slot.before:
+        return _percent
+    named = _name(slot)
+
+    def escape(text: str, value: Any) -> str:
+        if value is None:
+            raise ValueError("is null, which cannot be part of a path")
+        return _percent(named(text), value)
+
+    return escape
+
+
+def file_name(slot: Slot) -> Escape:
+    """Choose how a value goes into a file name. Nothing is escaped; ``checked_path`` keeps the path in its folder."""
+    named = _name(slot)
+    warn = _warning("a slash in a value creates a subdirectory", f"write {{{slot.name}:raw}} if that is intended")
+
+    def escape(text: str, _: Any) -> str:
+        if "/" in text and (slot.before or slot.after):
+            warn()
+        return named(text)
+
+    return escape
+
+
+def _name(slot: Slot) -> Callable[[str], str]:
+    """Refuse an empty value if it is a whole path segment: ``/customers/{id}`` must not become ``/customers/``."""
+    required = slot.before[-1:] in ("", "/") and slot.after[:1] in ("", "/", "?", ".", ":", ";")
+
+    def check(text: str) -> str:
+        if required and not text:
+            raise ValueError("is empty, so the path would name something else")
+        return text
+
+    return check
+
+
+def _percent(text: str, _: Any) -> str:
+    return quote(text, safe="")
+
+
+def _form(slot: Slot) -> Escape:
+    # Webhooks often take JSON in one form field: payload={"text": "..."}.
+    inner = _untyped(slot._replace(before=slot.before.rpartition("&")[2].partition("=")[2]))
+    return _percent if inner is None else lambda text, value: _percent(inner(text, value), value)
+
+
+def _untyped(slot: Slot) -> Escape | None:
+    return _json(slot) if _JSON_START.match(slot.before) else None
+
+
+def _json(slot: Slot) -> Escape | None:
+    # Do not escape a template that does not look like JSON. It may be plain text that is sent with the default content
+    # type, application/json.
+    if not (_JSON_START.match(slot.before) or _is_json(f"{slot.before}1{slot.after}")):
+        return None
+    if '"' in _JSON_STRING.sub("", slot.before):
+        return lambda text, _: encode(text).decode()[1:-1]
+    if not (slot.before.rstrip().endswith((":", ",", "[")) and slot.after.lstrip().startswith((",", "]", "}"))):
+        return _json_fragment
+    warn = _warning(
+        "a string that contains JSON is inserted without quotes",
+        f"write {{{slot.name}:json}} to keep it a string, or {{{slot.name}:raw}} if that is intended",
+    )
+    warn_of_list = _warning("a list of JSON values is inserted as one string", f"write {{{slot.name}:raw}} for a list")
+
+    def escape(text: str, value: Any) -> str:
+        if isinstance(value, str | bytes) and not _is_json(text):
+            if "," in text and _is_json(f"[{text}]"):
+                warn_of_list()
+            return encode(text).decode()
+        if isinstance(value, str):
+            # Warn but do not add quotes, because existing templates rely on sending the string "12.50" as a number.
+            warn()
+        return text
+
+    return escape
+
+
+def _json_fragment(text: str, value: Any) -> str:
+    if isinstance(value, str) and not (re.fullmatch(r"[\w.+-]*", text) or _is_json(text)):
+        raise ValueError("would change the structure of the JSON around it; add :raw to the field if that is intended")
+    return text
+
+
+def _is_json(text: str) -> bool:
+    try:
+        parse(text)
+    except InvalidValue:
+        return False
+    return True
+
+
+def _xml(slot: Slot) -> Escape:
+    in_cdata = slot.before.rfind("<![CDATA[") > slot.before.rfind("]]>")
+    # XML parsers normalise these white-space characters unless they are written as character references (XML 1.0,
+    # sections 2.11 and 3.3.3).
+    spaces = "\r\n\t" if slot.before.rfind("<") > slot.before.rfind(">") else "\r"
+    references = {ord(each): f"&#{ord(each)};" for each in spaces}
+
+    def escape(text: str, _: Any) -> str:
+        if found := _NOT_XML.search(text):
+            raise ValueError(f"contains U+{ord(found[0]):04X}, which XML cannot represent")
+        if in_cdata:
+            return text.replace("]]>", "]]]]><![CDATA[>").replace("\r", "]]>&#13;<![CDATA[")
+        return html.escape(text).translate(references)
+
+    return escape
+
+
+def _csv(slot: Slot) -> Escape:
+    if slot.before.count('"') % 2:
+        return lambda text, _: text.replace('"', '""')
+    outline = slot.before + slot.after
+    separators = max(",;\t|", key=outline.count) + "\r\n"
+    whole_field = slot.before[-1:] in separators and slot.after[:1] in separators
+
+    def escape(text: str, _: Any) -> str:
+        if not any(each in text for each in separators + '"'):
+            return text
+        if not whole_field:
+            raise ValueError("needs quoting in CSV; put its column in double quotes in the template")
+        return '"' + text.replace('"', '""') + '"'
+
+    return escape
+
+
+def _warning(reason: str, next_step: str) -> Callable[[], None]:
+    """Return a function that logs the warning at its first call only."""
+    return cache(lambda: _log.warning("ambiguous_template_value", reason=reason, next_step=next_step))
+
+
+_DOCUMENTS: dict[str, Syntax] = {
+    "json": _json,
+    "jsonl": _json,
+    "ndjson": _json,
+    "urlencoded": _form,
+    "xml": _xml,
+    "html": _xml,
+    "csv": _csv,
+}
+_ENVELOPES: dict[Syntax, tuple[str, str]] = {
+    _xml: (r">\s*\Z", r"\s*<"),
+    _csv: (r"(\A|\n)\Z", ""),
+    _form: (r"(\A|&)\Z", ""),
+}
+"""Two patterns for each format, which together recognise a template that only wraps a payload of that format.
+
+The first pattern matches the template's text before the payload, and the second matches the start of the payload.
+"""

@@ -1,0 +1,151 @@
+"""Templates with payload fields in braces, ``"accounts/{account}"``: parsed once, filled from each payload."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from functools import cached_property
+from string import Formatter
+from typing import Any, NamedTuple
+
+from ....base.values import InvalidValue, NotJson, encode, parse
+from ....outbox.resource import Attempt
+
+_NAME = re.compile(r"[\w@$][\w@$.-]*")
+
+
+class NotBindable(Exception):
+    """The command's payload cannot be used with its effect, for example because a field is missing. No retry helps."""
+
+
+class Values:
+    """The values that one attempt provides for the fields of a template.
+
+    The built-in fields ``operation_id``, ``lane``, ``log_index`` and ``payload`` take precedence over payload keys of
+    the same name.
+    """
+
+    def __init__(self, attempt: Attempt) -> None:
+        self.payload = attempt.payload
+        self._built_in = {"operation_id": attempt.operation_id, "lane": attempt.lane, "log_index": attempt.index}
+
+    def value(self, name: str) -> Any:
+        """The value of a field. ``payload`` is a string if it is not JSON. Raises :class:`NotBindable`."""
+        if name in self._built_in:
+            return self._built_in[name]
+        try:
+            return self._parsed if name == "payload" else _field(self._parsed, name, name)
+        except NotJson as error:
+            if name == "payload":
+                return _decode(self.payload)
+            raise NotBindable(f"the payload is {error}") from None
+        except InvalidValue as error:
+            raise NotBindable(f"the payload is invalid: {error}") from None
+
+    @cached_property
+    def _parsed(self) -> Any:
+        return parse(self.payload)
+
+
+def _field(source: Any, path: str, name: str) -> Any:
+    """Look up a dotted name. A key that itself contains the dots wins over a path through nested objects."""
+    if not isinstance(source, dict):
+        raise NotBindable(f"the payload is JSON but not an object: {type(source).__name__}")
+    if path in source:
+        return source[path]
+    head = path
+    while head := head.rpartition(".")[0]:
+        if isinstance(source.get(head), dict):
+            return _field(source[head], path[len(head) + 1 :], name)
+    known = ", ".join(name.removesuffix(path) + key for key in sorted(source)) or "no keys"
+    raise NotBindable(f"the payload has no {name!r}, which the effect needs as {{{name}}} (it has {known})")
+
+
+class Slot(NamedTuple):
+    """One field of a template, with the template's text ``before`` and ``after`` it.
+
+    In that text, every other field is replaced with the digit 1.
+    """
+
+    name: str
+    before: str
+    after: str
+
+
+Escape = Callable[[str, Any], str]
+"""Escapes one value, or raises ValueError to refuse it.
+
+The first argument is the text to escape: a string as it is, and any other value as JSON. The second is the original
+value, or bytes if that was already encoded.
+"""
+
+Syntax = Callable[[Slot], Escape | None]
+"""Chooses the escaping for one field of a template. None means that the value is inserted unchanged."""
+
+
+class Template:
+    """``{name}`` is escaped as ``syntax`` requires, ``{name:json}`` is encoded as JSON first, and ``{name:raw}`` is
+    not escaped. Raises ValueError for a template that can never be filled."""
+
+    def __init__(self, text: str, syntax: Syntax | None = None) -> None:
+        try:
+            parsed = list(Formatter().parse(text))
+        except ValueError as error:
+            raise ValueError(f"{error} (double a brace to make it literal)") from None
+        outline = "".join(literal + "1" * (name is not None) for literal, name, _, _ in parsed)
+        self._parts: list[bytes | _Field] = []
+        offset = 0
+        for literal, name, form, conversion in parsed:
+            offset += len(literal)
+            if literal:
+                self._parts.append(literal.encode())
+            if name is None:
+                continue
+            if form not in ("", "json", "raw") or conversion or not (name.isidentifier() or _NAME.fullmatch(name)):
+                shown = name + (f":{form}" if form else "")
+                raise ValueError(f"{{{shown}}} is not a field name (double a brace to make it literal)")
+            slot = Slot(name, outline[:offset], outline[offset + 1 :])
+            self._parts.append(_Field(name, form == "json", syntax(slot) if syntax and form != "raw" else None))
+            offset += 1
+
+    def bytes(self, values: Values) -> bytes:
+        """Fill in the template and return bytes. Raises :class:`NotBindable` if the payload does not fit."""
+        return b"".join(part.render(values) if isinstance(part, _Field) else part for part in self._parts)
+
+    def fill(self, values: Values) -> str:
+        """Like :meth:`bytes`, but returns text."""
+        return _decode(self.bytes(values))
+
+    def value(self, values: Values) -> Any:
+        """Fill in the template. The result is a string, unless the template is just one field, which keeps its type."""
+        match self._parts:
+            case [_Field(name, False)]:
+                return values.value(name)
+        return self.fill(values)
+
+
+class _Field(NamedTuple):
+    name: str
+    as_json: bool
+    escape: Escape | None
+
+    def render(self, values: Values) -> bytes:
+        value: Any
+        if self.as_json:
+            value = data = encode(values.value(self.name))
+        elif self.name == "payload":
+            value = data = values.payload
+        else:
+            value = values.value(self.name)
+            data = value.encode() if isinstance(value, str) else encode(value)
+        try:
+            return data if self.escape is None else self.escape(_decode(data), value).encode()
+        except ValueError as error:
+            raise NotBindable(f"{self.name!r} {error}") from None
+
+
+def _decode(data: bytes) -> str:
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        raise NotBindable("the payload is not UTF-8 text") from None
