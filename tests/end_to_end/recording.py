@@ -12,7 +12,7 @@ from typing import Any
 
 from fencepost.base.errors import StaleLeader
 from fencepost.base.token import FencingToken
-from fencepost.jepsen.cluster.evidence import Evidence, FenceSample, KeyedCall, ResourceRecord, read_effects
+from fencepost.jepsen.rigs.cluster.evidence import Evidence, FenceSample, KeyedCall, ResourceRecord, read_effects
 from fencepost.outbox.resource import Attempt, Guarantee
 from fencepost.outbox.state.codec import Activation, Command, Dispatch, DispatchRow, Outcome, OutcomeRow, digest, encode
 from fencepost.outbox.state.machine import OutboxMachine

@@ -12,7 +12,7 @@ from collections import Counter
 
 import pytest
 
-from fencepost.jepsen.cluster.keyed_api import KeyedApi
+from fencepost.jepsen.rigs.cluster.keyed_api import KeyedApi
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.codec import Command
 

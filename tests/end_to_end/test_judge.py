@@ -8,8 +8,8 @@ from dataclasses import replace
 
 import pytest
 
-from fencepost.jepsen.cluster.evidence import EffectRow, Evidence, FenceSample, ResourceRecord
-from fencepost.jepsen.cluster.judge import AUDIT, LOGS, ONCE, judge
+from fencepost.jepsen.rigs.cluster.evidence import EffectRow, Evidence, FenceSample, ResourceRecord
+from fencepost.jepsen.rigs.cluster.judge import AUDIT, LOGS, ONCE, judge
 from fencepost.outbox.state.codec import Outcome, decode, encode
 from fencepost.raft.core.entry import EntryKind
 

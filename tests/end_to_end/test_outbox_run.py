@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.jepsen.cluster.__main__ import conclude
-from fencepost.jepsen.cluster.nemesis import FAULTS, SCHEDULE
-from fencepost.jepsen.cluster.run import Settings, run
-from fencepost.jepsen.proof.mutants.preludes import NO_DEDUPE, NO_FENCE, NO_LANES
+from fencepost.jepsen.rigs.cluster.__main__ import conclude
+from fencepost.jepsen.rigs.cluster.nemesis import FAULTS, SCHEDULE
+from fencepost.jepsen.rigs.cluster.preludes import NO_DEDUPE, NO_FENCE, NO_LANES
+from fencepost.jepsen.rigs.cluster.run import Settings, run
 
 from ..cli.running import environment
 from ..servers.program import require, shared_folder

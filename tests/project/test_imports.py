@@ -54,7 +54,7 @@ def test_all_imports_follow_the_layers() -> None:
         ("transport.peers", "from fencepost.raft.core.entry import Entry"),
         ("transport.peers", "import fencepost"),
         ("transport.peers", "from .. import __version__"),
-        ("jepsen.cluster.run", "from ...cli.demo import proof"),
+        ("jepsen.rigs.cluster.run", "from ...cli.demo import proof"),
         ("runtime.node", "from ..cli.output import Renderer"),
         ("runtime.node", "from ..jepsen.sim.world import World"),
         ("resources.s3.adapter", "from ..http.adapter import HttpResource"),

@@ -9,9 +9,9 @@ from functools import partial
 import asyncpg
 import pytest
 
-from fencepost.jepsen.cluster.keyed_api import read_calls
 from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.jepsen.cluster.servers import ApiServer, PostgresServer
+from fencepost.jepsen.rigs.cluster.keyed_api import read_calls
 
 from ..servers.program import require, shared_folder
 from ..waiting import eventually_async

@@ -19,7 +19,7 @@ import sys
 from pathlib import Path
 
 # Loaded by path: importing the package would slow down every restart.
-keyed_api = runpy.run_path(str(Path(__file__).parents[2] / "jepsen/cluster/keyed_api.py"))
+keyed_api = runpy.run_path(str(Path(__file__).parents[2] / "jepsen/rigs/cluster/keyed_api.py"))
 LOG = Path(sys.argv[2])
 FOLDER = LOG.parent
 IN_FLIGHT = set()

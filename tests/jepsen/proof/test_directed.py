@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from fencepost.jepsen.proof.runner import Prover
+from fencepost.jepsen.rigs.proof.runner import Prover
 
 
 @pytest.mark.endure

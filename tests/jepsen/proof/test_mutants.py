@@ -6,10 +6,10 @@ import pytest
 
 from fencepost.jepsen.proof.mutants import MUTANTS, Mutant
 from fencepost.jepsen.proof.mutants.mutant import Constant, Target
-from fencepost.jepsen.proof.mutants.rare import RARE
 from fencepost.jepsen.proof.planting import NotPlanted, planted
-from fencepost.jepsen.proof.runner import Task, hunt
 from fencepost.jepsen.proof.schedule import SHORT, plan_of
+from fencepost.jepsen.rigs.proof.rare import RARE
+from fencepost.jepsen.rigs.proof.runner import Task, hunt
 from fencepost.raft.core import quorum
 from fencepost.raft.core.configuration import Configuration
 
@@ -83,7 +83,7 @@ def test_each_plan_override_belongs_to_a_mutant_and_takes_effect() -> None:
 
 
 def test_a_mutant_of_a_property_is_caught_only_if_it_hides_a_violation(monkeypatch) -> None:
-    monkeypatch.setattr("fencepost.jepsen.proof.runner.TRIAL_SEEDS_MAX", 3)
+    monkeypatch.setattr("fencepost.jepsen.rigs.proof.runner.TRIAL_SEEDS_MAX", 3)
     mutant = MUTANTS["committed by quorum: if lacks:"]
     assert hunt(Task(1, SHORT, mutant.name)).caught
     monkeypatch.setitem(MUTANTS, mutant.name, mutant._replace(fault=mutant.line))

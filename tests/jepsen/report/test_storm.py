@@ -7,8 +7,19 @@ from xml.etree import ElementTree
 
 import pytest
 
-from fencepost.jepsen.report.bars import Mark, Row, bars
-from fencepost.jepsen.report.storm import APART_S, DEAD, FAILING, FAILOVERS, LIVE, SHARES, SLOW, Storm, bounds, storm
+from fencepost.jepsen.rigs.report.bars import Mark, Row, bars
+from fencepost.jepsen.rigs.report.storm import (
+    APART_S,
+    DEAD,
+    FAILING,
+    FAILOVERS,
+    LIVE,
+    SHARES,
+    SLOW,
+    Storm,
+    bounds,
+    storm,
+)
 from fencepost.outbox.dispatch.choosing.breaker import Breakers
 from fencepost.outbox.state.command_state import CommandState
 from fencepost.outbox.state.record import CommandRecord
@@ -93,7 +104,7 @@ def test_chart_shows_values_and_labels() -> None:
 
 
 def test_committed_chart_is_within_current_bounds() -> None:
-    """Regenerate the chart with `python -m fencepost.jepsen.report storm --out jepsen/report/retry-storm.svg`."""
+    """Regenerate the chart with `python -m fencepost.jepsen.rigs.report storm --out jepsen/rigs/report/retry-storm.svg`."""
     text = PICTURE.read_text(encoding="utf-8")
     limits = bounds(10_000)
     rows = [text.index(f">{name}: ") for name in SHARES]

@@ -14,7 +14,7 @@ import pytest
 
 from fencepost.jepsen.cluster.local import LocalCluster, node_command
 from fencepost.jepsen.cluster.servers import free_port
-from fencepost.jepsen.proof.mutants.preludes import DELETES_BEFORE_COMMIT, SKIPS_LOWER_IDS
+from fencepost.jepsen.rigs.cluster.preludes import DELETES_BEFORE_COMMIT, SKIPS_LOWER_IDS
 
 from ...waiting import eventually_async
 from .support import only_postgres, only_sqlite

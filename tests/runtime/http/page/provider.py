@@ -4,7 +4,7 @@ import asyncio
 import json
 from contextlib import asynccontextmanager
 
-from fencepost.jepsen.cluster.keyed_api import KeyedApi
+from fencepost.jepsen.rigs.cluster.keyed_api import KeyedApi
 
 ERRORS = {401: "API key revoked", 404: "no such route", 503: "try again later"}
 

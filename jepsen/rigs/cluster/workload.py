@@ -6,7 +6,7 @@ import json
 import random
 from collections.abc import Iterator
 
-from ...outbox.state.codec import Command
+from ....outbox.state.codec import Command
 
 FILE, DATABASE, API = "file", "database", "api"
 RESOURCES = (FILE, DATABASE, API)

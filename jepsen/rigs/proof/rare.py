@@ -4,9 +4,9 @@ search for such a mutant tries first.
 
 from __future__ import annotations
 
-from ..plan import Parameters
-from ..schedule import Focus
-from . import answers, features, follow_ups, scopes
+from ...proof.mutants import answers, features, follow_ups, scopes
+from ...proof.plan import Parameters
+from ...proof.schedule import Focus
 
 _LOST_ANSWERS = Focus("resource.answers-lost", {"resources": "naked", "think_ms": 100, "wishes": 0})
 _KILLED = Focus("process.kill-in-effect", {"resources": "naked", "think_ms": 100})

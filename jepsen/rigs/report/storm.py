@@ -10,19 +10,19 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from ...base.backoff import backoff
-from ...base.errors import FencepostError, Outcome, ResourceUnavailable
-from ...base.units import MILLISECOND, SECOND
-from ...outbox.dispatch.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
-from ...outbox.dispatch.resource_session import CLAIM_RETRY_MAX_S, CLAIM_RETRY_MIN_S
-from ...outbox.handlers import Retryable
-from ...outbox.requests import Answer, SubmitRequest, Wait
-from ...outbox.resource import Attempt, Guarantee
-from ...outbox.state.codec import Command, encode
-from ...outbox.state.record import CommandRecord
-from ..sim.resource import Request, ResourceSpec
-from ..sim.settings import ResourceSettings
-from ..sim.world import World
+from ....base.backoff import backoff
+from ....base.errors import FencepostError, Outcome, ResourceUnavailable
+from ....base.units import MILLISECOND, SECOND
+from ....outbox.dispatch.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
+from ....outbox.dispatch.resource_session import CLAIM_RETRY_MAX_S, CLAIM_RETRY_MIN_S
+from ....outbox.handlers import Retryable
+from ....outbox.requests import Answer, SubmitRequest, Wait
+from ....outbox.resource import Attempt, Guarantee
+from ....outbox.state.codec import Command, encode
+from ....outbox.state.record import CommandRecord
+from ...sim.resource import Request, ResourceSpec
+from ...sim.settings import ResourceSettings
+from ...sim.world import World
 from .bars import Mark, Row, bars
 
 LIVE, DEAD, SLOW, FAILING = "live", "dead", "slow", "failing"

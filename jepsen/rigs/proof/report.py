@@ -9,13 +9,13 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from ...base.units import SECOND
+from ....base.units import SECOND
+from ...proof.faults import KINDS
+from ...proof.initial_states import INITIAL_STATES
+from ...proof.mutants import MUTANTS, Trial
+from ...proof.run import Result
+from ...proof.tally import OBSERVED
 from .coverage import Coverage
-from .faults import KINDS
-from .initial_states import INITIAL_STATES
-from .mutants import MUTANTS, Trial
-from .run import Result
-from .tally import OBSERVED
 
 
 @dataclass(slots=True)

@@ -12,14 +12,14 @@ from dataclasses import dataclass, field
 from itertools import cycle
 from typing import Any
 
-from ...base.errors import CheckFailed, FencepostError
-from ...base.token import FencingToken
-from ...transport.client.api import Client
+from ....base.errors import CheckFailed, FencepostError
+from ....base.token import FencingToken
+from ....transport.client.api import Client
+from ...cluster.local import LocalCluster, until
+from ...cluster.network import LocalNetwork
+from ...cluster.servers import Server
 from .evidence import FenceSample, database_fence, file_fence
 from .host import DESCRIPTORS, Host
-from .local import LocalCluster, until
-from .network import LocalNetwork
-from .servers import Server
 from .workload import DATABASE, FILE
 
 FAULTS = ("kills", "freezes", "partitions", "clock_jumps", "floods", "log_stalls", "log_closures", "server_crashes")

@@ -11,15 +11,15 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
-from .mutants import MUTANTS, Mutant, Trial
-from .mutants.mutant import Check
-from .mutants.rare import RARE
-from .plan import Plan
-from .replay import replay_command, run_plan, shrink
+from ...proof.mutants import MUTANTS, Mutant, Trial
+from ...proof.mutants.mutant import Check
+from ...proof.plan import Plan
+from ...proof.replay import replay_command, run_plan, shrink
+from ...proof.run import Result
+from ...proof.schedule import DIRECTED, NO_FOCUS, SHORT, USUAL, Scale, directed_seeds, plan_of
+from ...proof.shrink import Failure
+from .rare import RARE
 from .report import Report
-from .run import Result
-from .schedule import DIRECTED, NO_FOCUS, SHORT, USUAL, Scale, directed_seeds, plan_of
-from .shrink import Failure
 
 SEEDS_MIN = 1000
 HOURS_PER_SEED = 0.1

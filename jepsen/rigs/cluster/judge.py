@@ -7,23 +7,23 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, cast
 
-from ...base.token import FencingToken
-from ...outbox.resource import Guarantee
-from ...outbox.state.codec import digest
-from ...outbox.state.command_state import CommandState
-from ...outbox.state.record import CommandRecord
-from ...resources.common.ledger.audit import check_ledger
-from ..invariants.outbox.calls import effects_of
-from ..invariants.outbox.effects import FirstResult
-from ..invariants.outbox.fence import MarkDurable, TokenElected
-from ..invariants.properties import RESOURCE_PROPERTIES
-from ..invariants.property import Property, PropertyViolated
-from .audit import compare_commands, compare_effects, compare_results
+from ....base.token import FencingToken
+from ....outbox.resource import Guarantee
+from ....outbox.state.codec import digest
+from ....outbox.state.command_state import CommandState
+from ....outbox.state.record import CommandRecord
+from ....resources.common.ledger.audit import check_ledger
+from ...cluster.audit import compare_commands, compare_effects, compare_results
+from ...invariants.outbox.calls import effects_of
+from ...invariants.outbox.effects import FirstResult
+from ...invariants.outbox.fence import MarkDurable, TokenElected
+from ...invariants.properties import RESOURCE_PROPERTIES
+from ...invariants.property import Property, PropertyViolated
 from .evidence import Evidence, ResourceRecord, same_result
 from .recorded import Recorded
 
 if TYPE_CHECKING:
-    from ..sim.resource import OutsideResource
+    from ...sim.resource import OutsideResource
 
 ONCE = "every command once"
 LOGS = "logs agree"

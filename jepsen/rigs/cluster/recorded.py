@@ -12,24 +12,24 @@ from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
 
-from ...base.token import FencingToken
-from ...outbox.resource import AttemptOutcome, AttemptStatus, Guarantee
-from ...outbox.state.codec import Activation, Command, Outcome, OutcomeRow, decode, digest
-from ...outbox.state.transitions import AttemptVerdict
-from ...raft.core.entry import EntryKind
-from ...resources.common.ledger.records import AcceptedOperation, ClaimRecord, Refusal
-from ..invariants.ledger import Ledger
-from ..invariants.observed import Leadership
-from ..sim.memory_resource import MemoryStore
-from ..sim.registers import Registers
-from ..sim.resource import AttemptRecord, ResourceCall, ResourceSpec, payload_digest
+from ....base.token import FencingToken
+from ....outbox.resource import AttemptOutcome, AttemptStatus, Guarantee
+from ....outbox.state.codec import Activation, Command, Outcome, OutcomeRow, decode, digest
+from ....outbox.state.transitions import AttemptVerdict
+from ....raft.core.entry import EntryKind
+from ....resources.common.ledger.records import AcceptedOperation, ClaimRecord, Refusal
+from ...invariants.ledger import Ledger
+from ...invariants.observed import Leadership
+from ...sim.memory_resource import MemoryStore
+from ...sim.registers import Registers
+from ...sim.resource import AttemptRecord, ResourceCall, ResourceSpec, payload_digest
 from .evidence import EffectRow, Evidence, KeyedCall, ResourceRecord
 from .nemesis import CLOCK_JUMP_NS
 from .workload import EFFECTS
 
 if TYPE_CHECKING:
-    from ..invariants.observed import ObservedNode
-    from ..sim.world import World
+    from ...invariants.observed import ObservedNode
+    from ...sim.world import World
 
 ACCEPTED = "accepted"
 

@@ -13,15 +13,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ...raft.core.entry import EntryKind
+from ....raft.core.entry import EntryKind
+from ...cluster.local import LocalCluster, node_command
+from ...cluster.network import LocalNetwork
+from ...cluster.servers import ApiServer, PostgresServer
 from .evidence import Evidence, gather
 from .host import Host
 from .judge import ONCE, CheckResults, judge
 from .load import Load
-from .local import LocalCluster, node_command
 from .nemesis import SCHEDULE, Faults, Nemesis
-from .network import LocalNetwork
-from .servers import ApiServer, PostgresServer
 from .workload import commands as make_commands
 from .workload import definitions
 

@@ -1,4 +1,4 @@
-"""``python -m fencepost.jepsen.report storm --out FILE`` regenerates the retry storm chart."""
+"""``python -m fencepost.jepsen.rigs.report storm --out FILE`` regenerates the retry storm chart."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from .storm import SHARES, bounds, storm
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m fencepost.jepsen.report", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m fencepost.jepsen.rigs.report", description=__doc__)
     actions = parser.add_subparsers(dest="action", required=True)
     made = actions.add_parser("storm", help="failovers under many pending commands: calls a second at each endpoint")
     made.add_argument("--seed", type=int, default=1)

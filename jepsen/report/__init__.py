@@ -1,1 +1,0 @@
-"""Charts of simulation results: ``python -m fencepost.jepsen.report``."""

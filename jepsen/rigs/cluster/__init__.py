@@ -1,0 +1,1 @@
+"""Runs real processes under faults and judges what they did."""

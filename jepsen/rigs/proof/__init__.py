@@ -1,0 +1,1 @@
+"""Runs many seeds and every planted fault, and reports on them."""

@@ -1,0 +1,1 @@
+"""Charts of simulation results: ``python -m fencepost.jepsen.rigs.report``."""
