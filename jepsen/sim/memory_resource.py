@@ -40,7 +40,7 @@ class MemoryStore:
 
 
 class FakeResource:
-    """A resource that keeps its data in a :class:`MemoryStore`. Implements ``outbox.resource.Resource``. A keyed resource
+    """A resource that keeps its data in a :class:`MemoryStore`. Implements ``Resource``. A keyed resource
     does not check the fence, and a naked resource does not deduplicate either.
 
     ``gate`` is awaited just before a batch is applied, so that a test can delay the batch as a paused leader would.

@@ -16,7 +16,7 @@ HISTORY_ROWS_MAX = 128
 """The most history rows that a command keeps. Beyond this, only the first row and the most recent rows are kept."""
 
 FENCED = "fenced"
-"""The value of ``outbox.resource.Guarantee.FENCED``. After a claim, such a resource refuses earlier leaders' attempts."""
+"""The value of ``Guarantee.FENCED``. After a claim, such a resource refuses earlier leaders' attempts."""
 
 _DEAD = CommandState.DEAD
 _R = TypeVar("_R", ActivationRecord, ElectionRecord)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -33,34 +32,18 @@ def test_all_imports_follow_the_layers() -> None:
         ("raft.core.step", "import time"),
         ("raft.core.step", "def f():\n    import random"),
         ("raft.core.step", "from asyncio import Queue"),
-        ("raft.core.step", "from ..outbox.codec import Command"),
-        ("raft.core.step", "from ..ports import Clock"),
+        ("raft.core.step", "from ...base.values import decode"),
         ("raft.core.step", "import structlog"),
-        ("raft.ports", "from .outbox.codec import Command"),
         ("outbox.state.machine", "import time"),
         ("outbox.state.machine", "import structlog"),
-        ("outbox.state.machine", "from ..ports import Machine"),
-        ("raft.node.node", "from ...storage.disk import Disk"),
-        ("raft.node.node", "from ..effects.dispatcher import Dispatcher"),
-        ("outbox.dispatch.dispatcher", "from ..node.node import Node"),
         ("outbox.dispatch.dispatcher", "import rich"),
-        ("storage.log_store", "from ..transport.framing import encode_frame"),
-        ("storage.log_store", "from ..raft.outbox.codec import Command"),
-        ("storage.log_store", "if TYPE_CHECKING:\n    from ..raft.node.node import Node"),
-        ("transport.peers", "from ..storage.identity import DataDirectory"),
-        ("transport.peers", "from ..raft.outbox.machine import OutboxMachine"),
-        ("transport.peers", "from ..raft.node.node import Node"),
-        ("transport.peers", "import uvloop"),
+        ("transport.peers", "from ..outbox.state.machine import OutboxMachine"),
+        ("transport.peers", "if TYPE_CHECKING:\n    import uvloop"),
         ("transport.peers", "from fencepost.raft.core.entry import Entry"),
         ("transport.peers", "import fencepost"),
         ("transport.peers", "from .. import __version__"),
-        ("jepsen.rigs.cluster.run", "from ...cli.demo import proof"),
-        ("runtime.node", "from ..cli.output import Renderer"),
-        ("runtime.node", "from ..jepsen.sim.world import World"),
         ("resources.s3.adapter", "from ..http.adapter import HttpResource"),
-        ("resources.common.ledger.audit", "from ..sqlite import tables"),
-        ("resources.s3.adapter", "from ...raft.effects.policy import judge"),
-        ("outbox.dispatch.release", "from ...resources.common.ledger import Ledger"),
+        ("resources.common.audit", "from ..sqlite import tables"),
     ],
 )
 def test_a_planted_violation_is_found(module: str, source: str) -> None:
@@ -70,16 +53,11 @@ def test_a_planted_violation_is_found(module: str, source: str) -> None:
 @pytest.mark.parametrize(
     ("module", "source"),
     [
-        ("base.errors", "from collections.abc import Sequence"),
-        ("raft.core.messages", "from .entry import Entry"),
-        ("outbox.state.codec", "from ..core.token import FencingToken\nimport hashlib, json, msgspec"),
-        ("resources.sqlite.adapter", "from ...raft.core.errors import StaleLeader\nimport sqlite3"),
-        ("transport.codec", "from ..raft.outbox.codec import Command"),
-        ("storage.log_store", "from ..raft.ports import LogStore\nfrom .disk import Disk\nimport threading"),
-        ("runtime.node", "from ..storage import identity\nfrom ..raft.node.node import Node"),
-        ("cli.commands.tools.jepsen", "def check():\n    from ...jepsen.checkers import check"),
-        ("cli.commands.tools.jepsen_runs", "def run():\n    from ...jepsen.proof.replay import run_plan"),
-        ("jepsen.sim.node", "from ...runtime import assembly"),
+        ("raft.core.messages", "from .entry import Entry\nfrom collections.abc import Sequence"),
+        ("outbox.state.codec", "from ...base.token import FencingToken\nimport hashlib, json, msgspec"),
+        ("resources.sqlite.adapter", "from ..common.errors import unavailable\nimport sqlite3"),
+        ("transport.codec", "from ..outbox.state.codec import Command"),
+        ("cli.commands.jepsen", "import click"),
     ],
 )
 def test_allowed_import_is_accepted(module: str, source: str) -> None:
@@ -98,12 +76,35 @@ def lint_imports(sources: Path) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_import_linter_follows_symbolic_links(tmp_path: Path) -> None:
+FORBIDDEN = [
+    ("base", "raft.core.entry"),
+    ("raft.core", "raft.ports"),
+    ("raft.node", "outbox.state.codec"),
+    ("raft.node", "leases.state.codec"),
+    ("raft.node", "api.method"),
+    ("outbox.state", "outbox.dispatch.policy"),
+    ("outbox.dispatch", "api.status"),
+    ("outbox.service", "leases.state.codec"),
+    ("storage", "transport.address"),
+    ("storage", "outbox.state.codec"),
+    ("transport", "raft.node.loop"),
+    ("resources", "outbox.dispatch.policy"),
+    ("runtime", "jepsen.sim.world"),
+    ("jepsen", "cli.output"),
+    ("cli", "jepsen.rigs.proof.runner"),
+]
+
+
+@pytest.mark.slow
+def test_import_linter_finds_planted_violations_behind_the_symbolic_links(tmp_path: Path) -> None:
     """If import-linter did not follow the symbolic links, its contracts would pass for any code."""
     sources = copy_sources(tmp_path / "sources")
-    shutil.copy(ROOT / "pyproject.toml", sources)
     assert lint_imports(sources).returncode == 0
-    (sources / "storage" / "planted.py").write_text("from ..transport import anything\n")
-    planted = lint_imports(sources)
-    assert planted.returncode != 0
-    assert "fencepost.storage.planted -> fencepost.transport" in " ".join(planted.stdout.split())
+    for number, (package, imported) in enumerate(FORBIDDEN):
+        sources.joinpath(*package.split("."), f"planted{number}.py").write_text(f"import fencepost.{imported}\n")
+    (sources / "transport" / "there.py").write_text("from . import back\n")
+    (sources / "transport" / "back.py").write_text("from . import there\n")
+    report = " ".join(lint_imports(sources).stdout.split())
+    for number, (package, imported) in enumerate(FORBIDDEN):
+        assert f"fencepost.{package}.planted{number} -> fencepost.{imported}" in report
+    assert "transport has no import circles BROKEN" in report

@@ -8,11 +8,14 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = ROOT / "src" / "fencepost"
-FOLDERS = ("raft", "storage", "transport", "resources", "runtime", "cli", "jepsen")
+FOLDERS = ("base", "raft", "outbox", "leases", "api", "storage", "transport", "resources", "runtime", "cli", "jepsen")
 """The real folders behind the links in src/fencepost."""
 
 PUBLIC_MODULES = ("__init__.py", "_names.py", "testing.py", "plugin.py", "guards.py", "__main__.py")
 """The public modules, which are real files in src/fencepost."""
+
+RIGS = ROOT / "jepsen" / "rigs"
+"""The only source that the wheel leaves out."""
 
 BUILD_FILES = ("pyproject.toml", "setup.py", "README.md", "LICENSE")
 
@@ -30,7 +33,7 @@ def files_of_the_tests() -> Iterator[Path]:
 
 def package_files() -> set[str]:
     """What a wheel must hold, as paths below site-packages."""
-    found = {f"fencepost/{path.relative_to(ROOT).as_posix()}" for path in module_files()}
+    found = {f"fencepost/{path.relative_to(ROOT).as_posix()}" for path in module_files() if RIGS not in path.parents}
     found |= {f"fencepost/{path.relative_to(ROOT)}" for path in (ROOT / "runtime/http/page").glob("*.*")}
     return found | {f"fencepost/{name}" for name in (*PUBLIC_MODULES, "py.typed", "cli/explanations.toml")}
 

@@ -104,7 +104,7 @@ def test_chart_shows_values_and_labels() -> None:
 
 
 def test_committed_chart_is_within_current_bounds() -> None:
-    """Regenerate the chart with `python -m fencepost.jepsen.rigs.report storm --out jepsen/rigs/report/retry-storm.svg`."""
+    """Regenerate the chart with `python -m fencepost.jepsen.rigs.report storm --out PICTURE`."""
     text = PICTURE.read_text(encoding="utf-8")
     limits = bounds(10_000)
     rows = [text.index(f">{name}: ") for name in SHARES]
