@@ -59,18 +59,18 @@ fix: $(VENV)/dev.stamp
 	$(PY) -m tests.project.tables
 
 prove: $(VENV)/dev.stamp
-	$(PY) -m fencepost.jepsen.proof prove --trials 1 --workers 2 --out build/prove.json $(ARGS)
+	$(PY) -m fencepost.jepsen.rigs.proof prove --trials 1 --workers 2 --out build/prove.json $(ARGS)
 
 endure: $(VENV)/dev.stamp
 	$(VENV)/bin/pytest -n 3 --dist loadfile -m endure $(ARGS)
 
 outbox: $(VENV)/dev.stamp
-	$(PY) -m fencepost.jepsen.cluster run --commands 100000 --seed 1 --out build/outbox.json $(ARGS)
+	$(PY) -m fencepost.jepsen.rigs.cluster run --commands 100000 --seed 1 --out build/outbox.json $(ARGS)
 	SOURCE_TRANSACTIONS=100000 $(VENV)/bin/pytest -m endure tests/runtime/sources/test_faults.py
 	SHOP_ORDERS=20000 $(VENV)/bin/pytest -m endure -s tests/examples/test_shop_faults.py
 
 soak: $(VENV)/dev.stamp
-	$(PY) -m fencepost.jepsen.proof soak --minutes 60 --workers 2 --out build/soak.json $(ARGS)
+	$(PY) -m fencepost.jepsen.rigs.proof soak --minutes 60 --workers 2 --out build/soak.json $(ARGS)
 
 bench: $(VENV)/dev.stamp
 	$(PY) -m benchmarks.storage $(STORAGE_ARGS)

@@ -29,7 +29,7 @@ def describe(code: str) -> dict[str, Any]:
     # These modules define further error classes.
     importlib.import_module("..transport.client.link", __package__)
     importlib.import_module("..transport.acceptor", __package__)
-    importlib.import_module("..raft.handlers", __package__)
+    importlib.import_module("..outbox.handlers", __package__)
     kind = all_errors().get(code, UsageProblem)
     return {
         "code": code,

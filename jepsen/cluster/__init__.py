@@ -1,5 +1,1 @@
-"""Fault testing with real processes: three nodes and three resources.
-
-The seed chooses commands and faults, but timing is real, so runs differ. The resource properties of
-``jepsen/invariants`` are checked on the records afterwards.
-"""
+"""Starts real nodes and servers on this machine, and reads their logs and ledgers. The demo and the tests use it."""

@@ -8,7 +8,6 @@ import shutil
 import signal
 import socket
 import subprocess
-import sys
 import time
 from pathlib import Path
 from typing import Self
@@ -123,24 +122,6 @@ class Server:
             return command
         user = [] if self.user is None else [f"--reuid={self.user}", f"--regid={self.user}", "--clear-groups"]
         return ["setpriv", *user, "--pdeathsig", self.crash_signal.name, "--", *command]
-
-
-class ApiServer(Server):
-    """The test HTTP API in ``keyed_api``, which deduplicates requests by idempotency key."""
-
-    name = "api"
-    program = Path(__file__).with_name("keyed_api.py")
-
-    @property
-    def url(self) -> str:
-        return f"http://127.0.0.1:{self.port}"
-
-    @property
-    def log_path(self) -> Path:
-        return self.folder / "calls.jsonl"
-
-    def command(self) -> list[str]:
-        return [sys.executable, "-P", str(self.program), str(self.port), str(self.log_path)]
 
 
 class PostgresServer(Server):

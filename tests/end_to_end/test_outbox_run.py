@@ -62,7 +62,7 @@ def test_run_writes_a_report_and_keeps_its_folder_on_request(folder: Path) -> No
     report, kept = folder / "report.json", folder / "kept"
     made = subprocess.run(
         [
-            *(sys.executable, "-P", "-m", "fencepost.jepsen.cluster", "run", "--commands", "300", "--rate", "0"),
+            *(sys.executable, "-P", "-m", "fencepost.jepsen.rigs.cluster", "run", "--commands", "300", "--rate", "0"),
             *("--seed", "4", "--out", str(report), "--folder", str(kept)),
         ],
         env=environment(),

@@ -10,7 +10,8 @@ import asyncpg
 import pytest
 
 from fencepost.jepsen.cluster.local import LocalCluster
-from fencepost.jepsen.cluster.servers import ApiServer, PostgresServer
+from fencepost.jepsen.cluster.servers import PostgresServer
+from fencepost.jepsen.rigs.cluster.api_server import ApiServer
 from fencepost.jepsen.rigs.cluster.keyed_api import read_calls
 
 from ..servers.program import require, shared_folder

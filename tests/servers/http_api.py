@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from fencepost.jepsen.cluster.servers import ApiServer
+from fencepost.jepsen.rigs.cluster.api_server import ApiServer
 
 from .program import running
 

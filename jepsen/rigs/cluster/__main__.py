@@ -1,4 +1,4 @@
-"""``python -m fencepost.jepsen.cluster run``, which ``make outbox`` runs. Exits with 0 if all checks pass, else 1."""
+"""``python -m fencepost.jepsen.rigs.cluster run``, which ``make outbox`` runs. Exits with 0 if all checks pass, else 1."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .run import Outcome, Settings, run, write_report
 
 
 def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="python -m fencepost.jepsen.cluster", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m fencepost.jepsen.rigs.cluster", description=__doc__)
     actions = parser.add_subparsers(dest="action", required=True)
     made = actions.add_parser("run", help="commands over three resources, under faults of processes, hosts and network")
     made.add_argument("--commands", type=int, default=100_000)

@@ -1,4 +1,4 @@
-"""``python -m fencepost.jepsen.proof prove|soak``: what ``make prove`` and ``make soak`` run."""
+"""``python -m fencepost.jepsen.rigs.proof prove|soak``: what ``make prove`` and ``make soak`` run."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .runner import SEEDS_MIN, TRIALS, Prover
 
 
 def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="python -m fencepost.jepsen.proof", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m fencepost.jepsen.rigs.proof", description=__doc__)
     actions = parser.add_subparsers(dest="action", required=True)
     prove = actions.add_parser("prove", help="a fixed set of seeds, and every mutant")
     prove.add_argument("--minutes", type=float, help="ignored: the verdict depends on counts, not on time")
