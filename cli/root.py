@@ -24,12 +24,12 @@ cluster = FencepostGroup(
         "fencepost cluster transfer-leader n2",
     ),
     lazy={
-        "init": ".commands.cluster:init",
-        "transfer-leader": ".commands.handover:transfer_leader",
-        "step-down": ".commands.handover:step_down",
-        "events": ".commands.events:events",
-        "upgrade": ".commands.upgrade:upgrade",
-        "recover": ".commands.recover:recover",
+        "init": ".commands.cluster.init:init",
+        "transfer-leader": ".commands.cluster.handover:transfer_leader",
+        "step-down": ".commands.cluster.handover:step_down",
+        "events": ".commands.cluster.events:events",
+        "upgrade": ".commands.cluster.upgrade:upgrade",
+        "recover": ".commands.cluster.recover:recover",
     },
 )
 
@@ -38,11 +38,11 @@ member = FencepostGroup(
     help="List, add and remove members.",
     examples=("fencepost member list", "fencepost member add n4 127.0.0.1:7004"),
     lazy={
-        "list": ".commands.member:list_members",
-        "config": ".commands.member_file:config",
-        "add": ".commands.member:add",
-        "promote": ".commands.member:promote",
-        "remove": ".commands.member:remove",
+        "list": ".commands.cluster.member:list_members",
+        "config": ".commands.cluster.member_file:config",
+        "add": ".commands.cluster.member:add",
+        "promote": ".commands.cluster.member:promote",
+        "remove": ".commands.cluster.member:remove",
     },
 )
 
@@ -51,9 +51,9 @@ token = FencepostGroup(
     help="Create, list and revoke access tokens.",
     examples=("fencepost token create dashboard --role read", "fencepost token list"),
     lazy={
-        "create": ".commands.credentials:create",
-        "list": ".commands.credentials:list_tokens",
-        "revoke": ".commands.credentials:revoke",
+        "create": ".commands.access.credentials:create",
+        "list": ".commands.access.credentials:list_tokens",
+        "revoke": ".commands.access.credentials:revoke",
     },
 )
 
@@ -62,10 +62,10 @@ cert = FencepostGroup(
     help="Manage certificates.",
     examples=("fencepost cert show", "fencepost cert renew admin"),
     lazy={
-        "issue": ".commands.cert:issue",
-        "renew": ".commands.cert:renew",
-        "show": ".commands.cert:show",
-        "revoke": ".commands.credentials:revoke_certificate",
+        "issue": ".commands.access.cert:issue",
+        "renew": ".commands.access.cert:renew",
+        "show": ".commands.access.cert:show",
+        "revoke": ".commands.access.credentials:revoke_certificate",
     },
 )
 
@@ -74,10 +74,10 @@ node = FencepostGroup(
     help="Run one node, or check or reload its configuration.",
     examples=("fencepost node check-config n1.toml", "fencepost node start --config n1.toml"),
     lazy={
-        "init": ".commands.node:init",
-        "start": ".commands.node:start",
-        "check-config": ".commands.node:check_config",
-        "reload": ".commands.reload:reload",
+        "init": ".commands.processes.node:init",
+        "start": ".commands.processes.node:start",
+        "check-config": ".commands.processes.node:check_config",
+        "reload": ".commands.processes.reload:reload",
     },
 )
 
@@ -86,14 +86,14 @@ command = FencepostGroup(
     help="Inspect, cancel, retry and resolve commands.",
     examples=("fencepost command list", "fencepost command show order-1001 --history"),
     lazy={
-        "list": ".commands.command:list_commands",
-        "show": ".commands.command:show",
-        "watch": ".commands.command:watch",
-        "cancel": ".commands.operator_requests:cancel",
-        "retry": ".commands.operator_requests:retry",
-        "redrive": ".commands.operator_requests:redrive",
-        "resolve": ".commands.operator_requests:resolve",
-        "discard": ".commands.operator_requests:discard",
+        "list": ".commands.outbox.command:list_commands",
+        "show": ".commands.outbox.command:show",
+        "watch": ".commands.outbox.command:watch",
+        "cancel": ".commands.outbox.operator_requests:cancel",
+        "retry": ".commands.outbox.operator_requests:retry",
+        "redrive": ".commands.outbox.operator_requests:redrive",
+        "resolve": ".commands.outbox.operator_requests:resolve",
+        "discard": ".commands.outbox.operator_requests:discard",
     },
 )
 
@@ -102,13 +102,13 @@ resource = FencepostGroup(
     help="Inspect and manage resources and their fences.",
     examples=("fencepost resource list", "fencepost resource mode ledger"),
     lazy={
-        "list": ".commands.resource:list_resources",
-        "pause": ".commands.resource:pause",
-        "resume": ".commands.resource:resume",
-        "fences": ".commands.resource:fences",
-        "claim": ".commands.resource:claim",
-        "release": ".commands.resource:release",
-        "mode": ".commands.mode:mode",
+        "list": ".commands.outbox.resource:list_resources",
+        "pause": ".commands.outbox.resource:pause",
+        "resume": ".commands.outbox.resource:resume",
+        "fences": ".commands.outbox.resource:fences",
+        "claim": ".commands.outbox.resource:claim",
+        "release": ".commands.outbox.resource:release",
+        "mode": ".commands.outbox.mode:mode",
     },
 )
 
@@ -116,7 +116,7 @@ source = FencepostGroup(
     "source",
     help="Set up outbox tables in your database.",
     examples=("fencepost source init shop --config n1.toml", "fencepost source init shop --config n1.toml --sql"),
-    lazy={"init": ".commands.source:init"},
+    lazy={"init": ".commands.outbox.source:init"},
 )
 
 scope = FencepostGroup(
@@ -124,11 +124,11 @@ scope = FencepostGroup(
     help="Inspect scopes and their holders.",
     examples=("fencepost scope list", "fencepost scope show scheduler"),
     lazy={
-        "list": ".commands.scope:list_scopes",
-        "show": ".commands.scope:show",
-        "watch": ".commands.scope:watch",
-        "resign": ".commands.scope:resign",
-        "script": ".commands.scope:script",
+        "list": ".commands.scopes.scope:list_scopes",
+        "show": ".commands.scopes.scope:show",
+        "watch": ".commands.scopes.scope:watch",
+        "resign": ".commands.scopes.scope:resign",
+        "script": ".commands.scopes.scope:script",
     },
 )
 
@@ -137,12 +137,12 @@ check = FencepostGroup(
     help="Health checks: exit code 0 or 8.",
     examples=("fencepost check ready", "fencepost check quorum-critical n3"),
     lazy={
-        "live": ".commands.check:live",
-        "ready": ".commands.check:ready",
-        "health": ".commands.check:health",
-        "lag": ".commands.check:lag",
-        "fences": ".commands.check:fences",
-        "quorum-critical": ".commands.check:quorum_critical",
+        "live": ".commands.health.check:live",
+        "ready": ".commands.health.check:ready",
+        "health": ".commands.health.check:health",
+        "lag": ".commands.health.check:lag",
+        "fences": ".commands.health.check:fences",
+        "quorum-critical": ".commands.health.check:quorum_critical",
     },
 )
 
@@ -151,9 +151,9 @@ log = FencepostGroup(
     help="Inspect the log, on disk or on a node.",
     examples=("fencepost log tail", "fencepost log verify n1"),
     lazy={
-        "tail": ".commands.log:tail",
-        "get": ".commands.log:get",
-        "verify": ".commands.log:verify",
+        "tail": ".commands.cluster.log:tail",
+        "get": ".commands.cluster.log:get",
+        "verify": ".commands.cluster.log:verify",
     },
 )
 
@@ -162,9 +162,9 @@ snapshot = FencepostGroup(
     help="Back up and restore the cluster's state.",
     examples=("fencepost snapshot save monday.snapshot", "fencepost snapshot inspect backup.snapshot"),
     lazy={
-        "save": ".commands.snapshot:save",
-        "inspect": ".commands.snapshot:inspect",
-        "restore": ".commands.snapshot:restore",
+        "save": ".commands.cluster.snapshot:save",
+        "inspect": ".commands.cluster.snapshot:inspect",
+        "restore": ".commands.cluster.snapshot:restore",
     },
 )
 
@@ -173,9 +173,9 @@ jepsen = FencepostGroup(
     help="Test for safety violations under faults.",
     examples=("fencepost jepsen check history.jsonl", "fencepost jepsen run --seeds 1..2"),
     lazy={
-        "check": ".commands.jepsen:check",
-        "run": ".commands.jepsen_runs:run",
-        "replay": ".commands.jepsen_runs:replay",
+        "check": ".commands.tools.jepsen:check",
+        "run": ".commands.tools.jepsen_runs:run",
+        "replay": ".commands.tools.jepsen_runs:replay",
     },
 )
 
@@ -187,8 +187,8 @@ debug = FencepostGroup(
         "fencepost debug storage-recover cut-off --acks cut-off.acks",
     ),
     lazy={
-        "storage-workload": ".commands.debug:storage_workload",
-        "storage-recover": ".commands.debug:storage_recover",
+        "storage-workload": ".commands.tools.debug:storage_workload",
+        "storage-recover": ".commands.tools.debug:storage_recover",
     },
 )
 
@@ -198,31 +198,31 @@ debug = FencepostGroup(
     help=HELP,
     examples=("fencepost status", 'fencepost submit ledger credit \'{"account": "a", "cents": 5}\''),
     lazy={
-        "demo": ".commands.demo:demo",
-        "dev": ".commands.dev:dev",
+        "demo": ".commands.processes.demo:demo",
+        "dev": ".commands.processes.dev:dev",
         "cluster": cluster,
         "node": node,
         "member": member,
         "cert": cert,
         "token": token,
-        "status": ".commands.status:status",
-        "submit": ".commands.submit:submit",
+        "status": ".commands.health.status:status",
+        "submit": ".commands.outbox.submit:submit",
         "command": command,
         "resource": resource,
         "source": source,
-        "lead": ".commands.lead:lead",
-        "lock": ".commands.lead:lock",
+        "lead": ".commands.scopes.lead:lead",
+        "lock": ".commands.scopes.lead:lock",
         "scope": scope,
         "log": log,
         "snapshot": snapshot,
-        "worker": ".commands.worker:worker",
-        "proxy": ".commands.proxy:proxy",
-        "wait": ".commands.wait:wait",
+        "worker": ".commands.processes.worker:worker",
+        "proxy": ".commands.processes.proxy:proxy",
+        "wait": ".commands.health.wait:wait",
         "check": check,
         "jepsen": jepsen,
         "debug": debug,
-        "explain": ".commands.explain:explain",
-        "completion": ".commands.completion:completion",
+        "explain": ".commands.tools.explain:explain",
+        "completion": ".commands.tools.completion:completion",
     },
 )
 @click.version_option(None, "--version", package_name="fencepost", prog_name="fencepost")

@@ -1,4 +1,4 @@
-"""``python -m fencepost.jepsen.rigs.cluster run``, which ``make outbox`` runs. Exits with 0 if all checks pass, else 1."""
+"""``python -m fencepost.jepsen.rigs.cluster run``, which ``make outbox`` runs. Exits with 1 if a check fails."""
 
 from __future__ import annotations
 
