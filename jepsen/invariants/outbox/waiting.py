@@ -59,10 +59,10 @@ class BoundedWait(Property):
             self._term, self._rows, self._commands = term, {}, {name: {} for name in world.resources}
         for name, resource in world.resources.items():
             spec, waits = leader.host.definition(resource.spec), self._commands[name]
-            if spec is None or not resource.serves(leader.name):
+            if spec is None or not leader.machine.pending.get(name) or not resource.serves(leader.name):
                 waits.clear()
-            elif leader.machine.pending.get(name) and _could_call(leader, spec):
-                for command in _startable(leader, spec):
+            elif (commands := list(_startable(leader, spec))) and _could_call(leader, spec):
+                for command in commands:
                     if resource.inner.would_apply(attempt_of(command, command.attempt + 1, 0)):
                         self._count(waits, command.operation_id, COMMAND_WAIT_NS, f"would succeed at {name}")
         if world.database is not None and not world.database.failing and world.submitted:
