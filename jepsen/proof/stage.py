@@ -13,6 +13,7 @@ from ...outbox.requests import Wait
 from ...raft.core.events import Role, RoleChange
 from ..invariants import DiskFate, Properties, all_properties
 from ..invariants.outbox.waiting import BoundedWait
+from ..sim.clock import WALL_CLOCK_NS
 from ..sim.files.disk import SimDisk
 from ..sim.users.clients import Client
 from ..sim.users.pipelining import PipeliningClient
@@ -415,6 +416,12 @@ class Stage:
             pipelining.die()
         world.hooks.remove(self.fault_checks)
         world.run_for(disaster.down_ns)
+        # The operator corrects clocks that are behind the old cluster's time, as docs/backup.md requires. Nothing else
+        # tells the new cluster which scheduled commands have been due.
+        reached_ns = max((entry.time_ns for entry in self.properties.ledger.committed), default=0)
+        for host in world.hosts.values():
+            if (behind_ns := reached_ns - (WALL_CLOCK_NS + world.now_ns + host.skew_ns)) > 0:
+                host.jump(behind_ns)
         recovery = disaster.recover(world)
         self.properties.begin_incarnation(recovery.last_index, recovery.last_term, forced=recovery.forced)
         world.network.set(self._base)
