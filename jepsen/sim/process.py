@@ -25,10 +25,10 @@ class Process:
     def thread(self, *, unwinds: bool = False) -> SimLoop:
         """Start a thread. Set ``unwinds`` if its tasks await something while they clean up."""
         # SimLoop omits sockets, signals and subprocesses. For those, asyncio's abstract base class raises an error.
-        loop = SimLoop(self.agenda, self.clock)  # type: ignore[abstract]
-        loop.unwinds = unwinds
-        self._threads.append(loop)
-        return loop
+        thread = SimLoop(self.agenda, self.clock)  # type: ignore[abstract]
+        thread.unwinds = unwinds
+        self._threads.append(thread)
+        return thread
 
     def at_death(self, callback: Callable[[], None]) -> None:
         """Register cleanup that the operating system would do, such as closing sockets."""

@@ -388,7 +388,7 @@ def test_scopes_are_listed_in_pages_and_invalid_calls_are_refused(world):
     assert second["next"] is None
     for method, parameters in (
         ("scope.list", {"limit": 1001}),
-        ("scope.list", {"after": 1}),
+        ("scope.list", {"after": [1]}),
         ("scope.get", {}),
         ("scope.watch", {"scope": "s", "timeout_s": "soon"}),
         ("lease.wait", {"session": b"short"}),

@@ -16,7 +16,11 @@ PARTS = {
     for name, value in vars(assembly).items()
     if isinstance(value, type)
     and value.__module__.startswith(
-        ("fencepost.raft.node", "fencepost.outbox.dispatch.coordinator", "fencepost.runtime.peer_addresses")
+        (
+            *("fencepost.raft.node", "fencepost.outbox.service", "fencepost.outbox.dispatch.coordinator"),
+            *("fencepost.leases.service", "fencepost.api.handlers", "fencepost.api.access", "fencepost.api.router"),
+            "fencepost.runtime.peer_addresses",
+        )
     )
 } - {"Applier", "Lines"}  # Offline tools apply logs without a node, and Lines is a setting.
 

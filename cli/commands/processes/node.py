@@ -40,7 +40,7 @@ _overrides = click.option(
 @subcommand(
     examples=(
         "fencepost node init --config n1.toml",
-        "fencepost node init --config n1.toml --set node.data_dir=/var/lib/fencepost/n1",
+        "fencepost node init --config n1.toml --set node.data_dir=volumes/n1",
     ),
     short_help="Make the data directory of a new cluster's node.",
     help="Make the empty data directory of one node of a new cluster. A node needs this once if cluster.bootstrap is "

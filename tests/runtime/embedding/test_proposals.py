@@ -38,12 +38,20 @@ async def test_bad_proposals_never_reach_the_log(tmp_path):
         assert (await node.propose(Add("a", 1))).result == 2
 
 
+class Numbers(Counters):
+    """Another version of the program, whose commands :class:`Counters` cannot decode."""
+
+    def apply(self, index: int, term: int, command: int) -> int:
+        return command
+
+
 async def test_node_starts_on_a_log_that_holds_bad_entries(tmp_path):
     cluster = counting(tmp_path)
     settings = cluster.settings_of("n1")
-    async with Node(settings), cluster.client() as client:  # A node without a state machine accepts any bytes.
+    async with Node(settings), cluster.client() as client:  # A node without a state machine accepts other bytes.
         await client.propose(b"fpe!")
-        undecodable = await client.propose(encode_envelope(Envelope("", None, b"\x01")))
+    async with Node(settings, Numbers()) as node:
+        undecodable = await node.propose(1)
     # The entry may be a command of another version of the program, so it is skipped only on request.
     with pytest.raises(FencepostError) as stopped:
         async with Node(settings, Counters()) as node:
