@@ -101,6 +101,7 @@ def test_repeated_request_for_a_backup_part_waits_until_that_part_is_ready() -> 
         assert world.heard(first)
 
 
+@pytest.mark.slow
 def test_backup_sessions_are_limited_and_expire() -> None:
     with World(seed=5) as world:
         leader = world.active_leader()

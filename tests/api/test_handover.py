@@ -20,6 +20,7 @@ def others(world: World, node: SimNode) -> list[SimNode]:
     return [each for each in world.up() if each is not node]
 
 
+@pytest.mark.slow
 @pytest.mark.scenario("S08")
 @pytest.mark.requirement(73)
 @pytest.mark.parametrize("seed", range(10))

@@ -20,6 +20,7 @@ from fencepost.transport.wire.framing import FrameDecoder
 from tests.strategies import exact, json_texts
 
 
+@pytest.mark.slow
 @given(json_texts())
 def test_round_trip_is_exact_canonical_and_compatible(text):
     data = values.encode(values.parse(text, unique_keys=True))

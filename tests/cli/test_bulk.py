@@ -26,6 +26,8 @@ from fencepost.outbox.state.codec import Command, digest
 from .nodes import Cluster, unused_address
 from .running import PROGRAM, environment, run, start
 
+pytestmark = pytest.mark.slow
+
 FATES = ("done", "replayed", "failed", "refused", "not_submitted", "unknown")
 
 

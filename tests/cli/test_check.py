@@ -13,6 +13,8 @@ import pytest
 from .nodes import LEDGER, Cluster, unused_address
 from .running import error_of, run, run_json
 
+pytestmark = pytest.mark.slow
+
 
 def rows(cluster: Cluster, *words: str) -> tuple[int, dict[str, tuple[bool, str]]]:
     """The exit code, and the findings by name."""

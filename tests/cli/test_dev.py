@@ -16,6 +16,8 @@ from ..ledger import sqlite_ledger
 from ..waiting import eventually
 from .running import run, run_json
 
+pytestmark = pytest.mark.slow
+
 LEDGER = sqlite_ledger("app.db")
 SOURCE = """
 [sources.{name}]

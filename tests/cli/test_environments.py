@@ -66,6 +66,7 @@ def test_service_variables_are_ignored_but_mistaken_settings_are_not(tmp_path, s
             load(path, environment={f"FENCEPOST_{service}_{key}": "7001"})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("unreadable", "has_endpoints", "code"), [(".", True, 0), ("fencepost.toml", True, 0), ("fencepost.toml", False, 2)]
 )

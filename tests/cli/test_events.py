@@ -7,6 +7,8 @@ import signal
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from fencepost.api.cluster import Election, Events, Stage
 from fencepost.base.errors import NoEndpoint
 from fencepost.base.replies import Token
@@ -79,6 +81,7 @@ def test_an_election_is_listed_once_with_its_latest_progress() -> None:
     assert set(found) & set(merged({"a": behind})) == set()
 
 
+@pytest.mark.slow
 def test_follow_prints_each_event_once(tmp_path: Path) -> None:
     with Cluster(tmp_path, spare=("n2", "n3")) as cluster:
         cluster.settle()

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+import pytest
+
 from fencepost import Command, Wait
 from fencepost.runtime.http.metrics import scrape
 
@@ -12,6 +14,7 @@ from .nodes import LEDGER, Cluster
 from .running import run, run_json
 
 
+@pytest.mark.slow
 def test_a_failing_resource_is_shown_and_the_node_stays_ready(fresh: Cluster) -> None:
     to = ("--endpoints", fresh.endpoints)
     assert "health: bank ok, ledger ok, mail ok" in run("status", *to).stdout

@@ -180,6 +180,7 @@ def test_compacted_entries_are_reported(tmp_path: Path) -> None:
     assert "none, the log continues after 40" in run("log", "verify", str(tmp_path / "n1")).stdout
 
 
+@pytest.mark.slow
 def test_follow_shows_new_entries(folder: Path) -> None:
     process = start("log", "tail", "--data-dir", "n1", "-n", "1", "--follow", "-o", "jsonl", cwd=folder)
     try:

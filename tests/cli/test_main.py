@@ -166,6 +166,7 @@ def cluster_for(arguments: list[str], shop: Cluster, folder: Path) -> Iterator[C
 SIMULATING = {"jepsen", "jepsen run", "jepsen replay", "debug storage-workload"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "path",
     [
@@ -289,6 +290,7 @@ def test_an_error_says_which_setting_supplied_the_endpoint() -> None:
     assert "\n  (endpoints from environment FENCEPOST_ENDPOINTS; --endpoints names others)\n" in result.stderr
 
 
+@pytest.mark.slow
 def test_a_missing_majority_names_the_node_to_start(
     minority: Cluster, leaderless: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -420,6 +422,7 @@ def test_submit_starts_without_the_slow_imports(shop: Cluster) -> None:
     assert [name for name in loaded if re.match(rf"({libraries}|fencepost\.({parts}))\b", name)] == []
 
 
+@pytest.mark.slow
 def test_showing_help_does_not_import_the_jepsen_package() -> None:
     script = (
         "import sys; from fencepost.cli.root import fencepost; "

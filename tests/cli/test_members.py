@@ -22,6 +22,8 @@ from fencepost.raft.core.configuration import Configuration
 from .nodes import THREE, Cluster, unused_address
 from .running import PROGRAM, environment, error_of, run, run_json
 
+pytestmark = pytest.mark.slow
+
 
 def at(cluster: Cluster, *arguments: str) -> tuple[str, ...]:
     return (*arguments, "--endpoints", cluster.endpoints)

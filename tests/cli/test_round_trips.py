@@ -24,7 +24,7 @@ from .running import PROGRAM, environment, run
 
 __all__ = ["patient_leaders"]
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 DEFINITIONS = """
 [resources.mirror]

@@ -124,6 +124,7 @@ def test_a_snapshot_without_commands_says_so(folder: Path) -> None:
     assert "it contains no commands" in run("snapshot", "inspect", "b.snapshot").stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "code", "exit_code"),
     [

@@ -279,6 +279,7 @@ def test_an_unconfirmed_leader_is_labelled(trio: Cluster) -> None:
     assert "leader n2 in term 1, UNCONFIRMED: named by 1 of 3 voters" in result.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
 def test_watch_runs_until_a_signal(trio: Cluster, number: int, code: int) -> None:
     process = start("status", "--watch", "--interval", "10ms", "--endpoints", trio.endpoints, "-o", "jsonl")
@@ -328,6 +329,7 @@ def test_wait_for_applied_waits_for_a_learner_but_not_for_a_removed_node(tmp_pat
         assert run_json(*wait)[1]["found"] == f"applied n1:{removed['index']}"
 
 
+@pytest.mark.slow
 @pytest.mark.requirement(65, 66)
 def test_wait_reports_why_a_resource_is_inactive_and_ends_when_it_is_active(tmp_path: Path) -> None:
     with Cluster(tmp_path, definitions=LEDGER.replace("ledger.db", "later/ledger.db")) as cluster:

@@ -139,6 +139,7 @@ def test_no_answer_is_an_unknown_outcome_and_suggests_a_next_step(cluster: Clust
     assert "fencepost command show op-9" in result.stderr
 
 
+@pytest.mark.slow
 def test_submit_reports_why_a_committed_command_is_still_waiting(cluster: Cluster, monkeypatch) -> None:
     """A command with a misspelt effect is committed but cannot run. The submitter must be told the reason."""
     monkeypatch.setattr("fencepost.cli.commands.outbox.submit.LOOKUP_TIMEOUT_S", 60)
@@ -159,6 +160,7 @@ def test_an_empty_id_is_refused(cluster: Cluster) -> None:
     assert "error USAGE: --id is empty; nothing was sent\n" in result.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
 def test_a_signal_while_waiting_says_what_is_unknown(cluster: Cluster, number: int, code: int) -> None:
     cluster.held.add(slow := f"slow{code}")

@@ -15,7 +15,7 @@ from ..waiting import eventually_async
 from .election_logs import elections, missed
 from .support import LEDGER, Load, audit, endless
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 LARGE = """
 [raft]

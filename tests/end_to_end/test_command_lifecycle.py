@@ -17,7 +17,7 @@ from ..ledger import sqlite_ledger
 from ..waiting import eventually_async
 from .support import CAMPAIGNS_FIRST, STEADY, fencepost
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 BANK = '''
 """A bank that is down while there is a file `down`, and never answers about what is named in a file `hang`."""

@@ -22,7 +22,7 @@ from ..cli.running import environment
 from ..waiting import eventually_async
 from .support import NODES, fencepost, start_fencepost
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 DELIVERIES = """
 [resources.deliveries]

@@ -12,7 +12,7 @@ from fencepost.jepsen.cluster.local import LocalCluster
 from .election_logs import elections, missed
 from .support import Load, audit, endless, endpoints, fencepost, steady
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 
 class Watched(NamedTuple):

@@ -16,7 +16,7 @@ from fencepost.resources.common.ledger.audit import read_ledger
 from ..waiting import eventually_async
 from .support import CAMPAIGNS_FIRST, LEDGER, STEADY, audit, credit, unfinished
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 STOP_ONCE = """
 import os, pathlib, time

@@ -10,7 +10,7 @@ import pytest
 
 from .support import FAST, endpoints
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 ECHO = """
 [resources.db]

@@ -14,7 +14,7 @@ from fencepost.storage.reader import read_log
 from ..waiting import eventually_async
 from .support import credit, endpoints, fencepost, steady
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 
 def _files(folder: Path) -> dict[str, bytes]:

@@ -16,7 +16,7 @@ from fencepost.transport.client.api import Client
 
 from .support import audit, credit, status_of
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 CALL_S = 2.0
 """The timeout that each request passes to the node."""

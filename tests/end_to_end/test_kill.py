@@ -13,7 +13,7 @@ from fencepost.outbox.state.codec import Command
 
 from .support import LEDGER, Load, audit, credit, status_of, unfinished
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 
 async def _beside(other: Load, commands: list[Command]) -> AsyncIterator[Command]:

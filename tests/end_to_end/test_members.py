@@ -17,7 +17,7 @@ from ..waiting import eventually_async
 from .members_helpers import SMALL
 from .support import LEDGER, Load, Ran, audit, credit, endless, endpoints, fencepost, status_of, steady, unfinished
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 
 async def command(cluster: LocalCluster, *words: str) -> Ran:

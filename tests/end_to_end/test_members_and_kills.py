@@ -17,7 +17,7 @@ from ..waiting import eventually_async
 from .members_helpers import SMALL
 from .support import FAST, LEDGER, Load, audit, endless
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 ROUNDS = 4
 

@@ -16,7 +16,7 @@ from ..transport.listener_helpers import HELLO, bodies
 from ..waiting import eventually_async
 from .support import FAST, LEDGER, credit, fencepost
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 
 def edit(cluster, node, old, new):

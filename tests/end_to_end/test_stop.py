@@ -15,7 +15,7 @@ from fencepost.outbox.state.command_state import CommandState
 from ..waiting import eventually_async
 from .support import Load, audit, credit, steady, unfinished
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 HARD_DEADLINE_S = 15.0
 """The sum of the timeouts of all shutdown stages."""

@@ -16,7 +16,7 @@ from ..cli.running import run
 from ..waiting import eventually_async
 from .support import Ran, endpoints, fencepost, read_table, start_fencepost, steady
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 CREDIT = ("submit", "ledger", "credit")
 JSON = ("-o", "json")

@@ -9,7 +9,7 @@ from fencepost.jepsen.cluster.local import node_command
 from ..waiting import eventually_async
 from .support import credit, steady
 
-pytestmark = [pytest.mark.servers, pytest.mark.scenario("S33")]
+pytestmark = [pytest.mark.slow, pytest.mark.servers, pytest.mark.scenario("S33")]
 
 
 @pytest.mark.parametrize("days", [40, pytest.param(-40, marks=pytest.mark.endure)])

@@ -43,6 +43,7 @@ async def queued(client, count=1):
     await eventually_async(look, within_s=30, what=f"{count} waiters")
 
 
+@pytest.mark.slow
 @pytest.mark.requirement(104)
 async def test_scope_and_checkpoint_pass_between_node_client_and_sync_client(tmp_path):
     def blocking(endpoints):

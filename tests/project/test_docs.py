@@ -197,6 +197,7 @@ def _page(page: Path) -> Any:
     return pytest.param(page, marks=[pytest.mark.endure] if slow else [])
 
 
+@pytest.mark.slow
 @pytest.mark.servers
 @pytest.mark.parametrize("page", [_page(page) for page in PAGES if any(map(runs, blocks(page, ROOT)))], ids=page_id)
 def test_the_commands_of_each_page_print_the_output_that_the_page_shows(page: Path, tmp_path: Path) -> None:

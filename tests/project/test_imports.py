@@ -18,6 +18,7 @@ def complaints(source: str, module: str, *, is_package: bool = False) -> list[st
     return [f"{module}:{line.line}: {why}" for line, why in found if why is not None]
 
 
+@pytest.mark.slow
 def test_all_imports_follow_the_layers() -> None:
     found = []
     for path in module_files():

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from .tree import ROOT, files_of_the_tests, module_files
 
 
+@pytest.mark.slow
 def test_every_page_named_in_the_source_exists() -> None:
     named = {
         (path.relative_to(ROOT).as_posix(), page)

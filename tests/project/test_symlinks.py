@@ -69,6 +69,7 @@ def test_importing_from_a_checkout_without_links_says_so(tmp_path: Path) -> None
     assert run.stderr.splitlines()[-1].startswith(f"ImportError: {SENTENCE}")
 
 
+@pytest.mark.slow
 def test_building_from_a_checkout_without_links_says_so(tmp_path: Path) -> None:
     checkout = _without_links(tmp_path / "checkout")
     run = subprocess.run(

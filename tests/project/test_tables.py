@@ -15,6 +15,7 @@ def rows(page):
     return list(filter(None, map(cells, generated(page).splitlines())))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", MARKERS)
 def test_the_tables_of_scenarios_and_requirements_match_the_test_markers(page):
     assert (ROOT / "tests" / page).read_text(encoding="utf-8") == generated(page), "run make fix"

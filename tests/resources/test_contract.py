@@ -12,7 +12,7 @@ from ..servers.program import memory_path
 from .contract import FencedContract
 from .subjects import MemorySubject, SqliteSubject
 
-pytestmark = [pytest.mark.requirement(124)]
+pytestmark = [pytest.mark.slow, pytest.mark.requirement(124)]
 
 __all__ = ["memory_path"]
 

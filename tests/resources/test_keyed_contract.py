@@ -81,6 +81,7 @@ class TestPython(KeyedContract):
         return KeyedPythonSubject()
 
 
+@pytest.mark.slow
 @pytest.mark.servers
 class TestHttp(KeyedContract):
     @pytest.fixture

@@ -34,6 +34,7 @@ async def test_sqlite_pruning_respects_the_fence_and_the_incarnation(tmp_path: P
     await check_fence_and_incarnation(SqliteSubject(tmp_path))
 
 
+@pytest.mark.slow
 @pytest.mark.servers
 async def test_postgres_prunes_the_rows_of_forgotten_operations(postgres: PostgresServer) -> None:
     await check_forgetting(PostgresSubject(postgres, Dedupe.TABLE))

@@ -41,6 +41,7 @@ def back_up(db):
     return restore
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("term", [1, 2])
 @pytest.mark.parametrize("first", ["execute", "set_mode", "query", "claim"])
 def test_whichever_call_first_follows_a_database_restore_reports_the_restore(db, term, first):
@@ -65,6 +66,7 @@ def test_whichever_call_first_follows_a_database_restore_reports_the_restore(db,
     assert [log["event"] for log in logs] == ["ledger_restored"]
 
 
+@pytest.mark.slow
 def test_release_gives_the_new_cluster_an_empty_ledger_and_refuses_the_old(db):
     old, new = (db.open(db.subject.node(cluster_id=name)) for name in ("old", "new"))
     neighbour = db.open(db.subject.node("mail"))

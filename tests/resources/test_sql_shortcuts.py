@@ -73,6 +73,7 @@ def test_inserts_of_different_effects_keep_their_statements_and_order(lite):
     assert lite.sql("SELECT * FROM t ORDER BY rowid") == rows
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "statuses", "rows"),
     [
@@ -97,6 +98,7 @@ def test_one_irregular_attempt_is_noticed_in_a_batch_of_new_ones(db, change, sta
 COUNTING = "CREATE TRIGGER c AFTER INSERT ON t BEGIN UPDATE t SET n = (SELECT count(*) FROM t) WHERE n IS NULL; END"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("table", "sql"),
     [

@@ -22,6 +22,7 @@ PUT = "INSERT INTO t VALUES (:v) RETURNING v"
 TEXTS = strings.filter(lambda text: "\0" not in text)
 
 
+@pytest.mark.slow
 @pytest.mark.servers
 @pytest.mark.parametrize(
     ("column", "good", "returned", "bad", "named"),
@@ -151,6 +152,7 @@ def test_values_come_back_from_postgres_unchanged(pg, column, texts):
     check()
 
 
+@pytest.mark.slow
 def test_a_document_round_trips_through_a_text_column(db):
     db.effect(PUT, schema="CREATE TABLE t (v text)")
 
@@ -215,6 +217,7 @@ UPSERT = "INSERT INTO t (id) VALUES (1) ON CONFLICT (id) DO UPDATE SET "
 MERGE = "MERGE INTO t USING (SELECT {} AS v) s ON id = 1 WHEN MATCHED THEN UPDATE SET "
 
 
+@pytest.mark.slow
 @pytest.mark.servers
 @pytest.mark.parametrize(
     ("sql", "other", "state"),

@@ -27,7 +27,7 @@ from .subjects import attempt, attempt_of, token
 
 __all__ = ["redis", "redis_server", "s3", "s3_server", "scripted"]
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 DOCUMENT = '{{"v": {v:json}, "s": "{s}"}}'
 

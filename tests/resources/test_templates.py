@@ -33,6 +33,7 @@ def column(text, delimiter=","):
     return value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "body", "read"),
     [

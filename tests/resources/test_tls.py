@@ -18,7 +18,7 @@ from ..transport.certificates import Pki
 from .closing import closing
 from .subjects import token
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 
 @pytest.fixture

@@ -40,6 +40,7 @@ def wired_in(source):
     return (made & PARTS) | {f"loop.{node.attr}" for node in stores if name(node.value) == "loop"}
 
 
+@pytest.mark.slow
 def test_node_components_are_constructed_only_in_the_assembly_module():
     paths = [path for folder in ("runtime", "cli", "jepsen", "benchmarks") for path in (ROOT / folder).rglob("*.py")]
     paths.append(ROOT / "tests/world.py")

@@ -74,6 +74,7 @@ def asks_for_a_kind(node):
     return False
 
 
+@pytest.mark.slow
 def test_no_code_branches_on_resource_kind():
     planted = "r.kind == 's3'; {'redis': 1, 'file': 2}; isinstance(r, HttpResource); from .s3.settings import Settings"
     assert len(list(filter(asks_for_a_kind, ast.walk(ast.parse(planted))))) == 4
@@ -88,6 +89,7 @@ def test_no_code_branches_on_resource_kind():
     ]
 
 
+@pytest.mark.slow
 def test_only_the_kinds_in_use_are_imported(tmp_path):
     program = (
         "import pathlib, sys; from fencepost.runtime.config_file import load; "
@@ -115,6 +117,7 @@ def install(tmp_path, monkeypatch):
     sys.modules.pop("spool_one", None)
 
 
+@pytest.mark.slow
 @pytest.mark.servers
 async def test_a_plugin_runs_on_a_real_node(install, tmp_path):
     site = install(SPOOL)

@@ -15,6 +15,8 @@ from fencepost.runtime.stderr import BackgroundWriter
 from ..cli.running import environment
 from ..project.tree import ROOT, module_files
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """
 import io, json, sys
 real, writes = sys.stdout, []

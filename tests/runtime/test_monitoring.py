@@ -30,6 +30,8 @@ from ..in_process import configured, running
 from ..ledger import sqlite_ledger
 from ..waiting import eventually_async
 
+pytestmark = pytest.mark.slow
+
 LEDGER = sqlite_ledger(constraint="CHECK (cents > 0)")
 
 

@@ -25,6 +25,8 @@ from ..ledger import sqlite_ledger
 from ..waiting import eventually_async
 from .elections import CALM_S, electing
 
+pytestmark = pytest.mark.slow
+
 LEDGER = sqlite_ledger()
 
 

@@ -25,6 +25,8 @@ from fencepost.transport.client.api import Client
 from ..in_process import CALM_RAFT, start
 from ..waiting import eventually_async
 
+pytestmark = pytest.mark.slow
+
 HANDLERS = """
 import threading
 calls, release = [], threading.Event()

@@ -14,7 +14,7 @@ from .server_resources_helpers import submit_all
 
 __all__ = ["postgres", "postgres_server", "redis", "redis_server"]
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 
 async def test_node_executes_commands_on_a_sqlite_resource(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from .server_resources_helpers import submit_all
 
 __all__ = ["http_api", "http_api_server", "s3", "s3_server", "scripted"]
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 OPERATIONS = [f"op{index}" for index in range(100)]
 

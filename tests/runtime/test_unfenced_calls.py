@@ -9,6 +9,7 @@ from fencepost.runtime.http.metrics import scrape
 from tests.runtime.embedding.support import Post, counting, mailing
 
 
+@pytest.mark.slow
 @pytest.mark.requirement(103)
 async def test_calls_to_a_resource_that_checks_no_token_are_counted(tmp_path):
     post = Post()

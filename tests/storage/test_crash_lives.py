@@ -19,6 +19,8 @@ from .crashes import CrashState, crash_at_every_step
 from .random_writes import RandomWrites
 from .world import open_log, recover
 
+pytestmark = pytest.mark.slow
+
 SEGMENT_BYTES = 2500
 """A segment of this size holds three or four records."""
 

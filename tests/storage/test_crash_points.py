@@ -13,6 +13,8 @@ from fencepost.raft.core.entry import Entry, HardState
 from .crashes import crash_at_every_step
 from .world import Log, entries, open_directory, open_log, opened, recover
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.scenario("S04")
 @pytest.mark.requirement(29)

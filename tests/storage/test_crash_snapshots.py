@@ -24,6 +24,8 @@ from fencepost.storage.snapshots.store import FileSnapshotStore, check_log_follo
 from .crashes import CrashState, crash_at_every_step
 from .world import ROOT, Log, entries, label, label_of, open_directory, open_log
 
+pytestmark = pytest.mark.slow
+
 SEEDS = (1, 2, 3)
 ACTS = 90
 SEGMENT_BYTES = 2500

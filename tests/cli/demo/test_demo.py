@@ -22,7 +22,7 @@ from fencepost.storage.log.recovery import Recovered
 
 from .playing import Run, play, processes_left, run_command
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 NODES = ("n1", "n2", "n3")
 
@@ -104,6 +104,7 @@ async def test_every_scenario_passes_with_three_and_with_five_nodes(tmp_path: Pa
 
 @pytest.mark.requirement(4, 14, 59, 114)
 @pytest.mark.endure
+@pytest.mark.slow
 def test_without_the_fence_the_demo_fails_and_names_the_fence(runs: dict[str, Run]) -> None:
     broken = runs["no fence"]
     assert broken.code == 8, broken.text
@@ -115,6 +116,7 @@ def test_without_the_fence_the_demo_fails_and_names_the_fence(runs: dict[str, Ru
 
 
 @pytest.mark.endure
+@pytest.mark.slow
 def test_a_late_write_that_passes_the_fence_is_not_counted_as_refused(runs: dict[str, Run]) -> None:
     """Deduplication catches the late write, so the sums are right, but the fence has not been demonstrated."""
     broken = runs["quiet fence"]
@@ -123,6 +125,7 @@ def test_a_late_write_that_passes_the_fence_is_not_counted_as_refused(runs: dict
 
 
 @pytest.mark.endure
+@pytest.mark.slow
 def test_without_dedupe_the_demo_fails_and_names_the_payment(runs: dict[str, Run]) -> None:
     broken = runs["no dedupe"]
     assert broken.code == 8, broken.text

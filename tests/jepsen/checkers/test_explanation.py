@@ -66,6 +66,7 @@ def test_only_illegal_keys_are_explained() -> None:
     assert list(judgement.orders) == ["b"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_blamed_operation_is_the_last_of_the_shortest_illegal_prefix(kind: str) -> None:
     """The brute-force oracle checks the history up to the blamed operation's return, with and without that return."""
@@ -105,6 +106,7 @@ def bounded(history: list[Operation], steps_max: int) -> Judgement:
     return check(history, Register(), steps_max=steps_max)
 
 
+@pytest.mark.slow
 def test_step_limit_gives_unknown_never_a_wrong_verdict() -> None:
     """As the step limit grows, the verdict changes once, from unknown to the right one."""
     for illegal, last in ((False, 3), (True, 99)):

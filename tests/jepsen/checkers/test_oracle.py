@@ -7,6 +7,8 @@ import pytest
 from .objects import KINDS
 from .small_histories import Make, compare, near, small
 
+pytestmark = pytest.mark.slow
+
 HISTORIES = 500
 PROVE_HISTORIES = 8_000
 

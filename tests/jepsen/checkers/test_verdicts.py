@@ -10,6 +10,8 @@ from fencepost.jepsen.checkers import STEPS_MAX, Status, Verdict, check, read_hi
 
 from ...cli.running import run
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def verdicts(histories_folder: Path) -> dict[Path, str]:

@@ -12,6 +12,8 @@ from fencepost import ClaimContext, DuplicateGeneration, EffectContext, Permanen
 from fencepost.resources.python.adapter import PythonEffect
 from fencepost.testing import ClaimedEffect, Report, World, effect_contract
 
+pytestmark = pytest.mark.slow
+
 Pass = Callable[["Ledger", Any], None]
 
 CLAIM_CELLS = ["claim-then-stale", "equal-token", "wrong-cluster"]

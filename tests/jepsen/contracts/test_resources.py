@@ -19,6 +19,8 @@ from ...servers.redis import RedisServer, redis, redis_server
 from ...servers.s3 import S3Server, s3, s3_server
 from .worlds import FileWorld, HttpWorld, PostgresWorld, RedisWorld, S3World, SqliteWorld
 
+pytestmark = pytest.mark.slow
+
 __all__ = [
     "http_api",
     "http_api_server",

@@ -22,6 +22,7 @@ from fencepost.raft.core.options import Options
 from .scene import MILLISECOND, RESOURCES, Scene, run_until_idle, scene
 
 
+@pytest.mark.slow
 def test_final_scan_passes_after_faults() -> None:
     options = Options(snapshot_entries=30, retained_entries=5)
     with scene(4, options=options) as it:
@@ -104,6 +105,7 @@ def let_a_lower_token_in(it: Scene) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("spoil", "says"),
     [

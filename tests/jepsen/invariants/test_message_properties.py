@@ -47,6 +47,7 @@ def says_too_much(it: Scene, what: str) -> Message:
     return messages[what]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("what", "says"),
     [

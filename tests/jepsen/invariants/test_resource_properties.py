@@ -124,6 +124,7 @@ def test_effect_of_compacted_command_is_checked_against_state() -> None:
                 it.tell(EffectCommitted, attempted(it.call(), **parts))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("resource", "state", "effects", "error", "says"),
     [

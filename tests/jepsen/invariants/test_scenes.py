@@ -14,6 +14,8 @@ from fencepost.raft.core.options import Options
 
 from .scene import MILLISECOND, SECOND, run_until_idle, scene
 
+pytestmark = pytest.mark.slow
+
 SLOW = ResourceSettings(latency_spread_ns=400 * MILLISECOND)
 
 

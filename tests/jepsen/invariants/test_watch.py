@@ -42,6 +42,7 @@ def test_steps_of_an_idle_cluster_skip_the_full_property_check() -> None:
         assert it.properties.steps_fully_checked == looked
 
 
+@pytest.mark.slow
 def test_cached_core_summary_stays_current() -> None:
     """Under load and faults, the cached summary of each core equals a fresh one."""
     with scene() as it:

@@ -55,6 +55,7 @@ def test_checker_mutant_is_caught(mutant: Mutant) -> None:
         mutant.sees()
 
 
+@pytest.mark.slow
 def test_search_for_a_seed_that_catches_a_mutant_stops_at_the_first_failing_seed() -> None:
     trial = hunt(Task(1, SHORT, "answers do not wait for term and vote"))
     assert trial is not None

@@ -19,6 +19,7 @@ def test_plan_depends_only_on_seed() -> None:
     assert plan_of(1) != plan_of(2)
 
 
+@pytest.mark.slow
 def test_node_count_and_scale_do_not_change_the_rest_of_a_seeds_plan() -> None:
     for seed in SEEDS:
         plan = plan_of(seed)

@@ -16,6 +16,8 @@ from fencepost.jepsen.proof.plan import Fault, Plan, from_json
 from fencepost.jepsen.proof.replay import replay_command, run_plan, shrink
 from fencepost.jepsen.proof.schedule import DISASTERS, SHORT, Focus, Scale, plan_of
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[3]
 BRIEF = Scale(safety_ns=6 * SECOND, quiet_heartbeats=6)
 

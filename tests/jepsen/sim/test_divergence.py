@@ -16,6 +16,8 @@ from fencepost.raft.core.entry import Entry
 
 from .observers import MILLISECOND, SECOND, running_world
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def ends(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, BaseException]]:

@@ -15,6 +15,8 @@ from fencepost.raft.core.options import Options
 
 from .observers import MILLISECOND, SECOND, Watcher, running_world
 
+pytestmark = pytest.mark.slow
+
 SNAPSHOTS = Options(snapshot_entries=20, retained_entries=5, chunk_bytes=256)
 
 

@@ -19,6 +19,8 @@ from fencepost.transport.wire.codec import encode_message
 
 from .observers import MILLISECOND, SECOND, Watcher, running_world
 
+pytestmark = pytest.mark.slow
+
 CALM = NetworkSettings(tail=0.0, encoded=0.0)
 
 

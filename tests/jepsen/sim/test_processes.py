@@ -76,6 +76,7 @@ def test_unsynced_write_survives_kill_but_not_power_cut(power: bool, cut_at: int
         assert_converged(world)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("power", [False, True])
 def test_node_recovers_from_crash_at_each_step_of_a_write(power: bool) -> None:
     for nth in range(1, 8):
@@ -139,6 +140,7 @@ def test_node_exits_on_failed_sync_and_recovers() -> None:
         assert_converged(world)
 
 
+@pytest.mark.slow
 def test_node_exits_on_full_disk_and_restarts_with_space() -> None:
     with running_world() as world:
         name = follower_of(world)

@@ -84,6 +84,7 @@ def test_node_rejoins_with_its_original_directory() -> None:
         assert world.node(name).raft.commit_index == leader.raft.commit_index
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("power", [False, True])
 def test_restarted_follower_is_not_suspected_of_rollback(power: bool) -> None:
     """A restart may lose unsynced entries, but the follower never acknowledged those."""

@@ -161,6 +161,7 @@ def test_an_activation_that_raises_leaves_the_others_active() -> None:
         assert leader.raft.current_term == 1
 
 
+@pytest.mark.slow
 @pytest.mark.requirement(64)
 def test_unanswered_claim_times_out_and_is_retried() -> None:
     with World(seed=5) as world:

@@ -384,6 +384,7 @@ def test_command_is_blamed_for_an_outage_only_if_others_are_answered_between_its
     assert [target.breakers.blames([bad], outage=True) for _ in range(STRIKES)] == [False, False, True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_no_command_is_lost_or_runs_twice_whatever_fails(seed):
     chance = random.Random(seed)

@@ -17,6 +17,8 @@ from fencepost.outbox.state.command_state import CommandState
 from ...world import ONE, POLICY, ResourceSpec, World
 from .dispatch_helpers import executed, hold, script
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.scenario("S53")
 def test_lost_leadership_does_not_count_as_a_failure() -> None:

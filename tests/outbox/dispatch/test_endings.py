@@ -70,6 +70,7 @@ def test_unavailable_error_counts_as_a_commands_failure_if_other_commands_succee
         assert (leader.record("bad").state, leader.record("a").state) == ("dead", "succeeded")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("error", "down"), [(ResourceUnavailable("full"), False), (ConnectionError(), False), (RuntimeError(), True)]
 )
@@ -84,6 +85,7 @@ def test_outage_does_not_count_against_the_retry_limit(error, down):
         assert [world.answer(request).state for request in requests] == ["succeeded"] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("running", [False, True])
 @pytest.mark.parametrize("error", [ConnectionError(), ResourceUnavailable("lost", outcome=Outcome.UNKNOWN)])
 @pytest.mark.parametrize(

@@ -13,6 +13,8 @@ from fencepost.outbox.state.codec import Command, encode
 
 from ...world import ONE, THREE, ResourceSpec, World
 
+pytestmark = pytest.mark.slow
+
 S = 1_000_000_000
 
 

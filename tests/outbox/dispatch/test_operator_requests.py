@@ -199,6 +199,7 @@ def test_a_quiet_cluster_appends_nothing_unless_something_is_due() -> None:
         assert leader.raft.log.last_index == before
 
 
+@pytest.mark.slow
 @pytest.mark.scenario("S33")
 def test_idle_cluster_forgets_commands_after_retention() -> None:
     with World(retention=Retention(20 * S, 0)) as world:

@@ -58,6 +58,7 @@ def test_new_leader_serves_other_resources_while_it_rebuilds_one_resources_queue
     assert executed(world, leader) == [*INHERITED, "meanwhile"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("position", [0, 39], ids=["already queued", "not yet queued"])
 def test_command_redriven_while_a_new_leader_rebuilds_its_queue_goes_last(world, position):
     leader, ids = world.leader(), [*INHERITED, "last"]

@@ -11,6 +11,8 @@ from fencepost.outbox.requests import AnswerStatus, Wait
 from ...world import ResourceSpec, World
 from .activation_helpers import activation
 
+pytestmark = pytest.mark.slow
+
 BOUND_S = 5.0
 SOON = ActivationPolicy(timeout_ns=int(BOUND_S * 1e9))
 

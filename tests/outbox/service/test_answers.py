@@ -235,6 +235,7 @@ def test_clients_waiting_at_a_deposed_leader_get_the_next_leaders_outcome_or_unk
         assert answer.index == old.record("y").index
 
 
+@pytest.mark.slow
 @pytest.mark.scenario("S44")
 def test_many_step_downs_leave_no_client_waiting() -> None:
     with World(seed=12) as world:

@@ -9,6 +9,8 @@ from fencepost.outbox.state.codec import Retention
 
 from ...world import OPTIONS, World
 
+pytestmark = pytest.mark.slow
+
 RETENTION_S = 6
 SECRET = b"4111-1111"
 RARE_SNAPSHOTS = dataclasses.replace(OPTIONS, snapshot_entries=100_000, retained_entries=10_000)

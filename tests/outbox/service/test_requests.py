@@ -64,6 +64,7 @@ def test_all_pending_requests_end_when_leadership_ends(how: str) -> None:
         assert (len(old.loop.waiters), len(old.loop.reads), len(old.loop.transfers)) == (0, 0, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.scenario("S44")
 def test_step_downs_leave_no_pending_requests() -> None:
     with World(voters=("n1",), seed=2) as world:

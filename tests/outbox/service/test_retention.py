@@ -14,6 +14,8 @@ from fencepost.outbox.state.retention import FORGOTTEN_AT_ONCE
 
 from ...world import OPTIONS, SimNode, World
 
+pytestmark = pytest.mark.slow
+
 S = 1_000_000_000
 SMALL = dataclasses.replace(OPTIONS, snapshot_entries=20, retained_entries=5, chunk_bytes=2000)
 

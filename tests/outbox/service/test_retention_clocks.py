@@ -8,6 +8,7 @@ from fencepost.outbox.state.codec import Retention
 from ...world import World
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failover", ["never", "before the jump", "after the jump"])
 def test_a_clock_that_is_behind_expires_no_id_early(failover):
     retention = Retention(20 * SECOND)

@@ -111,12 +111,14 @@ def compare(seed):
     return batched
 
 
+@pytest.mark.slow
 def test_archiving_and_in_memory_replicas_give_the_same_answers_and_state_on_random_logs():
     machines = [compare(seed) for seed in range(4)]
     assert any(each.archive.volumes for each in machines)
     assert any(each.archive.first for each in machines)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_erasing_forgotten_commands_keeps_replicas_equal_and_loses_no_other_command(seed):
     walk, chance = BusyWalk(seed), random.Random(seed)

@@ -18,6 +18,8 @@ from fencepost.outbox.state.transitions import ARROWS
 
 from .walk_helpers import STEPS, Walk
 
+pytestmark = pytest.mark.slow
+
 SEEDS = range(30)
 
 

@@ -228,6 +228,7 @@ def test_step_down_keeps_term_and_vote_and_ignores_late_responses() -> None:
     assert node.raft.commit_index == 3
 
 
+@pytest.mark.slow
 def test_another_node_wins_after_a_step_down() -> None:
     for seed in range(20):
         world = Cluster(seed=seed)

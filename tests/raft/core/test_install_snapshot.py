@@ -416,6 +416,7 @@ def test_follower_gets_a_snapshot_and_the_entries_after_it() -> None:
     assert world.raft("n3").snapshot == world.raft("n1").snapshot
 
 
+@pytest.mark.slow
 @pytest.mark.scenario("S36")
 def test_slow_snapshot_stops_no_heartbeats() -> None:
     """Each chunk is one byte and takes two thirds of an election timeout to store."""
@@ -460,6 +461,7 @@ def test_interrupted_snapshot_transfer_resumes() -> None:
     assert len(offsets) - len(set(offsets)) <= 2
 
 
+@pytest.mark.slow
 @pytest.mark.scenario("S15")
 def test_transfer_finishes_even_if_new_snapshots_become_due_faster_than_one_can_be_sent() -> None:
     """Only two snapshots are kept, so taking a third during the transfer would delete the snapshot being sent."""

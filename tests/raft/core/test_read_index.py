@@ -225,6 +225,7 @@ def test_losing_leadership_ends_all_pending_requests(how: str) -> None:
     assert node.raft.log.last_index == 7
 
 
+@pytest.mark.slow
 @pytest.mark.scenario("S44")
 def test_repeated_step_downs_leak_no_reads() -> None:
     node = SingleNode(term=1)

@@ -245,6 +245,7 @@ def writing(world: Cluster, outcomes: list[Accepted | Refused]) -> None:
     write()
 
 
+@pytest.mark.slow
 @pytest.mark.scenario("S08")
 @pytest.mark.requirement(72)
 @pytest.mark.parametrize("seed", range(8))

@@ -55,6 +55,7 @@ def test_clock_jump_during_a_term_is_logged_and_ignored(skew):
         assert world.logged("clock_skew_ended")
 
 
+@pytest.mark.slow
 @wrong_clocks
 def test_the_failed_leaders_clock_breaks_the_tie_between_two_survivors(skew):
     with World(skews={"n1": skew}) as world:
@@ -66,6 +67,7 @@ def test_the_failed_leaders_clock_breaks_the_tie_between_two_survivors(skew):
         assert (error_s(leader), leader.loop.time_uncertainty_ns() // SECOND) == (0, 0)
 
 
+@pytest.mark.slow
 def test_cluster_time_jumps_forward_with_a_majority_of_clocks_but_only_slows_down_if_they_jump_back():
     with World() as world:
         leader = world.active_leader()

@@ -46,6 +46,7 @@ class Witness:
         self._carry(source, to, message)
 
 
+@pytest.mark.slow
 @pytest.mark.scenario("S05", "S13")
 def test_every_message_depends_only_on_state_that_is_durable_at_its_sender() -> None:
     with World(seed=31) as world:

@@ -18,6 +18,8 @@ from fencepost.outbox.handlers import Retryable
 from ...world import POLICY
 from .snapshots_helpers import SMALL
 
+pytestmark = pytest.mark.slow
+
 
 class NoEarlyRetry(Observer):
     def __init__(self):

@@ -233,6 +233,7 @@ def _raise(*_: object, **__: object) -> object:
     raise Broken
 
 
+@pytest.mark.slow
 @pytest.mark.scenario("S41")
 @pytest.mark.parametrize("where", ["capture", "write", "taken", "read", "store", "prepare", "adopt", "observer"])
 def test_any_exception_in_snapshot_work_stops_the_node(where: str) -> None:

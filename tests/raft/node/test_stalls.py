@@ -214,6 +214,7 @@ def _expiry(world: World, node: Any) -> None:
     node.loop.waiters.expire = _raise
 
 
+@pytest.mark.slow
 @pytest.mark.scenario("S41")
 @pytest.mark.parametrize(
     "plant",
@@ -332,6 +333,7 @@ def test_result_callback_that_raises_during_stop_does_not_block_other_answers() 
         assert world.connection.only(request).status == AnswerStatus.UNKNOWN
 
 
+@pytest.mark.slow
 def test_proposals_waiting_for_the_disk_are_bounded_in_bytes() -> None:
     """Proposals are buffered while disk writes are running. Proposals beyond the byte limit are refused as BUSY."""
     with World(ResourceSpec(), seed=13) as world:

@@ -13,6 +13,7 @@ from ..file_subjects import FileSubject
 __all__ = ["memory_path"]
 
 
+@pytest.mark.slow
 class TestFile(FencedContract):
     @pytest.fixture
     def subject(self, memory_path: Path) -> FileSubject:

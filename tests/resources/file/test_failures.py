@@ -21,6 +21,8 @@ from ...servers.program import shared_folder
 from ..file_subjects import FileSubject
 from ..subjects import attempt, token
 
+pytestmark = pytest.mark.slow
+
 EFFECTS = {
     "credit": [
         ["append", "deep/ledger.lines", "{operation_id}"],

@@ -25,7 +25,7 @@ from ..subjects import attempt_of, token
 
 __all__ = ["http_api", "http_api_server"]
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 SUCCEEDED, FAILED, RETRY = AttemptStatus.SUCCEEDED, AttemptStatus.FAILED, AttemptStatus.RETRY
 NOT_ATTEMPTED, UNKNOWN, DOUBT = AttemptStatus.NOT_ATTEMPTED, AttemptStatus.UNKNOWN, AttemptStatus.DOUBT

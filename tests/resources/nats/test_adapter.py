@@ -23,7 +23,7 @@ from ...servers.relay import relay_to
 from ..keyed_contract import KeyedContract, one
 from ..subjects import attempt, attempt_of, token
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 SECOND = 10**9
 
 

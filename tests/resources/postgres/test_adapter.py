@@ -23,7 +23,7 @@ from ..subjects import attempt, attempt_of, token
 
 __all__ = ["postgres", "postgres_server"]
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 SUCCEEDED = AttemptStatus.SUCCEEDED
 FAILED = AttemptStatus.FAILED

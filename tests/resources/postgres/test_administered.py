@@ -17,7 +17,7 @@ from ..subjects import token
 
 __all__ = ["pg", "postgres", "postgres_server"]
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 endure = pytest.mark.endure
 
 PUT = "INSERT INTO t VALUES (:v)"

@@ -13,7 +13,7 @@ from ..server_subjects import PostgresSubject
 
 __all__ = ["postgres", "postgres_server"]
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 
 class TestTable(FencedContract):

@@ -13,7 +13,7 @@ from ..subjects import attempt, token
 
 __all__ = ["pg", "postgres", "postgres_server"]
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 PUT = "INSERT INTO t VALUES (:v) RETURNING v"
 

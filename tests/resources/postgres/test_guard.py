@@ -26,7 +26,7 @@ from ..subjects import attempt, attempt_of, token
 
 __all__ = ["postgres", "postgres_server"]
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 DAY = 86_400_000_000_000
 SCHEMA = """

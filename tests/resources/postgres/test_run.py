@@ -21,6 +21,8 @@ from ...servers.postgres import PostgresServer, postgres, postgres_server
 from ..server_subjects import PostgresSubject
 from ..subjects import attempt_of, token
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["postgres", "postgres_server"]
 
 SCHEMA = """

@@ -17,6 +17,8 @@ from ...servers.postgres import postgres, postgres_server
 from ..server_subjects import MS
 from ..sql_databases import pg
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["pg", "postgres", "postgres_server"]
 
 

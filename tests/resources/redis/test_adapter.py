@@ -25,7 +25,7 @@ from .adapter_helpers import SUCCEEDED, own_server
 
 __all__ = ["own_server", "redis", "redis_server"]
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 FAILED = AttemptStatus.FAILED
 
 

@@ -10,7 +10,7 @@ from ..server_subjects import RedisSubject
 
 __all__ = ["redis", "redis_server"]
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 
 class TestRedis(FencedContract):

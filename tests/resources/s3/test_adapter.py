@@ -31,7 +31,7 @@ from ..subjects import attempt, attempt_of, token
 
 __all__ = ["s3", "s3_server", "scripted"]
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 SECOND = 1_000_000_000
 

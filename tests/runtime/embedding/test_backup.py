@@ -15,6 +15,8 @@ from fencepost.storage.backup.paths import open_backup
 
 from .support import Add, calm, counting
 
+pytestmark = pytest.mark.slow
+
 
 def state_in(source) -> bytes:
     with open_backup(source) as (disk, file):

@@ -12,6 +12,8 @@ from fencepost.testing import Cluster, simulate
 from ...ledger import sqlite_ledger
 from .support import Add, Counters
 
+pytestmark = pytest.mark.slow
+
 
 async def isolate_the_leader() -> None:
     async with Cluster(3, machine=Counters) as cluster:

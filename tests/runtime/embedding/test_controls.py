@@ -10,6 +10,7 @@ from tests.waiting import eventually_async
 from .support import counting
 
 
+@pytest.mark.slow
 async def test_an_outbox_pauses_resumes_and_retries(tmp_path: Path) -> None:
     outbox, attempts = Outbox(), []
     outbox.handlers("bank", guarantee="keyed", rate="100/s")

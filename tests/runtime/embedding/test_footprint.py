@@ -21,6 +21,8 @@ from tests.waiting import eventually
 
 from .support import Add, Mail, Post, counting, mailing
 
+pytestmark = pytest.mark.slow
+
 
 def process_settings() -> dict[str, Any]:
     """Process-wide settings, which only the host program may change."""

@@ -13,6 +13,8 @@ from fencepost import CommandInvalid, ConfigurationError, Node, Outbox, OutcomeU
 
 from .support import Add, Counters, calm, counting
 
+pytestmark = pytest.mark.slow
+
 
 def jobs(handler):
     outbox = Outbox()

@@ -42,6 +42,7 @@ class GivesText(Raises):
         return ["text"] if self.values.get("bad") else super().snapshot()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("machine", "cause"), [(Raises, "a set is not JSON"), (RaisesOnTheThread, "ZeroDivisionError"), (GivesText, "str")]
 )

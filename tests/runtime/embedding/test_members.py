@@ -14,6 +14,7 @@ from tests.cli.running import run
 from .support import Add, Counters, calm, counting
 
 
+@pytest.mark.slow
 async def test_members_change_from_any_node(tmp_path):
     async with calm(tmp_path, 2) as cluster:
         node = cluster.nodes[await cluster.follower()]

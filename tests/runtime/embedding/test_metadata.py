@@ -14,6 +14,8 @@ from fencepost.base import tracing
 from fencepost.testing import Cluster, effect_context, simulate
 from fencepost.transport.client.link import ClientLink
 
+pytestmark = pytest.mark.slow
+
 PARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 
 

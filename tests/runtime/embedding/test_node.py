@@ -34,6 +34,8 @@ from tests.waiting import eventually_async
 
 from .support import Add, Counters, calm, counting
 
+pytestmark = pytest.mark.slow
+
 THREE = ("n1", "n2", "n3")
 
 

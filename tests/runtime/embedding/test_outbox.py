@@ -37,6 +37,8 @@ from tests.waiting import eventually_async
 from ...ledger import sqlite_ledger
 from .support import Add, Counters, Mail, Post, Sent, calm, counting, mailing
 
+pytestmark = pytest.mark.slow
+
 
 class Row(TypedDict):
     name: str

@@ -13,6 +13,8 @@ from tests.waiting import eventually_async
 
 from .support import Add, Counters, counting
 
+pytestmark = pytest.mark.slow
+
 ONE = MsgpackCodec().encode(Add("a", 1))
 
 

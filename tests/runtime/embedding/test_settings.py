@@ -54,6 +54,7 @@ def test_unsupported_but_workable_settings_warn(change):
     assert [line["problem"].partition(":")[0] for line in logs] == list(change)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["retention_count", "snapshot_entries", "retained_entries", "segment_bytes"])
 async def test_infinity_means_no_limit(tmp_path, name):
     async with counting(tmp_path, **{name: math.inf}) as cluster:
@@ -71,6 +72,7 @@ def test_durations_may_be_timedeltas():
     )
 
 
+@pytest.mark.slow
 async def test_unlimited_values_are_accepted(tmp_path):
     retention = Retention(ids=10**30, seconds=math.inf)
     async with counting(tmp_path, retention_s=1e30, retention_count=10**30, retention=retention) as cluster:
@@ -103,6 +105,7 @@ async def refuse(context, payload):
     raise Retryable("not now")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", [pytest.param(0, marks=pytest.mark.endure), -1], ids=["smallest", "largest"])
 async def test_a_node_runs_with_the_extreme_value_of_every_setting(end, monkeypatch, tmp_path):
     (tmp_path / "refusing.py").write_text(f"from {__name__} import refuse\n")

@@ -13,6 +13,8 @@ from tests.waiting import eventually_async
 
 from .support import Add, Counters, counting
 
+pytestmark = pytest.mark.slow
+
 
 def hold_directory(settings):
     make_root(RealDisk(), settings.data_dir)

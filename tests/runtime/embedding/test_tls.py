@@ -12,6 +12,7 @@ from ...transport.certificates import Pki
 from .support import Add, Counters
 
 
+@pytest.mark.slow
 async def test_a_follower_forwards_proposals_with_its_own_certificate(tmp_path):
     pki, nodes = Pki(tmp_path), []
     async with AsyncExitStack() as stack:

@@ -30,6 +30,8 @@ from .drivers import (
     with_sqlite3,
 )
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["lite", "pg", "postgres", "postgres_server", "redis", "redis_server"]
 
 endure = pytest.mark.endure

@@ -17,6 +17,8 @@ from ...own_network import in_own_network
 from ...waiting import eventually_async
 from .world import CREDIT, JSON, WAITS, batch, events_until, ledger, problem, single_node, submit
 
+pytestmark = pytest.mark.slow
+
 
 @pytest_asyncio.fixture
 async def http(tmp_path):

@@ -17,6 +17,7 @@ def small_backlog(monkeypatch):
     monkeypatch.setattr(world, "CALM", world.CALM.replace("kind =", "max_pending = 8\nkind ="))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wait", ["committed", "done"])
 async def test_a_batch_beyond_the_backlog_limit_runs_in_order(tmp_path, wait):
     lines = [CREDIT | {"id": f"k-{n}", "lane": "l", "payload": {"cents": n}} for n in CENTS]

@@ -26,7 +26,7 @@ from ...servers.http_api import HttpApi, http_api, http_api_server
 
 __all__ = ["http_api", "http_api_server"]
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 SHOWN = {"X-Fencepost-Cluster": "shop", "X-Fencepost-Token": "1.1", "X-Fencepost-Holder": "n1"}
 

@@ -22,7 +22,7 @@ from .serving_helpers import Proxy, proxy
 
 __all__ = ["http_api", "http_api_server", "proxy"]
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 
 @pytest.fixture

@@ -25,7 +25,7 @@ from .serving_helpers import Proxy, proxy, refused, shown
 
 __all__ = ["http_api", "http_api_server", "proxy"]
 
-pytestmark = pytest.mark.servers
+pytestmark = [pytest.mark.slow, pytest.mark.servers]
 
 
 def code(response: httpx.Response) -> tuple[int, str]:

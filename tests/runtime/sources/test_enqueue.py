@@ -20,6 +20,8 @@ from ...waiting import eventually_async
 from ..guards import drivers
 from .support import only_postgres, only_sqlite
 
+pytestmark = pytest.mark.slow
+
 DUE = datetime(2031, 1, 31, 12, 0, 0, 250_000, UTC)
 DUE_NS = 1_927_627_200_250_000_000
 TEXT = "l'été %s ? :x $1 \\"

@@ -23,6 +23,8 @@ from ...servers.postgres import pgbouncer
 from ...waiting import eventually_async
 from .support import Shop, only_postgres, only_sqlite
 
+pytestmark = pytest.mark.slow
+
 BOOKS = """
 [resources.books]
 {keys}

@@ -65,6 +65,7 @@ def test_resource_resumes_although_most_of_its_unfinished_commands_are_stuck(clu
     assert cluster.resume()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "times", [{}, {"deadline_ns": NEXT_WEEK}, {"not_before_ns": NOW}], ids=["untimed", "deadline", "due"]
 )

@@ -124,6 +124,7 @@ def test_a_missing_log_is_refused() -> None:
         recover(disk)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", STATE_FILES)
 def test_every_bit_flip_of_a_state_file_is_refused(name: str) -> None:
     disk = used_directory()

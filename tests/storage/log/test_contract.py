@@ -19,6 +19,7 @@ each_check = pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__
 both_drives = pytest.mark.parametrize("stepped", [False, True], ids=["thread", "stepped"])
 
 
+@pytest.mark.slow
 @each_check
 @both_drives
 def test_contract_holds_on_a_real_folder(check: Check, tmp_path: Path, stepped: bool) -> None:

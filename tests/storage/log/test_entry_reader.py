@@ -73,6 +73,7 @@ def near_marks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(entry_reader, "READ_BYTES", 4096)
 
 
+@pytest.mark.slow
 @each_check
 def test_reading_contract_holds_on_a_real_folder(check: Check, tmp_path: Path) -> None:
     world = RealWorld(tmp_path)
@@ -93,6 +94,7 @@ def test_entries_replaced_within_one_record_are_read_correctly() -> None:
     assert log.store.read(1, 3, EVERYTHING) == [*entries(1, 1), *entries(2, 3, term=2)]
 
 
+@pytest.mark.slow
 def test_reads_are_correct_while_the_writer_thread_runs(tmp_path: Path) -> None:
     """While segments are rolled and deleted, a read returns the right entries or raises NotFound."""
     world = RealWorld(tmp_path)
@@ -231,6 +233,7 @@ def recovered(disk: Disk, window: Window) -> Recovered:
     return found
 
 
+@pytest.mark.slow
 def test_memory_at_start_does_not_grow_with_the_log() -> None:
     held = {}
     for last in (10_000, 40_000):

@@ -26,6 +26,8 @@ from fencepost.storage.directory.reserve import RESERVE
 from fencepost.storage.log.records import record_at
 from fencepost.storage.log.segments import HEADER_BYTES, decode_segment_header
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path("/data/n1")
 SEED, STEPS = 63, 14
 STRIDE = 127

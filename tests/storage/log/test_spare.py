@@ -234,6 +234,7 @@ def test_failure_at_any_step_of_recycling_a_segment_stops_the_store(operation: s
     log.close()
 
 
+@pytest.mark.slow
 @pytest.mark.scenario("S14")
 def test_recycling_is_crash_safe_at_every_step() -> None:
     """After each crash, the test also checks that new writes survive."""

@@ -19,6 +19,8 @@ from fencepost.storage.reader import read_log
 
 from ..world import FIRST, ROOT, entries, open_log, opened, recover
 
+pytestmark = pytest.mark.slow
+
 Damage = Callable[[bytes], bytes]
 SYNCED = 4
 STRIDES = pytest.mark.parametrize("stride", [7, pytest.param(1, marks=pytest.mark.endure)])

@@ -198,6 +198,7 @@ def test_open_deletes_partial_snapshots() -> None:
 # -- damage -------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.scenario("S10")
 def test_flip_in_any_byte_of_the_newest_snapshot_is_refused() -> None:
     """The store must not fall back to an older snapshot, because the log after that one may be compacted."""

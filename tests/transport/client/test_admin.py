@@ -52,6 +52,7 @@ async def test_an_answer_has_a_typed_state_and_a_decoded_value(client):
     assert (accepted.state, accepted.value) == ("accepted", None)
 
 
+@pytest.mark.slow
 async def test_get_waits_until_the_command_ends(cluster, client):
     cluster.add("dispatched", "waited")
     assert (await client.get("waited")).state is CommandState.DISPATCHED

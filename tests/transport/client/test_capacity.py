@@ -35,6 +35,7 @@ async def test_a_client_leaves_the_follower_once_the_leader_serves_it(nodes):
         assert not leader.gone
 
 
+@pytest.mark.slow
 async def test_a_refused_client_waits_for_a_free_connection_without_polling_the_followers(nodes):
     leader, follower = nodes
     async with Client([leader.address]) as first, Client([follower.address], sweep_s=0.05) as second:

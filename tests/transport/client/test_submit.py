@@ -155,6 +155,7 @@ async def test_an_election_is_waited_out() -> None:
         assert (await asked).status == AnswerStatus.DONE
 
 
+@pytest.mark.slow
 async def test_circular_hints_are_retried_with_backoff() -> None:
     async with FakeNode("n1", script=follow) as one, FakeNode("n2", script=follow) as two:
         one.hint, two.hint = two.address, one.address
@@ -165,6 +166,7 @@ async def test_circular_hints_are_retried_with_backoff() -> None:
         assert 3 <= len(one.frames) + len(two.frames) <= 30
 
 
+@pytest.mark.slow
 @pytest.mark.scenario("S32")
 async def test_no_leader_says_what_each_endpoint_answered() -> None:
     dead = unused_address()
@@ -180,6 +182,7 @@ async def test_no_leader_says_what_each_endpoint_answered() -> None:
         assert f"{dead}  connection refused" in caught.value.tried
 
 
+@pytest.mark.slow
 async def test_no_retry_starts_just_before_deadline() -> None:
     class Impatient:
         def between(self, low: int, high: int) -> int:
@@ -236,6 +239,7 @@ async def test_a_node_that_comes_back_is_used_again() -> None:
 # -- a stopped leader -----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_client_leaves_frozen_leader() -> None:
     ledger = Ledger()
     async with (

@@ -24,6 +24,8 @@ from ..world import (
 )
 from .submit_helpers import BUSY, UNKNOWN, client_of
 
+pytestmark = pytest.mark.slow
+
 LOST = answering(AnswerStatus.RETRY, "LEADERSHIP_LOST")
 
 

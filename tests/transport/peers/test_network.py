@@ -35,6 +35,7 @@ def pings(link: PeerLink) -> int:
 # -- silent peers ---------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.scenario("S35")
 async def test_silent_peer_is_disconnected_without_affecting_others() -> None:
     limits = LIMITS._replace(queue_bytes_max=256 * 1024, write_buffer_bytes=64 * 1024, missed_pings_max=20)
@@ -80,6 +81,7 @@ async def test_idle_links_that_go_silent_are_closed_at_both_ends() -> None:
         await until(lambda: "n1" not in table, "the receiving end closed")
 
 
+@pytest.mark.slow
 async def test_idle_links_stay_open() -> None:
     async with SocketCluster(2) as cluster:
         await cluster.connected()

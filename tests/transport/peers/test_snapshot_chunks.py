@@ -13,6 +13,8 @@ from ..peer_world import LIMITS, Recorder, SocketCluster, until
 from ..samples import BEAT, SNAPSHOT
 from ..world import Proxy
 
+pytestmark = pytest.mark.slow
+
 CHUNK_BYTES = 1024 * 1024
 CHUNKS = 64
 DATA = bytes(CHUNK_BYTES)

@@ -1,10 +1,10 @@
 import pytest_asyncio
 
-from .site import chromium
-
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def browser():
+    from .site import chromium  # `make test` loads this file too, and does not install the browser driver.
+
     async with chromium() as launched:
         yield launched
 
