@@ -87,8 +87,10 @@ def partly_broken(stage: Stage, resource: OutsideResource, pick: int, part: str,
         world.later(random.randrange(for_ns // 4), submit, world.incarnation, *fields)
 
 
-def _edited(spec: ResourceSpec, random: Random) -> ResourceSpec | None:
+def _edited(spec: ResourceSpec, level: int, random: Random) -> ResourceSpec | None:
     """A definition as it might stand in one node's file. None removes the resource."""
+    # Below feature level 4, an attempt is not judged by the guarantee under which it was made (docs/upgrade.md).
+    may_drop_keys = spec.guarantee is Guarantee.KEYED and level >= 4
     removed = random.choice(("credit", "settle"))
     policies = (
         replace(spec.dispatch, limits=Limits(random.choice((3, 1000)))),
@@ -101,7 +103,7 @@ def _edited(spec: ResourceSpec, random: Random) -> ResourceSpec | None:
             spec,
             spec._replace(dispatch=random.choice(policies)),
             spec._replace(effects=tuple(effect for effect in spec.effects if effect != removed)),
-            spec._replace(guarantee=Guarantee.NAKED) if spec.guarantee is Guarantee.KEYED else spec,
+            spec._replace(guarantee=Guarantee.NAKED) if may_drop_keys else spec,
         )
     )
 
@@ -117,7 +119,8 @@ def different_files(
     build_backlog(stage, leader, resource, count, pick)
     resource.lose_answers(random.randint(0, 3))
     for name in world.names:
-        stage.later(random.randrange(SECOND), world.define, name, resource.name, _edited(resource.spec, random))
+        after_ns, edited = random.randrange(SECOND), _edited(resource.spec, leader.machine.level, random)
+        stage.later(after_ns, world.define, name, resource.name, edited)
         world.later(SECOND + for_ns, world.define, name, resource.name, resource.spec)
     stage.later(random.randrange(for_ns // 2), stage.operator.transfer, pick)
     operate(stage, for_ns)
