@@ -26,7 +26,7 @@ from fencepost.outbox.state.record import CommandRecord
 
 from ...project.tree import ROOT
 
-PICTURE = ROOT / "jepsen" / "report" / "retry-storm.svg"
+PICTURE = ROOT / "jepsen" / "rigs" / "report" / "retry-storm.svg"
 SMALL = 600
 
 
