@@ -43,7 +43,7 @@ def run_one_poll(*arguments: str) -> Result:
         raise TimeoutError
 
     with pytest.MonkeyPatch.context() as patch:
-        for module in ("wait", "command"):
+        for module in ("health.wait", "outbox.command"):
             fake = SimpleNamespace(timeout=asyncio.timeout, sleep=time_out)
             patch.setattr(f"fencepost.cli.commands.{module}.asyncio", fake)
         return run(*arguments)
