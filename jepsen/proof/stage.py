@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from ...base.units import MILLISECOND, SECOND
 from ...outbox.requests import Wait
+from ...outbox.resource import Guarantee
 from ...raft.core.events import Role, RoleChange
 from ..invariants import DiskFate, Properties, all_properties
 from ..invariants.outbox.waiting import BoundedWait
@@ -424,6 +425,10 @@ class Stage:
                 host.jump(behind_ns)
         recovery = disaster.recover(world)
         self.properties.begin_incarnation(recovery.last_index, recovery.last_term, forced=recovery.forced)
+        # A row that was not yet deleted would be submitted again. Only a fenced resource is certain to recognise that.
+        for name in self.properties.ledger.unknowable.intersection(world.submitted):
+            if world.database and world.resources[world.submitted[name].resource].spec.guarantee != Guarantee.FENCED:
+                world.database.delete(name)
         world.network.set(self._base)
         stage = Stage(world, self)
         stage._destroyed = set(world.names) - set(recovery.members)

@@ -43,6 +43,10 @@ class Database:
                 (*command[:4], command.payload.decode(), *times),
             )
 
+    def delete(self, operation_id: str) -> None:
+        with self.connection:
+            self.connection.execute("DELETE FROM fencepost_outbox WHERE operation_id = ?", (operation_id,))
+
     def operation_ids(self) -> list[str]:
         return [name for (name,) in self.connection.execute("SELECT operation_id FROM fencepost_outbox ORDER BY id")]
 
