@@ -31,6 +31,8 @@ ROW_WAIT_NS = 1500 * MILLISECOND
 REFILL_NS = 3 * SECOND
 PROBE_NS = 500 * MILLISECOND
 """A target that may be down gets one request in this time."""
+RETRY_PROBE_NS = 4 * SECOND
+"""Among commands that have all failed before, probes are further apart, so that an outage spares their attempts."""
 _STARTABLE = (CommandState.COMMITTED, CommandState.RETRY_WAIT)
 
 
@@ -94,7 +96,7 @@ class BoundedWait(Property):
                 tried = self._tried.setdefault(name, set())
                 if own and other and own.effect == other.effect and other.operation_id not in tried:
                     tried.add(other.operation_id)
-                    waits[name] -= PROBE_NS
+                    waits[name] -= RETRY_PROBE_NS if own.error and other.error else PROBE_NS
 
     def _due_rows(self, leader: SimNode, names: list[str]) -> Iterator[str]:
         """The rows that the leader could run as soon as it has read them.
