@@ -80,7 +80,7 @@ class CommandDetail(CommandSummary, kw_only=True):
     cancel_asked_ns: Int64 | None = None
     may_have_been_applied: bool
     redrivable: bool = False
-    """Whether the command can be redriven: it is a dead letter, or it has failed and may be sent again."""
+    """Whether the command can be redriven: it is dead or has failed, and may be sent again."""
     waiting_reason: str
     explanation: str = ""
     """Why the command is unfinished and when it is tried next.

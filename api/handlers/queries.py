@@ -14,7 +14,7 @@ from ...base.replies import Token
 from ...base.token import FencingToken
 from ...base.values import json_or_text
 from ...outbox.state.command_state import CommandState
-from ...outbox.state.follow_ups import find_command, follow_ups_of, origin_of
+from ...outbox.state.follow_ups import find_command, follow_ups_of, origin_of, overtaken_by
 from ...outbox.state.listing import Filter, scan
 from ...outbox.state.machine import OutboxMachine
 from ...outbox.state.record import TERMINAL, CommandRecord
@@ -237,7 +237,8 @@ class NodeQueries:
             next_try_ns=command.next_try_ns or None,
             cancel_asked_ns=command.cancel_ns or None,
             may_have_been_applied=self._may_have_been_applied(command),
-            redrivable=command.state is CommandState.DEAD or may_be_revived(command, self.machine.level),
+            redrivable=(command.state is CommandState.DEAD or may_be_revived(command, self.machine.level))
+            and not overtaken_by(self.machine, command),
             waiting_reason="" if command.state in TERMINAL else self.waiting_reason(command),
             explanation="" if command.state in TERMINAL else self.explanation(command),
             earliest_try_ns=self.earliest_try_ns(command),

@@ -191,8 +191,8 @@ class DispatchQueue:
 
     @property
     def has_blocked_lanes(self) -> bool:
-        """Whether any lane is blocked, including empty lanes with a dead letter."""
-        return bool(self._blocked_lanes or self._dead)
+        """Whether any lane is blocked or held up by a retry, including empty lanes with a dead letter."""
+        return bool(self._blocked_lanes or self._retrying or self._dead)
 
     def blocked_lanes(self) -> BlockedLanes:
         """The number of blocked lanes and a sample of them, in constant time. Lanes that need an

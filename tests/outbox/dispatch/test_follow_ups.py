@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from fencepost import OnEnd
+from fencepost import OnEnd, Permanent
 from fencepost.jepsen.sim.node import DATA_DIRECTORY
 from fencepost.outbox.dispatch.follow_ups import FollowUps
 from fencepost.outbox.requests import Wait
@@ -137,3 +137,30 @@ def test_command_gets_its_follow_up_even_if_its_resource_is_removed_while_it_run
         ledger.release()
         world.settle()
         assert delivered(world, leader) == [("a", "succeeded")]
+
+
+def test_follow_up_is_not_shown_as_redrivable_once_a_newer_ending_is_delivered():
+    def refuses_at_first():
+        calls = []
+
+        def effect(attempt):
+            calls.append(attempt)
+            if len(calls) == 1:
+                raise Permanent("HTTP 404")
+            return b"1"
+
+        return effect
+
+    specs = ResourceSpec(effects={"credit": refuses_at_first()}), ResourceSpec("shop", {"settle": refuses_at_first()})
+    world = World(*specs)
+    world.on_end, world.level = ON_END, 4
+    with world:
+        leader = world.active_leader()
+        world.done(leader, "a")
+        world.settle()
+        [link] = world.reply(leader, "command.get", id="a")["follow_ups"]
+        assert world.reply(leader, "command.get", id=link["id"])["redrivable"]
+        world.reply(leader, "command.redrive", id="a")
+        world.until(lambda: delivered(world, leader) == [("a", "succeeded")])
+        assert "newer ending" in str(world.error(leader, "command.redrive", id=link["id"]))
+        assert not world.reply(leader, "command.get", id=link["id"])["redrivable"]

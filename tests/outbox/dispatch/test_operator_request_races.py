@@ -235,3 +235,22 @@ def test_cancel_fails_if_command_goes_in_doubt_during_the_query() -> None:
         assert isinstance(
             world.error(leader, "command.resolve", id="a", note="n", result=1 << 40, **DONE), CommandInvalid
         )
+
+
+def test_lane_goes_on_at_once_when_a_cancel_finds_its_waiting_command_applied() -> None:
+    with World(ResourceSpec(queryable=True, policy=RetryPolicy(backoff_ns=3600 * S, backoff_max_ns=3600 * S))) as world:
+        leader = world.active_leader()
+        execute = leader.resource.execute
+
+        async def unanswered_once(*arguments):
+            leader.resource.execute = execute
+            await execute(*arguments)
+            return [AttemptOutcome(AttemptStatus.UNKNOWN, b"", "no answer", False)]
+
+        leader.resource.execute = unanswered_once
+        world.submit(leader, "a", lane="k", wait=Wait.COMMITTED)
+        world.until(lambda: leader.resource.execute == execute and leader.record("a").maybe_applied)
+        world.submit(leader, "b", lane="k", wait=Wait.COMMITTED)
+        assert "succeeded" in str(world.error(leader, "command.cancel", id="a"))
+        world.advance(5)
+        assert leader.record("b").state is CommandState.SUCCEEDED
