@@ -23,7 +23,7 @@ BANK = '''
 """A bank that is down while there is a file `down`, and never answers about what is named in a file `hang`."""
 import asyncio
 from pathlib import Path
-from fencepost import EffectContext, Retryable
+from fencepost import EffectContext, Permanent, Retryable
 
 HERE = Path(__file__).parent
 
@@ -35,6 +35,11 @@ async def pay(context: EffectContext, payload: object) -> dict[str, int]:
     if (HERE / "hang").exists() and context.operation_id in (HERE / "hang").read_text().split():
         await asyncio.sleep(600)
     return {"attempt": context.attempt}
+
+async def charge(context: EffectContext, final: bool) -> None:
+    if context.attempt == 1:
+        raise TimeoutError("HTTP 503")
+    raise Permanent("declined", final=final)
 '''
 RESOURCES = f"""{sqlite_ledger()}
 [resources.bank]
@@ -46,6 +51,12 @@ max_attempts = 2
 backoff = "20ms"
 on_dead = "block"
 effects.pay = {{}}
+[resources.cards]
+kind = "python"
+handler = "bank:charge"
+guarantee = "keyed"
+backoff = "20ms"
+effects.charge = {{}}
 """
 
 
@@ -175,6 +186,12 @@ async def test_command_lifecycle_survives_two_failovers(
     assert (resolved["state"], await shell.lists("dead")) == ("dead", ["p5"])
     assert sorted(calls.read_text().split()) == ["p1", "p2", "p4", "p5"], "each was called once"
 
+    # A decline after a 503 needs an operator, unless the handler says that it covers the earlier attempt too.
+    for name, final, state in (("final", "true", "failed"), ("unsure", "false", "in-doubt")):
+        await shell.types("submit", "cards", "charge", final, "--id", name, "--wait", "committed")
+        await shell.until_it_is(name, state)
+        assert (await shell.shows(name))["attempt"] == 2
+
     # Finally, the health checks pass and the event list shows the elections.
     await cluster.caught_up(int((await cluster.leader())["commit_index"]))
     context = str(cluster.folder / "fencepost.toml")
@@ -186,5 +203,5 @@ async def test_command_lifecycle_survives_two_failovers(
     assert len(elected) >= 3
     assert {"detect", "elect", "catch-up", "fence"} <= {stage["stage"] for stage in elected[-1]["stages"]}
     status = await shell.types("status")
-    assert (status["outbox"]["operations"], status["outbox"]["forgotten"]) == (8, 0)
+    assert (status["outbox"]["operations"], status["outbox"]["forgotten"]) == (10, 0)
     assert set((await cluster.stop()).values()) == {0}
