@@ -376,7 +376,9 @@ class WiredNode:
             *(FenceCalls(effects), ModeCalls(effects.managed, effects.runtime, effects.authority)),
             *(queries, self.levels, self.handover, self.export, ports.machine),
             *ports.handlers,
-            CommandCalls(loop, self.machine, lambda: effects.acting, address, self.levels.require, rows.find),
+            CommandCalls(
+                loop, self.machine, lambda: effects.acting, address, self.levels.require, rows.find, rows.cancel
+            ),
             rows,
             MemberCalls(loop, leader_address=address, addresses=self._addresses, levels=self.levels.known),
             CredentialCalls(self.applier.cluster, self.levels),

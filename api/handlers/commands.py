@@ -8,16 +8,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Protocol
 
 from ...base.errors import Busy, CommandInvalid, NotFound, NotLeader, OutcomeUnknown, WrongState
+from ...base.metadata import METADATA_LEVEL
 from ...base.replies import Reply, Token
 from ...base.token import FencingToken
 from ...base.values import suggested
+from ...outbox.dispatch.proposing import propose
 from ...outbox.resource import Answered, Found
 from ...outbox.state.codec import (
     PAYLOAD_BYTES_MAX,
     Cancel,
+    Command,
     Discard,
     OutboxEntry,
     Outcome,
@@ -27,6 +31,7 @@ from ...outbox.state.codec import (
     Retry,
     check_note,
     encode,
+    with_metadata,
 )
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.follow_ups import overtaken_by
@@ -61,9 +66,9 @@ class Tenure(Protocol):
     @property
     def token(self) -> FencingToken: ...
 
-    def check_may_end(self, command: CommandRecord) -> None: ...
+    def check_may_end(self, resource: str) -> None: ...
 
-    def hold(self, command: CommandRecord) -> None: ...
+    def hold(self, command: CommandRecord | Command) -> None: ...
 
     def retry_now(self, command: CommandRecord) -> bool: ...
 
@@ -89,20 +94,36 @@ class CommandCalls:
     leader_address: Callable[[str], str]
     require_level: Callable[[str, int], None]
     find_rows: Callable[[FindRows, Reply[WaitingRows]], None]
+    cancel_rows: Callable[[str, WaitingRows, Callable[[Command, Reply[Decision]], None], Reply[Decision | None]], None]
 
     @serves(CancelCommand)
     def cancel(self, request: CancelCommand, reply: Reply[Decision]) -> None:
-        """An unknown command may still be a row in a source. The caller must then learn that it will be executed."""
+        """An unknown command may still be a row in a source. It is then taken into the log and cancelled there."""
 
         def searched(found: WaitingRows | None, error: BaseException | None) -> None:
+            found = found or WaitingRows([], {"": str(error)})
+            if not found.rows:
+                tried(found, None, None)
+                return
+            for row in found.rows:
+                self._leading().check_may_end(row.resource)
+            done = contained(reply, partial(tried, found))
+            self.cancel_rows(request.id, found, partial(self._submit_and_cancel, request), done)
+
+        def tried(found: WaitingRows, decision: Decision | None, error: BaseException | None) -> None:
+            if decision or error:
+                reply(decision, error)
             # The row may have reached the log during the search.
-            if request.id in self.machine.commands or (found and not found.rows and not found.errors):
+            elif request.id in self.machine.commands or not (found.rows or found.errors):
                 self._cancel(request, reply)
             else:
-                raise _not_in_log(request.id, found or WaitingRows([], {"": str(error)}))
+                raise _not_in_log(request.id, found)
 
         self._leading()
-        if request.id in self.machine.commands or request.id in self.machine.follow_ups:
+        check_note(request.note)
+        known = self.machine.commands.get(request.id)
+        # A command that was submitted past its deadline may be from an interrupted cancel, which has left its row.
+        if (known and not 0 < known.deadline_ns <= known.submitted_ns) or request.id in self.machine.follow_ups:
             self._cancel(request, reply)
             return
         try:
@@ -111,6 +132,24 @@ class CommandCalls:
             self._cancel(request, reply)
         except Busy as error:
             searched(None, error)
+
+    def _submit_and_cancel(self, request: CancelCommand, command: Command, reply: Reply[Decision]) -> None:
+        """Append a row's command and its cancellation together. Backlog limits do not apply, since it ends at once."""
+        tenure = self._leading()
+        if request.id in self.machine.commands:
+            self._cancel(request, reply)
+            return
+        # A failover may keep only the first entry. The command must not run then, ahead of the earlier rows of its
+        # lane, so it gets a deadline that has passed.
+        metadata = command.metadata if self.machine.level >= METADATA_LEVEL else None
+        command = with_metadata(Command(*command[:5], 0, self.loop.cluster_time_ns()), metadata and dict(metadata))
+        if len(encode(command)) > self.loop.raft.options.entry_bytes_max:
+            raise CommandInvalid(f"{request.id!r} is too large for the log", next_step="delete its row")
+        tenure.hold(command)  # The relay may have proposed the same command already, without that deadline.
+        lost = NotLeader("leadership was lost meanwhile", next_step="retry")
+        applied = contained(reply, partial(self._cancel, request, reply))
+        cancel = Cancel(request.id, tenure.token, False, request.note)
+        propose(self.loop, command, cancel, applied=applied, failed=partial(reply, None, lost))
 
     def _cancel(self, request: CancelCommand, reply: Reply[Decision]) -> None:
         tenure, command, note = self._find(request)
@@ -258,7 +297,7 @@ class CommandCalls:
             raise Busy(f"follow-up {operation_id!r} has no log index yet: nothing was done", next_step="retry")
         if command is None:
             raise NotFound(f"no command {operation_id!r} is known", next_step="fencepost command list")
-        tenure.check_may_end(command)
+        tenure.check_may_end(command.resource)
         return tenure, command, note
 
     def _doubt_about(self, tenure: Tenure, command: CommandRecord) -> Doubt:

@@ -83,8 +83,8 @@ class Dispatcher:
         self._on_trouble = on_trouble
         self._on_success = on_success
         self.queue = DispatchQueue(resource.effects, dead_blocks=dispatch_policy.on_dead is OnDead.BLOCK)
-        self._held: set[int] = set()
-        """The indexes of commands that are being cancelled.
+        self._held: set[str] = set()
+        """The ids of commands that are being cancelled.
 
         Such a command is executed only after its dispatch entry is applied, so that an earlier cancel entry can stop
         it.
@@ -199,7 +199,7 @@ class Dispatcher:
         return min(most, self._resource.concurrency) if most else self._resource.concurrency
 
     def _may_run_before_commit(self, commands: list[CommandRecord]) -> bool:
-        if self._held and any(each.index in self._held for each in commands):
+        if self._held and any(each.operation_id in self._held for each in commands):
             return False
         return not any(each.waits_for_its_dispatch for each in commands)
 
@@ -425,13 +425,13 @@ class Dispatcher:
             self._forget((command,))
         self.queue.changed(command)
 
-    def hold(self, command: CommandRecord) -> None:
+    def hold(self, operation_id: str) -> None:
         """Prepare to cancel the command: from now on it is executed only after its dispatch entry has committed."""
-        self._held.add(command.index)
+        self._held.add(operation_id)
 
     def between_attempts(self, command: CommandRecord, then: Callable[[], None]) -> None:
         """Hold the command, and call ``then`` as soon as none of its attempts lacks an applied outcome."""
-        self.hold(command)
+        self.hold(command.operation_id)
         for batch in self._batches:
             if command in batch.commands:
                 batch.afterwards.append(partial(self.between_attempts, command, then))
@@ -476,7 +476,7 @@ class Dispatcher:
 
     def _forget(self, ended: Sequence[CommandRecord]) -> None:
         for command in ended:
-            self._held.discard(command.index)
+            self._held.discard(command.operation_id)
             if command.state is CommandState.SUCCEEDED or not command.maybe_applied:
                 self._context.unanswered.discard(command.index)
 

@@ -16,6 +16,7 @@ from ..state.codec import (
     REDRIVE,
     RESOLVE,
     RETRY,
+    Command,
     Dispatch,
     DispatchRow,
     Election,
@@ -186,9 +187,7 @@ class Tenure:
         if session is None:
             return
         has_queue = session.filled or session.filling
-        affects_queue = kind in INTERVENTIONS or any(
-            each.dispatcher.queue.has_blocked_lanes for each in self._sessions.values()
-        )
+        affects_queue = kind in INTERVENTIONS or session.dispatcher.queue.has_blocked_lanes
         for command in commands if affects_queue else [each for each in commands if each.state is _IN_DOUBT]:
             if has_queue and kind == REDRIVE:
                 session.dispatcher.queue.redriven(command, offer=session.filled)
@@ -201,21 +200,21 @@ class Tenure:
 
     # -- operator requests ------------------------------------------------------------------------
 
-    def check_may_end(self, command: CommandRecord) -> None:
-        """Raises :class:`LevelTooLow` if the command needs a follow-up when it ends, but the feature level has none."""
-        if command.resource in self._follow_ups.blocked:
+    def check_may_end(self, resource: str) -> None:
+        """Raises :class:`LevelTooLow` if the resource's commands need follow-ups, but the feature level has none."""
+        if resource in self._follow_ups.blocked:
             raise LevelTooLow(
-                f"resource {command.resource!r} has an effect with on_end, which needs feature level 3",
+                f"resource {resource!r} has an effect with on_end, which needs feature level 3",
                 next_step=UPGRADE,
             )
 
-    def hold(self, command: CommandRecord) -> None:
+    def hold(self, command: CommandRecord | Command) -> None:
         """Prepare a cancellation. See :meth:`Dispatcher.hold`."""
-        if self._unrecorded is not None:
+        if self._unrecorded is not None and isinstance(command, CommandRecord):
             self._unrecorded.before_cancel(command)
         session = self._sessions.get(command.resource)
         if session is not None:
-            session.dispatcher.hold(command)
+            session.dispatcher.hold(command.operation_id)
 
     def retry_now(self, command: CommandRecord) -> bool:
         """Make a due command the next probe of its effect. Returns whether the effect's breaker was holding it."""

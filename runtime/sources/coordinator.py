@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from ...api.status import RefusedRow, SourceStatus
+from ...base.errors import Busy
 from ...base.logs import get_logger
 from ...outbox.dispatch.calls.runtime import ThreadRuntime
 from ...outbox.dispatch.coordinator import EffectsCoordinator
@@ -109,6 +110,11 @@ class SourceCoordinator(LoopObserver):
         relay = Relay(name, self.sources[name].connect, owner, self._known_effects, submitter, loop)
         self._running[name] = relay, SourceHealth(name, relay.progress, self._effects.now_ns())
         self.runtime.run(relay.run, _ended)
+
+    def relay(self, name: str) -> Relay:
+        if name not in self._running:
+            raise Busy(f"source {name!r} is not being relayed: nothing was done", next_step="retry")
+        return self._running[name][0]
 
     def status(self) -> dict[str, SourceStatus]:
         return {name: self._status(name, source) for name, source in self.sources.items()}

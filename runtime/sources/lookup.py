@@ -1,4 +1,4 @@
-"""``source.find``: says why the row with an operation id is still in its table."""
+"""``source.find``: says why the row with an operation id is still in its table. Also cancels such a row."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from ...api.commands import Decision
 from ...api.method import serves
 from ...api.sources import FindRows, WaitingRow, WaitingRows
-from ...base.errors import Busy
+from ...base.errors import Busy, FenceError, ResourceUnavailable
 from ...base.replies import Reply
 from ...outbox.dispatch.calls.batch import text_of
 from ...outbox.state.codec import Command, check_command
@@ -47,6 +48,39 @@ class RowCalls:
             reply(found, error)
 
         coordinator.runtime.run(search_all, done)
+        self._running += 1
+
+    def cancel(
+        self,
+        operation_id: str,
+        found: WaitingRows,
+        cancel_in_log: Callable[[Command, Reply[Decision]], None],
+        reply: Reply[Decision | None],
+    ) -> None:
+        """Cancel the rows that :meth:`find` has just found. Replies None if none of them can become a command."""
+        coordinator = self.coordinator()
+        relays = [coordinator.relay(row.source) for row in found.rows]
+
+        async def in_log(command: Command) -> Decision | None:
+            ended: asyncio.Queue[tuple[Decision | None, BaseException | None]] = asyncio.Queue()
+            cancel_in_log(command, lambda decision, error: ended.put_nowait((decision, error)))
+            decision, error = await ended.get()
+            if error:
+                raise error
+            return decision
+
+        async def cancel_all() -> Decision | None:
+            try:
+                async with asyncio.timeout(2 * TIMEOUT_S):
+                    return next(filter(None, [await relay.cancel(operation_id, in_log) for relay in relays]), None)
+            except (TimeoutError, FenceError, ResourceUnavailable) as error:
+                raise Busy(f"the row's cancellation did not finish: {text_of(error)}", next_step="retry") from error
+
+        def done(decision: Decision | None, error: BaseException | None) -> None:
+            self._running -= 1
+            reply(decision, error)
+
+        coordinator.runtime.run(cancel_all, done)
         self._running += 1
 
 

@@ -82,6 +82,10 @@ _IS_MIGRATED = f"""(SELECT count(*) = {len(ADDED_COLUMNS)} FROM pg_attribute
     WHERE attrelid = 'fencepost_outbox'::regclass AND attname IN {ADDED_COLUMNS})"""
 _ADDED = f""" extract(epoch FROM not_before) AS not_before, extract(epoch FROM deadline) AS deadline,
     left(metadata::text, {METADATA_CHARACTERS_MAX + 1}) AS metadata,"""
+_ROW = f"""id, version, {{operation_id}}, {{resource}}, {{effect}}, {{lane}},
+    CASE WHEN octet_length(payload) <= {TEXT_BYTES_MAX} THEN {{payload}} END{{added_texts}}"""
+_ROWS_OF = f"""SELECT {_ROW} FROM (SELECT id, {_VERSION} AS version, operation_id, resource, effect, lane,{{added}}
+    payload::text FROM fencepost_outbox WHERE operation_id::text = $1) AS found"""
 
 # The read is a single statement, so that all its results come from one database snapshot. The fingerprint changes when
 # a refused row is repaired, when the table or a partition is replaced, and when the server restarts.
@@ -108,8 +112,7 @@ SELECT (SELECT now::text FROM state), (SELECT fingerprint FROM state), (TABLE st
     (SELECT (cluster, incarnation, term) FROM fencepost_source WHERE id = 1),
     {_IS_MIGRATED}, {_DOUBTS},
     count(*) = {BATCH_ROWS} OR coalesce(max(total), 0) >= {BATCH_BYTES},
-    array_agg((id, version, {{operation_id}}, {{resource}}, {{effect}}, {{lane}},
-        CASE WHEN octet_length(payload) <= {TEXT_BYTES_MAX} THEN {{payload}} END{{added_texts}}))
+    array_agg(({_ROW}))
 FROM batch WHERE total - octet_length(payload) < {BATCH_BYTES}"""
 
 _LOCK_UNCHANGED = f"""ARRAY(
@@ -131,10 +134,10 @@ _SURVEY = count_rows(_READY, "date_part('epoch', {due})", "date_part('epoch', cr
 
 
 @cache
-def _read(text: str, migrated: bool) -> str:
+def _read(text: str, migrated: bool, query: str = _READ) -> str:
     texts = {name: text.format(name) for name in Row._fields}
     added_texts = "".join(f", {texts[name]}" for name in ADDED_COLUMNS if migrated)
-    return _READ.format(
+    return query.format(
         **texts, due="not_before" if migrated else _NEVER, added=_ADDED if migrated else "", added_texts=added_texts
     )
 
@@ -266,6 +269,12 @@ class PostgresTable:
     async def find(self, operation_id: str) -> Sequence[Sequence[Any]]:
         query = read_by_operation_id(await self._connection.text_format())
         return await self._connection.decode(await self._connection.fetch(query, operation_id))
+
+    async def rows_of(self, owner: Owner, operation_id: str) -> list[Row]:
+        self._owner = owner
+        [(migrated,)] = await self._connection.fetch(f"SELECT {_IS_MIGRATED}")
+        query = _read(await self._connection.text_format(), migrated, _ROWS_OF)
+        return sorted(starmap(Row, await self._connection.decode(await self._connection.fetch(query, operation_id))))
 
     async def close(self) -> None:
         await self._connection.close()

@@ -13,9 +13,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from ...base.errors import CommandInvalid, FencepostError, NotFound
+from ...base.errors import Busy, CommandInvalid, FencepostError, NotFound
 from ...base.logs import get_logger
-from ...outbox.state.codec import encode
+from ...outbox.state.codec import Command, encode
 from .rows import command_of
 from .settings import as_source
 from .submitter import BatchSubmitter, Submission
@@ -28,6 +28,7 @@ RETRY_S = 0.5
 SURVEY_S = 1.0
 RESUME_S = 0.1
 UNDELETED_MAX = 100_000
+CANCELLING = "CANCELLED: its cancellation has not finished; repeat fencepost command cancel"
 _GATHER_PER_ROW_S, _GATHER_MAX_S = 0.002, 0.1
 
 
@@ -61,6 +62,7 @@ class Relay:
         """``effects`` has the :func:`~.table.qualified` name of each effect that this node defines."""
         self.progress = Progress()
         self._name = name
+        self._connect = connect
         self._table, self._survey_table = connect(), connect()
         self._owner = owner
         self._effects = effects
@@ -126,7 +128,7 @@ class Relay:
                 await self._table.wait(empty_reads)
 
     async def step(self) -> tuple[int, bool, bool]:
-        """Relay one batch. Returns its size, whether more rows may be ready, and whether it took an untimed row."""
+        """Relay one batch. Returns its size, whether more rows may be ready, and whether it took a due row."""
         skipped = self._skipped = self._submitter.window.skipped
         started = asyncio.get_running_loop().time()
         rows, more = await self._table.read(skipped._replace(paused=[*skipped.paused, *self._unmarked]))
@@ -158,7 +160,38 @@ class Relay:
         }
         for row, error in outcome.refused[:1]:
             _LOG.warning("rows_refused", source=self._name, rows=len(outcome.refused), first=row.id, error=error)
-        return len(rows), more, any(not row.not_before for row in outcome.committed)
+        now_ns, committed = self._submitter.now_ns(), {row.id for row in outcome.committed}
+        taken = (each.command for row, each in batch if row.id in committed and isinstance(each, Submission))
+        return len(rows), more, any(command.not_before_ns <= now_ns for command in taken)
+
+    async def cancel(self, operation_id: str, in_log: Callable[[Command], Coroutine[Any, Any, T]]) -> T | None:
+        """Cancel a row's command by running ``in_log`` on the node. Returns None if no row can become that command.
+
+        The row is marked as refused first. If it outlasts a crash, it is then never relayed, even when the cluster has
+        forgotten its id.
+        """
+        table = self._connect()
+        try:
+            rows = await self._rows_of(table, operation_id)
+            if not rows or not await self._on_node(self._submitter.would_accept, command := command_of(rows[0])):
+                return None
+            if len(await table.settle([], [(row, CANCELLING) for row in rows])) < len(rows):
+                raise Busy(f"the row of {operation_id!r} is locked or has just changed", next_step="retry")
+            try:
+                return await self._on_node(in_log, command)
+            finally:
+                if await self._on_node(self._submitter.knows, operation_id):
+                    rows = await self._rows_of(table, operation_id)  # The mark has changed their versions.
+                    if len(await table.settle(rows, [])) < len(rows):
+                        raise Busy(f"the row of {operation_id!r} cannot be deleted yet", next_step="retry")
+        finally:
+            await table.close()
+
+    async def _rows_of(self, table: Table, operation_id: str) -> list[Row]:
+        """The first valid row with this operation id, and its repeats."""
+        decoded = [(row, self._decode(row)) for row in await table.rows_of(self._owner, operation_id)]
+        valid = [(row, each.command[:5]) for row, each in decoded if isinstance(each, Submission)]
+        return [row for row, command in valid if command == valid[0][1]]
 
     def _decode(self, row: Row) -> Submission | FencepostError:
         try:

@@ -240,6 +240,15 @@ class SqliteTable:
         query = read_by_operation_id("{}")
         return await self._transact(lambda each: each.execute(query, {"1": operation_id}).fetchall(), write=False)
 
+    async def rows_of(self, owner: Owner, operation_id: str) -> list[Row]:
+        def work(database: sqlite3.Connection) -> list[Row]:
+            self._select = _SELECT_ADDED if _is_migrated(database) else _SELECT
+            query = f"{self._select} FROM fencepost_outbox WHERE operation_id = ? ORDER BY id"
+            return [Row(found[0], hash(found), *found[1:]) for found in database.execute(query, (operation_id,))]
+
+        self._owner = owner
+        return await self._transact(work, write=False)
+
     async def close(self) -> None:
         dropped = self._thread.submit(self._connection.drop)
         self._thread.shutdown(wait=False)

@@ -104,6 +104,12 @@ class BatchSubmitter:
                 return
             await asyncio.sleep(_WAIT_S)
 
+    async def would_accept(self, command: Command) -> bool:
+        return self._service.refusal(command) is None
+
+    async def knows(self, operation_id: str) -> bool:
+        return self._service.knows(operation_id)
+
     async def resume(self, anyway: bool) -> bool:
         return self.window.resume(self.now_ns(), anyway=anyway)
 

@@ -216,6 +216,9 @@ class Table(Protocol):
         Each result has the row's id and ``REFUSED_COLUMNS``. Scans the table, and works without :meth:`claim`.
         """
 
+    async def rows_of(self, owner: Owner, operation_id: str) -> list[Row]:
+        """Scan for the rows with this operation id, ready or not. :meth:`settle` then acts as ``owner``."""
+
     async def close(self) -> None: ...
 
 

@@ -7,9 +7,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from fencepost.api.commands import CancelCommand
 from fencepost.api.sources import FindRows
-from fencepost.base.errors import NotFound, ResourceUnavailable
+from fencepost.base.errors import ResourceUnavailable
 from fencepost.outbox.state import state
 from fencepost.outbox.state.codec import PAYLOAD_BYTES_MAX, Command, encode
 from fencepost.runtime.sources import window
@@ -231,16 +230,21 @@ async def test_scheduled_rows_beyond_the_limit_hold_up_only_their_lanes_and_run_
 
 
 @only_sqlite
-async def test_cancel_of_a_waiting_row_says_where_it_is_and_that_it_is_not_cancelled(shop):
-    shop.insert(1, effect="chrage")
-    shop.insert(2, operation_id="renewal")
+async def test_an_endless_backlog_of_due_rows_with_times_does_not_keep_out_a_skipped_row(shop, monkeypatch):
+    monkeypatch.setattr("fencepost.runtime.sources.sqlite.SqliteTable.batch_rows", 1)
+    shop.execute(
+        """CREATE TRIGGER endless AFTER DELETE ON fencepost_outbox BEGIN
+        INSERT INTO fencepost_outbox(resource, effect, payload, not_before) VALUES ('cards', 'charge', 0, '2020-01-01');
+        END"""
+    )
     async with shop.node():
-        await shop.status(refused=1)
-        with pytest.raises(NotFound, match=r"was not cancelled.* row 2 of source 'shop'") as raised:
-            await shop.client.ask(CancelCommand(id="renewal"))
-        assert "DELETE FROM fencepost_outbox WHERE id = 2" in raised.value.next_step
-        with pytest.raises(NotFound, match="no command 'other' is known"):
-            await shop.client.ask(CancelCommand(id="other"))
+        await shop.status(state="active")
+        soon = (datetime.now(UTC) + timedelta(seconds=0.3)).isoformat()
+        shop.execute("BEGIN")
+        shop.insert(1, lane="", not_before=soon)
+        shop.insert(2, lane="", not_before=soon)  # A pass takes only one batch of scheduled rows.
+        shop.execute("COMMIT")
+        await eventually_async(lambda: 2 in shop.charged, within_s=10)
 
 
 @pytest.mark.endure

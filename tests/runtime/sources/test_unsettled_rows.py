@@ -19,6 +19,9 @@ class Log:
     def __init__(self):
         self.window, self.skipped, self.ids = self, Skipped(), []
 
+    def now_ns(self):
+        return 0
+
     async def submit(self, batch, more):
         committed = [row for row, each in batch if isinstance(each, Submission)]
         self.ids += [row.id for row in committed]
