@@ -12,7 +12,7 @@ from functools import partial
 from typing import Annotated, Any, Literal
 from urllib.parse import quote_from_bytes
 
-from msgspec import UNSET, Meta, Raw, Struct, ValidationError, convert, field
+from msgspec import UNSET, Meta, Raw, Struct, UnsetType, ValidationError, convert, field
 from msgspec.structs import replace
 from starlette.responses import StreamingResponse
 
@@ -133,7 +133,7 @@ class ListQuery(ReadQuery, frozen=True):
     error: Annotated[str, Meta(description="A part of the error, in any letter case.")] | None = None
     since: Annotated[QueryTime, Meta(description="Submitted at this time or later.")] | None = None
     until: Annotated[QueryTime, Meta(description="Submitted before this time.")] | None = None
-    scheduled: Annotated[bool, Meta(description="Only, or without, commands that are not due yet.")] | None = None
+    scheduled: Annotated[bool, Meta(description="Only, or without, commands that are not due yet.")] | UnsetType = UNSET
     order: Literal["oldest", "newest"] = "oldest"
     limit: Annotated[int, Meta(ge=1, le=api.LIST_LIMIT_MAX)] = 100
     cursor: Annotated[str, Meta(pattern="^[0-9]{1,18}$", description="A page's next_cursor.")] | None = None
@@ -296,7 +296,9 @@ async def list_commands(call: ApiRequest) -> Any:
     """List commands."""
     query = call.query
     times = {"since_ns": _query_time_ns(query.since), "until_ns": _query_time_ns(query.until) or None}
-    named = {"state": None, "states": query.state, "after_index": query.cursor, **times}
+    named: dict[str, Any] = {"state": None, "states": query.state, "after_index": query.cursor, **times}
+    # The query has UNSET in place of None, because msgspec would accept "null" for None.
+    named["scheduled"] = None if query.scheduled is UNSET else query.scheduled
     request = api.ListCommands.parse(await call.parameters() | named)
     page = await call.session.ask(request)
     cursor = str(page.next_after) if page.next_after else None
