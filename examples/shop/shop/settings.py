@@ -1,6 +1,7 @@
 """Settings for development. The shop uses PostgreSQL if DATABASE_URL is set, and otherwise the file shop.db."""
 
 import os
+import sys
 from pathlib import Path
 
 DEBUG = True
@@ -25,4 +26,6 @@ else:
         "OPTIONS": options,
     }
 
-DATABASES = {"default": {**database, "CONN_MAX_AGE": 60, "CONN_HEALTH_CHECKS": True}}
+# The worker's threads keep their connections. The development server has a new thread for each request, and cannot.
+max_age_s = 0 if "runserver" in sys.argv else 60
+DATABASES = {"default": {**database, "CONN_MAX_AGE": max_age_s, "CONN_HEALTH_CHECKS": True}}
