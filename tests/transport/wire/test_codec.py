@@ -175,7 +175,7 @@ def test_handshake_may_have_unknown_fields() -> None:
     assert decode_body(FrameType.HELLO, body).version == 2
 
 
-@pytest.mark.parametrize("kind", [kind for kind in all_errors().values() if kind.__module__.endswith("core.errors")])
+@pytest.mark.parametrize("kind", [kind for kind in all_errors().values() if kind.__module__.endswith("base.errors")])
 def test_errors_keep_their_class_through_encoding_and_decoding(kind: type[FencepostError]) -> None:
     sent = kind("why", tried=["a  refused"], next_step="do this")
     _, body = body_of(encode_reply_error(4, sent))
