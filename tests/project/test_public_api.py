@@ -63,7 +63,7 @@ def test_every_class_that_the_python_guides_name_is_exported():
     root = Path(__file__).parents[2]
     sources = [
         path.read_text()
-        for part in ("raft", "transport", "resources", "runtime")
+        for part in ("base", "raft", "outbox", "leases", "api", "transport", "resources", "runtime")
         for path in (root / part).rglob("*.py")
     ]
     classes = set(re.findall(r"^class (\w+)", "\n".join(sources), re.MULTILINE))

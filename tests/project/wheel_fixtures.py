@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from .tree import copy_sources
+from .tree import FOLDERS, copy_sources
 
 STEP_TIMEOUT_S = 240
 
-USER_MODULES = ("raft", "storage", "transport", "resources", "runtime", "cli", "jepsen", "tests")
+USER_MODULES = (*FOLDERS, "tests")
 """Top-level module names that a user's project may also have."""
 
 

@@ -80,7 +80,7 @@ def test_no_code_branches_on_resource_kind():
     assert len(list(filter(asks_for_a_kind, ast.walk(ast.parse(planted))))) == 4
     assert not [
         f"{path}:{node.lineno}"
-        for folder in ("cli", "runtime", "raft", "transport", "resources/common")
+        for folder in ("cli", "runtime", "base", "raft", "outbox", "leases", "api", "transport", "resources/common")
         for path in (ROOT / folder).rglob("*.py")
         # These two files branch on the database of a guard or a source, which is not a resource kind.
         if path not in (ROOT / "cli/commands/scopes/scope.py", ROOT / "runtime/sources/settings.py")
