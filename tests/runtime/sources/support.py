@@ -100,3 +100,14 @@ class Shop:
 
 only_postgres = pytest.mark.parametrize("shop", [pytest.param("postgres", marks=pytest.mark.endure)], indirect=True)
 only_sqlite = pytest.mark.parametrize("shop", ["sqlite"], indirect=True)
+
+
+BOOKS = """
+[resources.books]
+{keys}
+backoff = "10ms"
+backoff_max = "50ms"
+max_attempts = 100000
+[resources.books.effects.charge]
+sql = "INSERT INTO books VALUES (:operation_id)"
+"""

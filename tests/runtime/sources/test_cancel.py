@@ -11,8 +11,7 @@ from fencepost.outbox.dispatch.proposing import propose
 from fencepost.outbox.state.codec import Command
 
 from ...waiting import eventually_async
-from .support import only_sqlite
-from .test_relay import BOOKS
+from .support import BOOKS, only_sqlite
 
 
 async def test_scheduled_row_is_cancelled_at_the_backlog_limit_and_its_lane_goes_on(shop):

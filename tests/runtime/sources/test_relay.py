@@ -20,19 +20,9 @@ from ...project.documents import blocks
 from ...project.tree import ROOT
 from ...servers.postgres import pgbouncer
 from ...waiting import eventually_async
-from .support import Shop, only_postgres, only_sqlite
+from .support import BOOKS, Shop, only_postgres, only_sqlite
 
 pytestmark = pytest.mark.slow
-
-BOOKS = """
-[resources.books]
-{keys}
-backoff = "10ms"
-backoff_max = "50ms"
-max_attempts = 100000
-[resources.books.effects.charge]
-sql = "INSERT INTO books VALUES (:operation_id)"
-"""
 
 
 async def test_bad_row_blocks_only_its_lane_until_repaired(shop):
