@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Mapping
+from datetime import datetime, timedelta
 from types import SimpleNamespace
-from typing import Any, Generic, Protocol, TypeVar, get_type_hints, overload
+from typing import Any, Generic, Never, Protocol, TypeVar, get_type_hints, overload
+from uuid import UUID
 
 import msgspec
 
@@ -14,17 +15,21 @@ from ...base.errors import CommandInvalid, ConfigurationError
 from ...base.values import InvalidValue, dumps, encode, plain, typed_decoder
 from ...outbox.dispatch.policy import RetryPolicy
 from ...outbox.handlers import EffectContext, Retryable
-from ...outbox.state.command_state import CommandState
 from ...outbox.state.on_end import OnEnd
 from ...resources.common.on_end import parse_states
-from ...resources.python.adapter import Handler
+from ..sources.enqueue import enqueue, enqueue_async
 
 P = TypeVar("P")
 R = TypeVar("R")
+Request = TypeVar("Request")
+Result = TypeVar("Result")
+
+Function = Callable[[EffectContext, P], R] | Callable[[EffectContext, P, Any], R]
+"""A handler. The third argument is the transaction, if its resource provides one."""
 
 
 class Effect(Generic[P, R]):
-    """An effect to pass to ``Outbox.submit``. Created by ``Outbox.effect`` or ``Outbox.declare``."""
+    """An effect to enqueue, or to pass to ``Outbox.submit``. Created by ``Outbox.effect`` or ``Outbox.declare``."""
 
     def __init__(
         self,
@@ -33,7 +38,7 @@ class Effect(Generic[P, R]):
         payload: Any,
         result: Any,
         *,
-        function: Callable[[EffectContext, P], Any] | None = None,
+        function: Callable[..., Any] | None = None,
         retry: RetryPolicy | None = None,
         timeout_s: float | None = None,
         query: Callable[[EffectContext, P], Any] | None = None,
@@ -59,11 +64,43 @@ class Effect(Generic[P, R]):
     def __repr__(self) -> str:
         return f"<Effect {self.resource}.{self.name}>"
 
-    def __call__(self, context: EffectContext, payload: P) -> Any:
+    def __call__(self, context: EffectContext, payload: P, *transaction: Any) -> Any:
         """Call the handler directly, for example in a test."""
         if self._function is None:
             raise TypeError(f"effect {self.name!r} is executed by its resource")
-        return self._function(context, payload)
+        return self._function(context, payload, *transaction)
+
+    def enqueue(
+        self,
+        connection: object,
+        payload: P,
+        *,
+        id: str | UUID | None = None,
+        lane: str | None = None,
+        not_before: datetime | timedelta | None = None,
+        deadline: datetime | timedelta | None = None,
+        metadata: Mapping[str, str] | None = None,
+    ) -> str:
+        """:func:`enqueue` a command of this effect. Raises :class:`CommandInvalid` if the payload does not fit."""
+        command = connection, self.resource, self.name, self.encode(payload)
+        return enqueue(*command, id=id, lane=lane, not_before=not_before, deadline=deadline, metadata=metadata)
+
+    async def enqueue_async(
+        self,
+        connection: object,
+        payload: P,
+        *,
+        id: str | UUID | None = None,
+        lane: str | None = None,
+        not_before: datetime | timedelta | None = None,
+        deadline: datetime | timedelta | None = None,
+        metadata: Mapping[str, str] | None = None,
+    ) -> str:
+        """:meth:`enqueue` for the connections that :func:`enqueue_async` takes."""
+        command = connection, self.resource, self.name, self.encode(payload)
+        return await enqueue_async(
+            *command, id=id, lane=lane, not_before=not_before, deadline=deadline, metadata=metadata
+        )
 
     # -- serialisation ------------------------------------------------------------------------------
 
@@ -93,18 +130,18 @@ class Effect(Generic[P, R]):
         """Whether a Python function executes this effect."""
         return self._function is not None
 
-    def handler(self) -> Handler:
-        """Wrap the function for a ``python`` resource, converting its payload and result."""
+    def handler(self) -> Callable[..., Any]:
+        """Wrap the function for a resource. It converts payload and result, and passes further arguments on."""
         if self._function is None:
             raise AssertionError(f"effect {self.name!r} has no function")
         return self._untyped(self._function)
 
-    def _untyped(self, function: Callable[[EffectContext, P], Any]) -> Handler:
+    def _untyped(self, function: Callable[..., Any]) -> Callable[..., Any]:
         if not inspect.iscoroutinefunction(function):
-            return lambda context, raw: _plain(function(context, self._typed(raw)))
+            return lambda context, raw, *more: _plain(function(context, self._typed(raw), *more))
 
-        async def execute(context: EffectContext, raw: Any) -> Any:
-            return _plain(await function(context, self._typed(raw)))
+        async def execute(context: EffectContext, raw: Any, *more: Any) -> Any:
+            return _plain(await function(context, self._typed(raw), *more))
 
         return execute
 
@@ -131,30 +168,26 @@ class Effect(Generic[P, R]):
 
 
 class Definer(Protocol[P]):
-    """The decorator returned by ``Outbox.effect``."""
+    """The decorator returned by ``Outbox.effect`` if it is given the payload's type."""
 
     @overload
-    def __call__(self, function: Callable[[EffectContext, P], Awaitable[R]], /) -> Effect[P, R]: ...
+    def __call__(self, function: Function[P, Awaitable[R]], /) -> Effect[P, R]: ...
 
     @overload
-    def __call__(self, function: Callable[[EffectContext, P], R], /) -> Effect[P, R]: ...
+    def __call__(self, function: Function[P, R], /) -> Effect[P, R]: ...
 
 
-@dataclass(frozen=True, kw_only=True)
-class Ending:
-    """The payload of a follow-up: how a command ended. ``request`` is that command's payload, as JSON values.
+class InferringDefiner(Protocol[Request, Result]):
+    """The decorator returned by ``Outbox.effect`` otherwise. Its parameters are those of the follow-up's ``Ending``.
 
-    ``omitted`` names ``request`` or ``result`` if it was replaced by None to keep the payload within its size limit.
+    Only ``Any`` matches ``Never``, so the first overload applies if no follow-up constrains the function.
     """
 
-    command_id: str
-    resource: str
-    effect: str
-    state: CommandState
-    result: Any = None
-    error: str | None = None
-    request: Any = None
-    omitted: tuple[str, ...] = ()
+    @overload
+    def __call__(self: InferringDefiner[Never, Never], function: Function[P, Awaitable[R] | R], /) -> Effect[P, R]: ...
+
+    @overload
+    def __call__(self, function: Function[Request, Awaitable[Result] | Result], /) -> Effect[Request, Result]: ...
 
 
 def _checked_on_end(name: str, on_end: object) -> OnEnd:
@@ -168,16 +201,37 @@ def _checked_on_end(name: str, on_end: object) -> OnEnd:
         raise ConfigurationError(f"effect {name!r}: the states of on_end: {error}") from error
 
 
-def result_type_of(function: Callable[..., Any], effect: str) -> Any:
+def payload_type_of(function: Callable[..., Any], effect: str, scope: Mapping[str, Any]) -> Any:
+    """The annotation of the function's second parameter, or ``Any``."""
+    parameters = list(inspect.signature(function).parameters.values())
+    if len(parameters) < 2 or parameters[1].kind > inspect.Parameter.POSITIONAL_OR_KEYWORD:
+        raise ConfigurationError(
+            f"effect {effect!r}: {function!r} has no second parameter to take the payload's type from",
+            next_step="write it as handler(context, payload), give its decorators functools.wraps, or pass payload=",
+        )
+    return _resolved(function, "payload", parameters[1].annotation, effect, scope)
+
+
+def result_type_of(function: Callable[..., Any], effect: str, scope: Mapping[str, Any]) -> Any:
     """The return annotation of ``function``, or ``Any``."""
-    # Resolve only the return type: the payload may be a local class that cannot be looked up by name.
-    alone = SimpleNamespace(__annotations__={"return": inspect.get_annotations(function).get("return", Any)})
+    return _resolved(function, "return", inspect.get_annotations(function).get("return", Any), effect, scope)
+
+
+def _resolved(function: Callable[..., Any], what: str, annotation: Any, effect: str, scope: Mapping[str, Any]) -> Any:
+    """Evaluate one annotation, since the others may name types that are imported only for a type checker.
+
+    ``scope`` has the local names of the code that defines the effect, such as classes inside a function.
+    """
+    alone = SimpleNamespace(__annotations__={what: Any if annotation is inspect.Parameter.empty else annotation})
+    original = inspect.unwrap(getattr(function, "func", function))
+    module = getattr(original, "__globals__", None) or getattr(inspect.getmodule(original), "__dict__", {})
+    names = {**module, **scope} if "<locals>" in getattr(original, "__qualname__", "") else {**scope, **module}
     try:
-        return get_type_hints(alone, globalns=getattr(function, "__globals__", None)).get("return", Any)
+        return get_type_hints(alone, names, {}, include_extras=what == "payload")[what]
     except Exception as error:
         raise ConfigurationError(
-            f"effect {effect!r}: the return annotation of {function!r} cannot be read: {error}",
-            next_step="define the type at module level",
+            f"effect {effect!r}: the {what} annotation of {function!r} cannot be read: {error}",
+            next_step="define or import the type above the function, and not only for a type checker",
         ) from error
 
 

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import inspect
+import sys
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar, cast, overload
+from typing import Any, TypeVar, overload
 from uuid import UUID
 
 from ...api.commands import CommandDecision
@@ -34,7 +35,8 @@ from ..config import NodeConfiguration
 from ..extensions import Declared, Extensions
 from ..operation_ids import new_operation_id
 from .definitions import Attached, ResourceFactory, Retry, dispatch_policy, python_effect, runnable
-from .effects import Definer, Effect, result_type_of
+from .effects import Definer, Effect, InferringDefiner, payload_type_of, result_type_of
+from .ending import Ending
 from .handle import Handle
 from .loops import OwnerLoop, on_owner_loop
 from .runtimes import HandlerLoop, runtime_on
@@ -47,6 +49,7 @@ C = TypeVar("C", bound=ClaimHook)
 A = TypeVar("A", bound=AroundHook)
 
 _LIMITS = Limits()
+_INFERRED: Any = ...
 
 
 class Outbox:
@@ -180,21 +183,51 @@ class Outbox:
 
     # -- effects ------------------------------------------------------------------------------------
 
+    @overload
     def effect(
         self,
-        name: str,
+        name: str | None = ...,
         *,
         resource: str,
         payload: type[P],
+        retry: Retry | None = ...,
+        query: Callable[[EffectContext, P], Any] | None = ...,
+        on_end: Effect[Any, Any] | OnEnd | None = ...,
+        timeout_s: Duration | None = ...,
+        timeout: Duration | None = ...,
+    ) -> Definer[P]: ...
+
+    @overload
+    def effect(
+        self,
+        name: str | None = ...,
+        *,
+        resource: str,
+        retry: Retry | None = ...,
+        query: Callable[[EffectContext, Any], Any] | None = ...,
+        on_end: Effect[Ending[P, R], Any] | Effect[dict[str, Any], Any] | OnEnd | None = ...,
+        timeout_s: Duration | None = ...,
+        timeout: Duration | None = ...,
+    ) -> InferringDefiner[P, R]: ...
+
+    def effect(
+        self,
+        name: str | None = None,
+        *,
+        resource: str,
+        payload: Any = _INFERRED,
         retry: Retry | None = None,
-        query: Callable[[EffectContext, P], Any] | None = None,
+        query: Callable[[EffectContext, Any], Any] | None = None,
         on_end: Effect[Any, Any] | OnEnd | None = None,
         timeout_s: Duration | None = None,
         timeout: Duration | None = None,
-    ) -> Definer[P]:
+    ) -> Any:
         """Register the decorated ``handler(context: EffectContext, payload: P) -> R``, which may be async.
 
-        ``payload`` and ``R`` must be JSON-serialisable types, such as dataclasses, msgspec structs or typed dicts.
+        ``name`` defaults to the function's name, and ``payload`` to ``P``. Commands refer to the effect by name, so
+        pass the old name if you rename the function. ``P`` and ``R`` must be JSON-serialisable types, such as
+        dataclasses, Pydantic models, msgspec structs or typed dicts.
+
         ``retry`` replaces the resource's policy for this effect. ``timeout_s``, or ``timeout``, limits one call
         (default 30 seconds).
 
@@ -208,16 +241,20 @@ class Outbox:
         attached = self._attached.get(resource)
         if attached is None or attached.guarantee is None:
             raise ConfigurationError(
-                f"effect {name!r}: the outbox has no handler resource {resource!r}",
+                f"the outbox has no handler resource {resource!r}",
                 next_step=f"first call outbox.handlers({resource!r}, guarantee=...)",
             )
 
-        def define(function: Callable[..., Any]) -> Effect[P, Any]:
-            effect: Effect[P, Any] = Effect(
-                name,
+        def define(function: Callable[..., Any]) -> Effect[Any, Any]:
+            scope = sys._getframe(1).f_locals
+            own_name = getattr(function, "__name__", "") if name is None else name
+            if name is None and not own_name.isidentifier():
+                raise ConfigurationError(f"{function!r} has no name to give its effect", next_step="pass name=")
+            effect: Effect[Any, Any] = Effect(
+                own_name,
                 resource,
-                payload,
-                result_type_of(function, name),
+                payload_type_of(function, own_name, scope) if payload is _INFERRED else payload,
+                result_type_of(function, own_name, scope),
                 function=function,
                 retry=None if retry is None else retry.policy(),
                 timeout_s=optional_seconds(timeout_s, timeout),
@@ -227,7 +264,7 @@ class Outbox:
             self._add(effect)
             return effect
 
-        return cast(Definer[P], define)
+        return define
 
     @overload
     def declare(

@@ -76,9 +76,7 @@ def _open(target: Any) -> tuple[Database, Callable[[str, Sequence[Any]], Sequenc
             cursor.execute(sql if plain_sqlite else _in_style(sql, "format"), parameters)
             return cursor.fetchall() if cursor.description else []
 
-    if is_instance(target, "sqlalchemy", "Connection") and (
-        target.dialect.name == "postgresql" or target.dialect.driver == "pysqlite"
-    ):
+    if is_instance(target, "sqlalchemy", "Connection") and (target.dialect.name in ("postgresql", "sqlite")):
         driver, execute = target.connection.dbapi_connection, on_sqlalchemy
     elif getattr(target, "vendor", "") in ("sqlite", "postgresql"):  # Django
         target.ensure_connection()
@@ -87,7 +85,9 @@ def _open(target: Any) -> tuple[Database, Callable[[str, Sequence[Any]], Sequenc
         driver, execute = target, on_cursor
     else:
         raise _unsupported(target, "the _async form for an asyncio driver")
-    sqlite = isinstance(driver, sqlite3.Connection)
+    if is_instance(driver, "sqlalchemy", "AsyncAdapt_aiosqlite_connection"):
+        driver = driver.driver_connection
+    sqlite = isinstance(driver, sqlite3.Connection) or is_instance(driver, "aiosqlite", "Connection")
     return Database(sqlite, sqlite_autocommits(driver) if sqlite else _autocommits(driver)), execute
 
 

@@ -59,7 +59,7 @@ async def enqueue_async(
     deadline: datetime | timedelta | None = None,
     metadata: Mapping[str, str] | None = None,
 ) -> str:
-    """:func:`enqueue` for asyncpg, and for the asyncio classes of psycopg and SQLAlchemy (on PostgreSQL)."""
+    """:func:`enqueue` for asyncpg, and for the asyncio classes of psycopg and SQLAlchemy."""
     command = _command(resource, effect, payload, id, lane, not_before, deadline, metadata)
     return await run_async(connection, partial(_insert, command))
 

@@ -83,7 +83,8 @@ from .resources.python.adapter import PythonEffect as PythonEffect, PythonResour
 from .runtime.config import TlsSettings as TlsSettings
 from .runtime.embedding.codec import Codec as Codec
 from .runtime.embedding.definitions import Retry as Retry
-from .runtime.embedding.effects import Effect as Effect, Ending as Ending
+from .runtime.embedding.effects import Effect as Effect
+from .runtime.embedding.ending import Ending as Ending
 from .runtime.embedding.envelope import ProposalRetention as ProposalRetention, Retention as Retention
 from .runtime.embedding.handle import Handle as Handle
 from .runtime.embedding.machine import StateMachine as StateMachine

@@ -52,7 +52,7 @@ def test_mypy_accepts_program_and_finds_planted_mistakes(tmp_path: Path) -> None
     source = PROGRAM.read_text(encoding="utf-8")
     right = tmp_path / "right.py"
     right.write_text(source)
-    files = [right, PROGRAM.with_name("client_program.py")]
+    files = [right, PROGRAM.with_name("client_program.py"), PROGRAM.with_name("typed_program.py")]
     for number, (text, (wrong, _)) in enumerate(WRONG.items()):
         assert text in source
         file = tmp_path / f"wrong_{number}.py"
@@ -61,6 +61,7 @@ def test_mypy_accepts_program_and_finds_planted_mistakes(tmp_path: Path) -> None
     said = check(tmp_path, *files)
     assert "right.py" not in said, said
     assert "client_program.py" not in said, said
+    assert "typed_program.py" not in said, said
     for number, (_, code) in enumerate(WRONG.values()):
         found = re.findall(rf"^wrong_{number}\.py:\d+: error: .*\[([\w-]+)\]$", said, re.MULTILINE)
         assert code in found, f"wrong_{number}: {said}"
