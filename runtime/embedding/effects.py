@@ -180,11 +180,14 @@ class Definer(Protocol[P]):
 class InferringDefiner(Protocol[Request, Result]):
     """The decorator returned by ``Outbox.effect`` otherwise. Its parameters are those of the follow-up's ``Ending``.
 
-    Only ``Any`` matches ``Never``, so the first overload applies if no follow-up constrains the function.
+    Only ``Any`` matches ``Never``, so the first two overloads apply if no follow-up constrains the function.
     """
 
     @overload
-    def __call__(self: InferringDefiner[Never, Never], function: Function[P, Awaitable[R] | R], /) -> Effect[P, R]: ...
+    def __call__(self: InferringDefiner[Never, Never], function: Function[P, Awaitable[R]], /) -> Effect[P, R]: ...
+
+    @overload
+    def __call__(self: InferringDefiner[Never, Never], function: Function[P, R], /) -> Effect[P, R]: ...
 
     @overload
     def __call__(self, function: Function[Request, Awaitable[Result] | Result], /) -> Effect[Request, Result]: ...

@@ -161,11 +161,12 @@ def test_payload_type_may_be_a_local_class() -> None:
 
     assert local.encode(Local("a")) == b'{"name":"a"}'
     assert local.decode_result(b'{"attempt":1,"text":"a"}') == Sent("a", 1)
-    with pytest.raises(ConfigurationError, match=r"the return annotation of .* cannot be read"):
 
-        @outbox.effect("back", resource="any", payload=Local)
-        def back(context: EffectContext, payload: Local) -> Back:
-            return Back(payload.name)
+    @outbox.effect(resource="any")
+    def back(context: EffectContext, payload: Local) -> Back:
+        return Back(payload.name)
+
+    assert (back.name, back.payload, back.result) == ("back", Local, Back)
 
 
 def test_equal_payloads_are_encoded_to_equal_bytes() -> None:

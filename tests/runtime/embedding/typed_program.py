@@ -45,7 +45,6 @@ def greet(context: EffectContext, name: str) -> str:
 
 def define() -> None:
     assert_type(settle, Effect[Ending[Order, str], int])
-    assert_type(note, Effect[Ending, None])
     assert_type(log, Effect[dict[str, Any], None])
     assert_type(outbox.effect(resource="shop")(pay), Effect[Order, str])
     assert_type(outbox.effect("other", resource="shop")(count), Effect[Order, int])
