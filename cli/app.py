@@ -33,6 +33,8 @@ if TYPE_CHECKING:
     from ..transport.client.api import Client
 
 T = TypeVar("T")
+Subcommands = Mapping[str, str | click.Command]
+"""By name: a subcommand, or the ``module:name`` from which it is imported."""
 
 LEFTOVER_THREADS_S = 1.0
 """How long a finished process waits for its remaining threads."""
@@ -244,7 +246,7 @@ def subcommand(
 class FencepostGroup(_Documented, click.Group):
     """A group that imports each subcommand on first use, to keep start-up fast."""
 
-    def __init__(self, *arguments: Any, lazy: Mapping[str, str | click.Command] | None = None, **keywords: Any) -> None:
+    def __init__(self, *arguments: Any, lazy: Subcommands | None = None, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
         self.lazy = dict(lazy or {})
 
@@ -267,12 +269,32 @@ class FencepostGroup(_Documented, click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         if args and self.get_command(ctx, args[0]) is None and not args[0].startswith("-"):
-            raise click.UsageError(f"no command {args[0]!r}{did_you_mean(args[0], self.list_commands(ctx))}", ctx)
+            raise click.UsageError(f"no command {args[0]!r}{self._suggestion(args[0])}", ctx)
         return super().resolve_command(ctx, args)
+
+    def _suggestion(self, word: str) -> str:
+        """Suggest the groups that have a subcommand ``word``, or else a similar name."""
+        groups = [name for name, each in self.lazy.items() if isinstance(each, FencepostGroup) and word in each.lazy]
+        if not groups:
+            return did_you_mean(word, self.lazy)
+        return "; did you mean " + " or ".join(f"'{group} {word}'" for group in groups) + "?"
 
 
 class RootGroup(FencepostGroup):
     """The ``fencepost`` command. Turns every exception into a message and an exit code."""
+
+    def __init__(self, *arguments: Any, tasks: Mapping[str, Subcommands], **keywords: Any) -> None:
+        """``tasks`` has the subcommands under each heading of the help."""
+        lazy = {name: where for subcommands in tasks.values() for name, where in subcommands.items()}
+        super().__init__(*arguments, lazy=lazy, **keywords)
+        self._tasks = tasks
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        width = max(map(len, self.lazy))
+        for heading, names in self._tasks.items():
+            found = [(name, command) for name in names if (command := self.get_command(ctx, name))]
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), command.get_short_help_str(60)) for name, command in found])
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         ctx.meta[_ARGUMENTS] = list(args)

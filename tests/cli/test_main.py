@@ -71,6 +71,14 @@ SPECIFIED = {
 }  # fmt: skip
 
 
+def test_the_help_groups_all_commands_by_task_with_the_maintainers_tools_last() -> None:
+    text = run("--help").stdout
+    listed = text[text.index("Develop an application:") : text.index("Options:")].splitlines()
+    names = [line.split()[0] for line in listed if line.startswith("  ")]
+    assert sorted(names) == sorted(root.lazy), "each once, on one line"
+    assert (names[0], names[-2:]) == ("demo", ["jepsen", "debug"])
+
+
 def test_the_expected_commands_exist() -> None:
     assert {" ".join(path) for path, found in every_command() if not isinstance(found, FencepostGroup)} == SPECIFIED
 
@@ -247,6 +255,8 @@ def test_commands_reach_the_nodes_only_through_typed_requests() -> None:
 def test_usage_errors_say_what_is_wrong_and_that_nothing_was_sent() -> None:
     for arguments, says in (
         (("stauts",), "error USAGE: no command 'stauts'; did you mean 'status'?; nothing was sent"),
+        (("cancel", "order-1"), "error USAGE: no command 'cancel'; did you mean 'command cancel'?; nothing was sent"),
+        (("revoke",), "error USAGE: no command 'revoke'; did you mean 'cert revoke' or 'token revoke'?; nothing"),
         (("command", "lst"), "error USAGE: no command 'lst'; did you mean 'list'?; nothing was sent"),
         (("status", "--wach"), "error USAGE: No such option"),
         (("submit", "ledger"), "error USAGE: Missing argument 'EFFECT'; nothing was sent"),

@@ -30,18 +30,9 @@ def fences(session: Session) -> None:
     session.render.show("ResourceFenceList", {"items": rows}, _COLUMNS, rows="items")
 
 
-_LIST_COLUMNS = (
-    "resource=name",
-    "kind",
-    "guarantee",
-    "activation",
-    "token",
-    "pending",
-    "under way=in_flight",
-    "dead",
-    "in doubt",
-    "error=last_error",
-)
+def _dispatched(session: Session, released_title: str) -> str:
+    """The column of running attempts. Scripts read the header of TSV, so there it keeps its released title."""
+    return f"{released_title if session.render.format == 'tsv' else 'dispatched'}=in_flight"
 
 
 @subcommand(
@@ -49,14 +40,15 @@ _LIST_COLUMNS = (
     examples=("fencepost resource list", "fencepost resource list -o json"),
     short_help="List resources and their state.",
     help="List the leader's resources with their health, guarantee, activation state, and the number of commands "
-    "that are pending, running, dead or in doubt.",
+    "that are pending, dispatched, dead or in doubt.",
 )
 def list_resources(session: Session) -> None:
     status = session.ask(GetStatus())
     rows = [{"name": name, **to_wire(each)} for name, each in sorted(status.resources.items())]
     render, readings = session.render, health_notes.of_resources(status)
     labels = {each.name: each.label for each in readings}
-    columns: list[Column | str] = [pending_column(render) if each == "pending" else each for each in _LIST_COLUMNS]
+    columns: list[Column | str] = ["resource=name", "kind", "guarantee", "activation", "token", pending_column(render)]
+    columns += [_dispatched(session, "under way"), "dead", "in doubt", "error=last_error"]
     # Scripts read TSV columns by position, so in TSV the health column, which was added later, comes last.
     columns.insert(len(columns) if render.format == "tsv" else 3, Column("health", lambda row: labels[row["name"]]))
     footer = [*health_notes.trouble_lines(readings, render), *scheduled_lines(status.resources, render)]
@@ -93,8 +85,9 @@ def resume(session: Session, name: str, note: str) -> None:
 
 
 def _show_pause(session: Session, reply: Paused) -> None:
-    ids = Column("in flight ids", lambda row: " ".join(row.in_flight_ids))
-    session.render.show("ResourcePause", reply, ("resource", "paused", "changed", "waiting", "in flight", ids))
+    running = _dispatched(session, "in flight")
+    ids = Column(running.replace("=in_flight", " ids"), lambda row: " ".join(row.in_flight_ids))
+    session.render.show("ResourcePause", reply, ("resource", "paused", "changed", "waiting", running, ids))
     for warning in reply.warnings:
         session.render.warning(warning)
 

@@ -27,7 +27,7 @@ function resource(row, cluster) {
     figures: {
       "Calls/s": measured ? rate(health.attempts_per_s) : "–",
       Errors: measured ? percent(health.error_rate) : "–",
-      Running: count(row.in_flight),
+      Dispatched: count(row.in_flight),
       Pending: due ? link(count(due), "commands", { resource: name, state: "pending" }) : "0",
       Oldest: health.oldest_id ? link(age(health.oldest_ns), "command", { id: health.oldest_id }) : "–",
     },
