@@ -15,7 +15,7 @@ import threading
 import time
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import ExitStack, asynccontextmanager, contextmanager
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
@@ -386,13 +386,13 @@ def _terminated_by_signal() -> Iterator[None]:
         yield
 
 
-def run_async(
-    make: Callable[[], Coroutine[Any, Any, T]],
-    *,
-    loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None,
-) -> T:
+def run_async(make: Callable[[], Coroutine[Any, Any, T]], *, server: bool = False) -> T:
     """Run a coroutine. The first SIGINT or SIGTERM cancels the coroutine, which can then report its progress, and
-    :class:`Signalled` is raised. A second signal exits immediately."""
+    :class:`Signalled` is raised. A second signal exits immediately. A ``server`` runs on uvloop if it is installed."""
+    loop_factory = None
+    if server:
+        with suppress(ImportError):
+            from uvloop import new_event_loop as loop_factory
     with asyncio.Runner(loop_factory=loop_factory) as runner:
         return runner.run(_until_signal(make))
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
@@ -98,19 +97,10 @@ def serve(session: Session, configuration: NodeConfiguration, run_node: Callable
 
     try:
         with exporting_spans():
-            return run_async(run, loop_factory=_loop_factory())
+            return run_async(run, server=True)
     finally:
         for end in ends:
             end.cancel()
-
-
-def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """Use uvloop for a node if it is installed. Other subcommands run on the default event loop."""
-    try:
-        import uvloop
-    except ImportError:
-        return None
-    return uvloop.new_event_loop
 
 
 @subcommand(

@@ -34,4 +34,4 @@ def worker(session: Session, target: str, listen: str, start_wait_ns: int) -> in
     # Load the user's module before the event loop starts, because Django refuses queries on a running loop.
     outbox = load_outbox(target)
     with exporting_spans():
-        return run_async(lambda: run_worker(outbox, listen, start_wait_ns / 1e9))
+        return run_async(lambda: run_worker(outbox, listen, start_wait_ns / 1e9), server=True)
