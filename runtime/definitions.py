@@ -76,7 +76,8 @@ def _on_end_problems(configuration: NodeConfiguration, extensions: Extensions) -
 
 def make_sources(configuration: NodeConfiguration, environment: Mapping[str, str]) -> dict[str, Source]:
     """The sources by name. Raises :class:`ConfigurationError`."""
-    return {name: Source(each.kind, each.connector(environment)) for name, each in configuration.sources.items()}
+    sources = [each.resolved(environment) for each in configuration.sources.values()]
+    return {each.name: Source(each.kind, each.connector(environment)) for each in sources}
 
 
 @dataclass

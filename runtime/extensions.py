@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from ..base.errors import ConfigurationError
 from ..outbox.dispatch.calls.runtime import EffectsRuntime, ThreadRuntime
 from ..outbox.dispatch.definition import Definition
 from ..outbox.dispatch.policy import RetryPolicy
@@ -17,6 +18,8 @@ from ..raft.ports import Clock, LogStore, Machine, Randomness
 from ..storage.disk import Disk
 from ..storage.log.store import FileLogStore
 from ..transport.address import Resolver
+from .config import NodeConfiguration
+from .sources.settings import SourceSettings
 
 Last = Callable[[], Coroutine[Any, Any, None]]
 """Cleanup to run on the effects loop once it is idle."""
@@ -60,6 +63,7 @@ class Extensions:
     machine: Machine | None = None
     """The state machine that applies proposals; None for the default, which keeps no state."""
     resources: Mapping[str, Definition] = field(default_factory=dict)
+    sources: Mapping[str, SourceSettings] = field(default_factory=dict)
     declared: Mapping[str, Declared] = field(default_factory=dict)
     """By resource, which may be one of the program or one of the configuration."""
     runtime: Callable[[asyncio.AbstractEventLoop, Last], EffectsRuntime] = own_thread
@@ -69,3 +73,9 @@ class Extensions:
     lease_reads: bool = False
     """Whether the leader may serve reads under its lease, without a quorum round trip (``Options.lease_reads``)."""
     platform: Platform = field(default_factory=Platform)
+
+    def with_sources(self, configuration: NodeConfiguration) -> NodeConfiguration:
+        """Add the program's sources to those of the file. Raises :class:`ConfigurationError`."""
+        if twice := sorted(self.sources.keys() & configuration.sources.keys()):
+            raise ConfigurationError(f"sources {twice} are defined in {configuration.source} and in the outbox")
+        return replace(configuration, sources={**configuration.sources, **self.sources})

@@ -50,12 +50,12 @@ class Server(ConfiguredNode):
         extensions: Extensions | None = None,
         while_loading: Callable[[], AbstractContextManager[None]] = nullcontext,
     ) -> None:
-        self.configuration = configuration
+        extensions = extensions or Extensions()
+        configuration = self.configuration = extensions.with_sources(configuration)
         self._closed_resources: set[str] = set()
         self.closers: list[Callable[[], Any]] = []
         """Coroutine functions that close parts attached after the start."""
         self.tls = load_tls(configuration)
-        extensions = extensions or Extensions()
         check_on_end(configuration, extensions)
         settings = _settings(configuration, extensions)
         platform = self._platform = extensions.platform

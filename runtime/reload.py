@@ -160,7 +160,8 @@ class Reloader:
         running = self._node.configuration
         if not running.source.name:
             raise ConfigurationError("this node was configured by its program, and has no file")
-        wanted, needs_restart = applicable(running, load(running.source, overrides=running.overrides))
+        read = self._extensions.with_sources(load(running.source, overrides=running.overrides))
+        wanted, needs_restart = applicable(running, read)
         if twice := sorted((wanted.resources.keys() - running.resources.keys()) & self._extensions.resources.keys()):
             raise ConfigurationError(f"the resources {twice} are also defined by the program")
         before, secrets = parts_of(running), _read_secrets(wanted)

@@ -16,6 +16,8 @@ from .registration import ResourceSettings
 from .secret_files import SecretFile
 from .server_url import MALFORMED, is_malformed, malformed
 
+HOLDS_PASSWORD = "holds a password; put the whole address into an environment variable and set url_env"
+
 
 def _parse_variable(value: Any, _folder: Path) -> str:
     if not isinstance(value, str) or re.fullmatch(r"[A-Za-z_][A-Za-z0-9_]*", value) is None:
@@ -108,7 +110,7 @@ class ServerSettings(ResourceSettings):
         elif (parts := urlsplit(self.url)).scheme not in self.schemes and self.schemes:
             yield "url", f"must begin with {self.schemes[0]}://" + did_you_mean(parts.scheme, self.schemes)
         elif parts.password is not None or "password=" in parts.query:
-            yield "url", "holds a password; put the whole address into an environment variable and set url_env"
+            yield "url", HOLDS_PASSWORD
 
     def address(self, environment: Mapping[str, str]) -> str:
         """The URL to connect to. Raises :class:`ConfigurationError`, which does not quote it."""

@@ -5,16 +5,20 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 from ...base.errors import ConfigurationError
+from ...base.settings import Document, format_duration
 from ...base.times import Duration, duration_ns
 from ...outbox.dispatch.definition import Definition
 from ...outbox.dispatch.policy import ActivationPolicy, DispatchPolicy, RetryPolicy
 from ...outbox.resource import Guarantee, Resource
 from ...outbox.state.backlog_limits import Limits
 from ...resources.common.registration import burst_of, parse_rate
+from ...resources.common.shared_settings import HOLDS_PASSWORD
 from ...resources.python.adapter import HORIZON_NS, PythonEffect
+from ..sources.settings import SourceSettings, read_sources
 from .effects import Effect
 
 HANDLER_TIMEOUT_S = 30.0
@@ -94,6 +98,27 @@ def dispatch_policy(name: str, rate: str | None, burst: int | None, limits: Limi
     if min(limits) < 1:
         raise ConfigurationError(f"resource {name!r}: max_pending and max_pending_bytes are whole numbers above zero")
     return DispatchPolicy(interval_ns=interval_ns, burst=burst_of(interval_ns, burst), limits=limits)
+
+
+def source_table(name: str, place: Mapping[str, object], poll_s: Duration | None, **more: object) -> dict[str, Any]:
+    """The arguments of ``Outbox.source`` as a ``[sources.NAME]`` table. Raises :class:`ConfigurationError`."""
+    if sum(value is not None for value in place.values()) != 1:
+        raise ConfigurationError(f"source {name!r} needs exactly one of {', '.join(place)}")
+    poll = None if poll_s is None else format_duration(duration_ns(poll_s))
+    given = {"kind": "url" if place["path"] is None else "sqlite", **place, "poll": poll, **more}
+    table = {key: str(value) if isinstance(value, Path) else value for key, value in given.items() if value is not None}
+    source_of(name, table)
+    return table
+
+
+def source_of(name: str, table: Mapping[str, Any]) -> SourceSettings:
+    """Read a source's table as a file's, except that a program may give a URL with a password."""
+    document = Document("", "", Path.cwd())
+    document.root = {"sources": {name: table}}
+    sources = read_sources(document)
+    if problems := [f"{each.key}: {each.text}" for each in document.problems if each.text != HOLDS_PASSWORD]:
+        raise ConfigurationError("; ".join(problems), next_step="correct the call of outbox.source")
+    return sources[name]
 
 
 def python_effect(effect: Effect[Any, Any], *, threads: bool) -> PythonEffect:

@@ -20,7 +20,7 @@ from ...raft.reports import Consistency
 from ...transport.client.api import TTL_S
 from ...transport.client.backup import Backup, save_from_node
 from ...transport.client.holder import Campaign
-from ..extensions import Extensions, Platform
+from ..extensions import Extensions, Platform, own_thread
 from ..starting import Patience
 from .admission import MachineUse, acquire, check_methods
 from .codec import Codec, checked, codecs_of, fields_of
@@ -30,7 +30,9 @@ from .loops import OwnerLoop, iterates_on_owner_loop, on_owner_loop
 from .machine import EmbeddedMachine, StateMachine
 from .outbox import Outbox
 from .running_node import RunningNode, is_in_use_here
+from .runtimes import Runtime
 from .settings import NodeSettings, configuration_of
+from .single import ADDRESS, SingleNode
 from .submitting import check_id
 from .timeouts import optional_seconds
 from .values import Applied, Leadership, LogEntry, NodeStatus
@@ -121,9 +123,24 @@ class Node(Generic[C, R]):
         self._user_machine = machine
         self._use: MachineUse | None = None
         self._platform = Platform()
+        self._runtime: Runtime = own_thread
         self._start_wait_s = seconds(start_wait_s)
         self._patience = Patience()
         self._starting = asyncio.Lock()
+
+    @staticmethod
+    def single(
+        data_dir: Path | str, *, outbox: Outbox, address: str = ADDRESS, http: bool = True, create_tables: bool = False
+    ) -> SingleNode:
+        """A cluster of one node, for an application's lifespan (docs/production.md).
+
+        Of the processes that enter it with the same ``data_dir``, one runs the node, and another takes over when that
+        one ends. With ``async with``, async handlers run on the caller's loop, unless the outbox has ``handlers_on``.
+
+        ``address`` is the peer address. Clients use the port 100 above it and, with ``http``, the status page and HTTP
+        API the port 200 above. ``create_tables`` creates the sources' tables, for applications without migrations.
+        """
+        return SingleNode(Node, Path(data_dir), outbox, address, http, create_tables)
 
     # -- lifecycle ----------------------------------------------------------------------------------
 
@@ -134,7 +151,9 @@ class Node(Generic[C, R]):
                 "a node can only be entered once", next_step="create a new Node with the same data_dir"
             )
         outbox = self._outbox
-        extensions = Extensions(machine=self._machine, lease_reads=self._lease_reads, platform=self._platform)
+        extensions = Extensions(
+            machine=self._machine, lease_reads=self._lease_reads, platform=self._platform, runtime=self._runtime
+        )
         if outbox is not None:
             extensions = outbox._add_to(extensions, self._configuration)
         if self._user_machine is not None:

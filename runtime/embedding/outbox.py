@@ -34,12 +34,22 @@ from ...transport.client.command import id_text
 from ..config import NodeConfiguration
 from ..extensions import Declared, Extensions
 from ..operation_ids import new_operation_id
-from .definitions import Attached, ResourceFactory, Retry, dispatch_policy, python_effect, runnable
+from ..sources.settings import SourceSettings
+from .definitions import (
+    Attached,
+    ResourceFactory,
+    Retry,
+    dispatch_policy,
+    python_effect,
+    runnable,
+    source_of,
+    source_table,
+)
 from .effects import Definer, Effect, InferringDefiner, payload_type_of, result_type_of
 from .ending import Ending
 from .handle import Handle
 from .loops import OwnerLoop, on_owner_loop
-from .runtimes import HandlerLoop, runtime_on
+from .runtimes import DEFAULT_LOOP, HandlerLoop, runtime_on
 from .submitting import Submissions
 from .timeouts import optional_seconds
 
@@ -57,11 +67,13 @@ class Outbox:
 
     ``handlers_on`` selects the event loop for async handlers: ``"own"`` is a dedicated thread, where a blocking handler
     cannot stall the node; ``"node"`` is the node's loop, for handlers that never block. You can also pass a loop that
-    runs on another thread. Synchronous handlers always run in their resource's thread pool.
+    runs on another thread. Synchronous handlers always run in their resource's thread pool. The default is ``"own"``,
+    except that ``async with Node.single(...)`` uses the application's loop.
     """
 
-    def __init__(self, *, handlers_on: HandlerLoop = "own") -> None:
-        self._runtime = runtime_on(handlers_on)
+    def __init__(self, *, handlers_on: HandlerLoop = DEFAULT_LOOP) -> None:
+        self._runtime = None if handlers_on is DEFAULT_LOOP else runtime_on(handlers_on)
+        self._sources: dict[str, dict[str, Any]] = {}
         self._attached: dict[str, Attached] = {}
         self._effects: dict[str, dict[str, Effect[Any, Any]]] = {}
         self._claims: dict[str, ClaimHook] = {}
@@ -180,6 +192,31 @@ class Outbox:
         if name in self._attached:
             raise ConfigurationError(f"resource {name!r} is defined twice")
         self._attached[name] = attached
+
+    def source(
+        self,
+        name: str,
+        *,
+        path: Path | str | None = None,
+        url: str | None = None,
+        url_env: str | None = None,
+        url_file: Path | str | None = None,
+        poll_s: Duration | None = None,
+        notify: bool | None = None,
+        ca_file: Path | str | None = None,
+        cert_file: Path | str | None = None,
+    ) -> None:
+        """Take commands from the table ``fencepost_outbox`` in your database (docs/sources.md).
+
+        Give the ``path`` of a SQLite file, a ``url``, or the variable or file that holds the URL when the node starts.
+        The URL is one of PostgreSQL or SQLite, as SQLAlchemy or Django take it. The other arguments are the settings of
+        ``[sources.NAME]``. Raises :class:`ConfigurationError`.
+        """
+        self._check_open()
+        if name in self._sources:
+            raise ConfigurationError(f"source {name!r} is defined twice")
+        place = {"path": path, "url": url, "url_env": url_env, "url_file": url_file}
+        self._sources[name] = source_table(name, place, poll_s, notify=notify, ca_file=ca_file, cert_file=cert_file)
 
     # -- effects ------------------------------------------------------------------------------------
 
@@ -481,9 +518,13 @@ class Outbox:
                 )
                 for resource, effects in self._effects.items()
             },
-            runtime=self._runtime,
+            sources=self._source_settings(),
+            runtime=self._runtime or extensions.runtime,
             described=self._described(),
         )
+
+    def _source_settings(self) -> dict[str, SourceSettings]:
+        return {name: source_of(name, table) for name, table in self._sources.items()}
 
     def _definition(self, name: str, cluster_id: str) -> Definition:
         definition = self._attached[name].definition(cluster_id)

@@ -6,17 +6,25 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import Any, Literal
+from typing import Any, Literal, cast
 
 from ...base.errors import ConfigurationError, ResourceUnavailable
 from ...outbox.dispatch.calls.runtime import Completion, EffectsRuntime, LocalRuntime, carry
 from ..extensions import Last, own_thread
 
 HandlerLoop = Literal["own", "node"] | asyncio.AbstractEventLoop
+Runtime = Callable[[asyncio.AbstractEventLoop, Last], EffectsRuntime]
 CLOSE_TIMEOUT_S = 2.0
 
 
-def runtime_on(choice: HandlerLoop) -> Callable[[asyncio.AbstractEventLoop, Last], EffectsRuntime]:
+class _Default(str):
+    """A default that can be told from the same text passed explicitly."""
+
+
+DEFAULT_LOOP = cast(HandlerLoop, _Default("own"))
+
+
+def runtime_on(choice: HandlerLoop) -> Runtime:
     """Raises :class:`ConfigurationError` for an invalid choice."""
     if choice == "own":
         return own_thread

@@ -173,6 +173,9 @@ class PostgresTable:
         async with self._connection.transaction() as session:
             return await create_tables(session, self._name, schema)
 
+    async def owner(self) -> Owner | None:
+        return next(starmap(Owner, await self._connection.fetch(READ_OWNER)), None)
+
     async def claim(self, owner: Owner, effects: Collection[str]) -> None:
         self._owner = owner
         while True:

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from functools import partial
 from importlib import import_module
 from pathlib import Path
 from typing import Any, ClassVar
+from urllib.parse import unquote
 
 from ...base.errors import ConfigurationError, FencepostError
 from ...base.settings import BOOL, DURATION, PATH, TEXT, Document, choice, setting
@@ -17,7 +19,7 @@ from ...base.units import SECOND
 from ...resources.common.errors import library
 from ...resources.common.shared_settings import VARIABLE, ServerSettings
 from ...resources.common.tls import TlsFiles
-from .table import Table
+from .table import Location, Table
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -30,6 +32,10 @@ class SourceSettings(ABC):
     @abstractmethod
     def connector(self, environment: Mapping[str, str]) -> Callable[[], Table]:
         """A factory of connections. Does no I/O. Raises :class:`ConfigurationError`."""
+
+    def resolved(self, environment: Mapping[str, str]) -> SourceSettings:
+        """The settings for the kind of database that is meant here. Raises :class:`ConfigurationError`."""
+        return self
 
     def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         yield from ()
@@ -92,7 +98,33 @@ class SqliteSource(SourceSettings):
             yield f"sources.{self.name}.path: the folder {self.path.parent} does not exist yet"
 
 
-KINDS: dict[str, type[SourceSettings]] = {"postgres": PostgresSource, "sqlite": SqliteSource}
+@dataclass(frozen=True, kw_only=True)
+class UrlSource(PostgresSource):
+    """PostgreSQL or SQLite, as the URL says where the node runs. It is written as for SQLAlchemy or Django."""
+
+    kind = "url"
+
+    def resolved(self, environment: Mapping[str, str]) -> SourceSettings:
+        with as_source(self.name):
+            url = self._server().secret(environment, self.url_env) if self.url_env else self.url
+        kind, more = PostgresSource, {}
+        if url.startswith("sqlite"):
+            # The path follows the third slash. Like the application, the node takes it from its current directory.
+            path = unquote(url.partition(":///")[2].partition("?")[0].removeprefix("file:"))
+            if path in ("", ":memory:") or "mode=memory" in url:
+                raise ConfigurationError(f"source {self.name!r}: its url names no file, as sqlite:///shop.db does")
+            kind, more = SqliteSource, {"path": Path(path).absolute()}  # type: ignore[assignment]
+        return kind(**{each.name: getattr(self, each.name) for each in fields(kind) if each.name not in more}, **more)
+
+    def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+        if self.url_env or not self.url.startswith("sqlite"):
+            yield from super().validate(table)
+
+    def connector(self, environment: Mapping[str, str]) -> Callable[[], Table]:
+        return self.resolved(environment).connector(environment)
+
+
+KINDS: dict[str, type[SourceSettings]] = {"postgres": PostgresSource, "sqlite": SqliteSource, "url": UrlSource}
 
 
 def read_sources(document: Document) -> dict[str, SourceSettings]:
@@ -111,6 +143,15 @@ def read_sources(document: Document) -> dict[str, SourceSettings]:
             for key, text in source.validate(table):
                 document.problem([*path, key], text)
     return sources
+
+
+async def create_table(source: SourceSettings, schema: str = "") -> Location:
+    table = source.connector(os.environ)()
+    try:
+        with as_source(source.name):
+            return await table.create(schema)
+    finally:
+        await table.close()
 
 
 @contextmanager

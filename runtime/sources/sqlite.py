@@ -158,6 +158,10 @@ class SqliteTable:
         self._connection = self._connect(busy_timeout_ms=_CREATE_TIMEOUT_MS)
         return Location("fencepost_outbox", migrated=await self._transact(work, write=True, create=True))
 
+    async def owner(self) -> Owner | None:
+        found = await self._transact(lambda each: each.execute(READ_OWNER).fetchone(), write=False)
+        return Owner(*found) if found else None
+
     async def claim(self, owner: Owner, effects: Collection[str]) -> None:
         def work(database: sqlite3.Connection) -> None:
             if not database.execute("PRAGMA table_info(fencepost_outbox)").fetchall():

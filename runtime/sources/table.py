@@ -185,6 +185,9 @@ class Table(Protocol):
     async def create(self, schema: str = "") -> Location:
         """Create or migrate the tables: in ``schema`` if it is given, otherwise wherever the source looks."""
 
+    async def owner(self) -> Owner | None:
+        """The leader that claimed the table last, if any."""
+
     async def claim(self, owner: Owner, effects: Collection[str]) -> None:
         """Raise the fence, and clear the errors of rows that were refused because one of ``effects`` was unknown."""
 

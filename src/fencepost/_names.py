@@ -91,6 +91,7 @@ from .runtime.embedding.machine import StateMachine as StateMachine
 from .runtime.embedding.node import Node as Node
 from .runtime.embedding.outbox import Outbox as Outbox
 from .runtime.embedding.settings import NodeSettings as NodeSettings
+from .runtime.embedding.single import SingleNode as SingleNode
 from .runtime.embedding.values import (
     Applied as Applied,
     Committed as Committed,

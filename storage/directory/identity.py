@@ -19,7 +19,8 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 from ...base.errors import (
@@ -208,19 +209,31 @@ def create_directory(
 
     Raises DirectoryOccupied if it is not empty, and otherwise the errors of :meth:`DataDirectory.open`.
     """
-    root, disk = Path(path).absolute(), RealDisk()
+    root, new = Path(path).absolute(), Identity(cluster_id, incarnation, node_id, os.urandom(16).hex(), tuple(voters))
+    with ensure_identity(root, new) as identity:
+        if identity is not new:
+            raise DirectoryOccupied(
+                f"{root} is a data directory already; nothing was changed", next_step="start the node"
+            )
+    return new
+
+
+@contextmanager
+def ensure_identity(root: Path, new: Identity) -> Iterator[Identity]:
+    """Lock a directory, and yield its identity. If it has none, yield ``new``, and format it unless the block raises.
+
+    Raises the errors of :meth:`DataDirectory.open`.
+    """
+    disk = RealDisk()
     make_root(disk, root)
     _refuse_foreign(disk, root)
     lock = take_lock(disk, root)
     try:
         refuse_unfinished(disk, root)
-        if _find_identity(disk, root) is not None:
-            raise DirectoryOccupied(
-                f"{root} is a data directory already; nothing was changed", next_step="start the node"
-            )
-        identity = Identity(cluster_id, incarnation, node_id, os.urandom(16).hex(), tuple(voters))
-        format_directory(disk, root, identity, os.urandom)
-        return identity
+        found = _find_identity(disk, root)
+        yield found or new
+        if found is None:
+            format_directory(disk, root, new, os.urandom)
     finally:
         lock.release()
 

@@ -186,7 +186,7 @@ def _configuration() -> Iterator[str]:
     yield "An effect of any kind can have a [follow-up](../follow-ups.md).\n"
     yield from _settings(OnEndSettings)
     yield "## [sources.NAME]\n"
-    yield "Every [source](../sources.md) needs a `kind`: `postgres` or `sqlite`.\n"
+    yield "Every [source](../sources.md) needs a `kind`: `postgres`, `sqlite`, or `url` for either of them.\n"
     yield from _by_kind(SOURCE_KINDS)
     yield "## [proxy]\n"
     yield facts.PROXY

@@ -11,8 +11,7 @@ import click
 from ....base.errors import ConfigurationError
 from ....base.settings import did_you_mean
 from ....runtime.config_file import load
-from ....runtime.sources.settings import SourceSettings, as_source
-from ....runtime.sources.table import Location
+from ....runtime.sources.settings import create_table
 from ...app import PATH, Session, subcommand
 
 
@@ -44,10 +43,11 @@ async def init(session: Session, name: str, path: Path, sql: bool, upgrade: bool
             f"{path} has no source {name!r}{did_you_mean(name, sources)}",
             next_step=f"add [sources.{name}] with kind, and url_env or path",
         )
-    schema = sources[name].migration() if upgrade and sql else sources[name].schema()
+    source = sources[name].resolved(os.environ)
+    schema = source.migration() if upgrade and sql else source.schema()
     result, lines = {"source": name, "executed": not sql, "sql": schema}, schema.splitlines()
     if not sql:
-        location = await create_table(sources[name], in_schema)
+        location = await create_table(source, in_schema)
         result["table"] = location.table
         lines = [f"source {name}: the table {location.table} is ready"]
         if location.migrated:
@@ -55,12 +55,3 @@ async def init(session: Session, name: str, path: Path, sql: bool, upgrade: bool
         if first := location.skipped_schema:
             lines.append(f"It existed already. For a separate table in {first}, add --schema {shlex.quote(first)}")
     session.render.show_text("SourceInit", result, lines)
-
-
-async def create_table(source: SourceSettings, schema: str = "") -> Location:
-    table = source.connector(os.environ)()
-    try:
-        with as_source(source.name):
-            return await table.create(schema)
-    finally:
-        await table.close()

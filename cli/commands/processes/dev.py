@@ -21,9 +21,9 @@ from ....runtime.cluster_files import CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET, clie
 from ....runtime.config import SECTIONS, NodeConfiguration
 from ....runtime.config_file import load
 from ....runtime.definitions import check_definitions
+from ....runtime.sources.settings import create_table
 from ....transport.address import is_loopback
 from ...app import PATH, Session, UsageProblem, subcommand
-from ..outbox.source import create_table
 from .node import serve
 
 CLUSTER_ID = "dev"

@@ -1,0 +1,42 @@
+"""Tells a lone node before its start whether its data directory still belongs with the application's database."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from pathlib import Path
+
+from ...base.errors import ConfigurationError, FencepostError
+from ...storage.directory.formatting import Identity
+from .settings import SourceSettings
+
+DEV_CLUSTER = "dev"
+"""The cluster id of every node that ``fencepost dev`` founds."""
+
+
+async def check_owner(source: SourceSettings, node: Identity, data_dir: Path) -> None:
+    """Raises :class:`ConfigurationError` if the table's fence would refuse the node. It writes nothing."""
+    table = source.connector(os.environ)()
+    try:
+        owner = await table.owner()
+    except FencepostError:
+        return  # The relay reports a database that is unavailable or has no table, and keeps trying.
+    finally:
+        await table.close()
+    if owner is None or (owner.cluster == node.cluster_id and owner.incarnation <= node.incarnation):
+        return
+    folder = shlex.quote(str(data_dir))
+    if owner.cluster == node.cluster_id:
+        raise ConfigurationError(
+            f"source {source.name!r} was used since with another data directory, or by fencepost dev without one",
+            next_step=f"to go on with this one:  fencepost cluster recover --unsafe --data-dir {folder} "
+            f"--incarnation {owner.incarnation + 1}",
+        )
+    step = "use the data directory that has that cluster's commands"
+    if owner.cluster == DEV_CLUSTER:
+        step = "run fencepost dev once with an empty --data-dir, and then use that directory for both"
+    raise ConfigurationError(
+        f"source {source.name!r} belongs to cluster {owner.cluster!r}, and this node does not",
+        next_step=f"{step}; or, to abandon that cluster, execute DELETE FROM fencepost_source, start the node, and run "
+        f"fencepost resource release for each resource that reports WRONG_CLUSTER",
+    )

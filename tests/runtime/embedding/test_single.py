@@ -1,0 +1,186 @@
+"""``Node.single`` and ``outbox.source``."""
+
+import asyncio
+import sqlite3
+import threading
+from contextlib import ExitStack, closing
+
+import pytest
+from structlog.testing import capture_logs
+
+from fencepost import Client, ConfigurationError, EffectContext, Node, Outbox, StorageError
+from fencepost.jepsen.cluster.local import free_peer_addresses
+from fencepost.runtime.cluster_files import client_address, node_tables
+from fencepost.runtime.embedding import single as single_module
+from fencepost.runtime.sources.settings import PostgresSource
+
+from ...waiting import eventually, eventually_async
+
+
+@pytest.fixture
+def addresses():
+    with ExitStack() as stack:
+        yield list(free_peer_addresses(["a", "b"], reserved=stack).values())
+
+
+class Shop:
+    """An application, as one of its processes has it."""
+
+    def __init__(self, folder, address, **options):
+        self.folder, self.address, self.calls = folder, address, []
+        self.outbox = Outbox(**options)
+        self.outbox.source("app", url=f"sqlite+aiosqlite:///{folder}/shop.db")
+        self.outbox.handlers("payments", guarantee="keyed")
+
+        @self.outbox.effect(resource="payments")
+        async def charge(context: EffectContext, order: int) -> None:
+            self.calls.append((order, asyncio.get_running_loop()))
+
+        self.charge = charge
+
+    def single(self, data="data"):
+        return Node.single(self.folder / data, outbox=self.outbox, address=self.address, create_tables=True)
+
+    def order(self, number):
+        with closing(sqlite3.connect(self.folder / "shop.db", timeout=10)) as database, database:
+            database.execute("BEGIN IMMEDIATE")
+            self.charge.enqueue(database, number)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [{}, {"handlers_on": "own"}])
+async def test_handlers_run_on_the_applications_loop_by_default(tmp_path, addresses, options):
+    shop = Shop(tmp_path, addresses[0], **options)
+    async with shop.single():
+        shop.order(1)
+        [(_, loop)] = await eventually_async(lambda: shop.calls)
+    assert (loop is asyncio.get_running_loop()) == (not options)
+
+
+@pytest.mark.slow
+async def test_node_commits_while_the_applications_loop_is_blocked(tmp_path, addresses):
+    shop = Shop(tmp_path, addresses[0])
+    async with shop.single() as single:
+        await (await shop.outbox.submit(shop.charge, 1)).result()
+        before = single.node.status.commit_index
+        shop.order(2)
+        eventually(lambda: single.node.status.commit_index > before, within_s=30, what="the row in the log")
+
+
+@pytest.mark.slow
+async def test_second_process_stands_by_and_takes_over_the_same_cluster(tmp_path, addresses):
+    first, second = Shop(tmp_path, addresses[0]), Shop(tmp_path, addresses[0])
+    with first.single() as running:
+        first.order(1)
+        await eventually_async(lambda: first.calls)
+        async with second.single() as standing_by:
+            assert (running.node is None, standing_by.node is None) == (False, True)
+            running.stop()
+            first.order(2)
+            await eventually_async(lambda: second.calls)
+    assert [[order for order, _ in shop.calls] for shop in (first, second)] == [[1], [2]]
+    eventually(lambda: "fencepost-node" not in str(threading.enumerate()), within_s=30, what="the threads' end")
+
+
+@pytest.mark.slow
+async def test_failed_node_is_reported_and_unlocks_its_directory(tmp_path, addresses, monkeypatch):
+    monkeypatch.setattr(single_module, "AFTER_FAILURE_S", 600)
+    with capture_logs() as logs, pytest.raises(StorageError, match="broken"):  # noqa: PT012 - leaving raises
+        async with Shop(tmp_path, addresses[0]).single() as failing:
+            fail = failing.node._started.server.loop.fail
+            failing.node._owner_loop._loop.call_soon_threadsafe(fail, StorageError("broken"))
+            await eventually_async(lambda: failing.error)
+            async with Shop(tmp_path, addresses[0]).single() as other:
+                assert (failing.node is None, other.node is None) == (True, False)
+    assert {"event": "node_failed", "error": "broken"}.items() <= [e for e in logs if e["log_level"] == "error"][
+        -1
+    ].items()
+
+
+@pytest.mark.slow
+async def test_two_applications_cannot_share_an_address(tmp_path, addresses):
+    (tmp_path / "other").mkdir()
+    async with Shop(tmp_path, addresses[0]).single():
+        with pytest.raises(ConfigurationError) as raised:
+            Shop(tmp_path / "other", addresses[0]).single().start()
+        assert "an address of its own" in raised.value.next_step
+        with Shop(tmp_path / "other", addresses[1]).single() as other:
+            assert other.node is not None
+
+
+@pytest.mark.slow
+async def test_new_directory_is_refused_for_the_database_of_an_old_one(tmp_path, addresses):
+    shop = Shop(tmp_path, addresses[0])
+    async with shop.single():
+        shop.order(1)
+        await eventually_async(lambda: shop.calls)
+    with pytest.raises(ConfigurationError, match="source 'app' belongs to cluster 'c-"):
+        await shop.single("empty").__aenter__()
+    assert not (tmp_path / "empty" / "identity").exists()
+
+
+@pytest.mark.slow
+async def test_reload_of_the_nodes_file_keeps_the_outboxs_source(tmp_path, addresses):
+    client = client_address(addresses[0])
+    (tmp_path / "n1.toml").write_text(node_tables("c", "n1", addresses[0], client, {}))
+    async with Node(tmp_path / "n1.toml", outbox=Shop(tmp_path, "").outbox), Client([client]) as admin:
+        assert (await admin.reload(client)).removed == []
+        assert (await admin.status()).sources["app"].kind == "sqlite"
+
+
+def resolved(url):
+    outbox = Outbox()
+    outbox.source("app", url_env="URL", poll_s=2)
+    return outbox._source_settings()["app"].resolved({"URL": url})
+
+
+@pytest.mark.parametrize(
+    ("url", "path"),
+    [
+        ("sqlite:///a.db", "a.db"),
+        ("sqlite+aiosqlite:///data/a%20b.db?timeout=5", "data/a b.db"),
+        ("sqlite:////srv/a.db", "/srv/a.db"),
+        ("sqlite+pysqlite:///file:a.db?uri=true", "a.db"),
+    ],
+)
+def test_url_of_sqlite_names_the_applications_file(tmp_path, monkeypatch, url, path):
+    monkeypatch.chdir(tmp_path)
+    assert (resolved(url).path, resolved(url).poll_ns) == (tmp_path / path, 2 * 10**9)
+
+
+@pytest.mark.parametrize("scheme", ["postgres", "postgresql+asyncpg", "postgresql+psycopg"])
+def test_url_of_postgres(scheme):
+    source = resolved(url := f"{scheme}://shop:hunter2@db/shop")
+    assert type(source) is PostgresSource
+    assert url in source.connector({"URL": url}).args
+
+
+@pytest.mark.parametrize(
+    ("url", "message"),
+    [
+        ("", "URL is not set"),
+        ("sqlite://", "no file"),
+        ("sqlite:///:memory:", "no file"),
+        ("mysql://a:hunter2@b", "begin"),
+    ],
+)
+def test_unusable_url_is_named_and_not_quoted(url, message):
+    with pytest.raises(ConfigurationError, match=f"source 'app'.*{message}") as raised:
+        resolved(url).connector({"URL": url})
+    assert "hunter2" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ({}, "exactly one"),
+        ({"path": "a", "url_env": "A"}, "exactly one"),
+        ({"url_env": "postgres://a:hunter2@b"}, "not the name"),
+        ({"url": "mysql://a:hunter2@b"}, "must begin"),
+        ({"path": "a", "notify": False}, "notify"),
+    ],
+)
+def test_source_is_checked_where_it_is_declared(arguments, message):
+    with pytest.raises(ConfigurationError, match=message) as raised:
+        Outbox().source("app", **arguments)
+    assert "hunter2" not in str(raised.value)
