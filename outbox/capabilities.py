@@ -22,6 +22,10 @@ class Capabilities:
     """How long to retry if no attempt limit is set; 0 if only the default limit applies."""
     missing_effects: frozenset[str] = frozenset()
     """The effects that the target cannot execute yet, for the status. Readable from any thread."""
+    status_warning: Any = ""
+    """A fault that does not stop the resource, for the status. It may be a property. Readable from any thread."""
+    one_per_lane = False
+    """Whether it executes the attempts of a batch side by side, so that no two of them may be in the same lane."""
     no_modes = ("it gives no reason", "fencepost explain MODE_UNSUPPORTED")
     """Why the resource has no fence modes, and what to do instead."""
     revoke: Callable[[FencingToken], Coroutine[Any, Any, None]] | None = None

@@ -114,6 +114,8 @@ class ResourceStatus(Struct, kw_only=True):
     effects: list[str] | UnsetType = UNSET
     missing_effects: list[str] | UnsetType = UNSET
     """The resource's effects for which its workers have no handler. Only the leader reports this field."""
+    warning: str | UnsetType = UNSET
+    """A fault that does not stop the resource, such as a worker's skewed clock. Only the leader reports this field."""
     activation: str
     required: bool
     token: Token | None

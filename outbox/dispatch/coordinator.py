@@ -236,6 +236,7 @@ class EffectsCoordinator:
             guarantee_reason=str(capabilities(resource).guarantee_reason or ""),
             effects=sorted(resource.effects),
             missing_effects=sorted(missing) or UNSET,
+            warning=(session and str(capabilities(resource).status_warning)) or UNSET,
             activation=(session.state if session else ActivationState.FOLLOWER).value,
             reloading=session.reloading if session else False,
             required=managed.definition.activation.required,

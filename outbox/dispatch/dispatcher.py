@@ -82,7 +82,11 @@ class Dispatcher:
         self._authority = authority
         self._on_trouble = on_trouble
         self._on_success = on_success
-        self.queue = DispatchQueue(resource.effects, dead_blocks=dispatch_policy.on_dead is OnDead.BLOCK)
+        self.queue = DispatchQueue(
+            resource.effects,
+            dead_blocks=dispatch_policy.on_dead is OnDead.BLOCK,
+            one_per_lane=capabilities(resource).one_per_lane,
+        )
         self._held: set[str] = set()
         """The ids of commands that are being cancelled.
 

@@ -80,12 +80,18 @@ class HandlerAdapter(LocalFenceAdapter):
         lookup = await self._call_query(self._fence.token, self._fence.holder, attempt)
         return Answered(lookup.found, lookup.result)
 
+    def _is_past_horizon(self, attempt: Attempt) -> bool:
+        return 0 < self._horizon_ns < attempt.age_ns
+
+    def _is_revoked(self, token: FencingToken) -> bool:
+        return self._revoked is not None and token <= self._revoked
+
     async def _attempt(self, token: FencingToken, holder: str, attempt: Attempt) -> AttemptOutcome:
-        if self._horizon_ns and attempt.age_ns > self._horizon_ns:
+        if self._is_past_horizon(attempt):
             known = past_horizon(attempt, await self._call_query(token, holder, attempt))
             if known is not None:
                 return known
-        if self._revoked is not None and token <= self._revoked:
+        if self._is_revoked(token):
             return waits("")
         outcome = await self._call_handler(token, holder, attempt)
         if outcome.status is AttemptStatus.UNKNOWN and self.guarantee is Guarantee.NAKED:

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import math
+import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any
 
 from ...base.errors import FenceError
@@ -24,13 +27,31 @@ class Interrupted(Exception):
     """The call timed out, or its leader was deposed."""
 
 
-class HandlerCall:
-    """One call of a user's function. An async function runs on the current loop, and any other on a thread."""
+class TooLate(Exception):
+    """The function was not called, because the time for starting it had passed."""
 
-    def __init__(self, function: Callable[..., Any], *arguments: Any, around: Sequence[AroundHook] = ()) -> None:
+
+class HandlerCall:
+    """One call of a user's function. An async function runs on the current loop, and any other on a thread.
+
+    The timeout runs from the creation of this object. The function does not start after ``start_by``, which is a value
+    of ``time.monotonic()``.
+    """
+
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        *arguments: Any,
+        timeout_s: float,
+        around: Sequence[AroundHook] = (),
+        start_by: float = math.inf,
+    ) -> None:
         self._around = around
         self._function = function
         self._arguments = arguments
+        self.context = arguments[0]
+        self._timeout_s, self._start_by = timeout_s, start_by
+        self._ends = asyncio.get_running_loop().time() + timeout_s
         self._timeout: asyncio.Timeout | None = None
         self._revoked = False
         self.thread: Future[Any] | None = None
@@ -39,30 +60,36 @@ class HandlerCall:
         The future is cancelled if the function never started.
         """
 
-    async def run(
-        self, threads: ThreadPoolExecutor, timeout_s: float, track: Callable[[Future[Any]], None] | None = None
-    ) -> Any:
-        """Call the function and return its result. ``track`` is called with :attr:`thread` as soon as that is set.
+    def submit(self, threads: ThreadPoolExecutor) -> None:
+        """Hand a plain function to the threads. For any function, :meth:`run` must follow."""
+        if not inspect.iscoroutinefunction(self._function):
+            self.thread = threads.submit(self._on_thread)
 
-        Raises :class:`Interrupted`, :class:`HandlerCrashed`, or the function's own Retryable, Permanent or FenceError.
+    @property
+    def has_returned(self) -> bool:
+        """Whether the function has returned its result on a thread, so that :meth:`run` need not wait."""
+        thread = self.thread
+        if thread is None or not thread.done() or thread.cancelled() or thread.exception() is not None:
+            return False
+        return not inspect.isawaitable(thread.result())
+
+    async def run(self) -> Any:
+        """Return the function's result.
+
+        Raises :class:`Interrupted`, :class:`TooLate`, :class:`HandlerCrashed`, or the function's own Retryable,
+        Permanent or FenceError.
         """
+        if self.thread is not None and self.has_returned:
+            return self.thread.result()
         try:
-            async with asyncio.timeout(timeout_s) as self._timeout:
-                if inspect.iscoroutinefunction(self._function):
-                    result = self._enter(self._function, *self._arguments)
-                else:
-                    self.thread = threads.submit(
-                        self._enter, call_within, self._around, self._function, *self._arguments
-                    )
-                    if track is not None:
-                        track(self.thread)
-                    result = await asyncio.wrap_future(self.thread)
+            async with asyncio.timeout_at(self._ends) as self._timeout:
+                result = self._on_loop() if self.thread is None else await asyncio.wrap_future(self.thread)
                 # A plain function may also return a coroutine (functools.partial, an object with __call__).
                 if inspect.isawaitable(result):
-                    return await _guarded(await_within(self._around, self._arguments[0], result))
+                    return await _guarded(await_within(self._around, self.context, result))
                 return result
         except TimeoutError:
-            why = "its leader was deposed" if self._revoked else f"no answer within {timeout_s:g} s"
+            why = "its leader was deposed" if self._revoked else f"no answer within {self._timeout_s:g} s"
             raise Interrupted(why) from None
         finally:
             self._timeout = None
@@ -80,12 +107,38 @@ class HandlerCall:
             self._revoked = True
             self._timeout.reschedule(0)
 
-    @staticmethod
-    def _enter(function: Callable[..., Any], *arguments: Any) -> Any:
+    def _start(self, *arguments: Any) -> Any:
+        # This is the last step before the function, after the wait for a thread and after the around hooks.
+        if time.monotonic() > self._start_by:
+            raise TooLate
+        return self._function(*arguments)
+
+    async def _on_loop(self) -> Any:
+        return await self._start(*self._arguments)
+
+    def _on_thread(self) -> Any:
         try:
-            return function(*arguments)
+            return call_within(self._around, self._start, *self._arguments)
         except BaseException as error:  # convert it here, since a future cannot carry StopIteration or CancelledError
             _reraise(error)
+
+
+async def wait_for_threads(threads: Sequence[Future[Any]], timeout_s: float) -> None:
+    """Wait until all are done, or for ``timeout_s``. The event loop is woken once, and not once for each thread."""
+    loop, left, all_done = asyncio.get_running_loop(), set(threads), asyncio.Event()
+
+    def done(thread: Future[Any]) -> None:
+        left.discard(thread)
+        if not left:
+            with suppress(RuntimeError):  # The loop has closed.
+                loop.call_soon_threadsafe(all_done.set)
+
+    for thread in threads:
+        thread.add_done_callback(done)
+    if left:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await all_done.wait()
 
 
 async def _guarded(work: Any) -> Any:
@@ -101,6 +154,8 @@ async def _guarded(work: Any) -> Any:
 
 
 def _reraise(error: BaseException) -> None:
+    if isinstance(error, TooLate):
+        raise error
     if isinstance(error, Retryable | Permanent | FenceError):
         # The message may be an exception, as in `raise Permanent(caught)`.
         error.message = printable(getattr(error, "message", error))

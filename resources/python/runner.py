@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import importlib
 import inspect
+import math
 import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, NamedTuple
 
 from ...base import values
@@ -23,7 +23,7 @@ from ..common.handlers import TIMEOUT_NS
 from ..common.ledger.query import Lookup
 from ..common.outcomes import RESULT_BYTES_MAX, again, failed, replayed, succeeded, unknown, waits
 from .around import AroundHook
-from .call import HandlerCall, HandlerCrashed, Interrupted, printable
+from .call import HandlerCall, HandlerCrashed, Interrupted, TooLate, printable
 
 Handler = Callable[[EffectContext, Any], Any]
 """``handler(context, payload)``, plain or async. The payload is decoded JSON, or else bytes. The result must be
@@ -43,6 +43,8 @@ Polling is used because each retry would leak a callback if the handler's thread
 """
 
 OVERRUNS_KEPT = 1024
+
+TOO_LATE = waits("the worker did not start the handler, because the call had waited for half of its timeout")
 
 _log = get_logger("fencepost.resources.python.adapter")
 
@@ -99,6 +101,8 @@ class HandlerRunner:
 
         The key is the cluster, operation id and log index. The command's next attempt uses the handler's result.
         """
+        self._hung: set[Future[Any]] = set()
+        """The functions that still occupy one of the threads after their call has ended."""
 
     def load(self) -> None:
         """Import every function. Raises :class:`ConfigurationError`, naming resource and effect."""
@@ -131,6 +135,13 @@ class HandlerRunner:
             raise unavailable(self.name, "it is not open")
         return self._threads
 
+    @property
+    def hung(self) -> str:
+        """Says so if every thread is in a function whose call has timed out. Otherwise it is empty."""
+        if len(self._hung) < self._concurrency:
+            return ""
+        return f"all {self._concurrency} threads of resource {self.name!r} hang in handlers that have timed out"
+
     def cancel(self, token: FencingToken) -> None:
         """Cancel the async handlers that run under ``token`` or a lower one."""
         for call, own in self._calls.items():
@@ -144,7 +155,7 @@ class HandlerRunner:
         log = self._log.bind(resource=self.name, token=str(leader.token))
         context = ClaimContext(leader.token, leader.holder, leader.cluster_id, time.monotonic() + timeout_s, log)
         try:
-            await HandlerCall(self._claim, context, around=self._around).run(self._threads, timeout_s)
+            await self._run(self._submit(self._claim, context, timeout_s=timeout_s))
         except FenceError:
             raise
         except Exception as error:
@@ -153,6 +164,11 @@ class HandlerRunner:
                 next_step="none needed if the target is down: the hook is retried",
                 outcome=Outcome.UNKNOWN,
             ) from error
+
+    def has_earlier_call(self, leader: Leader, attempt: Attempt) -> bool:
+        """False if :meth:`earlier_outcome` would return None at once."""
+        key = leader.cluster_id, attempt.operation_id, attempt.index
+        return attempt.operation_id in self._on_threads or key in self._overruns
 
     async def earlier_outcome(self, leader: Leader, attempt: Attempt, timeout_s: float) -> AttemptOutcome | None:
         """The outcome that an earlier call of the handler gives this attempt, or None if the handler must be called.
@@ -172,23 +188,38 @@ class HandlerRunner:
 
     async def execute(self, leader: Leader, attempt: Attempt, timeout_s: float) -> AttemptOutcome:
         """Call the handler and return the attempt's outcome. A :class:`FenceError` from the handler is passed on."""
-        threads = self.open_threads()
+        call = self.begin(leader, attempt, timeout_s)
+        return await self.finish(leader, attempt, call) if isinstance(call, HandlerCall) else call
+
+    def begin(
+        self, leader: Leader, attempt: Attempt, timeout_s: float, start_by: float = math.inf
+    ) -> HandlerCall | AttemptOutcome:
+        """The first half of :meth:`execute`. Returns the call for :meth:`finish`, or the outcome if none is made."""
         try:
             payload = _decode(attempt.payload)
         except values.InvalidValue as error:
             return failed(f"payload: {error}")
-        context = self._context(leader, attempt, timeout_s)
-        call = HandlerCall(self._handlers[attempt.effect], context, payload, around=self._around)
+        context, handler = self._context(leader, attempt, timeout_s), self._handlers[attempt.effect]
+        call = self._submit(handler, context, payload, timeout_s=timeout_s, start_by=start_by)
+        if call.thread is not None:
+            self._track(attempt.operation_id, call.thread)
+        return call
+
+    async def finish(self, leader: Leader, attempt: Attempt, call: HandlerCall) -> AttemptOutcome:
+        """The second half of :meth:`execute`."""
+        context = call.context
         self._calls[call] = leader.token
         try:
-            result = await call.run(threads, timeout_s, partial(self._track, attempt.operation_id))
+            result = await self._run(call)
+        except TooLate:
+            return TOO_LATE
         except Retryable as error:
             return again(error.message)._replace(pause_ns=int(getattr(error, "after_s", 0) * 1e9))
         except Permanent as error:
             return failed(error.message, final=error.final is True)
         except (Interrupted, HandlerCrashed) as error:
             if call.thread is not None and call.thread.cancelled():
-                return waits(f"all {self._concurrency} threads of the resource are busy")
+                return waits(self.hung or f"all {self._concurrency} threads of the resource are busy")
             # The effect may have been applied. Depending on the resource's guarantee, the dispatcher retries the
             # command or puts it in doubt.
             if isinstance(error, HandlerCrashed):
@@ -209,8 +240,7 @@ class HandlerRunner:
             return Lookup()
         context = self._context(leader, attempt, timeout_s)
         try:
-            call = HandlerCall(query, context, _decode(attempt.payload), around=self._around)
-            answer = await call.run(self._threads, timeout_s)
+            answer = await self._run(self._submit(query, context, _decode(attempt.payload), timeout_s=timeout_s))
         except FenceError:
             raise
         except Exception as error:
@@ -219,6 +249,24 @@ class HandlerRunner:
         if answer is None or answer is False:
             return Lookup(Found.UNKNOWN if answer is None else Found.NOT_APPLIED)
         return Lookup(Found.APPLIED, self._encode(context, answer))
+
+    def _submit(
+        self, function: Callable[..., Any], *arguments: Any, timeout_s: float, start_by: float = math.inf
+    ) -> HandlerCall:
+        call = HandlerCall(function, *arguments, timeout_s=timeout_s, around=self._around, start_by=start_by)
+        call.submit(self.open_threads())
+        return call
+
+    async def _run(self, call: HandlerCall) -> Any:
+        try:
+            return await call.run()
+        finally:
+            if call.thread is not None and not call.thread.done():
+                self._hung.add(call.thread)
+                call.thread.add_done_callback(self._hung.discard)
+                if self.hung:
+                    step = "give the handlers' own requests a timeout; restart the process if they never return"
+                    self._log.error("threads_hung", resource=self.name, threads=self._concurrency, next_step=step)
 
     def _track(self, operation_id: str, thread: Future[Any]) -> None:
         self._on_threads[operation_id] = thread

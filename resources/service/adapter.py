@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from ...base import values
-from ...base.errors import ResourceUnavailable
+from ...base.errors import FenceError, Outcome, ResourceUnavailable
 from ...base.logs import get_logger
 from ...base.metadata import trace_context
 from ...base.settings import DURATION, setting
@@ -26,21 +26,30 @@ from ..common.http.request import NoAnswer, NotSent
 from ..common.http.secrets import origin
 from ..common.ledger.query import Lookup
 from ..common.ledger.records import check_fence
-from ..common.outcomes import RESULT_BYTES_MAX, failed, succeeded, unknown, unknown_effect
+from ..common.outcomes import BEHIND, RESULT_BYTES_MAX, again, failed, succeeded, unknown, unknown_effect
 from . import protocol
-from .protocol import Action, Command, Reply, Token, WorkerCall
+from .clocks import WorkerClocks
+from .protocol import Action, Command, Reply, Token, Verdict, WorkerCall
 
 if TYPE_CHECKING:
     from .settings import Settings
 
 DESCRIBE_INTERVAL_S = 5.0
 """How often a leader asks which effects the service has, so that the resource's status reflects new deployments."""
-GRACE_S = 1.5
+GRACE_S = protocol.TRANSIT_S + 0.5
 """Added to a call's timeout, so that the worker's own report of the timeout arrives first."""
+BATCH_BYTES = 512 << 10
+"""The most bytes of commands in a call that has several. Many load balancers refuse a body above 1 MiB."""
+SPLIT_S = 1.0
+"""For how long the parts of a batch that needs several calls are sent one after another.
+
+The rest returns to the dispatcher, which checks again for a pause, a cancellation and the horizon.
+"""
 
 _SPARE_CONNECTIONS = 4
 """Extra connections for claims, queries and descriptions, which do not count towards ``concurrency``."""
 _CHECK_SERVICE = "check that the workers run, that url leads to them, and that they have the secret; commands wait"
+_TOO_LARGE = "the call is too large for the load balancer (HTTP 413)"
 _REPLIES = msgspec.json.Decoder(Reply)
 _log = get_logger(__name__)
 
@@ -52,6 +61,10 @@ class ServiceEffect:
     )
 
 
+class _TooLarge(NotSent):
+    """A server in front of the workers refused the call for its size."""
+
+
 class ServiceResource(HandlerAdapter):
     """A resource of kind ``service``.
 
@@ -60,6 +73,7 @@ class ServiceResource(HandlerAdapter):
     """
 
     kind = "service"
+    one_per_lane = True
 
     def __init__(self, settings: Settings, cluster_id: str, environment: Mapping[str, str]) -> None:
         name, url, effects = settings.name, settings.url, settings.effects
@@ -85,16 +99,28 @@ class ServiceResource(HandlerAdapter):
             connect_ns=settings.connect_timeout_ns,
             answer_ns=TIMEOUT_NS,
             connections=settings.concurrency + _SPARE_CONNECTIONS,
-            body_bytes_max=protocol.REPLY_BYTES_MAX,
+            body_bytes_max=protocol.REPLY_BYTES_MAX + (settings.batch_limit - 1) * protocol.OUTCOME_BYTES_MAX,
             tls=settings.client_tls(name, encrypted=uses_tls(url)),
         )
+        self._configured_batch_limit = self.batch_limit = settings.batch_limit
+        """``batch_limit`` is lowered to what the workers accept, according to the last one that answered."""
+        self._batch_bytes = BATCH_BYTES
+        self._rejection: tuple[FencingToken, FenceError] | None = None
+        """A rejection of the token that the next ``execute`` raises, because its own batch had outcomes to return."""
+        self._clocks = WorkerClocks(name)
         self._answering = True
         """False after a call that no worker answered, until a worker answers again."""
         self._watcher: asyncio.Task[None] | None = None
         self.missing_effects: frozenset[str] = frozenset()
         """The configured effects that the most recently asked worker did not have. Readable from any thread."""
 
+    @property
+    def status_warning(self) -> str:
+        return self._clocks.warning
+
     def remedy(self, error: str) -> str:
+        if error == _TOO_LARGE:
+            return "raise the balancer's limit for request bodies, such as client_max_body_size in nginx"
         return _CHECK_SERVICE if error.startswith(("no answer from a worker", "the worker refuses")) else ""
 
     async def open(self) -> None:
@@ -112,12 +138,13 @@ class ServiceResource(HandlerAdapter):
         If the resource is fenced and has a claim hook, that hook must succeed too.
         """
         check_fence(self.name, self._fence, self._cluster_id, token, holder)
+        self._batch_bytes = BATCH_BYTES
         await self._describe(token, holder)
         if self.guarantee is Guarantee.FENCED:
             self.absence_is_final = (await self._require("claim", token, holder, "done", "missing")).outcome == "done"
         before = await super().claim(token, holder)
         await self._stop_watching()
-        if self._revoked is None or token > self._revoked:
+        if not self._is_revoked(token):
             self._watcher = asyncio.create_task(self._watch(token, holder))
         return before
 
@@ -131,7 +158,8 @@ class ServiceResource(HandlerAdapter):
     # -- what the service has ------------------------------------------------------------------------
 
     async def _describe(self, token: FencingToken, holder: str) -> None:
-        effects = (await self._require("describe", token, holder, "done")).effects or {}
+        reply = await self._require("describe", token, holder, "done")
+        effects, self.batch_limit = reply.effects or {}, min(reply.batch_limit, self._configured_batch_limit)
         self._described_s.update((name, each.timeout_s) for name, each in effects.items() if name in self.effects)
         self.missing_effects = self.effects.difference(effects)
 
@@ -147,57 +175,153 @@ class ServiceResource(HandlerAdapter):
             watcher.cancel()
             await asyncio.wait([watcher])
 
+    # -- batches -------------------------------------------------------------------------------------
+
+    async def execute(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
+        """Execute the first attempt of each lane. A batch may exceed ``batch_limit``, which can fall at any time."""
+        return await self._batch(token, holder, attempts)
+
+    async def _batch(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
+        rejection, self._rejection = self._rejection, None
+        if rejection is not None and rejection[0] == token:
+            raise rejection[1]
+        if len(attempts) == 1:
+            return await super()._batch(token, holder, attempts)
+        self._pass_fence(token, holder)
+        firsts: dict[str | int, Attempt] = {}
+        for position, each in enumerate(attempts):
+            firsts.setdefault(each.lane or position, each)
+        waiting = list(firsts.values())
+        outcomes: dict[str, AttemptOutcome] = {}
+        until = time.monotonic() + SPLIT_S
+        try:
+            while waiting and not (self._rejection or self._is_revoked(token)):
+                if len(commands := self._next_call(waiting)) > 1:
+                    part = await self._call_handlers(token, holder, commands, whole=len(commands) == len(attempts))
+                else:
+                    part = [await self._attempt(token, holder, waiting[0])]
+                outcomes.update(zip([each.operation_id for each in waiting], part, strict=False))
+                del waiting[: len(part)]
+                if outcomes and time.monotonic() > until:
+                    break
+        except (FenceError, ResourceUnavailable) as error:
+            # An exception speaks for the whole batch, so it would deny the outcomes of the earlier calls.
+            if not outcomes:
+                raise
+            if isinstance(error, FenceError):
+                self._rejection = token, error
+        return [outcomes.get(each.operation_id, BEHIND) for each in attempts]
+
+    def _next_call(self, attempts: Sequence[Attempt]) -> list[Command]:
+        """The leading attempts that may share a call. They end before one that needs more than its handler's call."""
+        commands: list[Command] = []
+        room = self._batch_bytes
+        with suppress(values.InvalidValue):
+            for each in attempts[: self.batch_limit]:
+                if each.effect not in self.effects or self._is_past_horizon(each):
+                    break
+                command = self._command(each)
+                if (room := room - command.size()) < 0:
+                    break
+                commands.append(command)
+        return commands
+
+    async def _call_handlers(
+        self, token: FencingToken, holder: str, commands: list[Command], *, whole: bool
+    ) -> list[AttemptOutcome]:
+        """Send several commands in one call. If they must be sent in smaller calls, returns no outcomes."""
+        await self._await_answer(token, holder)
+        try:
+            reply = await self._send("execute_batch", token, holder, *commands)
+            if reply.outcome in ("not_attempted", "missing"):
+                # An older worker does not know the action. If there is another cause, the single calls report it.
+                self.batch_limit = 1
+                return []
+            if reply.outcome != "done" or len(reply.outcomes) != len(commands):
+                self.batch_limit = 1
+                raise NoAnswer(reply.error or f"{len(reply.outcomes)} outcomes for {len(commands)} commands")
+        except _TooLarge:
+            self._batch_bytes = min(self._batch_bytes, sum(map(Command.size, commands)) // 2)
+            return []
+        except NotSent as error:
+            raise self._unreachable(error) from error
+        except NoAnswer as error:
+            why = f"no answer from a worker: {error}"
+            if whole:
+                # The dispatcher retries the commands of a batch that raised alone. So one that kills its worker cannot
+                # use up the attempts of the others.
+                raise unavailable(self.name, why, _CHECK_SERVICE, Outcome.UNKNOWN) from error
+            return [unknown(why)] * len(commands)
+        outcomes = []
+        for command, verdict in zip(commands, reply.outcomes, strict=True):
+            if rejection := protocol.REJECTIONS.get(verdict.outcome):
+                self._rejection = token, rejection(_reason(verdict))
+            outcomes.append(BEHIND if rejection else self._outcome(verdict, command))
+        return outcomes
+
     # -- one attempt ---------------------------------------------------------------------------------
 
     async def _attempt(self, token: FencingToken, holder: str, attempt: Attempt) -> AttemptOutcome:
         if attempt.effect not in self.effects:
             return unknown_effect(attempt)
+        await self._await_answer(token, holder)
+        return await super()._attempt(token, holder, attempt)
+
+    async def _await_answer(self, token: FencingToken, holder: str) -> None:
         if not self._answering:
             # A load balancer without workers answers every call with an error, which would give each attempt an unknown
             # outcome. So first make a call that has no effect. If it fails, the commands wait.
             await self._describe(token, holder)
-        return await super()._attempt(token, holder, attempt)
 
     async def _call_handler(self, token: FencingToken, holder: str, attempt: Attempt) -> AttemptOutcome:
         try:
-            reply = await self._send("execute", token, holder, attempt)
+            command = self._command(attempt)
+            reply = await self._send("execute", token, holder, command)
         except values.InvalidValue as error:
             return failed(f"payload: {error}")
+        except _TooLarge as error:
+            return again(error)
         except NotSent as error:
             raise self._unreachable(error) from error
         except NoAnswer as error:
             return unknown(f"no answer from a worker: {error}")
-        if reply.outcome == "missing":
-            self.missing_effects |= {attempt.effect}
-            reply.error = f"the service has no effect {attempt.effect!r} yet; the command waits for a deploy"
-        status = protocol.STATUSES.get(reply.outcome, AttemptStatus.UNKNOWN)
+        return self._outcome(reply, command)
+
+    def _command(self, attempt: Attempt) -> Command:
+        return Command.of(attempt, self._configured_s.get(attempt.effect) or None)
+
+    def _outcome(self, verdict: Verdict, command: Command) -> AttemptOutcome:
+        status = protocol.STATUSES.get(verdict.outcome, AttemptStatus.UNKNOWN)
         if status is AttemptStatus.SUCCEEDED:
-            return succeeded(self._result(reply, attempt))
+            return succeeded(self._result(verdict, command.operation_id))
         if status is AttemptStatus.FAILED:
-            return failed(_reason(reply), final=reply.final)
-        pause_ns = int(reply.after_s * 1e9) if status is AttemptStatus.RETRY else 0
-        return AttemptOutcome(status, b"", _reason(reply), False, pause_ns)
+            return failed(_reason(verdict), final=verdict.final)
+        if verdict.outcome == "missing":
+            self.missing_effects |= {command.effect}
+            verdict.error = f"the service has no effect {command.effect!r} yet; the command waits for a deploy"
+        pause_ns = int(verdict.after_s * 1e9) if status is AttemptStatus.RETRY else 0
+        return AttemptOutcome(status, b"", _reason(verdict), False, pause_ns)
 
     async def _call_query(self, token: FencingToken, holder: str, attempt: Attempt) -> Lookup:
         try:
-            reply = await self._send("query", token, holder, attempt)
+            reply = await self._send("query", token, holder, self._command(attempt))
         except values.InvalidValue as error:
             return Lookup(error=f"payload: {error}")
         except (NotSent, NoAnswer) as error:
             return Lookup(error=f"no answer from a worker: {error}", transient=True)
         if reply.outcome == "done":
-            return Lookup(Found.APPLIED, self._result(reply, attempt))
+            return Lookup(Found.APPLIED, self._result(reply, attempt.operation_id))
         if reply.outcome == "not_applied":
             return Lookup(Found.NOT_APPLIED)
         return Lookup(error=reply.error, transient=reply.outcome in ("missing", "not_attempted"))
 
-    def _result(self, reply: Reply, attempt: Attempt) -> bytes:
+    def _result(self, reply: Verdict, operation_id: str) -> bytes:
         """The result as canonical JSON, or null if it cannot be stored: the effect has succeeded anyway."""
         with suppress(values.InvalidValue):
             result = values.encode(values.parse(bytes(reply.result) or b"null"))
             if len(result) <= RESULT_BYTES_MAX:
                 return result
-        _log.warning("result_not_kept", resource=self.name, operation=attempt.operation_id, bytes=len(reply.result))
+        _log.warning("result_not_kept", resource=self.name, operation=operation_id, bytes=len(reply.result))
         return b"null"
 
     # -- one call ------------------------------------------------------------------------------------
@@ -216,27 +340,31 @@ class ServiceResource(HandlerAdapter):
     def _unreachable(self, error: Exception) -> ResourceUnavailable:
         return unavailable(self.name, f"no worker answers at {origin(self._url)}: {error}", _CHECK_SERVICE)
 
-    async def _send(self, action: Action, token: FencingToken, holder: str, attempt: Attempt | None = None) -> Reply:
+    async def _send(self, action: Action, token: FencingToken, holder: str, *commands: Command) -> Reply:
         """Send one call to a worker and return its reply.
 
         Raises :class:`NotSent`, :class:`NoAnswer`, :class:`InvalidValue`, or the target's :class:`FenceError`.
         """
-        timeout_s = CLAIM_TIMEOUT_S if attempt is None else self._timeout_s(attempt.effect)
+        timeout_s = max(map(self._timeout_s, {each.effect for each in commands}), default=CLAIM_TIMEOUT_S)
+        sent = time.time()
         call = WorkerCall(
             action=action,
-            time=int(time.time()),
+            time=int(sent),
             resource=self.name,
             guarantee=self.guarantee,
             cluster_id=self._cluster_id,
             token=Token(str(token.incarnation), str(token.term)),
             holder=holder,
             timeout_s=timeout_s,
-            command=None if attempt is None else Command.of(attempt),
+            deadline=sent + protocol.TRANSIT_S + timeout_s,
+            clock_offsets=self._clocks.offsets,
+            command=commands[0] if len(commands) == 1 else None,
+            commands=list(commands) if len(commands) > 1 else [],
         )
         body, call_id = msgspec.json.encode(call), os.urandom(12).hex()
         headers = {"Content-Type": "application/json", protocol.CALL_HEADER: call_id}
-        if attempt is not None:
-            headers.update(trace_context(attempt.metadata))
+        if call.command and call.command.metadata:
+            headers.update(trace_context(call.command.metadata))
         if self._secrets:
             headers[protocol.SIGNATURE_HEADER] = ",".join(protocol.signatures(self._secrets, body))
         try:
@@ -248,6 +376,8 @@ class ServiceResource(HandlerAdapter):
             self._answering = False
             raise
         self._answering = True
+        if reply.clock:
+            self._clocks.observe(reply.clock, sent, time.time())
         if action != "describe" and reply.outcome in protocol.REJECTIONS:
             raise protocol.REJECTIONS[reply.outcome](_reason(reply))
         return reply
@@ -257,7 +387,12 @@ class ServiceResource(HandlerAdapter):
 
 
 def _reply_to(call_id: str, status: int, body: bytes) -> Reply:
-    """Decode a worker's reply. The HTTP status is ignored, because a load balancer may have produced it."""
+    """Decode a worker's reply. Raises :class:`NoAnswer`, or :class:`NotSent` if the call cannot have arrived.
+
+    A load balancer may have produced the HTTP status. Only 413 proves that it has not passed the call on.
+    """
+    if status == 413 and call_id.encode() not in body:
+        raise _TooLarge(_TOO_LARGE)
     try:
         reply = _REPLIES.decode(body)
     except (ValueError, msgspec.DecodeError, RecursionError) as error:
@@ -268,5 +403,5 @@ def _reply_to(call_id: str, status: int, body: bytes) -> Reply:
     return reply
 
 
-def _reason(reply: Reply) -> str:
+def _reason(reply: Verdict) -> str:
     return reply.error or f"the worker answered {reply.outcome!r}"

@@ -23,6 +23,11 @@ CLOCK_SKEW_MAX_S = 300
 """The most that a call's timestamp may differ from the worker's clock. This limits the reuse of a captured call."""
 CALL_BYTES_MAX = 16 << 20
 REPLY_BYTES_MAX = 1 << 20
+OUTCOME_BYTES_MAX = 72 << 10
+"""How much a reply may grow with each further command of ``batch_limit``: enough for a result or an error."""
+BATCH_LIMIT_MAX = 256
+TRANSIT_S = 1.0
+"""How long a call may take to reach a worker before the delay is deducted from its timeout."""
 SECRET_CHARACTERS_MIN = 16
 
 STATUSES = {
@@ -41,7 +46,7 @@ REJECTIONS: dict[str, type[FenceError]] = {
     "wrong_cluster": WrongCluster,
 }
 
-Action = Literal["describe", "claim", "execute", "query"]
+Action = Literal["describe", "claim", "execute", "execute_batch", "query"]
 Seconds = Annotated[float, Meta(ge=0, le=1e9)]
 Digits = Annotated[str, Meta(pattern=r"^[0-9]{1,20}$")]
 
@@ -62,9 +67,11 @@ class Command(Struct, kw_only=True, omit_defaults=True):
     payload: Raw = Raw()
     payload_base64: str | None = None
     """The payload in base64, which is sent instead of ``payload`` if the payload is not JSON."""
+    timeout_s: Seconds | None = None
+    """The timeout that the cluster sets for the effect. It replaces the handler's own."""
 
     @classmethod
-    def of(cls, attempt: Attempt) -> Command:
+    def of(cls, attempt: Attempt, timeout_s: float | None = None) -> Command:
         """Build the message for an attempt. Raises :class:`InvalidValue` if a handler could not decode its payload."""
         command = cls(
             operation_id=attempt.operation_id,
@@ -74,6 +81,7 @@ class Command(Struct, kw_only=True, omit_defaults=True):
             entry_term=attempt.entry_term,
             attempt=attempt.number,
             metadata=dict(attempt.metadata),
+            timeout_s=timeout_s,
         )
         try:
             values.parse(attempt.payload)
@@ -81,6 +89,11 @@ class Command(Struct, kw_only=True, omit_defaults=True):
         except values.NotJson:
             command.payload_base64 = base64.b64encode(attempt.payload).decode()
         return command
+
+    def size(self) -> int:
+        """About how many bytes the command takes in a call."""
+        metadata = sum(len(key) + len(value) for key, value in self.metadata.items()) if self.metadata else 0
+        return 200 + len(self.operation_id) + len(self.lane) + len(self.payload_base64 or self.payload) + metadata
 
     def as_attempt(self) -> Attempt:
         """Convert the message to an attempt, without a digest, which handlers do not see. Raises ValueError."""
@@ -99,23 +112,45 @@ class WorkerCall(Struct, kw_only=True, omit_defaults=True):
     token: Token
     holder: str
     timeout_s: Seconds
+    deadline: float | None = None
+    """When the reply is due, in seconds since the Unix epoch on the leader's clock."""
+    clock_offsets: dict[str, float] = {}
+    """What a worker adds to ``deadline`` to get the time on its own clock, by the name of that clock."""
     command: Command | None = None
+    commands: list[Command] = []
+    """The commands of ``execute_batch``. No two are in the same lane."""
 
 
 class EffectDescription(Struct, omit_defaults=True):
     timeout_s: Seconds | None = None
 
 
-class Reply(Struct, kw_only=True, omit_defaults=True):
-    call: str = ""
-    """The call's id, copied from :data:`CALL_HEADER`. A response without that id did not come from a worker."""
+class WorkerClock(Struct):
+    name: Annotated[str, Meta(max_length=255)]
+    """Workers with the same name must share a clock."""
+    time: float
+
+
+class Verdict(Struct, kw_only=True, omit_defaults=True):
+    """The outcome of a call, or of one command of a batch."""
+
     outcome: str
     result: Raw = Raw()
     error: str = ""
     after_s: Seconds = 0
     final: bool = False
     """With ``failed``: the rejection is the target's answer for the operation id, earlier attempts included."""
+
+
+class Reply(Verdict, kw_only=True, omit_defaults=True):
+    call: str = ""
+    """The call's id, copied from :data:`CALL_HEADER`. A response without that id did not come from a worker."""
+    clock: WorkerClock | None = None
     effects: dict[str, EffectDescription] | None = None
+    batch_limit: Annotated[int, Meta(ge=1)] = 1
+    """For ``describe``: the most commands that the worker accepts in one call."""
+    outcomes: list[Verdict] = []
+    """For ``execute_batch``: one for each command, in their order."""
 
 
 def parse_secrets(text: str) -> tuple[str, ...]:

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from typing import Any
 
-from ...base.settings import DURATION, setting
+from ...base.settings import DURATION, count, setting
 from ...base.units import SECOND
-from ...outbox.resource import Resource
+from ...outbox.resource import Guarantee, Resource
 from ..common.errors import misconfigured
 from ..common.handlers import HandlerSettings
 from ..common.shared_settings import VARIABLE, http_url
 from ..common.tls import TlsSettings
 from .adapter import ServiceEffect, ServiceResource
-from .protocol import parse_secrets
+from .protocol import BATCH_LIMIT_MAX, parse_secrets
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -27,6 +28,14 @@ class Settings(HandlerSettings, TlsSettings):
         "secret_env", VARIABLE, "the environment variable that holds the secret which signs each call", default=""
     )
     connect_timeout_ns: int = setting("connect_timeout", DURATION, "how long connecting may take", default=3 * SECOND)
+    batch_limit: int = setting(
+        "batch_limit", count(1, BATCH_LIMIT_MAX), "the most commands in one call; only 1 if naked", default=1
+    )
+
+    def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+        yield from super().validate(table)
+        if self.batch_limit > 1 and self.guarantee is Guarantee.NAKED:
+            yield "batch_limit", "not for naked resources: one lost answer would put the whole batch in doubt"
 
     def make(self, cluster_id: str, environment: Mapping[str, str]) -> Resource:
         return ServiceResource(self, cluster_id, environment)

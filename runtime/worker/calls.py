@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import time
 from collections.abc import Callable
 
@@ -12,16 +13,16 @@ from ...base.forks import reset_signals_in_children
 from ...base.logs import get_logger
 from ...base.token import FencingToken
 from ...outbox.dispatch.calls.batch import storable
-from ...outbox.resource import Attempt, AttemptStatus, Found, Guarantee
+from ...outbox.resource import Found, Guarantee
 from ...resources.python.runner import HandlerRunner, Leader
 from ...resources.service import protocol
-from ...resources.service.protocol import EffectDescription, Reply, WorkerCall
+from ...resources.service.protocol import Command, EffectDescription, Reply, Verdict, WorkerCall, WorkerClock
 from ...transport.http.messages import HttpAnswer
 from ..embedding.outbox import Outbox
+from .commands import Job, execute_all, rejection_of
 from .secrets import WorkerSecrets
 
 _CALLS = msgspec.json.Decoder(WorkerCall)
-_OUTCOMES = {status: outcome for outcome, status in protocol.STATUSES.items() if outcome != "missing"}
 _FINDINGS = {Found.APPLIED: "done", Found.NOT_APPLIED: "not_applied", Found.UNKNOWN: "unknown"}
 _WEAKEST_FIRST = (Guarantee.NAKED, Guarantee.KEYED, Guarantee.FENCED)
 _LOG = get_logger("fencepost.worker")
@@ -43,6 +44,7 @@ class CallHandler:
         self._outbox = outbox
         self._secrets = secrets
         self._runners: dict[str, HandlerRunner] = {}
+        self._clock_name = socket.gethostname()
 
     def close(self) -> None:
         while self._runners:
@@ -51,7 +53,9 @@ class CallHandler:
     async def answer(self, method: str, header: Callable[[str], str], body: bytes) -> HttpAnswer:
         """Answer one HTTP request. ``header(name)`` returns the value of a request header, or an empty string."""
         if method in ("GET", "HEAD"):  # A load balancer's health check.
-            return HttpAnswer(200, b'{"worker":"ready"}' if method == "GET" else b"")
+            hung = "; ".join(each.hung for each in self._runners.values() if each.hung)
+            health = {"worker": "hung", "error": hung} if hung else {"worker": "ready"}
+            return HttpAnswer(503 if hung else 200, msgspec.json.encode(health) if method == "GET" else b"")
         status = 200
         try:
             reply = await self._reply(self._accepted(method, header, body))
@@ -59,11 +63,11 @@ class CallHandler:
             _LOG.warning("call_refused", status=error.status, error=str(error))
             status, reply = error.status, Reply(outcome="not_attempted", error=f"the worker refuses the call: {error}")
         except FenceError as error:
-            outcomes = (name for name, rejection in protocol.REJECTIONS.items() if isinstance(error, rejection))
-            reply = Reply(outcome=next(outcomes, "not_attempted"), error=error.message)
+            reply = Reply(outcome=rejection_of(error), error=error.message)
         except ResourceUnavailable as error:
             reply = Reply(outcome="unknown", error=error.message)
         reply.call, reply.error = storable(header(protocol.CALL_HEADER)), storable(reply.error)
+        reply.clock = WorkerClock(self._clock_name, time.time())
         return HttpAnswer(status, msgspec.json.encode(reply))
 
     def _accepted(self, method: str, header: Callable[[str], str], body: bytes) -> WorkerCall:
@@ -111,7 +115,7 @@ class CallHandler:
         if call.action == "describe":
             effects = {} if runner is None else runner.effects
             described = {name: EffectDescription(each.timeout_ns / 1e9) for name, each in effects.items()}
-            return Reply(outcome="done", effects=described)
+            return Reply(outcome="done", effects=described, batch_limit=protocol.BATCH_LIMIT_MAX)
         if runner is None:
             # For a claim, "missing" would wrongly say that the resource has no claim hook.
             outcome = "not_attempted" if call.action == "claim" else "missing"
@@ -122,31 +126,34 @@ class CallHandler:
                 return Reply(outcome="missing")
             await runner.claim(leader, call.timeout_s)
             return Reply(outcome="done")
-        attempt = _attempt_of(call)
-        if attempt.effect not in runner.effects:
+        if call.action == "execute_batch":
+            known = [each for each in call.commands if each.effect in runner.effects]
+            verdicts = iter(await execute_all(runner, leader, self._jobs(runner, call, known)))
+            missing = Verdict(outcome="missing")
+            outcomes = [next(verdicts) if each.effect in runner.effects else missing for each in call.commands]
+            return Reply(outcome="done", outcomes=outcomes)
+        if call.command is None:
+            raise _Refused(400, "it has no command")
+        if call.command.effect not in runner.effects:
             return Reply(outcome="missing")
-        timeout_s = min(call.timeout_s, runner.effects[attempt.effect].timeout_ns / 1e9)
+        (job,) = self._jobs(runner, call, [call.command])
         if call.action == "query":
-            lookup = await runner.query(leader, attempt, timeout_s)
+            lookup = await runner.query(leader, job.attempt, job.timeout_s)
             return Reply(outcome=_FINDINGS[lookup.found], result=msgspec.Raw(lookup.result or b"null"))
-        return await _execute(runner, leader, attempt, timeout_s)
+        (verdict,) = await execute_all(runner, leader, [job])
+        return Reply(**msgspec.structs.asdict(verdict))
 
-
-def _attempt_of(call: WorkerCall) -> Attempt:
-    if call.command is None:
-        raise _Refused(400, "it has no command")
-    try:
-        return call.command.as_attempt()
-    except ValueError as error:
-        raise _Refused(400, f"payload_base64: {error}") from None
-
-
-async def _execute(runner: HandlerRunner, leader: Leader, attempt: Attempt, timeout_s: float) -> Reply:
-    began = time.monotonic()
-    outcome = await runner.earlier_outcome(leader, attempt, timeout_s)
-    # The leader waits only timeout_s in total, so subtract the time spent waiting for an earlier call.
-    outcome = outcome or await runner.execute(leader, attempt, timeout_s - round(time.monotonic() - began, 1))
-    if outcome.status is AttemptStatus.SUCCEEDED:
-        return Reply(outcome="done", result=msgspec.Raw(outcome.result))
-    after_s = min(outcome.pause_ns / 1e9, 1e9)
-    return Reply(outcome=_OUTCOMES[outcome.status], error=outcome.error, after_s=after_s, final=outcome.final)
+    def _jobs(self, runner: HandlerRunner, call: WorkerCall, commands: list[Command]) -> list[Job]:
+        began = time.monotonic()
+        if call.deadline is not None:
+            # The call may have waited in a server's queue, or while this process was frozen.
+            left_s = call.deadline + call.clock_offsets.get(self._clock_name, 0) - time.time()
+            began -= max(call.timeout_s - left_s, 0)
+        timeouts = (each.timeout_s or runner.effects[each.effect].timeout_ns / 1e9 for each in commands)
+        try:
+            return [
+                Job(each.as_attempt(), min(timeout_s, call.timeout_s), began)
+                for each, timeout_s in zip(commands, timeouts, strict=True)
+            ]
+        except ValueError as error:
+            raise _Refused(400, f"payload_base64: {error}") from None

@@ -174,6 +174,8 @@ def warnings(answers: Answers) -> Iterator[str]:
         for name, resource in each.resources.items():
             if missing := resource.missing_effects:
                 yield f"the service of resource {name} lacks these effects, whose commands wait: {', '.join(missing)}"
+            if resource.warning:
+                yield f"resource {name}: {resource.warning}"
     newest = best_informed(nodes)
     yield from guarantee_warnings(newest)
     yield from backlog_warnings(newest)

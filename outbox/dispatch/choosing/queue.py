@@ -48,12 +48,13 @@ class SideLine(NamedTuple):
 class DispatchQueue:
     """Commands in dispatch order.
 
-    A batch takes consecutive commands from a lane, which is then busy until :meth:`release_lane`. A lane is blocked
-    while its head is in doubt, has an unknown effect or is past its deadline, and, with ``dead_blocks``, while it has a
-    dead letter.
+    A batch takes consecutive commands from a lane, or with ``one_per_lane`` only the first. The lane is then busy until
+    :meth:`release_lane`. A lane is blocked while its head is in doubt, has an unknown effect or is past its deadline,
+    and, with ``dead_blocks``, while it has a dead letter.
     """
 
-    def __init__(self, known_effects: frozenset[str], *, dead_blocks: bool = False) -> None:
+    def __init__(self, known_effects: frozenset[str], *, dead_blocks: bool = False, one_per_lane: bool = False) -> None:
+        self._one_per_lane = one_per_lane
         self._known_effects = known_effects
         self._dead_blocks = dead_blocks
         self._now_ns = 0
@@ -281,7 +282,7 @@ class DispatchQueue:
             batch.append(lane.popleft())
             room -= len(batch[-1].payload)
             while lane and len(batch) < limit and lane[0].state is _COMMITTED and self._may_start(lane[0]):
-                if room <= 0 or (line_of and line_of(lane[0]) not in (None, line)):
+                if room <= 0 or self._one_per_lane or (line_of and line_of(lane[0]) not in (None, line)):
                     break
                 batch.append(lane.popleft())
                 room -= len(batch[-1].payload)

@@ -98,6 +98,7 @@ function* backlogFindings({ best, resources, sources }) {
     if (each.guarantee_reason) yield [name, ` is only ${each.guarantee}: ${each.guarantee_reason}`];
     const { missing_effects: missing, backlog } = each;
     if (missing?.length) yield ["The service of ", name, " lacks ", code(missing.join(", ")), "."];
+    if (each.warning) yield [name, `: ${each.warning}.`];
     if (backlog?.used >= 1) yield [name, " has reached its backlog limit, and refuses new commands."];
     else if (backlog?.warning) yield [name, ` has used ${Math.floor(100 * backlog.used)}% of its backlog limit.`];
     if (each.in_doubt) yield [name, " has ", list("in-doubt", `${plural(each.in_doubt, "command")} in doubt`), "."];
