@@ -7,7 +7,7 @@
 #   make fix       format the code and regenerate docs/reference
 #   make prove     simulated clusters under faults: 1,000 seeds and every planted fault; build/prove.json
 #   make endure    the long tests, with real processes, servers and disks
-#   make outbox    100,000 commands, as many source transactions, and 20,000 shop orders, under faults; build/outbox.json
+#   make outbox    100,000 commands, as many source transactions, 20,000 shop orders and 20 releases of workers; build/outbox.json
 #   make soak      like prove, with new seeds for an hour
 #   make bench     against the raw disk, etcd, pgqueuer and DBOS; waits for a quiet machine
 #   make mutate    generated faults in the modules that this branch changed; lists those that no test catches
@@ -68,6 +68,7 @@ outbox: $(VENV)/dev.stamp
 	$(PY) -m fencepost.jepsen.rigs.cluster run --commands 100000 --seed 1 --out build/outbox.json $(ARGS)
 	SOURCE_TRANSACTIONS=100000 $(VENV)/bin/pytest -m endure tests/runtime/sources/test_faults.py
 	SHOP_ORDERS=20000 $(VENV)/bin/pytest -m endure -s tests/examples/test_shop_faults.py
+	WORKER_RELEASES=20 $(VENV)/bin/pytest -m endure -s tests/runtime/worker/test_releases.py
 
 soak: $(VENV)/dev.stamp
 	$(PY) -m fencepost.jepsen.rigs.proof soak --minutes 60 --workers 2 --out build/soak.json $(ARGS)

@@ -14,8 +14,9 @@ from ..base.token import FencingToken
 class Retryable(FencepostError):
     """The effect was definitely not applied, and another attempt may succeed.
 
-    Raise it for a refused connection, a full queue, or HTTP 429 or 503. Do not raise it for a timeout after sending:
-    that outcome is unknown, which any ordinary exception reports.
+    Raise it for a refused connection, a full queue, or HTTP 429. Do not raise it for a timeout after sending, or for a
+    5xx: a gateway may answer even 503 after it has passed the request on. Those outcomes are unknown, which any
+    ordinary exception reports.
 
     ``after_s`` is the pause that the target asked for, as with ``Retry-After``. This command waits at least that long,
     and so does its lane. If several lanes are asked to wait, the whole effect is held, for up to a minute.

@@ -17,6 +17,7 @@ from .adapter import LocalFenceAdapter
 from .ledger.query import UNKNOWN, Lookup, past_horizon
 from .outcomes import replayed, waits
 from .registration import ResourceSettings
+from .shared_settings import check_opt_in
 
 TIMEOUT_NS = 30 * SECOND
 
@@ -127,13 +128,4 @@ class HandlerSettings(ResourceSettings):
         return Guarantee(self.guarantee_name)
 
     def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-        if self.guarantee is Guarantee.NAKED and not self.allow_duplicates:
-            yield (
-                "allow_duplicates",
-                (
-                    "a naked resource checks neither token nor operation id, so a crash can leave an effect done "
-                    "twice or not at all; write allow_duplicates = true if that is acceptable"
-                ),
-            )
-        if self.guarantee is not Guarantee.NAKED and self.allow_duplicates:
-            yield "allow_duplicates", f"only for naked resources; this one is {self.guarantee}"
+        yield from check_opt_in(self.guarantee, self.allow_duplicates)

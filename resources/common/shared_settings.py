@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 from ...base.errors import ConfigurationError
 from ...base.settings import DURATION, PATH, TEXT, Kind, count, did_you_mean, setting, show
 from ...base.units import SECOND
+from ...outbox.resource import Guarantee
 from .registration import ResourceSettings
 from .secret_files import SecretFile
 from .server_url import MALFORMED, is_malformed, malformed
@@ -37,6 +38,15 @@ VARIABLE = Kind("environment variable", _parse_variable, from_file=SECRET_FILE)
 def secret_key(table: Mapping[str, Any], name: str) -> str:
     """Which of the keys ``NAME_env`` and ``NAME_file`` the table uses for the secret ``name``; empty if neither."""
     return next((key for key in (f"{name}_env", f"{name}_file") if key in table), "")
+
+
+def check_opt_in(guarantee: Guarantee, allow_duplicates: bool) -> Iterator[tuple[str, str]]:
+    """Yield a key and a message unless ``allow_duplicates`` is set for a naked resource, and for no other."""
+    if guarantee is Guarantee.NAKED and not allow_duplicates:
+        risk = "a naked resource checks neither token nor operation id, so a crash can leave an effect done twice"
+        yield "allow_duplicates", f"{risk} or not at all; write allow_duplicates = true if that is acceptable"
+    if guarantee is not Guarantee.NAKED and allow_duplicates:
+        yield "allow_duplicates", f"only for naked resources; this one is {guarantee}"
 
 
 def word_lists(noun: str, example: str) -> Kind:

@@ -49,6 +49,7 @@ class ClientTls:
         if self._cert:
             with self._reading(f"cert_file {self._cert}, with its key,", "a PEM certificate and the matching key"):
                 context.load_cert_chain(self._cert, self._key, _no_password)
+            context.post_handshake_auth = True  # In TLS 1.3, a server may ask for it only once it has seen the path.
         return context
 
     @contextmanager

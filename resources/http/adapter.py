@@ -1,7 +1,7 @@
 """An HTTP API as a ``keyed`` resource. The Idempotency-Key is the operation id.
 
 The API checks no token, so a deposed leader's request is harmless only while the API remembers the key. Nothing that
-may have been applied is resent after the horizon.
+may have been applied is resent after the horizon. A ``naked`` resource sends no key, and never resends such a request.
 """
 
 from __future__ import annotations
@@ -86,7 +86,10 @@ class HttpResource(LocalFenceAdapter):
         for header, value in self._headers.items():
             if not HEADER_VALUE.fullmatch(value):
                 raise misconfigured(name, f"its header {header} contains characters that HTTP does not allow")
-        self.retry_horizon_ns = settings.horizon_ns
+        self._naked = settings.guarantee is Guarantee.NAKED
+        self.retry_horizon_ns = 0 if self._naked else settings.horizon_ns
+        # Without a key, a 409 cannot mean that a request with the same key is in progress.
+        self._conflict = "failed" if self._naked and settings.conflict == "in-progress" else settings.conflict
         self._stored = StoredErrors(settings.stored_errors)
         paths = (f"{each.path} {each.query}" for each in effects.values())
         self._secrets = Secrets(url, (value for _, value in secret_headers), paths)
@@ -106,7 +109,7 @@ class HttpResource(LocalFenceAdapter):
 
     @property
     def guarantee(self) -> Guarantee:
-        return Guarantee.KEYED if self._proxy is None else self._proxy.guarantee
+        return self._settings.guarantee if self._proxy is None else self._proxy.guarantee
 
     @property
     def guarantee_reason(self) -> str:
@@ -156,25 +159,33 @@ class HttpResource(LocalFenceAdapter):
     # -- one attempt -----------------------------------------------------------------------------------
 
     async def _attempt(self, token: FencingToken, holder: str, attempt: Attempt) -> AttemptOutcome:
-        template = self._templates.get(attempt.effect)
+        outcome = await self._call(token, holder, attempt)
+        if self._naked and outcome.status is AttemptStatus.UNKNOWN:
+            # Trust only the answer APPLIED, since the request may still be on its way.
+            lookup = await self._ask(attempt)
+            return replayed(lookup.result) if lookup.found is Found.APPLIED else outcome
+        return outcome
+
+    async def _call(self, token: FencingToken, holder: str, attempt: Attempt) -> AttemptOutcome:
+        settings, template = self._settings, self._templates.get(attempt.effect)
         if template is None:
             return unknown_effect(attempt)
         try:
             request = template.bind(attempt)
-            key = key_of(attempt.operation_id, quotes=self._settings.key_quotes)
+            key = {} if self._naked else {settings.key_header: key_of(attempt.operation_id, quotes=settings.key_quotes)}
         except NotBindable as reason:
             return failed(reason)
-        if attempt.age_ns > self.retry_horizon_ns and (known := past_horizon(attempt, await self._ask(attempt))):
+        if 0 < self.retry_horizon_ns < attempt.age_ns and (known := past_horizon(attempt, await self._ask(attempt))):
             return known
         headers = {
             **self._headers,
             **request.headers,
-            self._settings.key_header: key,
-            "Content-Type": template.content_type,
+            **key,
+            **template.content_header,
             # The fencing headers are for APIs that check tokens themselves.
             **fence_headers(self._cluster_id, token, holder),
         }
-        if self._settings.send_trace and attempt.metadata and not any(name.lower() in TRACE_KEYS for name in headers):
+        if settings.send_trace and attempt.metadata and not any(name.lower() in TRACE_KEYS for name in headers):
             headers |= trace_context(attempt.metadata)
         try:
             reply = await self._send(template.method, joined(self._url, request.path), headers, request.body)
@@ -208,10 +219,9 @@ class HttpResource(LocalFenceAdapter):
             # If the proxy reports the request as in doubt, it will never resend it. Ask the API whether it was applied.
             lookup = await self._ask(attempt) if outcome.status is AttemptStatus.DOUBT else Lookup()
             return replayed(lookup.result) if lookup.found is Found.APPLIED else outcome
-        outcome = outcome_of(
-            reply, self._settings.answer_bytes_max, self._time_ns(), self._secrets, self._settings.conflict
-        )
-        if not self._stored.is_stored(attempt.operation_id, reply) or outcome.status is not AttemptStatus.UNKNOWN:
+        outcome = outcome_of(reply, self._settings.answer_bytes_max, self._time_ns(), self._secrets, self._conflict)
+        stored = not self._naked and self._stored.is_stored(attempt.operation_id, reply)
+        if not stored or outcome.status is not AttemptStatus.UNKNOWN:
             return outcome
         why = f"the API keeps this answer under the key: {outcome.error}"
         lookup = await self._ask(attempt)

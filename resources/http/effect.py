@@ -12,11 +12,13 @@ from ..common.errors import unusable
 from ..common.http.client import charset_of
 from ..common.templates.escaping import document, url
 from ..common.templates.template import NotBindable, Template, Values
+from .form import FormTemplate, is_form
 from .headers import HEADERS, as_sent
 
 METHODS = ("POST", "PUT", "PATCH", "DELETE")
 KEY_CHARACTERS_MAX = 255
 _TEXT_OR_EMPTY = Kind(TEXT.name, lambda value, folder: value if value == "" else TEXT.parse(value, folder))
+_TEXT_OR_NONE = Kind(TEXT.name, lambda value, folder: None if value == "" else TEXT.parse(value, folder))
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,9 +29,13 @@ class HttpEffect:
         "path", _TEXT_OR_EMPTY, "added to the resource's url; {names} are fields of the payload", default=""
     )
     method: str = setting("method", choice(*METHODS), "the request's method", default="POST")
-    body: str = setting(
-        "body", TEXT, "a template whose values are escaped for content_type; the payload if empty", default=""
+    body: str | None = setting(
+        "body",
+        _TEXT_OR_NONE,
+        'a template whose values are escaped for content_type; the payload if unset, and no body if ""',
+        default="",
     )
+    """Empty if the body is the payload, and None if the request has no body."""
     content_type: str = setting("content_type", TEXT, "the body's media type", default="application/json")
     query: str = setting("query", TEXT, "a path to GET whether {operation_id} was applied; 404 means no", default="")
     headers: tuple[tuple[str, str], ...] = setting(
@@ -49,15 +55,16 @@ class RequestTemplate:
 
     def __init__(self, resource: str, effect: str, definition: HttpEffect) -> None:
         self.method = definition.method
-        self.content_type = definition.content_type
+        content_type, body = definition.content_type, "" if definition.body is None else definition.body or "{payload}"
+        self.content_header = {"Content-Type": content_type} if body else {}
         # If the body is just the payload, it is sent byte for byte and not converted to another character set.
-        self._charset = "" if definition.body in ("", "{payload}") else charset_of(self.content_type)
+        self._charset = "" if body in ("", "{payload}") else charset_of(content_type)
         try:
             if self.method not in METHODS:
                 raise ValueError(f"method {self.method!r} is not one of {', '.join(METHODS)}")
             self._path = _PathTemplate(definition.path)
             self.query = _PathTemplate(definition.query) if definition.query else None
-            self._body = Template(definition.body or "{payload}", document(self.content_type))
+            self._body = FormTemplate(body) if is_form(content_type) else Template(body, document(content_type))
             self._headers = [(name, Template(value)) for name, value in definition.headers]
         except ValueError as error:
             raise unusable(resource, effect, "request is", error) from error

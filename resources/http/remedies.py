@@ -15,7 +15,7 @@ _REMEDIES = {
     r"HTTP 407": "check the user and password in forward_proxy_env or forward_proxy_file",
     r"HTTP (404|405|410|3\d\d)": "check url, and the effect's path and method",
     r"HTTP 429": "set rate below the provider's limit",
-    r"HTTP 5\d\d": "ask the provider; the commands are retried with the same keys",
+    r"HTTP 5\d\d": "ask the provider; the commands are retried with the same keys, or go in doubt if naked",
     r"no answer": "check the provider and the network, and raise answer_timeout if the API is merely slow",
     r"cannot be reached": "check url, DNS and the network; the commands wait and are sent once it is reachable",
 }

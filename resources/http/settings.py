@@ -13,7 +13,7 @@ from ...outbox.resource import Guarantee, Resource
 from ..common.errors import misconfigured
 from ..common.http.request import basic_credentials
 from ..common.registration import Finding
-from ..common.shared_settings import VARIABLE, http_url, parse_http_url, secret_key
+from ..common.shared_settings import VARIABLE, check_opt_in, http_url, parse_http_url, secret_key
 from ..common.tls import TlsSettings
 from .adapter import HttpResource
 from .answer import CONFLICTS
@@ -25,7 +25,6 @@ from .headers import HEADER_VARIABLES, HEADERS, Headers
 class Settings(TlsSettings):
     kind = HttpResource.kind
     effect_type = HttpEffect
-    guarantee = Guarantee.KEYED
     compared = ("horizon_ns",)
     effect_not_compared = ("content_type",)
     library = "aiohappyeyeballs"
@@ -52,6 +51,10 @@ class Settings(TlsSettings):
     forward_proxy_env: str = setting(
         "forward_proxy_env", VARIABLE, "the environment variable that holds a forward_proxy with a password", default=""
     )
+    guarantee_name: str = setting(
+        "guarantee", choice("keyed", "naked"), "keyed if the API honours idempotency keys, or naked", default="keyed"
+    )
+    allow_duplicates: bool = setting("allow_duplicates", BOOL, "the opt-in that a naked resource needs", default=False)
     key_header: str = setting(
         "key_header", NAME, "the name of the header that holds the operation id", default="Idempotency-Key"
     )
@@ -82,13 +85,21 @@ class Settings(TlsSettings):
         "answer_max", size(1 << 10, 64 << 10), "how much of an answer is read; more is cut off", default=32 << 10
     )
 
+    @property
+    def guarantee(self) -> Guarantee:
+        return Guarantee(self.guarantee_name)
+
     def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+        naked = self.guarantee is Guarantee.NAKED
+        yield from check_opt_in(self.guarantee, self.allow_duplicates)
+        if naked and self.proxied:
+            yield "guarantee", "a proxy recognises repeats, also for an API that takes no keys; remove guarantee"
         if "url" not in table and not secret_key(table, "url"):
             yield "url", "missing: https://host/path that every path is added to, or url_env"
         for key in ("url", "forward_proxy"):
             if key in table and (secret := secret_key(table, key)):
                 yield key, f"set either {key} or {secret}, not both"
-        taken = {self.key_header.lower(): "the operation id (key_header)"}
+        taken = {} if naked else {self.key_header.lower(): "the operation id (key_header)"}
         if self.authorization_env:
             taken[self.authorization_header.lower()] = f"the value of {secret_key(table, 'authorization')}"
         effects = {f"effects.{name}.headers": effect.headers for name, effect in self.effects.items()}

@@ -7,12 +7,9 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing
 from functools import partial, reduce
 from ipaddress import ip_address
-
-import uvicorn
 
 from ...base.errors import ConfigurationError
 from ...base.forks import handle_signal, withhold
@@ -23,12 +20,8 @@ from ..embedding.outbox import Outbox
 from ..starting import Patience
 from .app import Worker
 from .secrets import FILE_VARIABLE
+from .server import WorkerServer
 
-KEEP_ALIVE_S = 620
-"""The idle timeout is longer than that of common load balancers, so that the balancer closes a connection first.
-
-If the worker closed a connection just as a call arrived, the call's outcome would be unknown.
-"""
 CONNECTIONS_EXPECTED = 2048
 
 _LOG = get_logger("fencepost.worker")
@@ -59,13 +52,6 @@ def load_outbox(target: str) -> Outbox:
     return found
 
 
-class _Server(uvicorn.Server):
-    @contextmanager
-    def capture_signals(self) -> Iterator[None]:
-        """Disable uvicorn's handler, which re-raises the signal after a clean stop, changing the exit code."""
-        yield
-
-
 def _listen(outbox: Outbox, listen: str) -> tuple[Worker, socket.socket]:
     host, _, port = listen.rpartition(":")
     try:
@@ -83,16 +69,7 @@ async def run_worker(outbox: Outbox, listen: str, start_wait_s: float) -> int:
     worker, listening = await Patience(start_wait_s).retry(partial(_listen, outbox, listen), secrets_of=secret_file)
     withhold(listening)
     listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Accepted sockets inherit the option.
-    config = uvicorn.Config(
-        worker.asgi(),
-        lifespan="off",
-        ws="none",
-        log_config=None,
-        access_log=False,
-        proxy_headers=False,
-        timeout_keep_alive=KEEP_ALIVE_S,
-    )
-    server = _Server(config)
+    server = WorkerServer(worker.asgi())
 
     def stop(number: int) -> None:
         if server.should_exit:

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 RUN = frozenset({"console", "python"})
 """Languages that are executed. JSON and TOML blocks are only parsed, and the rest are not checked."""
-SHOWN = frozenset({"text", "toml", "json", "jsonl", "sql", "makefile", "mermaid"})
+SHOWN = frozenset({"text", "toml", "json", "jsonl", "sql", "makefile", "mermaid", "nginx"})
 
 _FENCE = re.compile(r"^(?P<mark>`{3,})(?P<language>[\w-]*)\s*$")
 _COMMENT = re.compile(r"^<!--\s*(?P<key>file|example|exits|not executed):\s*(?P<value>.*?)\s*-->$")

@@ -140,3 +140,34 @@ def test_quoting_a_list_of_values_warns():
     with capture_logs() as logs:
         assert bind({"v": "1,2"}, body="[{v}]").body == b'["1,2"]'
     assert "{v:raw}" in logs[0]["next_step"]
+
+
+@pytest.mark.parametrize(
+    ("body", "payload", "sent"),
+    [
+        ("", {"a b": "c&d=é", "n": 2.5, "no": False, "none": None}, "a%20b=c%26d%3D%C3%A9&n=2.5&no=false"),
+        ("", {"metadata": {"order": 7, "none": None}, "tags": []}, "metadata[order]=7"),
+        ("{payload}", {"items": [{"id": "a"}, "b"]}, "items[0][id]=a&items[1]=b"),
+        ("", {}, ""),
+        ("", b"a=1&&b=%2f", "a=1&&b=%2f"),
+        ("", b"a=\xe9", "a=\xe9"),
+        ("{payload}&k=1", {"a": 1}, "a=1&k=1"),
+        ("k=1&{more}&{none}", {"more": {"a": [True]}, "none": None}, "k=1&a[0]=true"),
+        ("a={v}&b=1&c[d]={v}&e=", {"v": None}, "b=1&e="),
+        ("a=x{v}&b={v}x&c=[1] {v}", {"v": None}, "a=x&b=x&c=[1] "),
+        ("a={v}", {"v": "null"}, "a=null"),
+        ("a={v}", {"v": "\0omitted\0"}, "a=%00omitted%00"),
+        ('a={v:json}&b={{"c":{v}}}&d=[{v}]', {"v": None}, 'a=null&b={"c":null}&d=[null]'),
+        ("a={v}", {"v": [1]}, "a=%5B1%5D"),
+        ("payload={payload}", b'{"a":1}', "payload=%7B%22a%22%3A1%7D"),
+        ("{payload:raw}", b'{"a":1}', '{"a":1}'),
+    ],
+)
+def test_a_form_gets_form_fields(body, payload, sent):
+    assert bind(payload, body=body, kind=f"{FORM}; charset=UTF-8").body == sent.encode("latin-1")
+
+
+@pytest.mark.parametrize("payload", [b"[1]", b'"a=1"', b"1"])
+def test_json_other_than_an_object_is_not_sent_as_a_form(payload):
+    with pytest.raises(NotBindable, match="not an object"):
+        bind(payload, kind=FORM)

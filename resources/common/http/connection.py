@@ -14,6 +14,7 @@ import asyncio
 import re
 import select
 import ssl
+import time
 from typing import cast
 
 import httptools
@@ -45,7 +46,7 @@ class Connection(asyncio.Protocol):
 
     def __init__(self) -> None:
         self.reusable = True
-        self.idle_since = 0.0
+        self.opened = self.expires = time.monotonic()
         self._response: _Response | None = None
 
     async def exchange(self, method: str, data: bytes, timeout_s: float, body_bytes_max: int) -> Reply:
@@ -159,8 +160,8 @@ class _Response:
             return
         headers = ReplyHeaders(self._lines)
         if isinstance(error, ssl.SSLError) and not self._status and _CERTIFICATE_ALERT.search(str(error)):
-            # In TLS 1.3, the rejection of a client certificate arrives after the request was written. But the handshake
-            # has failed, so the server has not read the request (RFC 8446, section 4.4.2.4).
+            # In TLS 1.3, the rejection of a client certificate arrives after the request was written. But the server
+            # has not admitted the request (RFC 8446, sections 4.4.2.4 and 4.6.2).
             self.reply.set_exception(NotSent(f"the server rejects the client certificate: {error}"))
         elif self._status and error is None and "content-length" not in headers and "transfer-encoding" not in headers:
             self._finish()  # without a declared length, the body ends with the connection

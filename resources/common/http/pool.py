@@ -3,27 +3,33 @@
 from __future__ import annotations
 
 import asyncio
-import socket
+import re
 import ssl
 import time
 from collections import deque
-from typing import Any
 
 from ....base.errors import ConfigurationError
 from ..tls import ClientTls
+from .addresses import Addresses
 from .connection import Connection
 from .request import NoAnswer, NotSent, Reply, Request, Server
 
-IDLE_S = 4.0
-"""How long an idle connection may be reused. Many servers close theirs after 5 s, and a request that is sent just as
-the server closes has an unknown outcome.
+IDLE_S = 1.0
+"""How long an idle connection may be reused. Gunicorn closes its own after 2 s and many servers after 5 s, and a
+request that is sent just as the server closes has an unknown outcome.
 """
+ANNOUNCED_IDLE_S_MAX = 4.0
+"""The limit for a server that announces its timeout. The announcement says nothing of the gateways on the way."""
+AGE_S_MAX = 60.0
+"""How long a busy connection is reused. The next one follows a change of the DNS or of the client certificate."""
 OPENING_MAX = 32
 """The most connections that are opened at once. Hundreds of parallel TLS handshakes would all time out."""
-LOOKUP_KEPT_S = 1.0
-"""How long a DNS result and the loaded certificates are reused for further connections."""
+CERTIFICATES_KEPT_S = 1.0
+"""How long the loaded certificates are reused for further connections."""
 NEXT_ADDRESS_S = 0.25
 """How long to wait for one of the server's IP addresses before also trying the next (RFC 8305)."""
+
+_ANNOUNCED_TIMEOUT = re.compile(r"\btimeout\s*=\s*\"?([0-9]+)", re.IGNORECASE)
 
 
 class Pool:
@@ -42,9 +48,9 @@ class Pool:
         self._idle: deque[Connection] = deque()
         self._busy: set[Connection] = set()
         self._closed = False
-        self._looking_up = asyncio.Lock()
-        self._lookup_expires = 0.0
-        self._addresses: list[Any] = []
+        self._addresses = Addresses(proxy or server)
+        self._loading_tls = asyncio.Lock()
+        self._tls_expires = 0.0
         self._context: ssl.SSLContext | None = None
 
     async def load_tls(self) -> None:
@@ -56,6 +62,7 @@ class Pool:
     async def close(self) -> None:
         """Close all connections. Requests in flight end with :class:`NoAnswer`."""
         self._closed = True
+        self._addresses.close()
         for connection in (*self._idle, *self._busy):
             connection.abort()
         self._idle.clear()
@@ -70,15 +77,24 @@ class Pool:
         connection = await self._acquire()
         self._busy.add(connection)
         try:
-            return await connection.exchange(
+            reply = await connection.exchange(
                 request.method, request.encoded(), answer_s or self._answer_s, body_bytes_max
             )
+        except BaseException:
+            connection.abort()
+            raise
         finally:
             self._busy.remove(connection)
-            if connection.reusable:
-                connection.idle_since = time.monotonic()
-                self._idle.append(connection)
             self._slots.release()
+        if reply.status >= 400 and self._server.tls and _rejects_certificate(reply):
+            connection.abort()
+            raise NotSent(f"the server rejects the client certificate with HTTP {reply.status}")
+        if connection.reusable:
+            announced = reply.headers.get("keep-alive")
+            idle_s = _idle_s(announced) if announced else IDLE_S
+            connection.expires = min(time.monotonic() + idle_s, connection.opened + AGE_S_MAX)
+            self._idle.append(connection)
+        return reply
 
     async def _acquire(self) -> Connection:
         """Wait until the connection limit allows another request, and return a connection for it.
@@ -118,7 +134,7 @@ class Pool:
             async with asyncio.timeout(self._connect_s):
                 return await self._connect()
         except TimeoutError:
-            why = f"no connection within {self._connect_s:g}s"
+            why = f"no {'answer from the DNS' if self._addresses.awaited else 'connection'} within {self._connect_s:g}s"
         except ssl.SSLCertVerificationError as error:
             why = f"its certificate is not accepted: {error.verify_message}"
         except ConfigurationError as error:
@@ -131,12 +147,12 @@ class Pool:
 
     def _take_idle(self) -> Connection | None:
         """Take the most recently used connection, so that the extra ones opened for a burst expire."""
-        oldest = time.monotonic() - IDLE_S
-        while self._idle and self._idle[0].idle_since < oldest:
+        now = time.monotonic()
+        while self._idle and self._idle[0].expires <= now:
             self._idle.popleft().abort()
         while self._idle:
             connection = self._idle.pop()
-            if connection.is_usable():
+            if now < connection.expires and connection.is_usable():
                 return connection
             connection.abort()
         return None
@@ -145,10 +161,13 @@ class Pool:
         from aiohappyeyeballs import start_connection
 
         first = self._proxy or self._server
-        await self._look_up(first)
+        async with self._loading_tls:
+            if time.monotonic() >= self._tls_expires:
+                await self.load_tls()
+                self._tls_expires = time.monotonic() + CERTIFICATES_KEPT_S
         _, connection = await asyncio.get_running_loop().create_connection(
             Connection,
-            sock=await start_connection(self._addresses, happy_eyeballs_delay=NEXT_ADDRESS_S),
+            sock=await start_connection(await self._addresses.get(), happy_eyeballs_delay=NEXT_ADDRESS_S),
             ssl=(self._context or True) if first.tls else None,
             server_hostname=first.host.rstrip(".") if first.tls else None,
         )
@@ -161,14 +180,6 @@ class Pool:
             connection.abort()
             raise
         return connection
-
-    async def _look_up(self, server: Server) -> None:
-        async with self._looking_up:
-            if time.monotonic() >= self._lookup_expires:
-                await self.load_tls()
-                loop = asyncio.get_running_loop()
-                self._addresses = await loop.getaddrinfo(server.host, server.port, type=socket.SOCK_STREAM)
-                self._lookup_expires = time.monotonic() + LOOKUP_KEPT_S
 
     async def _tunnel(self, connection: Connection, proxy: Server) -> None:
         server = self._server
@@ -185,6 +196,18 @@ class Pool:
         if transport is None:
             raise NotSent("the server closed the connection after the TLS handshake")
         connection.transport = transport
+
+
+def _idle_s(keep_alive: str) -> float:
+    """How long a connection may stay idle, given the server's Keep-Alive header: half of the server's timeout."""
+    found = _ANNOUNCED_TIMEOUT.search(keep_alive)
+    return min(float(found[1]) / 2, ANNOUNCED_IDLE_S_MAX) if found else IDLE_S
+
+
+def _rejects_certificate(reply: Reply) -> bool:
+    """Whether this is nginx's refusal of a client certificate. It comes after the handshake, instead of an alert."""
+    titles = (b"<title>400 The SSL certificate error<", b"<title>400 No required SSL certificate was sent<")
+    return reply.status in (495, 496) or (reply.status == 400 and any(title in reply.body for title in titles))
 
 
 def _login(proxy: Server) -> list[tuple[str, str]]:

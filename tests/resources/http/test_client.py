@@ -3,12 +3,15 @@
 import asyncio
 import socket
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import httpx
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from fencepost.resources.common.http import addresses as http_addresses
+from fencepost.resources.common.http import connection as http_connection
 from fencepost.resources.common.http import pool as http_pool
 from fencepost.resources.common.http.client import HttpClient
 from fencepost.resources.common.http.request import InvalidRequest, NoAnswer, NotSent, build_request, server_of
@@ -19,6 +22,15 @@ from ..closing import closing
 OK = b"HTTP/1.1 200 OK\r\n"
 BODY = b"Content-Length: 2\r\n\r\n{}"
 CHUNKED = b"Transfer-Encoding: chunked\r\n\r\n"
+
+
+@pytest.fixture(autouse=True)
+def clock(monkeypatch):
+    """The clock by which connections and addresses expire. It stands still, so a slow machine changes nothing."""
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    for module in (http_addresses, http_connection, http_pool):
+        monkeypatch.setattr(module, "time", clock)
+    return clock
 
 
 @asynccontextmanager
@@ -127,15 +139,32 @@ async def test_a_request_is_not_resent_if_its_reused_connection_is_lost(method):
     assert len(server.requests) == 2
 
 
-async def test_a_connection_that_was_closed_or_has_expired_is_not_used(monkeypatch):
+async def test_a_connection_that_was_closed_is_not_used():
     async with raw_server() as server, client_of(server.url) as send:
         await send()
         # The client's event loop has not noticed the close yet.
         server.writers[0].get_extra_info("socket").shutdown(socket.SHUT_WR)
         await send()
-        monkeypatch.setattr(http_pool, "IDLE_S", -1)
-        await send()
-    assert (len(server.requests), len(server.writers)) == (3, 3)
+    assert (len(server.requests), len(server.writers)) == (2, 2)
+
+
+@pytest.mark.parametrize(
+    ("keep_alive", "pause_s", "requests", "connections"),
+    [
+        (b"max=5", 0.9, 2, 1),
+        (b"max=5", 1.5, 2, 2),
+        (b"timeout=1", 0.9, 2, 2),
+        (b"max=5, Timeout=5", 2, 2, 1),
+        (b"timeout=600", 5, 2, 2),
+        (b"timeout=5", 2, 40, 2),
+    ],
+)
+async def test_a_connection_expires_when_idle_or_old(clock, keep_alive, pause_s, requests, connections):
+    async with raw_server(OK + b"Keep-Alive: %b\r\n" % keep_alive + BODY) as server, client_of(server.url) as send:
+        for _ in range(requests):
+            await send()
+            clock.now += pause_s
+    assert len(server.writers) == connections
 
 
 async def test_a_late_response_is_never_taken_for_the_next_one():
@@ -205,3 +234,35 @@ async def test_the_next_address_of_a_host_is_tried(monkeypatch):
         unused.bind(("127.0.0.1", 0))
         async with raw_server() as server, client_of(server.url) as send:
             assert (await send()).status == 200
+
+
+async def test_a_slow_look_up_serves_later_connections_and_a_changed_address_is_followed(clock, monkeypatch):
+    async def look_up(*_, **__):
+        port = await answers.get()
+        if not port:
+            raise socket.gaierror("no such name")
+        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", port))]
+
+    async def send():
+        return await pool.send(build_request(server, "POST", "http://api.test", {}, b""), 100)
+
+    answers, server = asyncio.Queue(), server_of("http://api.test")
+    monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", look_up)
+    monkeypatch.setattr(http_addresses, "PATIENCE_S", 0.01)
+    pool = http_pool.Pool(server, None, None, size=1, connect_s=0.01, answer_s=30)
+    async with raw_server() as old, raw_server() as new, closing(pool):
+        with pytest.raises(NotSent, match="no answer from the DNS"):
+            await send()
+        pool._connect_s = 30
+        answers.put_nowait(old.port)
+        await asyncio.sleep(0)  # The answer arrives although no request waits for it.
+        clock.now += 30
+        await send()  # The next look-up is slow too, so the last answer is used.
+        answers.put_nowait(new.port)
+        clock.now += 30
+        await send()
+        answers.put_nowait(None)
+        clock.now += 30
+        with pytest.raises(NotSent, match="no such name"):
+            await send()
+    assert (len(old.requests), len(new.requests)) == (1, 1)

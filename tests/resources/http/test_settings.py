@@ -9,7 +9,8 @@ from urllib.parse import unquote
 
 import pytest
 
-from fencepost import ConfigurationError, Outcome, ResourceUnavailable
+from fencepost import Command, ConfigurationError, Outcome, ResourceUnavailable, Wait
+from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.outbox.resource import AttemptWithMetadata
 from fencepost.resources.common.http import pool as http_pool
 from fencepost.runtime.config_file import load
@@ -17,6 +18,7 @@ from fencepost.runtime.config_file import load
 from ...servers.raw import forward_proxy, raw_server
 from ...servers.scripted import scripted
 from ...transport.certificates import Pki
+from ...waiting import eventually_async
 from ..closing import closing
 from ..subjects import attempt_of, token
 
@@ -27,6 +29,7 @@ node = {id = "n1", data_dir = "n1", peer = "127.0.0.1:7001", client = "127.0.0.1
 [resources.api]
 kind = "http"
 """
+NAKED = 'guarantee = "naked"\nallow_duplicates = true'
 LOGIN = b"Basic bWU6aHVudGVyLzI="  # me:hunter/2
 
 
@@ -58,9 +61,9 @@ async def call(resource, payload=None):
     return outcome
 
 
-async def not_sent(resource, says, remedy):
+async def not_sent(resource, says, remedy, payload=None):
     with pytest.raises(ResourceUnavailable, match=says) as caught:
-        await call(resource)
+        await call(resource, payload)
     assert caught.value.outcome is Outcome.RETRY
     assert remedy in caught.value.next_step
     assert "hunter" not in str(caught.value.as_dict())
@@ -174,7 +177,7 @@ async def test_a_private_ca_is_trusted_only_if_configured_and_the_host_is_checke
 
 
 async def test_a_client_certificate_is_presented_and_can_be_replaced(api, pki, tmp_path, monkeypatch):
-    monkeypatch.setattr(http_pool, "LOOKUP_KEPT_S", 0)
+    monkeypatch.setattr(http_pool, "CERTIFICATES_KEPT_S", 0)
     pki.issue("old", "submit")
     names = []
 
@@ -191,6 +194,32 @@ async def test_a_client_certificate_is_presented_and_can_be_replaced(api, pki, t
                 shutil.copy(new, tmp_path / old)
             await call(resource)
     assert names == ["old", "new"]
+
+
+async def test_a_client_certificate_is_presented_if_the_server_asks_after_the_request(api, pki):
+    def serve():
+        with context.wrap_socket(listener.accept()[0], server_side=True) as link:
+            link.recv(1 << 16)
+            assert not link.getpeercert()
+            link.verify_client_post_handshake()
+            link.sendall(b"HTTP/1.1 100 Continue\r\n\r\n")  # The request for the certificate goes out with this.
+            link.settimeout(0.01)
+            while True:
+                with suppress(TimeoutError):
+                    assert link.recv(1)
+                with suppress(ValueError):  # The certificate is still being read.
+                    if link.getpeercert():
+                        break
+            link.sendall(b"HTTP/1.1 204 No Content\r\n\r\n")
+
+    context = serving(pki, clients=ssl.CERT_REQUIRED)
+    context.post_handshake_auth = True
+    pki.issue("shop", "submit")
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        url = f"https://127.0.0.1:{listener.getsockname()[1]}"
+        async with api(f'url = "{url}"\nca_file = "ca.crt"\ncert_file = "shop.crt"\nkey_file = "shop.key"') as resource:
+            _, outcome = await asyncio.gather(asyncio.to_thread(serve), call(resource))
+    assert outcome.status.name == "SUCCEEDED"
 
 
 async def test_a_rejected_client_certificate_means_not_sent(api, pki):
@@ -253,3 +282,68 @@ async def test_a_forward_proxy_is_used_only_if_it_is_set(api, monkeypatch):
             async with api(f'url = "{server.url}/a"\n{setting}', P=address) as resource:
                 assert (await call(resource)).status.name == "SUCCEEDED"
     assert [each.split()[1].decode() for each in proxy.requests] == [f"{server.url}/a"]
+
+
+@pytest.mark.parametrize(
+    ("effect", "sent"), [("", (b'{"id":1}', "application/json", "8")), ('body = ""', (b"", None, None))]
+)
+async def test_an_effect_sends_the_payload_unless_it_asks_for_no_body(api, scripted, effect, sent):
+    async with api(f'url = "{scripted.url}"', f'method = "DELETE"\npath = "/{{id}}"\n{effect}') as resource:
+        await call(resource, b'{"id":1}')
+    (got,) = scripted.requests
+    assert (got.path, got.body, got.headers["Content-Type"], got.headers["Content-Length"]) == ("/1", *sent)
+
+
+@pytest.mark.parametrize(
+    ("status", "query", "outcome"),
+    [
+        (200, 404, "SUCCEEDED"),
+        (409, 200, "FAILED"),
+        (429, 200, "RETRY"),
+        (503, 404, "UNKNOWN"),
+        (303, 404, "UNKNOWN"),
+        (503, 200, "SUCCEEDED"),
+    ],
+)
+async def test_a_naked_resource_sends_no_key_and_trusts_only_a_positive_query(api, scripted, status, query, outcome):
+    scripted.answer = lambda got: (query if got.method == "GET" else status, {}, b"{}")
+    async with api(f'url = "{scripted.url}"\n{NAKED}', 'query = "/{operation_id}"') as resource:
+        assert (resource.guarantee, resource.retry_horizon_ns) == ("naked", 0)
+        # A key could not hold this id, and would have expired.
+        attempt = attempt_of({}, "ü")._replace(age_ns=10**15)
+        assert (await resource.execute(token(1), "n1", [attempt]))[0].status.name == outcome
+    assert [each.headers["Idempotency-Key"] for each in scripted.requests if each.method == "POST"] == [None]
+
+
+@pytest.mark.parametrize(
+    ("settings", "says"),
+    [
+        ('guarantee = "naked"', "write allow_duplicates = true"),
+        ("allow_duplicates = true", "only for naked"),
+        ('guarantee = "fenced"', "keyed"),
+        (f"{NAKED}\nproxied = true", "a proxy recognises repeats"),
+    ],
+)
+async def test_a_guarantee_that_does_not_fit_is_refused(api, settings, says):
+    with pytest.raises(ConfigurationError) as caught:
+        await api(f'url = "http://127.0.0.1"\n{settings}').__aenter__()
+    assert says in str(caught.value.as_dict())
+
+
+@pytest.mark.endure
+async def test_a_node_does_not_resend_to_a_naked_webhook(scripted, tmp_path):
+    scripted.answer = lambda got: (503 if b"lost" in got.body else 200, {}, b"")
+    effect = 'effects.post.content_type = "application/x-www-form-urlencoded"'
+    definitions = f'[resources.chat]\nkind = "http"\nurl = "{scripted.url}"\n{NAKED}\n{effect}'
+    async with LocalCluster(tmp_path, nodes=["n1"], definitions=definitions) as cluster:
+        cluster.start()
+        await cluster.ready()
+        async with cluster.client() as client:
+
+            async def in_doubt():
+                return (await client.get("b")).state == "in-doubt"
+
+            await client.submit(Command("a", "chat", "post", payload={"text": "hello"}))
+            await client.submit(Command("b", "chat", "post", payload={"text": "lost"}), wait=Wait.COMMITTED)
+            await eventually_async(in_doubt)
+    assert [each.body for each in scripted.requests] == [b"text=hello", b"text=lost"]

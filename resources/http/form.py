@@ -1,0 +1,78 @@
+"""Request bodies of the type ``application/x-www-form-urlencoded``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+from urllib.parse import quote
+
+from ...base.values import InvalidValue, NotJson, encode, parse
+from ..common.templates.escaping import document
+from ..common.templates.template import Escape, Slot, Template, Values
+
+FORM = "application/x-www-form-urlencoded"
+_OMITTED = "\0omitted\0"
+"""Marks a form field that is left out. An escaped value cannot contain it."""
+
+
+def is_form(content_type: str) -> bool:
+    return content_type.partition(";")[0].strip().lower() == FORM
+
+
+class FormTemplate(Template):
+    """Leaves out a form field whose value is null, and encodes an object that stands where form fields belong."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(text, _syntax)
+        self._is_payload = text == "{payload}"
+
+    def bytes(self, values: Values) -> bytes:
+        if self._is_payload and not _is_utf8(values.payload):
+            return values.payload  # The submitter has encoded the form, in another character set.
+        omitted = _OMITTED.encode()
+        return b"&".join(each for each in super().bytes(values).split(b"&") if not each.endswith(omitted))
+
+
+def _is_utf8(data: bytes) -> bool:
+    return data.decode(errors="replace").encode() == data
+
+
+def _syntax(slot: Slot) -> Escape:
+    escape = document(FORM)(slot) or (lambda text, _: text)
+    # The template's text around the slot, within its form field.
+    before, after = slot.before.rpartition("&")[2], slot.after.partition("&")[0]
+    _, equals, value_start = before.partition("=")
+
+    def form_fields(text: str, value: Any) -> str:
+        if slot.name == "payload":
+            try:
+                value = parse(text)
+            except NotJson:
+                return escape(text, value)
+            except InvalidValue as error:
+                raise ValueError(f"is invalid: {error}") from None
+            if not isinstance(value, dict | None):
+                raise ValueError("is JSON but not an object, so it cannot be sent as a form")
+        if isinstance(value, dict | None):
+            return "&".join(_fields("", value)) or _OMITTED
+        return escape(text, value)
+
+    def form_value(text: str, value: Any) -> str:
+        if value is not None:
+            return escape(text, value)
+        return _OMITTED if equals and not (value_start or after) else ""
+
+    if not (before or after):
+        return form_fields
+    # In a form field that holds JSON, null keeps its meaning.
+    return escape if value_start.lstrip()[:1] + after.rstrip()[-1:] in ("{}", "[]") else form_value
+
+
+def _fields(name: str, value: Any) -> Iterator[str]:
+    """Nested values are named as Stripe, PHP and Express expect: ``metadata[order]`` and ``items[0][price]``."""
+    if isinstance(value, dict | list):
+        for key, each in value.items() if isinstance(value, dict) else enumerate(value):
+            yield from _fields(f"{name}[{key}]" if name else str(key), each)
+    elif value is not None:
+        text = value if isinstance(value, str) else encode(value)
+        yield f"{quote(name, safe='[]')}={quote(text, safe='')}"
