@@ -14,10 +14,13 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
 from decimal import Decimal
+from functools import partial
 from itertools import chain
 from typing import Any
 
 import msgspec
+
+from .foreign import dump_model, is_lazy_text, is_model
 
 DEPTH_MAX = 512
 """The deepest nesting allowed. It is low enough for a recursive function to use one stack frame per level."""
@@ -150,8 +153,8 @@ def dumps(value: Any, **layout: Any) -> str:
 def plain(source: Any) -> Any:
     """Convert a Python object to a value. Raises :class:`InvalidValue`.
 
-    Dataclasses and structs become dicts, sets sorted lists, enums their values, and bytes base64. ``Decimal``,
-    ``UUID``, dates, times and all keys become strings.
+    Dataclasses, structs and Pydantic models become dicts, sets sorted lists, enums their values, and bytes base64.
+    ``Decimal``, ``UUID``, dates, times, lazy texts and all keys become strings.
     """
     value, sets = _plain_unsorted(source)
     for members in sets:
@@ -191,7 +194,10 @@ def _plain_unsorted(source: Any) -> tuple[Any, list[list[Any]]]:
     Also returns the lists that were made from sets, innermost first.
     """
     try:
-        value = msgspec.to_builtins(source, str_keys=True, builtin_types=(ExactNumber, _Refused), enc_hook=_other)
+        try:
+            value = _to_builtins(source, str_keys=True)
+        except TypeError:  # msgspec refuses a key that is a subclass of str.
+            value = _to_builtins(_with_plain_keys(_to_builtins(source)), str_keys=True)
     except RecursionError:
         raise InvalidValue(_TOO_DEEP) from None
     except (TypeError, ValueError) as error:
@@ -200,9 +206,20 @@ def _plain_unsorted(source: Any) -> tuple[Any, list[list[Any]]]:
     return value, list(_sets(source, value, ()))
 
 
+def _with_plain_keys(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {_other(key) if isinstance(key, str) else key: _with_plain_keys(each) for key, each in value.items()}
+    return [*map(_with_plain_keys, value)] if isinstance(value, list | tuple) else value
+
+
 def typed_decoder(type_: Any) -> msgspec.json.Decoder[Any]:
     """A JSON decoder for ``type_``. Numbers without a declared type are parsed exactly, as by :func:`parse`."""
-    return msgspec.json.Decoder(type_, float_hook=_number)
+    return msgspec.json.Decoder(type_, float_hook=_number, dec_hook=_model)
+
+
+def typed(value: Any, type_: Any) -> Any:
+    """Convert a value to ``type_``. Raises ``msgspec.ValidationError``."""
+    return msgspec.convert(value, type_, str_keys=True, dec_hook=_model)
 
 
 def as_decimal(number: float | Decimal) -> Decimal:
@@ -283,7 +300,7 @@ def _check_depth(value: Any) -> None:
 
 def _sets(source: Any, value: Any, path: Path) -> Iterator[list[Any]]:
     """Yield the lists in ``value`` that were converted from sets in ``source``, by walking both side by side."""
-    if not isinstance(value, dict | list | tuple):
+    if not isinstance(value, dict | list | tuple) or is_model(type(source)):  # A model's sets are sorted already.
         return
     keys = list(value) if isinstance(value, dict) else range(len(value))
     if isinstance(source, dict | list | tuple | set | frozenset):
@@ -311,10 +328,21 @@ def _field_names(struct: Any, by_name: bool) -> Iterator[tuple[str | int, str]]:
 
 
 def _other(source: Any) -> Any:
-    for base in (str, int, float, Decimal):
+    if is_model(type(source)):
+        return dump_model(source, plain)
+    if is_lazy_text(source):
+        source = str(source)
+    if isinstance(source, str):
+        return str.__str__(source)  # str() may return the subclass again, as it does for Django's safe strings.
+    for base in (int, float, Decimal):
         if isinstance(source, base):
             return base(source)
     return _Refused(f"type {type(source).__name__} is unsupported in JSON")
+
+
+def _model(type_: Any, value: Any) -> Any:
+    """Make a Pydantic model. It is given JSON text, because a strict model takes a date as a string only from JSON."""
+    return type_.model_validate_json(dumps(value), by_alias=True, by_name=True) if is_model(type_) else value
 
 
 def _number(text: str) -> float | ExactNumber:
@@ -368,6 +396,7 @@ def _cut(text: str, limit: int = 80) -> str:
     return text if len(text) <= limit else text[:limit] + "…"
 
 
+_to_builtins = partial(msgspec.to_builtins, builtin_types=(ExactNumber, _Refused), enc_hook=_other)
 _FAST_DECODER = msgspec.json.Decoder(float_hook=_number)
 _DECODER = json.JSONDecoder(parse_float=_number_or_refused, parse_int=_integer)
 _UNIQUE_DECODER = json.JSONDecoder(parse_float=_number_or_refused, parse_int=_integer, object_pairs_hook=_unique)

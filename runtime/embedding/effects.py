@@ -5,14 +5,14 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import datetime, timedelta
-from types import SimpleNamespace
-from typing import Any, Generic, Never, Protocol, TypeVar, get_type_hints, overload
+from typing import Any, Generic, Never, Protocol, TypeVar, overload
 from uuid import UUID
 
 import msgspec
 
 from ...base.errors import CommandInvalid, ConfigurationError
-from ...base.values import InvalidValue, dumps, encode, plain, typed_decoder
+from ...base.foreign import is_lazy_text
+from ...base.values import dumps, encode, plain, typed, typed_decoder
 from ...outbox.dispatch.policy import RetryPolicy
 from ...outbox.handlers import EffectContext, Retryable
 from ...outbox.state.on_end import OnEnd
@@ -148,7 +148,7 @@ class Effect(Generic[P, R]):
     def _typed(self, raw: Any) -> P:
         try:
             try:
-                payload: P = msgspec.convert(raw, self.payload, str_keys=True)
+                payload: P = typed(raw, self.payload)
             except msgspec.ValidationError:
                 if isinstance(raw, bytes):
                     raise
@@ -204,51 +204,17 @@ def _checked_on_end(name: str, on_end: object) -> OnEnd:
         raise ConfigurationError(f"effect {name!r}: the states of on_end: {error}") from error
 
 
-def payload_type_of(function: Callable[..., Any], effect: str, scope: Mapping[str, Any]) -> Any:
-    """The annotation of the function's second parameter, or ``Any``."""
-    parameters = list(inspect.signature(function).parameters.values())
-    if len(parameters) < 2 or parameters[1].kind > inspect.Parameter.POSITIONAL_OR_KEYWORD:
-        raise ConfigurationError(
-            f"effect {effect!r}: {function!r} has no second parameter to take the payload's type from",
-            next_step="write it as handler(context, payload), give its decorators functools.wraps, or pass payload=",
-        )
-    return _resolved(function, "payload", parameters[1].annotation, effect, scope)
-
-
-def result_type_of(function: Callable[..., Any], effect: str, scope: Mapping[str, Any]) -> Any:
-    """The return annotation of ``function``, or ``Any``."""
-    return _resolved(function, "return", inspect.get_annotations(function).get("return", Any), effect, scope)
-
-
-def _resolved(function: Callable[..., Any], what: str, annotation: Any, effect: str, scope: Mapping[str, Any]) -> Any:
-    """Evaluate one annotation, since the others may name types that are imported only for a type checker.
-
-    ``scope`` has the local names of the code that defines the effect, such as classes inside a function.
-    """
-    alone = SimpleNamespace(__annotations__={what: Any if annotation is inspect.Parameter.empty else annotation})
-    original = inspect.unwrap(getattr(function, "func", function))
-    module = getattr(original, "__globals__", None) or getattr(inspect.getmodule(original), "__dict__", {})
-    names = {**module, **scope} if "<locals>" in getattr(original, "__qualname__", "") else {**scope, **module}
-    try:
-        return get_type_hints(alone, names, {}, include_extras=what == "payload")[what]
-    except Exception as error:
-        raise ConfigurationError(
-            f"effect {effect!r}: the {what} annotation of {function!r} cannot be read: {error}",
-            next_step="define or import the type above the function, and not only for a type checker",
-        ) from error
-
-
 def _plain(result: Any) -> Any:
     """Convert a handler's result to JSON values if possible. Never raises, since the effect has already succeeded."""
     try:
         return plain(result)
-    except InvalidValue:
+    except Exception:  # The conversion may execute the application's code. The runner reports its failure.
         return result
 
 
 def _check_instance(wanted: type, payload: object) -> None:
-    number = wanted is float and isinstance(payload, int)
-    if not isinstance(payload, wanted) and not number:
+    stands_in = (wanted is float and isinstance(payload, int)) or (wanted is str and is_lazy_text(payload))
+    if not isinstance(payload, wanted) and not stands_in:
         raise TypeError(f"it is a {type(payload).__name__}")
 
 

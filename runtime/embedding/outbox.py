@@ -35,6 +35,7 @@ from ..config import NodeConfiguration
 from ..extensions import Declared, Extensions
 from ..operation_ids import new_operation_id
 from ..sources.settings import SourceSettings
+from .annotations import check_type, payload_type_of, result_type_of
 from .definitions import (
     Attached,
     ResourceFactory,
@@ -45,7 +46,7 @@ from .definitions import (
     source_of,
     source_table,
 )
-from .effects import Definer, Effect, InferringDefiner, payload_type_of, result_type_of
+from .effects import Definer, Effect, InferringDefiner
 from .ending import Ending
 from .handle import Handle
 from .loops import OwnerLoop, on_owner_loop
@@ -298,6 +299,9 @@ class Outbox:
                 query=query,
                 on_end=on_end,
             )
+            check_type(effect.payload, f"effect {own_name!r}: its payload", thorough=payload is _INFERRED)
+            if payload is _INFERRED:
+                check_type(effect.result, f"effect {own_name!r}: its result", thorough=True)
             self._add(effect)
             return effect
 

@@ -5,10 +5,13 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from functools import partial
 from typing import Any
 
 from ...base.errors import ConfigurationError, FenceError
+from ...base.foreign import is_instance
 from ...leases.state.token import ScopeToken
+from ..sources.drivers import Database, Steps, Unsupported, run, run_async, sqlite_autocommits
 from . import scripts
 from .tokens import check_scope, token_fields
 
@@ -41,26 +44,15 @@ def guard(connection: object, token: ScopeToken) -> None:
         elif is_instance(target, "redis.client", "Pipeline"):
             for command in _redis_commands(target, token):
                 target.immediate_execute_command(*command)
-        elif is_instance(target, "sqlalchemy", "Connection") and target.dialect.name == "postgresql":
-            if not target.exec_driver_sql(scripts.POSTGRES_INSTALLED).first():
-                target.exec_driver_sql(scripts.POSTGRES)
-            target.exec_driver_sql(_postgres_call(token)).close()
         elif is_instance(target, "sqlalchemy", "Connection") and target.dialect.driver == "pysqlite":
             if not target.in_transaction():
                 target.begin()
             _sqlite(target.connection.driver_connection, token)
-        elif (vendor := getattr(target, "vendor", "")) == "sqlite":  # Django
+        elif getattr(target, "vendor", "") == "sqlite":  # Django
             target.ensure_connection()
             _sqlite(target.connection, token)
-        elif vendor == "postgresql" or is_instance(target, "psycopg", "Connection", "connection"):
-            with target.cursor() as cursor:
-                cursor.execute(scripts.POSTGRES_INSTALLED)
-                if not cursor.fetchall():
-                    cursor.execute(scripts.POSTGRES)
-                cursor.execute(_postgres_call(token))
-                cursor.fetchall()  # In psycopg's pipeline mode, fetching waits for the server's answer.
         else:
-            raise _unsupported(target, "guard", "await guard_async() for an asyncio driver")
+            run(target, partial(_postgres, token))
 
 
 async def guard_async(connection: object, token: ScopeToken) -> None:
@@ -73,22 +65,8 @@ async def guard_async(connection: object, token: ScopeToken) -> None:
         elif is_instance(target, "redis.asyncio.client", "Pipeline"):
             for command in _redis_commands(target, token):
                 await target.immediate_execute_command(*command)
-        elif is_instance(target, "asyncpg", "Connection", "PoolConnectionProxy"):
-            if await target.execute(scripts.POSTGRES_INSTALLED) == "SELECT 0":
-                await target.execute(scripts.POSTGRES)
-            await target.execute(_postgres_call(token))
-        elif is_instance(target, "psycopg", "AsyncConnection"):
-            if not await (await target.execute(scripts.POSTGRES_INSTALLED)).fetchall():
-                await target.execute(scripts.POSTGRES)
-            await (await target.execute(_postgres_call(token))).fetchall()
         else:
-            raise _unsupported(target, "guard_async", "guard() for a blocking driver")
-
-
-def sqlite_autocommits(connection: sqlite3.Connection) -> bool:
-    """Whether the next write would commit by itself."""
-    automatic = connection.isolation_level is None or getattr(connection, "autocommit", None) is True
-    return automatic and not connection.in_transaction
+            await run_async(target, partial(_postgres, token))
 
 
 def _sqlite(connection: sqlite3.Connection, token: ScopeToken) -> None:
@@ -113,10 +91,12 @@ def _sqlite(connection: sqlite3.Connection, token: ScopeToken) -> None:
             cursor.execute(_SQLITE_WRITE.format("REPLACE"), row)
 
 
-def _postgres_call(token: ScopeToken) -> str:
-    """Build the call with hexadecimal literals, because each driver has its own placeholder syntax."""
-    values = (f"convert_from(decode('{field.encode().hex()}', 'hex'), 'UTF8')" for field in token_fields(token))
-    return f"SELECT fencepost_scopes.guard({', '.join(values)})"
+def _postgres(token: ScopeToken, database: Database) -> Steps[None]:
+    if database.sqlite:
+        raise Unsupported("cannot use this driver for SQLite")
+    if not (yield scripts.POSTGRES_INSTALLED, ()):
+        yield scripts.POSTGRES, ()
+    yield "SELECT fencepost_scopes.guard(?, ?, ?)", token_fields(token)
 
 
 def _redis_commands(pipeline: Any, token: ScopeToken) -> Iterator[tuple[Any, ...]]:
@@ -136,6 +116,8 @@ def _translating(token: ScopeToken) -> Iterator[None]:
     """Convert the server's refusal, wrapped in any driver's exception, to a fencepost error."""
     try:
         yield
+    except Unsupported as error:
+        raise TypeError(f"{error}; guard() and guard_async() also take a Redis pipeline") from None
     except Exception as error:
         message = str(error).partition("\n")[0]  # Further lines may quote the script.
         if found := scripts.REFUSAL.search(message):
@@ -145,20 +127,8 @@ def _translating(token: ScopeToken) -> Iterator[None]:
         raise
 
 
-def is_instance(value: object, module: str, *names: str) -> bool:
-    return any(each.__module__.startswith(module) and each.__name__ in names for each in value.__class__.__mro__)
-
-
 def _autocommit() -> ConfigurationError:
     return ConfigurationError(
         f"{scripts.AUTOCOMMIT}: in autocommit, a successor could write between the check and your statement",
         next_step="begin a transaction, then call the guard and write on the same connection",
-    )
-
-
-def _unsupported(value: object, function: str, other: str) -> TypeError:
-    kind = f"{type(value).__module__}.{type(value).__name__}"
-    return TypeError(
-        f"{function}() cannot guard this {kind}: pass the SQLite or PostgreSQL connection or the Redis pipeline "
-        f"that will write, and use {other}"
     )

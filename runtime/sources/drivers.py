@@ -1,19 +1,24 @@
 """Executes statements on the application's own connection, whichever driver it has.
 
 The work is written once, as a generator that yields statements and receives their rows. A blocking and an async runner
-drive it. As for guards, drivers are recognised by name, so none has to be installed.
+drive it. Drivers are recognised by name, so none has to be installed. Nothing depends on how the application has set up
+its connection: its cursor class, row factory or pipeline mode.
 """
 
 from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, nullcontext
 from typing import Any, NamedTuple, TypeVar
 
-from ..guards.drivers import is_instance, sqlite_autocommits
+from ...base.foreign import is_instance
 
 T = TypeVar("T")
+
+
+class Unsupported(TypeError):
+    """The object is not a connection of a known driver."""
 
 
 class Database(NamedTuple):
@@ -47,6 +52,8 @@ async def run_async(connection: Any, work: Work[T]) -> T:
     asyncpg = is_instance(connection, "asyncpg", "Connection", "PoolConnectionProxy")
     if not asyncpg and not is_instance(connection, "psycopg", "AsyncConnection"):
         raise _unsupported(connection, "the form without _async for a blocking driver")
+    async with _synchronised(connection):
+        pass
     steps = work(Database(False, not connection.is_in_transaction() if asyncpg else _autocommits(connection)))
     try:
         sql, parameters = next(steps)
@@ -54,8 +61,10 @@ async def run_async(connection: Any, work: Work[T]) -> T:
             if asyncpg:
                 rows = await connection.fetch(_in_style(sql, "numeric_dollar"), *parameters)
             else:
-                cursor = await connection.execute(_in_style(sql, "format"), parameters)
-                rows = await cursor.fetchall() if cursor.description else []
+                async with connection.cursor() as cursor:
+                    async with _synchronised(connection):
+                        await cursor.execute(_prepared(cursor, sql), parameters)
+                    rows = await cursor.fetchall() if cursor.description else []
             sql, parameters = steps.send(_tuples(rows))
     except StopIteration as stop:
         return stop.value  # type: ignore[no-any-return]  # StopIteration does not keep the generator's type.
@@ -71,12 +80,11 @@ def _open(target: Any) -> tuple[Database, Callable[[str, Sequence[Any]], Sequenc
 
     def on_cursor(sql: str, parameters: Sequence[Any]) -> Any:
         with closing(target.cursor()) as cursor:
-            if plain_sqlite := isinstance(target, sqlite3.Connection):
-                cursor.row_factory = None
-            cursor.execute(sql if plain_sqlite else _in_style(sql, "format"), parameters)
+            with _synchronised(driver):
+                cursor.execute(_prepared(cursor, sql), parameters)
             return cursor.fetchall() if cursor.description else []
 
-    if is_instance(target, "sqlalchemy", "Connection") and (target.dialect.name in ("postgresql", "sqlite")):
+    if is_instance(target, "sqlalchemy", "Connection") and target.dialect.name in ("postgresql", "sqlite"):
         driver, execute = target.connection.dbapi_connection, on_sqlalchemy
     elif getattr(target, "vendor", "") in ("sqlite", "postgresql"):  # Django
         target.ensure_connection()
@@ -87,8 +95,32 @@ def _open(target: Any) -> tuple[Database, Callable[[str, Sequence[Any]], Sequenc
         raise _unsupported(target, "the _async form for an asyncio driver")
     if is_instance(driver, "sqlalchemy", "AsyncAdapt_aiosqlite_connection"):
         driver = driver.driver_connection
+    with _synchronised(driver):
+        pass
     sqlite = isinstance(driver, sqlite3.Connection) or is_instance(driver, "aiosqlite", "Connection")
     return Database(sqlite, sqlite_autocommits(driver) if sqlite else _autocommits(driver)), execute
+
+
+def _synchronised(driver: Any) -> Any:
+    """A block at whose end psycopg's pipeline has received all answers, and knows whether a transaction is open."""
+    pipelined = is_instance(driver, "psycopg", "BaseConnection") and driver.pgconn.pipeline_status
+    return driver.pipeline() if pipelined else nullcontext()
+
+
+def _prepared(cursor: Any, sql: str) -> str:
+    """Make a new cursor return plain rows, and return the statement with the placeholders that it takes."""
+    if isinstance(cursor, sqlite3.Cursor):
+        cursor.row_factory = None
+        return sql
+    if is_instance(cursor, "psycopg", "BaseCursor"):
+        cursor.row_factory = lambda _: tuple
+    return _in_style(sql, "numeric_dollar" if is_instance(cursor, "psycopg", "RawCursorMixin") else "format")
+
+
+def sqlite_autocommits(connection: sqlite3.Connection) -> bool:
+    """Whether the next write would commit by itself."""
+    automatic = connection.isolation_level is None or getattr(connection, "autocommit", None) is True
+    return automatic and not connection.in_transaction
 
 
 def _autocommits(driver: Any) -> bool:
@@ -109,6 +141,7 @@ def _tuples(rows: Sequence[Any]) -> list[tuple[Any, ...]]:
     return [tuple(each.decode() if isinstance(each, bytes) else each for each in row) for row in cells]
 
 
-def _unsupported(value: object, other: str) -> TypeError:
+def _unsupported(value: object, other: str) -> Unsupported:
     kind = f"{type(value).__module__}.{type(value).__name__}"
-    return TypeError(f"cannot use this {kind}: pass the transaction's SQLite or PostgreSQL connection, and use {other}")
+    step = f"pass the transaction's SQLite or PostgreSQL connection, and use {other}"
+    return Unsupported(f"cannot use this {kind}: {step}")

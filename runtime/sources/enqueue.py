@@ -20,6 +20,8 @@ from .rows import command_of
 from .table import ADDED_COLUMNS, POSTGRES_ADDED, SQLITE_ADDED, Row
 
 _COLUMNS = ("operation_id", "resource", "effect", "lane", "payload")
+_TYPES = {"payload": "json", "not_before": "timestamptz", "deadline": "timestamptz", "metadata": "json"}
+"""These are sent to PostgreSQL as text, which bypasses the connection's codecs. ``json`` also fits text and jsonb."""
 _EPOCH = datetime.fromtimestamp(0, UTC)
 
 
@@ -122,7 +124,7 @@ def _insert(command: codec.Command, database: Database) -> Steps[str]:
             # it fails with "database is locked" if the relay writes in between.
             yield "INSERT INTO fencepost_outbox (payload) SELECT NULL WHERE 0", ()
         if (yield from _is_migrated(database)):
-            times = _moment(command.not_before_ns, database), _moment(command.deadline_ns, database)
+            times = _moment(command.not_before_ns), _moment(command.deadline_ns)
             text = json.dumps(plain_metadata(metadata)) if metadata else None
             row.update(zip(ADDED_COLUMNS, (*times, text), strict=True))
         elif needed:
@@ -130,7 +132,8 @@ def _insert(command: codec.Command, database: Database) -> Steps[str]:
                 "there is no table fencepost_outbox with the columns not_before, deadline and metadata",
                 next_step="fencepost source init NAME --config FILE",
             )
-    yield f"INSERT INTO fencepost_outbox ({', '.join(row)}) VALUES ({', '.join('?' * len(row))})", [*row.values()]
+    marks = ("?" if database.sqlite or name not in _TYPES else f"CAST(? AS text)::{_TYPES[name]}" for name in row)
+    yield f"INSERT INTO fencepost_outbox ({', '.join(row)}) VALUES ({', '.join(marks)})", [*row.values()]
     return command.operation_id
 
 
@@ -139,9 +142,8 @@ def _is_migrated(database: Database) -> Steps[bool]:
     return len(found) == len(ADDED_COLUMNS)
 
 
-def _moment(time_ns: int, database: Database) -> datetime | str | None:
-    moment = _EPOCH + timedelta(microseconds=time_ns // 1000)
-    return None if not time_ns else moment.isoformat(" ") if database.sqlite else moment
+def _moment(time_ns: int) -> str | None:
+    return (_EPOCH + timedelta(microseconds=time_ns // 1000)).isoformat(" ") if time_ns else None
 
 
 def _list(database: Database) -> Steps[list[Command]]:

@@ -72,6 +72,7 @@ async def with_async_sqlalchemy(url, autocommit=False):
     from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
     level = "AUTOCOMMIT" if autocommit else None
-    engine = create_async_engine(url.replace("://", "+asyncpg://"), poolclass=NullPool, isolation_level=level)
+    address = url.replace("://", "+asyncpg://") if "://" in url else f"sqlite+aiosqlite:///{url}"
+    engine = create_async_engine(address, poolclass=NullPool, isolation_level=level)
     async with AsyncSession(engine) as session, session.begin():
         yield session

@@ -1,12 +1,14 @@
 """enqueue, and the columns that it fills."""
 
 import asyncio
+import json
 import sqlite3
 import time
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
+import psycopg
 import pytest
 from opentelemetry.sdk.trace import TracerProvider
 
@@ -17,6 +19,7 @@ from fencepost.testing import enqueued, enqueued_async
 
 from ...cli.running import run
 from ...waiting import eventually_async
+from ..embedding.test_effects import taking
 from ..guards import drivers
 from .support import only_postgres, only_sqlite
 
@@ -97,6 +100,54 @@ async def test_enqueue_async_writes_a_row_and_refuses_an_autocommit_connection(s
         await enqueue_async(connection, "cards", "charge", Charge(TEXT), **EVERYTHING)
         check_everything(await enqueued_async(connection))
         assert enqueued(shop.connection) == []
+    check_everything(enqueued(shop.connection))
+
+
+@only_sqlite
+async def test_enqueue_async_takes_sqlalchemy_with_aiosqlite(shop):
+    with pytest.raises(ConfigurationError, match="autocommit"):
+        async with drivers.with_async_sqlalchemy(str(shop.path), autocommit=True) as session:
+            await enqueue_async(session, "cards", "charge")
+    async with drivers.with_async_sqlalchemy(str(shop.path)) as session:
+        await taking(Charge, name="charge", resource="cards").enqueue_async(session, Charge(TEXT), **EVERYTHING)
+        assert enqueued(shop.connection) == []
+    check_everything(enqueued(shop.connection))
+
+
+@only_postgres
+async def test_enqueue_does_not_depend_on_the_cursors_rows_or_pipeline_of_psycopg(shop):
+    for kind in ("Cursor", "ClientCursor", "RawCursor"):
+        options = {"autocommit": True, "row_factory": psycopg.rows.scalar_row}
+        with psycopg.connect(shop.url, cursor_factory=getattr(psycopg, kind), **options) as db, db.pipeline():
+            db.execute("SELECT 1")
+            with pytest.raises(ConfigurationError, match="autocommit"):
+                enqueue(db, "cards", "charge")
+            with db.transaction(force_rollback=True):
+                enqueue(db, "cards", "charge", Charge(TEXT), **EVERYTHING)
+                check_everything(enqueued(db))
+
+        connecting = psycopg.AsyncConnection.connect(
+            shop.url, cursor_factory=getattr(psycopg, f"Async{kind}"), **options
+        )
+        async with await connecting as db, db.pipeline():
+            await db.execute("SELECT 1")
+            with pytest.raises(ConfigurationError, match="autocommit"):
+                await enqueue_async(db, "cards", "charge")
+            async with db.transaction(force_rollback=True):
+                await enqueue_async(db, "cards", "charge", Charge(TEXT), **EVERYTHING)
+                check_everything(await enqueued_async(db))
+
+
+@only_postgres
+async def test_enqueue_bypasses_the_codecs_of_asyncpg(shop):
+    shop.execute(
+        "ALTER TABLE fencepost_outbox ALTER payload DROP DEFAULT, ALTER payload TYPE jsonb USING payload::jsonb,"
+        " ALTER metadata TYPE json USING metadata::json"
+    )
+    async with drivers.with_asyncpg(shop.url) as connection:
+        for name in ("json", "jsonb", "timestamptz"):
+            await connection.set_type_codec(name, encoder=json.dumps, decoder=json.loads, schema="pg_catalog")
+        await enqueue_async(connection, "cards", "charge", Charge(TEXT), **EVERYTHING)
     check_everything(enqueued(shop.connection))
 
 
