@@ -35,7 +35,7 @@ from .errors import (
     sqlstate,
 )
 from .read_only import check_writable
-from .tables import BEGIN
+from .tables import BEGIN, DURABLE
 from .url import UnusableUrl
 
 _log = get_logger(__name__)
@@ -224,13 +224,8 @@ class PostgresConnection:
             "IntervalStyle": "'iso_8601'",
             **overrides,
         }
-        # Commits must be durable, so synchronous_commit is raised to on, unless it is the stronger remote_apply.
         statements = [f"SET LOCAL {name} = {value}" for name, value in settings.items()]
-        statements.append(
-            "SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') "
-            "NOT IN ('on', 'remote_apply')"
-        )
-        return ";".join(statements)
+        return ";".join([*statements, DURABLE])
 
     async def _check_server(self, connection: Any, parameters: Mapping[str, str]) -> None:
         """Learn what the server can do. Raises :class:`Unsuitable` if it must not be written to."""

@@ -47,7 +47,7 @@ class HandlerCall:
         start_by: float = math.inf,
     ) -> None:
         self._around = around
-        self._function = function
+        self.function = function
         self._arguments = arguments
         self.context = arguments[0]
         self._timeout_s, self._start_by = timeout_s, start_by
@@ -62,7 +62,7 @@ class HandlerCall:
 
     def submit(self, threads: ThreadPoolExecutor) -> None:
         """Hand a plain function to the threads. For any function, :meth:`run` must follow."""
-        if not inspect.iscoroutinefunction(self._function):
+        if not inspect.iscoroutinefunction(self.function):
             self.thread = threads.submit(self._on_thread)
 
     @property
@@ -111,7 +111,7 @@ class HandlerCall:
         # This is the last step before the function, after the wait for a thread and after the around hooks.
         if time.monotonic() > self._start_by:
             raise TooLate
-        return self._function(*arguments)
+        return self.function(*arguments)
 
     async def _on_loop(self) -> Any:
         return await self._start(*self._arguments)

@@ -199,7 +199,7 @@ class HandlerRunner:
             payload = _decode(attempt.payload)
         except values.InvalidValue as error:
             return failed(f"payload: {error}")
-        context, handler = self._context(leader, attempt, timeout_s), self._handlers[attempt.effect]
+        context, handler = self._context(leader, attempt, timeout_s), self._handler(leader, attempt)
         call = self._submit(handler, context, payload, timeout_s=timeout_s, start_by=start_by)
         if call.thread is not None:
             self._track(attempt.operation_id, call.thread)
@@ -249,6 +249,9 @@ class HandlerRunner:
         if answer is None or answer is False:
             return Lookup(Found.UNKNOWN if answer is None else Found.NOT_APPLIED)
         return Lookup(Found.APPLIED, self._encode(context, answer))
+
+    def _handler(self, leader: Leader, attempt: Attempt) -> Handler:
+        return self._handlers[attempt.effect]
 
     def _submit(
         self, function: Callable[..., Any], *arguments: Any, timeout_s: float, start_by: float = math.inf

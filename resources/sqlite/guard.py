@@ -46,8 +46,8 @@ _WRITE = """INSERT INTO fencepost_modes (resource, mode, since_ns, observed_ns) 
 _WRITE_FORMAT = """INSERT INTO fencepost_format
     SELECT ? WHERE NOT EXISTS (SELECT 1 FROM fencepost_format WHERE version = ?)"""
 _ANY = "SELECT 1 FROM fencepost_modes LIMIT 1"
-_ENTER = "INSERT INTO fencepost_pass (resource) VALUES (?)"
-_LEAVE = "DELETE FROM fencepost_pass"
+ENTER = "INSERT INTO fencepost_pass (resource) VALUES (?)"
+LEAVE = "DELETE FROM fencepost_pass"
 _TABLES = """SELECT name FROM sqlite_schema
     WHERE type = 'table' AND sql NOT LIKE 'CREATE VIRTUAL%' COLLATE NOCASE"""
 _GUARDS = f"""SELECT DISTINCT tbl_name FROM sqlite_schema
@@ -108,12 +108,12 @@ class Guard:
             self.install_triggers(connection, tables)
         # Mark the transaction as fenced even if this resource has no guards. Another resource may guard the same
         # tables.
-        connection.execute(_ENTER, (self._resource,))
+        connection.execute(ENTER, (self._resource,))
         return True
 
     @staticmethod
     def leave(connection: sqlite3.Connection) -> None:
-        connection.execute(_LEAVE)
+        connection.execute(LEAVE)
 
     def install_triggers(self, connection: sqlite3.Connection, tables: frozenset[str]) -> None:
         """Create the missing triggers."""

@@ -97,12 +97,10 @@ RELEASE = (
 READ_OPERATION = "SELECT operation_id, digest, result FROM fencepost_operations WHERE operation_id = ? AND resource = ?"
 READ_OPERATIONS = """SELECT operation_id, digest, result FROM fencepost_operations
     WHERE operation_id IN (SELECT value FROM json_each(?)) AND resource = ?"""
-WRITE_OPERATIONS = MultiInsert(
-    """INSERT INTO fencepost_operations (
+INSERT_OPERATIONS = """INSERT INTO fencepost_operations (
         resource, incarnation, term, holder, applied_ns, operation_id, digest, effect, lane, log_index, attempt, result
-    ) VALUES""",
-    "(?1, ?2, ?3, ?4, ?5, ?, ?, ?, ?, ?, ?, ?)",
-)
+    ) VALUES"""
+WRITE_OPERATIONS = MultiInsert(INSERT_OPERATIONS, "(?1, ?2, ?3, ?4, ?5, ?, ?, ?, ?, ?, ?, ?)")
 
 READ_OLDEST = """SELECT accepted, resource = ? AND incarnation = ?, log_index FROM fencepost_operations
     WHERE accepted > ? ORDER BY accepted LIMIT ?"""

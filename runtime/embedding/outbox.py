@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import sqlite3
 import sys
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -32,6 +33,8 @@ from ...resources.sqlite.effect import SqliteEffect
 from ...resources.sqlite.settings import Settings as SqliteSettings
 from ...transport.client.command import id_text
 from ..config import NodeConfiguration
+from ..database.resource import DatabaseResource, check_handler
+from ..database.runner import DatabaseRunner
 from ..extensions import Declared, Extensions
 from ..operation_ids import new_operation_id
 from ..sources.settings import SourceSettings
@@ -78,6 +81,7 @@ class Outbox:
         self._attached: dict[str, Attached] = {}
         self._effects: dict[str, dict[str, Effect[Any, Any]]] = {}
         self._claims: dict[str, ClaimHook] = {}
+        self._connects: dict[str, Callable[[], Any]] = {}
         self._around: list[AroundHook] = []
         self._concurrency: dict[str, int] = {}
         self._threads = True
@@ -125,6 +129,8 @@ class Outbox:
             raise ConfigurationError(f"resource {name!r}: a horizon is 0 or more, and only for a keyed resource")
 
         def make(cluster_id: str) -> Resource:
+            if name in self._connects:
+                return DatabaseResource(self._database(name), cluster_id)
             threads = self._threads
             return PythonResource(
                 name,
@@ -145,6 +151,18 @@ class Outbox:
         )
         self._attach(name, Attached(make, retry or Retry(), required, activation_timeout_s, *declared))
         self._concurrency[name] = concurrency
+
+    def database(self, name: str, *, connect: Callable[[], Any], concurrency: int = 8, **options: Any) -> None:
+        """Add your SQLite or PostgreSQL database as a ``fenced`` resource whose effects are Python functions.
+
+        A handler's third argument is a connection or session from ``connect()``, in a transaction that the handler must
+        not end. ``connect`` may be a function, a ``sessionmaker``, ``engine.connect`` or a pool's ``acquire``. The
+        ``options`` are those of :meth:`handlers`, such as ``retry`` and ``rate``. Raises :class:`ConfigurationError`.
+        """
+        if not callable(connect) or isinstance(connect, sqlite3.Connection):
+            raise ConfigurationError(f"resource {name!r}: connect must be a function that returns a connection")
+        self.handlers(name, guarantee=Guarantee.FENCED, concurrency=concurrency, **options)
+        self._connects[name] = connect
 
     def sqlite(
         self,
@@ -357,7 +375,7 @@ class Outbox:
         added with :meth:`handlers`.
         """
         attached = self._attached.get(resource)
-        if attached is None or attached.guarantee is not Guarantee.FENCED:
+        if attached is None or attached.guarantee is not Guarantee.FENCED or resource in self._connects:
             raise ConfigurationError(
                 f"the outbox has no fenced handler resource {resource!r}",
                 next_step=f"first call outbox.handlers({resource!r}, guarantee='fenced')",
@@ -391,6 +409,9 @@ class Outbox:
         effects = self._effects.setdefault(effect.resource, {})
         if effect.name in effects:
             raise ConfigurationError(f"effect {effect.name!r} of resource {effect.resource!r} is defined twice")
+        if effect.resource in self._connects:
+            others = [each._function for each in effects.values()]
+            check_handler(effect.resource, effect._function, others, has_query=effect._query is not None)
         effects[effect.name] = effect
 
     def _check_open(self) -> None:
@@ -485,6 +506,8 @@ class Outbox:
         if unused := sorted(key for key, each in effects.items() if each.on_end or each.retry):
             step = "set on_end and the retry policy in the cluster's definition of the resource"
             get_logger("fencepost.worker").warning("options_unused", resource=name, effects=unused, next_step=step)
+        if name in self._connects:
+            return self._database(name)
         return HandlerRunner(
             name,
             {key: python_effect(each, threads=True) for key, each in effects.items() if each.is_handler},
@@ -492,6 +515,10 @@ class Outbox:
             claim=self._claims.get(name, ""),
             around=self._around,
         )
+
+    def _database(self, name: str) -> DatabaseRunner:
+        effects = {key: python_effect(each, threads=True) for key, each in self._effects.get(name, {}).items()}
+        return DatabaseRunner(name, effects, self._connects[name], self._concurrency[name], self._around)
 
     # -- for the node -------------------------------------------------------------------------------
 

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from ...base.errors import FenceError
+from ...base.errors import FenceError, FencepostError
 from ...outbox.dispatch.calls.batch import storable
 from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus
 from ...resources.common.outcomes import waits
@@ -83,6 +83,8 @@ async def _finish(
         outcome = await runner.finish(leader, job.attempt, call) if isinstance(call, HandlerCall) else call
     except FenceError as error:
         return Verdict(outcome=rejection_of(error), error=storable(error.message))
+    except FencepostError as error:  # The handler's database cannot be used, and nothing was applied.
+        outcome = waits(error.message)
     if outcome.status is AttemptStatus.SUCCEEDED:
         return Verdict(outcome="done", result=msgspec.Raw(outcome.result))
     error_text, after_s = storable(outcome.error), min(outcome.pause_ns / 1e9, 1e9)

@@ -1,0 +1,98 @@
+"""One attempt of a command: the transaction around its handler, and what a failure of it means."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from ...base.errors import FencepostError
+from ...outbox.handlers import EffectContext
+from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus
+from ...resources.common.handlers import CLAIM_TIMEOUT_S
+from ...resources.common.outcomes import again, replay, succeeded, unknown, waits
+from ...resources.python.runner import HandlerRunner, Leader
+from .ledger import DatabaseLedger
+from .steps import ENDED, UNFINISHED, LedgerSteps
+from .transaction import MUST_NOT_COMMIT
+
+
+@dataclass
+class Execution:
+    """:meth:`run` is called in place of the handler. With a blocking driver, its thread may outlive the attempt."""
+
+    ledger: DatabaseLedger
+    handler: Callable[..., Any]
+    leader: Leader
+    attempt: Attempt
+    outcome: AttemptOutcome | None = None
+    """Set once the ledger has decided the attempt, or the commit is confirmed."""
+    started: bool = False
+    """The ledger had no record of the command, and the handler was called."""
+    committing: bool = False
+    abandoned: bool = False
+    """The attempt has ended, so it must not commit any more."""
+    raised: bool = False
+    rolled_back: bool = False
+    """The handler's SQL has rolled the transaction back, so its later statements may have committed by themselves."""
+
+    async def run(self, context: EffectContext, payload: Any) -> None:
+        try:
+            await self._apply(context, payload)
+        except Exception:
+            self.raised = not self.abandoned
+            raise
+
+    async def _apply(self, context: EffectContext, payload: Any) -> None:
+        leader, attempt = self.leader, self.attempt
+        await self.ledger.ensure_claimed(leader, attempt)
+        async with self.ledger.transaction() as opened:
+            self.outcome = await opened.run(LedgerSteps.begin, leader, attempt, context.deadline - time.monotonic())
+            if self.outcome:
+                return
+            await opened.run(LedgerSteps.before_handler)
+            if self.abandoned:
+                raise TimeoutError
+            self.started = True
+            try:
+                result = HandlerRunner._encode(context, await opened.lend(self.handler, context, payload))
+            except Exception as error:
+                if MUST_NOT_COMMIT not in str(error):
+                    with suppress(Exception):  # A transaction that has failed refuses to read.
+                        self.rolled_back = not await opened.run(LedgerSteps.record, attempt)
+                raise
+            self.rolled_back = not await opened.run(LedgerSteps.record, attempt)
+            await opened.run(LedgerSteps.finish, leader, attempt, result)
+            # This method and settle() each set their flag before they read the other's. So settle() either knows of the
+            # commit, or has prevented it.
+            self.committing = True
+            if self.abandoned:
+                raise TimeoutError
+        self.outcome = succeeded(result)
+
+    async def settle(self, ordinary: AttemptOutcome) -> AttemptOutcome:
+        """The attempt's outcome. ``ordinary`` is what its end would mean for a handler without a transaction.
+
+        Drivers disagree on which errors mean an outage or a lost commit, so errors are not classified. Instead, the
+        ledger is asked: if it answers, the database is up, and its record shows whether the commit took place. Raises
+        :class:`ResourceUnavailable` or :class:`FenceError` only if nothing was applied.
+        """
+        self.abandoned = True
+        if self.outcome:
+            return self.outcome
+        try:
+            if self.rolled_back:  # Leave an unfinished record, so that the handler is not called again.
+                await self.ledger.call(LedgerSteps.begin, self.leader, self.attempt, CLAIM_TIMEOUT_S)
+            if self.raised or self.committing:
+                known = await self.ledger.call(LedgerSteps.look_up, self.leader, self.attempt)
+                if known:
+                    return ENDED if known.result == UNFINISHED else replay(self.attempt, known)
+        except FencepostError:
+            if not (self.rolled_back or self.committing):
+                raise
+            return ENDED if self.rolled_back else unknown(f"its commit is unconfirmed: {ordinary.error}")
+        if not self.started:
+            return waits(ordinary.error)
+        return ordinary if ordinary.status in (AttemptStatus.FAILED, AttemptStatus.RETRY) else again(ordinary.error)

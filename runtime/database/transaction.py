@@ -1,0 +1,165 @@
+"""Opens, commits and closes a transaction on the application's own connection, whichever driver it has.
+
+The code is written once, as coroutines. With a blocking driver they never suspend, so :func:`complete` runs them on a
+thread without an event loop.
+"""
+
+from __future__ import annotations
+
+import inspect
+import sqlite3
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import Any, Generic, TypeVar
+
+from ...base.errors import ConfigurationError
+from ..guards.drivers import is_instance
+from ..sources.drivers import Database, Steps, run, run_async
+
+S = TypeVar("S")
+T = TypeVar("T")
+
+MUST_NOT_COMMIT = "a handler must not commit or roll back"
+
+
+class Transaction(Generic[S]):
+    """A transaction on ``connection``. It ends with ``stack``: in a rollback after an exception, else in a commit."""
+
+    def __init__(
+        self, stack: AsyncExitStack, connection: Any, steps_for: Callable[[Database], S], awaits: bool
+    ) -> None:
+        self._steps_for = steps_for
+        self.connection = connection
+        self._stack = stack
+        self._awaits = awaits
+        self._lent = False
+
+    async def run(self, method: Callable[..., Steps[T]], *arguments: Any) -> T:
+        """Execute the statements of ``method``, which belongs to the object that ``steps_for`` returns."""
+
+        def work(database: Database) -> Steps[T]:
+            return method(self._steps_for(database), *arguments)
+
+        return await run_async(self.connection, work) if self._awaits else run(self.connection, work)
+
+    async def lend(self, handler: Callable[..., Any], *arguments: Any) -> Any:
+        """Call ``handler(*arguments, connection)``, which may not end the transaction, and write its ORM changes."""
+        self._lent = True
+        try:
+            result = await _resolved(handler(*arguments, self.connection))
+            if is_instance(self.connection, "sqlalchemy", "Session", "AsyncSession"):
+                await _resolved(self.connection.flush())
+            return result
+        except sqlite3.DatabaseError as error:
+            if getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_AUTH:
+                raise RuntimeError(MUST_NOT_COMMIT) from error
+            raise
+        finally:
+            self._lent = False
+
+    async def begin(self) -> None:
+        """Begin in the way that makes the driver refuse a handler's ``commit()``, and any write after a rollback."""
+        connection, stack = self.connection, self._stack
+        if is_instance(connection, "sqlalchemy", "Session", "Connection", "AsyncSession", "AsyncConnection"):
+            context = await self._synchronously(self._begin_sqlalchemy)
+            stack.push_async_exit(lambda *raised: self._synchronously(lambda _: context.__exit__(*raised)))
+        elif isinstance(connection, sqlite3.Connection):
+            if not connection.in_transaction:
+                connection.execute("BEGIN IMMEDIATE")
+            stack.push(self._end_sqlite)
+            connection.set_authorizer(self._authorize)
+        elif is_instance(connection, "psycopg2", "connection"):
+            # psycopg2 refuses commit() and rollback() in a two-phase transaction. This one is never prepared, so the
+            # server sees an ordinary transaction.
+            connection.commit()
+            connection.autocommit = False
+            connection.tpc_begin("fencepost")
+            stack.push(lambda kind, *_: connection.tpc_rollback() if kind else connection.tpc_commit())
+        elif is_instance(connection, "psycopg", "Connection", "AsyncConnection"):
+            await _resolved(connection.commit())  # Inside an open transaction, the next line would make a savepoint.
+            await _enter(stack, connection.transaction())
+        elif is_instance(connection, "asyncpg", "Connection", "PoolConnectionProxy"):
+            await _enter(stack, connection.transaction())
+        elif _is_django(connection):
+            from django.db.transaction import atomic
+
+            stack.enter_context(atomic(using=connection.alias, durable=True))
+        else:
+            raise ConfigurationError(
+                f"connect returned a {type(connection).__module__}.{type(connection).__name__}",
+                next_step="return a connection of sqlite3, psycopg, psycopg2, asyncpg or Django, or use SQLAlchemy",
+            )
+
+    async def _synchronously(self, function: Callable[[Any], Any]) -> Any:
+        return await self.connection.run_sync(function) if self._awaits else function(self.connection)
+
+    def _begin_sqlalchemy(self, target: Any) -> Any:
+        from sqlalchemy import event
+
+        def committing(connection: Any) -> None:
+            if self._lent:
+                connection.connection.rollback()
+                raise RuntimeError(MUST_NOT_COMMIT)
+
+        context = (target.get_transaction() or target.begin()).__enter__()
+        event.listen(
+            target.connection() if is_instance(target, "sqlalchemy", "Session") else target, "commit", committing
+        )
+        return context
+
+    def _authorize(self, action: int, *_: object) -> int:
+        return sqlite3.SQLITE_DENY if self._lent and action == sqlite3.SQLITE_TRANSACTION else sqlite3.SQLITE_OK
+
+    def _end_sqlite(self, raised: object, *_: object) -> None:
+        # These are statements because commit() and rollback() do nothing on a connection with autocommit=True.
+        try:
+            if not raised:
+                self.connection.execute("COMMIT")
+        finally:
+            if self.connection.in_transaction:
+                self.connection.execute("ROLLBACK")
+
+
+@asynccontextmanager
+async def transaction(
+    connect: Callable[[], Any], steps_for: Callable[[Database], S], *, awaits: bool
+) -> AsyncIterator[Transaction[S]]:
+    """A transaction on the connection that ``connect`` returns, which is closed or given back afterwards."""
+    async with AsyncExitStack() as stack:
+        made = connect()
+        if awaits != (inspect.isawaitable(made) or hasattr(made, "__aenter__")):
+            if inspect.iscoroutine(made) or (awaits and hasattr(made, "close")):
+                made.close()
+            raise ConfigurationError(
+                "its handlers are async, but connect is not" if awaits else "connect is async, but no handler is",
+                next_step="use async handlers with an asyncio driver, and plain functions with a blocking driver",
+            )
+        if not hasattr(made, "close"):  # It lends a connection, as a pool does.
+            connection = await _enter(stack, made)
+        elif not _is_django(connection := await _resolved(made)):  # Django's are renewed around every call.
+            stack.push_async_callback(lambda: _resolved(connection.close()))
+        opened = Transaction(stack, connection, steps_for, awaits)
+        await opened.begin()
+        yield opened
+
+
+def complete(work: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine that only makes blocking calls."""
+    try:
+        work.send(None)
+    except StopIteration as stop:
+        return stop.value  # type: ignore[no-any-return]  # StopIteration does not keep the coroutine's type.
+    work.close()
+    raise TypeError("a handler that awaits must be defined with async def, and needs an asyncio driver")
+
+
+async def _resolved(value: Any) -> Any:
+    return await value if inspect.isawaitable(value) else value
+
+
+async def _enter(stack: AsyncExitStack, context: Any) -> Any:
+    return await stack.enter_async_context(context) if hasattr(context, "__aenter__") else stack.enter_context(context)
+
+
+def _is_django(connection: Any) -> bool:
+    return getattr(connection, "vendor", "") in ("sqlite", "postgresql")

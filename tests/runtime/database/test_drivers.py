@@ -1,0 +1,101 @@
+"""What must hold with every driver."""
+
+from contextlib import suppress
+
+import pytest
+
+from fencepost import Permanent, StaleLeader
+from fencepost.outbox.resource import AttemptStatus, Found
+from fencepost.resources.common.ledger.audit import check_ledger
+
+from .support import DRIVERS, NEW, OLD, attempt, execute, outcome_of, pay, using
+
+pytestmark = using(*DRIVERS)
+
+
+async def test_a_command_is_applied_once_under_the_fence(bank):
+    old = await bank.resource()
+    assert await outcome_of(old, attempt("a", 5, lane="l")) == (AttemptStatus.SUCCEEDED, b'{"attempt":1}', "", False, 0)
+    new = await bank.resource(token=NEW)
+    repeat = await outcome_of(new, attempt("a", 5, lane="l", number=2), NEW)
+    assert (repeat.result, repeat.replayed) == (b'{"attempt":1}', True)
+    assert "OPERATION_ID_REUSED" in (await outcome_of(new, attempt("a", 6, payload=b"2"), NEW)).error
+    assert "LANE_SUPERSEDED" in (await outcome_of(new, attempt("b", 4, lane="l"), NEW)).error
+    with pytest.raises(StaleLeader):
+        await outcome_of(old, attempt("c", 7))
+    assert await new.query(attempt("a", 5, lane="l")) == (Found.APPLIED, b'{"attempt":1}')
+    assert (await new.query(attempt("c", 7))).found is Found.NOT_APPLIED
+    assert await old.fence() == (NEW, "n2")
+    await outcome_of(new, attempt("d", 8), NEW)
+    assert bank.payments() == ["a", "d"]
+    ledger = bank.ledger()
+    assert check_ledger(ledger) == []
+    assert [(each.token, each.operations) for each in ledger.refusals] == [(OLD, ["c"])]
+
+    assert await new.forget(NEW, "n2", 6, 10) is False
+    assert [each.operation_id for each in bank.ledger().operations] == ["d"]
+    other = await bank.resource(token=None, cluster="two")
+    assert (await other.foreign_fence()).cluster == "one"
+    assert await other.release(OLD, "n1", "one")
+    assert not (await outcome_of(other, attempt("d", 1))).replayed
+
+
+async def test_a_failure_is_rolled_back_and_leaves_the_connection_usable(bank):
+    def script(context, payload, connection):
+        result = yield from pay(context, payload, connection)
+        if payload == 2:
+            raise KeyError("bug")
+        if payload == 3:
+            raise Permanent("declined")
+        if payload == 4:
+            yield execute(connection, "SELECT * FROM nowhere")
+        if payload == 5:  # Only the commit notices this.
+            yield execute(connection, "UPDATE payments SET account = 'nobody'")
+        return result
+
+    resource = await bank.resource(script)
+    for payload, status, why in [
+        (b"2", AttemptStatus.RETRY, "KeyError"),
+        (b"3", AttemptStatus.FAILED, "declined"),
+        (b"4", AttemptStatus.RETRY, "nowhere"),
+        (b"5", AttemptStatus.RETRY, "foreign key"),
+    ]:
+        outcome = await outcome_of(resource, attempt("a", payload=payload))
+        assert outcome.status is status
+        assert why.lower() in outcome.error.lower()
+    assert (await outcome_of(resource, attempt("b"))).status is AttemptStatus.SUCCEEDED
+    assert bank.payments() == ["b"]
+
+
+@pytest.mark.parametrize("verb", ["commit", "rollback"])
+async def test_a_handler_cannot_end_the_transaction_with_a_method(bank, verb):
+    if not bank.driver.startswith("asyncpg"):  # asyncpg has no such methods.
+
+        def script(context, payload, connection):
+            yield from pay(context, payload, connection)
+            if payload == 2:
+                with suppress(Exception):
+                    yield getattr(connection, verb)()
+                yield from pay(context, payload, connection)
+                yield connection.commit()
+
+        resource = await bank.resource(script)
+        assert (await outcome_of(resource, attempt("a", payload=b"2"))).status is AttemptStatus.RETRY
+        assert (await outcome_of(resource, attempt("b"))).status is AttemptStatus.SUCCEEDED
+        assert bank.payments() == ["b"]
+
+
+@pytest.mark.parametrize("statement", ["COMMIT", "ROLLBACK"])
+async def test_sql_that_ends_the_transaction_never_applies_a_command_twice(bank, statement):
+    def script(context, payload, connection):
+        yield execute(connection, statement) if statement == "ROLLBACK" else None
+        yield from pay(context, payload, connection)
+        yield execute(connection, "COMMIT")
+
+    resource = await bank.resource(script)
+    statuses = {(await outcome_of(resource, attempt("a", number=number))).status for number in (1, 2)}
+    found = (await resource.query(attempt("a"))).found
+    if bank.payments():
+        assert (bank.payments(), statuses, found) == (["a"], {AttemptStatus.DOUBT}, Found.UNKNOWN)
+    else:
+        assert (statuses, found) == ({AttemptStatus.RETRY}, Found.NOT_APPLIED)
