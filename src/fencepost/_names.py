@@ -100,6 +100,7 @@ from .runtime.embedding.values import (
     NodeStatus as NodeStatus,
 )
 from .runtime.sources.enqueue import enqueue as enqueue, enqueue_async as enqueue_async
+from .runtime.sources.migrations import add_tables as add_tables
 from .runtime.worker.app import Worker as Worker
 from .transport.client.api import Client as Client
 from .transport.client.backup import Backup as Backup
