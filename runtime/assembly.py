@@ -262,7 +262,9 @@ class WiredNode:
         # The order matters: clients are answered before effects start, so clients can send more while the effects run.
         for observer in (self.peers, self.service, self.effects, self.divergence, self.measures, self.events, log):
             loop.observe(observer)
-        self.sources = SourceCoordinator(ports.sources, directory.cluster_id, self.effects, self.service)
+        self.sources = SourceCoordinator(
+            ports.sources, directory.cluster_id, self.effects, self.service, loop, self.machine
+        )
         loop.observe(self.sources)
         self.command_counts = CommandCounts()
         listeners = (self.service, self.effects, self.command_counts, log)

@@ -77,7 +77,7 @@ def _on_end_problems(configuration: NodeConfiguration, extensions: Extensions) -
 def make_sources(configuration: NodeConfiguration, environment: Mapping[str, str]) -> dict[str, Source]:
     """The sources by name. Raises :class:`ConfigurationError`."""
     sources = [each.resolved(environment) for each in configuration.sources.values()]
-    return {each.name: Source(each.kind, each.connector(environment)) for each in sources}
+    return {each.name: Source(each.kind, each.connector(environment), each.wait_for_cancellations) for each in sources}
 
 
 @dataclass

@@ -12,16 +12,13 @@ from functools import partial
 from typing import Any, Protocol
 
 from ...base.errors import Busy, CommandInvalid, NotFound, NotLeader, OutcomeUnknown, WrongState
-from ...base.metadata import METADATA_LEVEL
 from ...base.replies import Reply, Token
 from ...base.token import FencingToken
 from ...base.values import suggested
-from ...outbox.dispatch.proposing import propose
 from ...outbox.resource import Answered, Found
 from ...outbox.state.codec import (
     PAYLOAD_BYTES_MAX,
     Cancel,
-    Command,
     Discard,
     OutboxEntry,
     Outcome,
@@ -31,7 +28,6 @@ from ...outbox.state.codec import (
     Retry,
     check_note,
     encode,
-    with_metadata,
 )
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.follow_ups import overtaken_by
@@ -68,7 +64,7 @@ class Tenure(Protocol):
 
     def check_may_end(self, resource: str) -> None: ...
 
-    def hold(self, command: CommandRecord | Command) -> None: ...
+    def hold(self, command: CommandRecord) -> None: ...
 
     def retry_now(self, command: CommandRecord) -> bool: ...
 
@@ -94,7 +90,7 @@ class CommandCalls:
     leader_address: Callable[[str], str]
     require_level: Callable[[str, int], None]
     find_rows: Callable[[FindRows, Reply[WaitingRows]], None]
-    cancel_rows: Callable[[str, WaitingRows, Callable[[Command, Reply[Decision]], None], Reply[Decision | None]], None]
+    cancel_rows: Callable[[CancelCommand, WaitingRows, Reply[None]], None]
 
     @serves(CancelCommand)
     def cancel(self, request: CancelCommand, reply: Reply[Decision]) -> None:
@@ -102,18 +98,17 @@ class CommandCalls:
 
         def searched(found: WaitingRows | None, error: BaseException | None) -> None:
             found = found or WaitingRows([], {"": str(error)})
-            if not found.rows:
-                tried(found, None, None)
-                return
             for row in found.rows:
                 self._leading().check_may_end(row.resource)
-            done = contained(reply, partial(tried, found))
-            self.cancel_rows(request.id, found, partial(self._submit_and_cancel, request), done)
+            if found.rows:
+                self.cancel_rows(request, found, contained(reply, partial(tried, found)))
+            else:
+                tried(found, None, None)
 
-        def tried(found: WaitingRows, decision: Decision | None, error: BaseException | None) -> None:
-            if decision or error:
-                reply(decision, error)
-            # The row may have reached the log during the search.
+        def tried(found: WaitingRows, _: None, error: BaseException | None) -> None:
+            if error:
+                reply(None, error)
+            # The row is in the log by now, unless it is invalid. It may also have got there during the search.
             elif request.id in self.machine.commands or not (found.rows or found.errors):
                 self._cancel(request, reply)
             else:
@@ -121,9 +116,7 @@ class CommandCalls:
 
         self._leading()
         check_note(request.note)
-        known = self.machine.commands.get(request.id)
-        # A command that was submitted past its deadline may be from an interrupted cancel, which has left its row.
-        if (known and not 0 < known.deadline_ns <= known.submitted_ns) or request.id in self.machine.follow_ups:
+        if request.id in self.machine.commands or request.id in self.machine.follow_ups:
             self._cancel(request, reply)
             return
         try:
@@ -132,24 +125,6 @@ class CommandCalls:
             self._cancel(request, reply)
         except Busy as error:
             searched(None, error)
-
-    def _submit_and_cancel(self, request: CancelCommand, command: Command, reply: Reply[Decision]) -> None:
-        """Append a row's command and its cancellation together. Backlog limits do not apply, since it ends at once."""
-        tenure = self._leading()
-        if request.id in self.machine.commands:
-            self._cancel(request, reply)
-            return
-        # A failover may keep only the first entry. The command must not run then, ahead of the earlier rows of its
-        # lane, so it gets a deadline that has passed.
-        metadata = command.metadata if self.machine.level >= METADATA_LEVEL else None
-        command = with_metadata(Command(*command[:5], 0, self.loop.cluster_time_ns()), metadata and dict(metadata))
-        if len(encode(command)) > self.loop.raft.options.entry_bytes_max:
-            raise CommandInvalid(f"{request.id!r} is too large for the log", next_step="delete its row")
-        tenure.hold(command)  # The relay may have proposed the same command already, without that deadline.
-        lost = NotLeader("leadership was lost meanwhile", next_step="retry")
-        applied = contained(reply, partial(self._cancel, request, reply))
-        cancel = Cancel(request.id, tenure.token, False, request.note)
-        propose(self.loop, command, cancel, applied=applied, failed=partial(reply, None, lost))
 
     def _cancel(self, request: CancelCommand, reply: Reply[Decision]) -> None:
         tenure, command, note = self._find(request)

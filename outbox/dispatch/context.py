@@ -10,7 +10,7 @@ from ...base.token import FencingToken
 from ...raft.ports import Clock, Randomness
 from ...raft.reports import Pause
 from ..resource import Resource
-from ..state.codec import OutcomeRow, Retention
+from ..state.codec import TIME_NS_MAX, OutcomeRow, Retention
 from ..state.machine import OutboxMachine
 from ..state.on_end import OnEndByEffect
 from .calls.runtime import EffectsRuntime
@@ -57,6 +57,10 @@ class EffectsContext:
     stale_refusals: dict[str, int] = field(default_factory=dict)
     late: LateSuccesses = field(default_factory=LateSuccesses)
     on_late: Callable[[str, FencingToken, list[OutcomeRow]], None]
+    cleared_ns: int = TIME_NS_MAX
+    """A command with a later not-before time waits, because a source may hold an unread cancellation of it."""
+    late_source: str = ""
+    """A source that has kept such commands waiting for longer than a read should take."""
     unanswered: set[int] = field(default_factory=set)
     """The indexes of the commands for which a call of this term got no answer.
 

@@ -33,7 +33,7 @@ from .authority import Authority
 from .calls.runtime import EffectsRuntime, GuardedRuntime
 from .context import EffectsContext
 from .definition import Definition
-from .explanations import own_reason, pause_warnings
+from .explanations import own_reason, pause_warnings, unread_reason
 from .limits import backlog_status
 from .modes import seen_mode
 from .proposing import NodeLoop
@@ -108,6 +108,13 @@ class EffectsCoordinator:
         self.replacements.request(changes)
         if self.acting is not None:
             self.acting.record_definitions()
+
+    def clear_scheduled(self, cleared_ns: int, late_source: str) -> None:
+        """Set :attr:`EffectsContext.cleared_ns` and :attr:`EffectsContext.late_source`."""
+        before_ns = self._context.cleared_ns
+        if cleared_ns > before_ns and self._tenure and self._tenure.has_come_due(before_ns):
+            self._node_loop.wake()
+        self._context.cleared_ns, self._context.late_source = cleared_ns, late_source
 
     @property
     def resources(self) -> dict[str, Resource]:
@@ -276,6 +283,8 @@ class EffectsCoordinator:
             return "its not-before time has not been reached"
         if session.state is not ActivationState.ACTIVE:
             return f"resource {name!r} is {session.state.value}: {session.last_error}".rstrip(": ")
+        if session.dispatcher.queue.awaits_clearance(command):
+            return unread_reason(self._context.late_source)
         return ""
 
     def explanation(self, command: CommandRecord) -> str:

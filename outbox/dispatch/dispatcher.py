@@ -177,7 +177,7 @@ class Dispatcher:
         if self._managed.outgoing:
             return 0
         now, cluster_now = self._context.clock.monotonic_ns(), self._cluster_time_ns()
-        queue.wake(cluster_now)
+        queue.wake(cluster_now, self._context.cleared_ns)
         if now < self._paced_until_ns and queue.may_collect > 0 and not self._proposer.outcomes_awaited():
             due_ns = cluster_now + self._paced_until_ns - now
             return min(due_ns, queue.next_wake_ns() or due_ns)

@@ -33,6 +33,11 @@ def own_reason(command: CommandRecord, now_ns: int) -> str:
     return ""
 
 
+def unread_reason(source: str) -> str:
+    which = f"source {source!r}" if source else "each source"
+    return f"scheduled commands wait until {which} is read for cancellations"
+
+
 def oldest_due(state: OutboxState, resource: str, now_ns: int) -> CommandRecord | None:
     """The first unfinished command that is due. The scan passes only scheduled ones, which ``max_pending`` bounds."""
     pending = state.pending.get(resource)

@@ -25,7 +25,7 @@ from .choosing.breaker import LATELY_NS
 from .choosing.queue import due_of
 from .context import EffectsContext
 from .dispatcher import Dispatcher
-from .explanations import in_words, oldest_due
+from .explanations import in_words, oldest_due, unread_reason
 from .in_doubt import InDoubtResolver
 from .limits import BacklogWatch
 from .policy import STEP_DOWNS_MAX, OnDead
@@ -203,7 +203,10 @@ class ResourceSession:
         oldest = oldest_due(self._context.machine, self.name, now_ns)
         undefined = oldest.effect if oldest and oldest.effect not in self.resource.effects else ""
         obstacle = self.dispatcher.queue.obstacle(now_ns - LATELY_NS, now_ns)
-        if undefined and self.dispatcher.health.state is HealthState.OK:
+        unread = self._context.late_source if oldest and self.dispatcher.queue.uncleared_ns else ""
+        if unread and self.dispatcher.health.state is HealthState.OK:
+            self.dispatcher.health.note_error(unread_reason(unread), "find out why:  fencepost status", now_ns)
+        elif undefined and self.dispatcher.health.state is HealthState.OK:
             error = f"commands wait for the effect {undefined!r}, which the leader does not define"
             self.dispatcher.health.note_error(error, "define the effect and reload, or cancel the commands", now_ns)
         elif obstacle and self.dispatcher.health.state is HealthState.OK:
@@ -214,7 +217,7 @@ class ResourceSession:
             now_ns,
             paused=self.dispatcher.paused,
             failing=unreachable or (waiting and breakers.is_down(now_ns)),
-            held=bool(undefined or obstacle) or breakers.holds_back(self.dispatcher.queue),
+            held=bool(unread or undefined or obstacle) or breakers.holds_back(self.dispatcher.queue),
             waiting=waiting,
         )
 

@@ -16,7 +16,6 @@ from ..state.codec import (
     REDRIVE,
     RESOLVE,
     RETRY,
-    Command,
     Dispatch,
     DispatchRow,
     Election,
@@ -208,9 +207,9 @@ class Tenure:
                 next_step=UPGRADE,
             )
 
-    def hold(self, command: CommandRecord | Command) -> None:
+    def hold(self, command: CommandRecord) -> None:
         """Prepare a cancellation. See :meth:`Dispatcher.hold`."""
-        if self._unrecorded is not None and isinstance(command, CommandRecord):
+        if self._unrecorded is not None:
             self._unrecorded.before_cancel(command)
         session = self._sessions.get(command.resource)
         if session is not None:
@@ -292,6 +291,10 @@ class Tenure:
         for session in self._sessions.values():
             session.pruner.pump()
         return now_ns if scanning else earliest
+
+    def has_come_due(self, since_ns: int) -> bool:
+        """Whether a command waits for the sources to be read, and its not-before time is after ``since_ns``."""
+        return any(each.dispatcher.queue.uncleared_ns > since_ns for each in self._sessions.values())
 
     def _claimed(self) -> None:
         if all(each.state in (ActivationState.RECONCILING, ActivationState.ACTIVE) for each in self._sessions.values()):

@@ -5,17 +5,23 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from ...api.status import RefusedRow, SourceStatus
 from ...base.errors import Busy
 from ...base.logs import get_logger
+from ...base.units import SECOND
 from ...outbox.dispatch.calls.runtime import ThreadRuntime
 from ...outbox.dispatch.coordinator import EffectsCoordinator
 from ...outbox.dispatch.resource_session import ASSESS_NS
 from ...outbox.dispatch.tenure import Tenure
 from ...outbox.service.submissions import ClientService
+from ...outbox.state.codec import TIME_NS_MAX
+from ...outbox.state.machine import OutboxMachine
+from ...raft.core.entry import Entry
+from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
+from .cancellations import WAIT_NS, Cancellations
 from .health import SourceHealth
 from .relay import Progress, Relay
 from .submitter import BatchSubmitter
@@ -27,6 +33,7 @@ _LOG = get_logger("fencepost.sources")
 class Source(NamedTuple):
     kind: str
     connect: Callable[[], Table]
+    wait_for_cancellations: bool = False
 
 
 class SourceCoordinator(LoopObserver):
@@ -36,12 +43,22 @@ class SourceCoordinator(LoopObserver):
     """
 
     def __init__(
-        self, sources: Mapping[str, Source], cluster_id: str, effects: EffectsCoordinator, service: ClientService
+        self,
+        sources: Mapping[str, Source],
+        cluster_id: str,
+        effects: EffectsCoordinator,
+        service: ClientService,
+        loop: RaftLoop,
+        machine: OutboxMachine,
     ) -> None:
-        self.sources = dict(sources)
+        self.sources: dict[str, Source] = {}
         self._cluster_id = cluster_id
         self._effects = effects
         self._service = service
+        self._loop = loop
+        self._machine = machine
+        self._cancellations: dict[str, Cancellations] = {}
+        """By source, for the current term. They outlast a relay that a reload restarts."""
         self._runtime: ThreadRuntime | None = None
         self._tenure: Tenure | None = None
         self._replacements_seen = -1
@@ -49,6 +66,7 @@ class SourceCoordinator(LoopObserver):
         self._running: dict[str, tuple[Relay, SourceHealth]] = {}
         self._assess_at_ns = 0
         self._relayed_before: Counter[str] = Counter()
+        self.redefine(sources)
 
     def redefine(self, sources: Mapping[str, Source | None]) -> None:
         """Add or replace sources; a value of None removes the source. Interrupting a running relay is always safe."""
@@ -56,8 +74,15 @@ class SourceCoordinator(LoopObserver):
             self._stop(name)
             if source is None:
                 del self.sources[name]
+                self._cancellations.pop(name, None)
             else:
                 self.sources[name] = source
+        self._effects.clear_scheduled(0 if self.sources else TIME_NS_MAX, "")
+
+    def applied(self, entries: list[Entry], results: list[Any]) -> None:
+        if self._tenure is self._effects.acting:
+            for cancellations in self._cancellations.values():
+                cancellations.applied(entries, results)
 
     def before_turn_ends(self, now: int) -> None:
         if not self.sources:
@@ -66,6 +91,8 @@ class SourceCoordinator(LoopObserver):
         if tenure is not self._tenure:
             self.stopped()
             self._tenure = tenure
+            self._cancellations.clear()
+            self._effects.clear_scheduled(0, "")
         if tenure is None:
             return
         if replacements.count != self._replacements_seen:
@@ -79,10 +106,26 @@ class SourceCoordinator(LoopObserver):
         for name in self.sources:
             if name not in self._running:
                 self._start(name, tenure)
+        self._clear_scheduled(tenure, now)
         if now >= self._assess_at_ns:
             self._assess_at_ns = now + ASSESS_NS
             for _, health in self._running.values():
                 health.assess(self._effects.now_ns())
+
+    def _clear_scheduled(self, tenure: Tenure, now: int) -> None:
+        """Let the scheduled commands start that were due when every source was last read, and ask for a read if others
+        are due by now.
+        """
+        cleared_ns, late = TIME_NS_MAX, ""
+        for name, each in self._cancellations.items():
+            read_ns = each.read_ns  # The relay's thread may change it meanwhile.
+            if each.awaited_since is None and tenure.has_come_due(read_ns):
+                each.awaited_since = now
+                self.runtime.run(self.relay(name).wake, _ended)
+            waited_ns = 0 if each.awaited_since is None else now - each.awaited_since
+            if waited_ns < WAIT_NS or self.sources[name].wait_for_cancellations:
+                cleared_ns, late = min(cleared_ns, read_ns), name if waited_ns > SECOND else late
+        self._effects.clear_scheduled(cleared_ns, late)
 
     def stopped(self) -> None:
         for name in list(self._running):
@@ -107,7 +150,10 @@ class SourceCoordinator(LoopObserver):
         loop = asyncio.get_running_loop()
         owner = Owner(self._cluster_id, tenure.token.incarnation, tenure.token.term)
         submitter = BatchSubmitter(self._service, self._effects.now_ns, tenure.authority.valid)
-        relay = Relay(name, self.sources[name].connect, owner, self._known_effects, submitter, loop)
+        if name not in self._cancellations:
+            self._cancellations[name] = Cancellations(name, tenure, self._loop, self._machine, self._service)
+        connect = self.sources[name].connect
+        relay = Relay(name, connect, owner, self._known_effects, submitter, self._cancellations[name], loop)
         self._running[name] = relay, SourceHealth(name, relay.progress, self._effects.now_ns())
         self.runtime.run(relay.run, _ended)
 

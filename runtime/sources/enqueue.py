@@ -17,7 +17,7 @@ from ...transport.client.command import Command, converted
 from ..operation_ids import new_operation_id
 from .drivers import Database, Steps, run, run_async
 from .rows import command_of
-from .table import ADDED_COLUMNS, POSTGRES_ADDED, SQLITE_ADDED, Row
+from .table import ADDED_COLUMNS, CANCELLATION, POSTGRES_ADDED, SQLITE_ADDED, Row
 
 _COLUMNS = ("operation_id", "resource", "effect", "lane", "payload")
 _TYPES = {"payload": "json", "not_before": "timestamptz", "deadline": "timestamptz", "metadata": "json"}
@@ -66,10 +66,30 @@ async def enqueue_async(
     return await run_async(connection, partial(_insert, command))
 
 
+def enqueue_cancel(connection: object, id: str | UUID) -> None:
+    """Ask, in the current transaction, for a command to be cancelled, whether it is a row or already in the cluster.
+
+    The command's follow-up says how it ended. ``connection`` and the errors are as for :func:`enqueue`.
+    """
+    run(connection, partial(_insert, _cancellation(id)))
+
+
+async def enqueue_cancel_async(connection: object, id: str | UUID) -> None:
+    """:func:`enqueue_cancel` for the connections that ``enqueue_async`` takes."""
+    await run_async(connection, partial(_insert, _cancellation(id)))
+
+
+def _cancellation(operation_id: str | UUID) -> codec.Command:
+    checked = converted(Command(operation_id, "-", "-", "", b"{}"))
+    codec.check_command(checked)
+    return codec.Command(checked.operation_id, *CANCELLATION, "", b"{}")
+
+
 def enqueued(connection: object) -> list[Command]:
     """The commands in the outbox table that this connection sees, oldest first, as a node would read them.
 
-    Takes the same connections as ``enqueue``. Raises :class:`CommandInvalid` for an invalid row.
+    Cancelled commands are left out. Takes the same connections as ``enqueue``.
+    Raises :class:`CommandInvalid` for an invalid row.
     """
     return run(connection, _list)
 
@@ -153,5 +173,6 @@ def _list(database: Database) -> Steps[list[Command]]:
         columns += [*times, "metadata"]
     selected = ", ".join(f"CAST({column} AS text) AS c{number}" for number, column in enumerate(columns))
     rows = yield f"SELECT {selected} FROM fencepost_outbox ORDER BY id", ()
-    commands = [command_of(Row(0, 0, *row)) for row in rows]
+    cancelled = {row[0] for row in rows if row[1:3] == CANCELLATION}
+    commands = [command_of(Row(0, 0, *row)) for row in rows if row[0] not in cancelled]
     return [Command(*each, metadata=each.metadata or None) for each in commands]

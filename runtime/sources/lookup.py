@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ...api.commands import Decision
+from ...api.commands import CancelCommand
 from ...api.method import serves
 from ...api.sources import FindRows, WaitingRow, WaitingRows
 from ...base.errors import Busy, FenceError, ResourceUnavailable
@@ -50,35 +50,22 @@ class RowCalls:
         coordinator.runtime.run(search_all, done)
         self._running += 1
 
-    def cancel(
-        self,
-        operation_id: str,
-        found: WaitingRows,
-        cancel_in_log: Callable[[Command, Reply[Decision]], None],
-        reply: Reply[Decision | None],
-    ) -> None:
-        """Cancel the rows that :meth:`find` has just found. Replies None if none of them can become a command."""
+    def cancel(self, request: CancelCommand, found: WaitingRows, reply: Reply[None]) -> None:
+        """Cancel the rows that :meth:`find` has just found, if they can become a command."""
         coordinator = self.coordinator()
         relays = [coordinator.relay(row.source) for row in found.rows]
 
-        async def in_log(command: Command) -> Decision | None:
-            ended: asyncio.Queue[tuple[Decision | None, BaseException | None]] = asyncio.Queue()
-            cancel_in_log(command, lambda decision, error: ended.put_nowait((decision, error)))
-            decision, error = await ended.get()
-            if error:
-                raise error
-            return decision
-
-        async def cancel_all() -> Decision | None:
+        async def cancel_all() -> None:
             try:
                 async with asyncio.timeout(2 * TIMEOUT_S):
-                    return next(filter(None, [await relay.cancel(operation_id, in_log) for relay in relays]), None)
+                    for relay in relays:
+                        await relay.cancel(request.id, request.note)
             except (TimeoutError, FenceError, ResourceUnavailable) as error:
-                raise Busy(f"the row's cancellation did not finish: {text_of(error)}", next_step="retry") from error
+                raise Busy(f"the row's cancellation has not finished: {text_of(error)}", next_step="retry") from error
 
-        def done(decision: Decision | None, error: BaseException | None) -> None:
+        def done(_: None, error: BaseException | None) -> None:
             self._running -= 1
-            reply(decision, error)
+            reply(None, error)
 
         coordinator.runtime.run(cancel_all, done)
         self._running += 1

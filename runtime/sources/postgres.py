@@ -29,7 +29,9 @@ from .table import (
     ADDED_COLUMNS,
     BATCH_BYTES,
     BATCH_ROWS,
+    CANCELS,
     CLAIM,
+    FIRST_ID,
     LATEST_S,
     METADATA_CHARACTERS_MAX,
     READ_OWNER,
@@ -84,36 +86,48 @@ _ADDED = f""" extract(epoch FROM not_before) AS not_before, extract(epoch FROM d
     left(metadata::text, {METADATA_CHARACTERS_MAX + 1}) AS metadata,"""
 _ROW = f"""id, version, {{operation_id}}, {{resource}}, {{effect}}, {{lane}},
     CASE WHEN octet_length(payload) <= {TEXT_BYTES_MAX} THEN {{payload}} END{{added_texts}}"""
-_ROWS_OF = f"""SELECT {_ROW} FROM (SELECT id, {_VERSION} AS version, operation_id, resource, effect, lane,{{added}}
-    payload::text FROM fencepost_outbox WHERE operation_id::text = $1) AS found"""
+_BATCH = f"""SELECT id, {_VERSION} AS version, operation_id, resource, effect, lane, payload::text,{{added}}
+    sum(octet_length(payload::text)) OVER (ORDER BY id ROWS UNBOUNDED PRECEDING) AS total FROM fencepost_outbox o"""
+_FITS = f"total - octet_length(payload) < {BATCH_BYTES}"
+_ROWS_OF = f"""SELECT {_ROW} FROM ({_BATCH} WHERE id > $2::bigint AND (operation_id::text IN {_NAMES}) IS TRUE
+    ORDER BY id LIMIT {BATCH_ROWS}) AS batch WHERE {_FITS}"""
+_FINGERPRINT = f"{_FILES} + extract(epoch FROM pg_postmaster_start_time())::bigint"
+"""Changes when the table or a partition is replaced, and when the server restarts."""
 
-# The read is a single statement, so that all its results come from one database snapshot. The fingerprint changes when
-# a refused row is repaired, when the table or a partition is replaced, and when the server restarts.
-_READ = f"""
-WITH state AS MATERIALIZED (
-    SELECT pg_current_snapshot() AS now, $4::text::pg_snapshot AS before,
-        coalesce(sum({_BLOCKER_HASH}), 0)::bigint + {_FILES}
-            + extract(epoch FROM pg_postmaster_start_time())::bigint AS fingerprint
-    FROM fencepost_outbox WHERE error IS NOT NULL AND lane <> ''
-), start AS (
-    SELECT CASE WHEN fingerprint = $5 AND pg_snapshot_xmax(before) <= pg_snapshot_xmax(now) THEN least(
-        $6::bigint,
+
+def _start(fingerprint: str, next_id: object) -> str:
+    """The SQL for the id at which a read continues, given a ``state`` with the snapshots ``before`` and ``now``."""
+    return f"""SELECT CASE WHEN fingerprint = {fingerprint} AND pg_snapshot_xmax(before) <= pg_snapshot_xmax(now)
+    THEN least(
+        {next_id}::bigint,
         (SELECT min(id + 0) FROM fencepost_outbox
             WHERE transaction_id >= pg_snapshot_xmax(state.before) AND transaction_id < pg_snapshot_xmax(state.now)),
         (SELECT min(id + 0) FROM fencepost_outbox WHERE transaction_id = ANY(ARRAY(
             SELECT x FROM pg_snapshot_xip(state.before) x WHERE pg_visible_in_snapshot(x, state.now))))
-    ) ELSE {_FIRST} END FROM state
-), batch AS (
-    SELECT id, {_VERSION} AS version, operation_id, resource, effect, lane, payload::text,{{added}}
-        sum(octet_length(payload::text)) OVER (ORDER BY id ROWS UNBOUNDED PRECEDING) AS total
-    FROM fencepost_outbox o WHERE id >= (TABLE start) AND {_READY} ORDER BY id LIMIT {BATCH_ROWS}
-)
+    ) ELSE {_FIRST} END FROM state"""
+
+
+_CANCELLATIONS = f"""WITH state AS MATERIALIZED (
+    SELECT pg_current_snapshot() AS now, $1::text::pg_snapshot AS before, {_FINGERPRINT} AS fingerprint
+), start AS ({_start("$2", _LAST)})
+SELECT now::text, fingerprint,
+    (SELECT array_agg(({{}}, {{}})) FROM fencepost_outbox WHERE id >= (TABLE start) AND {CANCELS}) FROM state"""
+
+# The read is a single statement, so that all its results come from one database snapshot. Its fingerprint also changes
+# when a refused row is repaired.
+_READ = f"""
+WITH state AS MATERIALIZED (
+    SELECT pg_current_snapshot() AS now, $4::text::pg_snapshot AS before,
+        coalesce(sum({_BLOCKER_HASH}), 0)::bigint + {_FINGERPRINT} AS fingerprint
+    FROM fencepost_outbox WHERE error IS NOT NULL AND lane <> ''
+), start AS ({_start("$5", "$6")}
+), batch AS ({_BATCH} WHERE id >= (TABLE start) AND {_READY} ORDER BY id LIMIT {BATCH_ROWS})
 SELECT (SELECT now::text FROM state), (SELECT fingerprint FROM state), (TABLE start) < {_LAST},
     (SELECT (cluster, incarnation, term) FROM fencepost_source WHERE id = 1),
     {_IS_MIGRATED}, {_DOUBTS},
     count(*) = {BATCH_ROWS} OR coalesce(max(total), 0) >= {BATCH_BYTES},
     array_agg(({_ROW}))
-FROM batch WHERE total - octet_length(payload) < {BATCH_BYTES}"""
+FROM batch WHERE {_FITS}"""
 
 _LOCK_UNCHANGED = f"""ARRAY(
     SELECT (SELECT id FROM fencepost_outbox WHERE id = given.id AND {_VERSION} = given.version FOR UPDATE SKIP LOCKED)
@@ -168,6 +182,8 @@ class PostgresTable:
         self._migrated = False
         self._snapshot: str | None = None
         self._fingerprint = self._next_id = 0
+        self._cancellations_since: Sequence[Any] = (None, 0)
+        """The snapshot and the fingerprint of the last search for cancellations."""
 
     async def create(self, schema: str = "") -> Location:
         async with self._connection.transaction() as session:
@@ -221,6 +237,12 @@ class PostgresTable:
             async with self._connection.transaction() as session:
                 await check_tables(session, self._name, self._connection.place)
 
+    async def cancellations(self, *, again: bool) -> Sequence[Sequence[Any]]:
+        text, since = await self._connection.text_format(), (None, 0) if again else self._cancellations_since
+        query = _CANCELLATIONS.format(text.format("operation_id"), text.format("error"))
+        [(*self._cancellations_since, found)] = await self._connection.fetch(query, *since)
+        return await self._connection.decode(found or ())
+
     async def first_ids(self, lanes: Collection[str], besides: Collection[int]) -> dict[str, int]:
         query = _FIRST_IDS.format(await self._connection.text_format()).format("(resource || chr(10) || lane)")
         found = await self._connection.fetch(query, _json(lanes), list(besides))
@@ -250,14 +272,14 @@ class PostgresTable:
         if self._notify and session.direct and self._idle is not session:
             delay_s = min(delay_s, _UNNOTIFIED_POLL_S)
             if self._quiet_reads >= _IDLE_AFTER_READS and await self._connection.fetch(_BECOME_IDLE):
-                await session.driver.add_listener("fencepost_outbox", self._wake)
+                await session.driver.add_listener("fencepost_outbox", self.wake)
                 self._idle = session
                 return  # Read once more, since rows may have been committed before listening began.
         with suppress(TimeoutError):
             async with asyncio.timeout(delay_s):
                 await self._notified.wait()
 
-    def _wake(self, *_: object) -> None:
+    def wake(self, *_: object) -> None:
         self._notified.set()
 
     async def survey(self, skipped: Skipped, now_ns: int) -> Survey:
@@ -273,11 +295,12 @@ class PostgresTable:
         query = read_by_operation_id(await self._connection.text_format())
         return await self._connection.decode(await self._connection.fetch(query, operation_id))
 
-    async def rows_of(self, owner: Owner, operation_id: str) -> list[Row]:
+    async def rows_of(self, owner: Owner, operation_ids: Collection[str], after: int = FIRST_ID) -> list[Row]:
         self._owner = owner
         [(migrated,)] = await self._connection.fetch(f"SELECT {_IS_MIGRATED}")
         query = _read(await self._connection.text_format(), migrated, _ROWS_OF)
-        return sorted(starmap(Row, await self._connection.decode(await self._connection.fetch(query, operation_id))))
+        found = await self._connection.fetch(query, _json(operation_ids), after)
+        return sorted(starmap(Row, await self._connection.decode(found)))
 
     async def close(self) -> None:
         await self._connection.close()

@@ -7,7 +7,7 @@ interrupted, repeated, or executed by two relays.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Coroutine, Hashable
+from collections.abc import Callable, Collection, Coroutine, Hashable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
@@ -16,10 +16,11 @@ from typing import Any, TypeVar
 from ...base.errors import Busy, CommandInvalid, FencepostError, NotFound
 from ...base.logs import get_logger
 from ...outbox.state.codec import Command, encode
-from .rows import command_of
+from .cancellations import Cancellations
+from .rows import command_of, marked, notes_of
 from .settings import as_source
 from .submitter import BatchSubmitter, Submission
-from .table import Owner, Row, Skipped, Survey, Table, qualified
+from .table import FIRST_ID, Owner, Row, Skipped, Survey, Table, qualified
 
 T = TypeVar("T")
 _LOG = get_logger("fencepost.sources")
@@ -28,7 +29,6 @@ RETRY_S = 0.5
 SURVEY_S = 1.0
 RESUME_S = 0.1
 UNDELETED_MAX = 100_000
-CANCELLING = "CANCELLED: its cancellation has not finished; repeat fencepost command cancel"
 _GATHER_PER_ROW_S, _GATHER_MAX_S = 0.002, 0.1
 
 
@@ -57,6 +57,7 @@ class Relay:
         owner: Owner,
         effects: Collection[str],
         submitter: BatchSubmitter,
+        cancellations: Cancellations,
         node_loop: asyncio.AbstractEventLoop,
     ) -> None:
         """``effects`` has the :func:`~.table.qualified` name of each effect that this node defines."""
@@ -67,6 +68,7 @@ class Relay:
         self._owner = owner
         self._effects = effects
         self._submitter = submitter
+        self._cancellations = cancellations
         self._node_loop = node_loop
         self._skipped = Skipped()
         self.stop: Future[None] = Future()
@@ -80,6 +82,9 @@ class Relay:
         They are never resubmitted: the cluster may have forgotten their ids, and would then execute them again.
         """
         self._stranded = False
+        self._search_all = True
+        """Whether the whole table has to be searched for cancellations, because reads omit the rows with an error."""
+        self._sweep_at = 0.0
 
     async def run(self) -> None:
         """Relay rows until stopped. The inner task is cancelled only once, so it always closes its connections."""
@@ -104,10 +109,13 @@ class Relay:
     async def _relay(self) -> None:
         await self._table.claim(self._owner, self._effects)
         self._rewind()
+        self._search_all = True
         window, time = self._submitter.window, asyncio.get_running_loop().time
         empty_reads, resumed_at = 0, time()
         while True:
             found, more, advanced = await self.step()
+            if self._cancellations.unswept and time() >= self._sweep_at:
+                await self.sweep()
             self.progress.reads += 1
             if self.progress.state != "active":
                 self.progress.state, self.progress.last_error = "active", ""
@@ -130,12 +138,14 @@ class Relay:
     async def step(self) -> tuple[int, bool, bool]:
         """Relay one batch. Returns its size, whether more rows may be ready, and whether it took a due row."""
         skipped = self._skipped = self._submitter.window.skipped
-        started = asyncio.get_running_loop().time()
+        started, read_ns = asyncio.get_running_loop().time(), self._submitter.now_ns()
         rows, more = await self._table.read(skipped._replace(paused=[*skipped.paused, *self._unmarked]))
         self._slowest_read_s = max(self._slowest_read_s, asyncio.get_running_loop().time() - started)
+        await self._deliver(rows, more, read_ns)
         if not rows:
             return 0, False, False
-        fresh = [row for row in rows if row[:2] not in self._undeleted]
+        cancelled = self._cancellations.notes  # The sweep takes care of the rows with these ids.
+        fresh = [row for row in rows if row[:2] not in self._undeleted and row.operation_id not in cancelled]
         # Scheduled rows have stayed in the table, and no row may overtake one of them in its lane.
         if lanes := {row.lane for row in fresh if row.lane and row.resource in skipped.deferred}:
             first = await self._table.first_ids(lanes, [*(row.id for row in rows), *dict(self._undeleted)])
@@ -164,34 +174,73 @@ class Relay:
         taken = (each.command for row, each in batch if row.id in committed and isinstance(each, Submission))
         return len(rows), more, any(command.not_before_ns <= now_ns for command in taken)
 
-    async def cancel(self, operation_id: str, in_log: Callable[[Command], Coroutine[Any, Any, T]]) -> T | None:
-        """Cancel a row's command by running ``in_log`` on the node. Returns None if no row can become that command.
+    async def _deliver(self, rows: list[Row], more: bool, read_ns: int) -> None:
+        """Deliver every cancellation that had committed when ``rows`` were read, before any of them is submitted."""
+        found: list[Sequence[Any]] = [(row.operation_id, None) for row in rows if row.is_cancellation]
+        # A read that has reached the end of the table has seen all new cancellations. Any other may have missed some.
+        if more or self._search_all:
+            again, self._search_all = self._search_all, False
+            found += await self._table.cancellations(again=again)
+        if found or self._cancellations.awaited_since is not None:
+            await self._on_node(self._cancellations.deliver, notes_of(self._name, found), read_ns)
+        else:
+            self._cancellations.read_ns = read_ns  # Nothing waits for it, so the node's loop need not be woken.
 
-        The row is marked as refused first. If it outlasts a crash, it is then never relayed, even when the cluster has
-        forgotten its id.
-        """
+    async def sweep(self) -> None:
+        """Delete the rows of cancelled commands once the log has them, and then their cancellations."""
+        cancellations, time = self._cancellations, asyncio.get_running_loop().time
+        names = await self._on_node(cancellations.to_sweep)
+        finished, requests, after, scan_s = set(names), list[Row](), FIRST_ID, 0.0
+        while True:
+            started = time()
+            rows = await self._table.rows_of(self._owner, names, after)
+            scan_s += time() - started
+            if not rows:
+                break
+            after = rows[-1].id
+            requests += [row for row in rows if row.is_cancellation and row.operation_id in cancellations.notes]
+            commands, done = dict[Row, Command](), list[Row]()
+            for row in [row for row in rows if not row.is_cancellation]:
+                with suppress(CommandInvalid):
+                    if row[:2] not in self._undeleted:
+                        commands[row] = command_of(row)
+                # An invalid row gets no record, but it has to go: a repair would make it run.
+                if row not in commands and row.operation_id in cancellations.notes:
+                    done.append(row)
+            entered, waiting = await self._on_node(cancellations.enter, commands)
+            finished -= waiting | await self._delete(done + entered)
+        finished = await self._on_node(cancellations.honoured, finished)
+        finished -= await self._delete([row for row in requests if row.operation_id in finished])
+        await self._on_node(cancellations.swept, finished)
+        self._sweep_at = time() + max(10 * scan_s, 0 if len(finished) == len(names) else SURVEY_S)
+        asyncio.get_running_loop().call_at(self._sweep_at, self._table.wake)
+
+    async def _delete(self, rows: list[Row]) -> set[str]:
+        """Returns the operation ids of the rows that could not be deleted."""
+        deleted = await self._table.settle(rows, []) if rows else set()
+        self._stranded |= any(row.lane for row in rows)  # Reads may have passed rows that were waiting for these.
+        return {row.operation_id for row in rows if row.id not in deleted}
+
+    async def cancel(self, operation_id: str, note: str) -> None:
+        """Turn a command's row into its cancellation, and wait for the sweep. An invalid row is left alone."""
         table = self._connect()
         try:
-            rows = await self._rows_of(table, operation_id)
-            if not rows or not await self._on_node(self._submitter.would_accept, command := command_of(rows[0])):
-                return None
-            if len(await table.settle([], [(row, CANCELLING) for row in rows])) < len(rows):
+            decoded = [(row, self._decode(row)) for row in await table.rows_of(self._owner, [operation_id])]
+            valid = [(row, each.command) for row, each in decoded if isinstance(each, Submission)]
+            if not valid or not await self._on_node(self._submitter.would_accept, valid[0][1]):
+                return
+            if not await table.settle([], [(valid[0][0], marked(note))]):
                 raise Busy(f"the row of {operation_id!r} is locked or has just changed", next_step="retry")
-            try:
-                return await self._on_node(in_log, command)
-            finally:
-                if await self._on_node(self._submitter.knows, operation_id):
-                    rows = await self._rows_of(table, operation_id)  # The mark has changed their versions.
-                    if len(await table.settle(rows, [])) < len(rows):
-                        raise Busy(f"the row of {operation_id!r} cannot be deleted yet", next_step="retry")
         finally:
+            self._search_all, self._sweep_at = True, 0  # Also after a failure, which may have left the mark.
+            self._table.wake()
             await table.close()
+        knows, notes = self._submitter.knows, self._cancellations.notes
+        while not await self._on_node(knows, operation_id) or operation_id in notes:  # noqa: ASYNC110 - other thread
+            await asyncio.sleep(RESUME_S / 5)
 
-    async def _rows_of(self, table: Table, operation_id: str) -> list[Row]:
-        """The first valid row with this operation id, and its repeats."""
-        decoded = [(row, self._decode(row)) for row in await table.rows_of(self._owner, operation_id)]
-        valid = [(row, each.command[:5]) for row, each in decoded if isinstance(each, Submission)]
-        return [row for row, command in valid if command == valid[0][1]]
+    async def wake(self) -> None:
+        self._table.wake()
 
     def _decode(self, row: Row) -> Submission | FencepostError:
         try:

@@ -1,16 +1,20 @@
-"""Converts a row of the outbox table to a command."""
+"""Converts a row of the outbox table to a command, or to a cancellation."""
 
 from __future__ import annotations
 
+import json
 import re
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from decimal import Decimal
+from typing import Any
 
 from ...base import values
 from ...base.errors import CommandInvalid
 from ...base.times import moment_ns
-from ...outbox.state.codec import PAYLOAD_BYTES_MAX, TIME_NS_MAX, Command, check_command, with_metadata
-from .table import METADATA_CHARACTERS_MAX, Row
+from ...outbox.state.codec import PAYLOAD_BYTES_MAX, TIME_NS_MAX, Command, check_command, check_note, with_metadata
+from .table import CANCELLED, METADATA_CHARACTERS_MAX, Row
 
 _UNDECODED = re.compile(r"[\udc80-\udcff]")
 _UNIX_SECONDS = re.compile(r"\d{9,10}(\.\d+)?|\d+\.\d+")
@@ -36,6 +40,24 @@ def command_of(row: Row) -> Command:
             raise
         raise CommandInvalid(f"invalid payload: {error}") from None
     return command
+
+
+def marked(note: str) -> str:
+    """The error that makes a command's row its own cancellation. It is ASCII, which any database can hold."""
+    return CANCELLED + json.dumps(note)
+
+
+def notes_of(source: str, cancellations: Iterable[Sequence[Any]]) -> dict[str, str]:
+    """The notes for these (operation id, error) pairs. An invalid id is left out, so that its row is refused."""
+    notes = {}
+    for operation_id, error in cancellations:
+        with suppress(CommandInvalid):
+            check_command(Command(operation_id, "-", "-", "", b""))
+            notes[operation_id] = f"cancelled through source {source!r}"
+            with suppress(ValueError):
+                check_note(note := str(json.loads((error or "").removeprefix(CANCELLED))))
+                notes[operation_id] = note
+    return notes
 
 
 def _time_ns(column: str, text: str | None) -> int:

@@ -28,6 +28,9 @@ class SourceSettings(ABC):
 
     name: str
     poll_ns: int = setting("poll", DURATION, "the longest pause between reads of the table", default=SECOND // 10)
+    wait_for_cancellations: bool = setting(
+        "wait_for_cancellations", BOOL, "hold scheduled commands for as long as the table cannot be read", default=False
+    )
 
     @abstractmethod
     def connector(self, environment: Mapping[str, str]) -> Callable[[], Table]:

@@ -11,7 +11,7 @@ import json
 import sqlite3
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
@@ -23,7 +23,9 @@ from .table import (
     ADDED_COLUMNS,
     BATCH_BYTES,
     BATCH_ROWS,
+    CANCELS,
     CLAIM,
+    FIRST_ID,
     LATEST_S,
     METADATA_CHARACTERS_MAX,
     OWNER_COLUMNS,
@@ -96,6 +98,9 @@ _READ = f"FROM fencepost_outbox o WHERE id > :after AND {_READY} ORDER BY id LIM
 _FINGERPRINT = "SELECT edits, schema_version FROM fencepost_source, pragma_schema_version"
 _RETRY_UNDEFINED = f"""UPDATE fencepost_outbox SET error = NULL
     WHERE error IS NOT NULL AND {UNDEFINED} AND resource || char(10) || effect IN (SELECT value FROM json_each(?))"""
+_CANCELLATIONS = f"SELECT operation_id, error FROM fencepost_outbox WHERE id > ? AND {CANCELS}"
+_ROWS_OF = "FROM fencepost_outbox WHERE id > ? AND operation_id IN (SELECT value FROM json_each(?)) ORDER BY id"
+_LAST_ID = "SELECT coalesce(max(id), 0) FROM fencepost_outbox"
 _READ_REFUSED = read_refused("{}")
 _FIRST_IDS = """SELECT resource || char(10) || lane, min(id) FROM fencepost_outbox
     WHERE lane IN (SELECT value FROM json_each(?)) AND id NOT IN (SELECT value FROM json_each(?)) GROUP BY 1"""
@@ -132,6 +137,9 @@ class SqliteTable:
         self._fingerprint: Any = None
         self._select, self._due = _SELECT, "NULL"
         self._after = 0
+        self._cancellations_after = (None, 0)
+        """The schema version, which a restore changes, and the last id that was searched for cancellations."""
+        self._woken = asyncio.Event()
         self._version_checked = False
 
     async def _transact(self, work: Callable[[sqlite3.Connection], T], *, write: bool, create: bool = False) -> T:
@@ -186,19 +194,31 @@ class SqliteTable:
         def work(database: sqlite3.Connection) -> tuple[list[Row], bool]:
             self._owner.check(database.execute(READ_OWNER).fetchone())
             if (fingerprint := database.execute(_FINGERPRINT).fetchone()) != self._fingerprint:
-                self._fingerprint, self._after = fingerprint, -(2**63)
+                self._fingerprint, self._after = fingerprint, FIRST_ID
                 self._select, self._due = (_SELECT_ADDED, _DUE) if _is_migrated(database) else (_SELECT, "NULL")
-            rows, size = [], 0
             query = f"{self._select} {_READ.format(due=self._due)}"
-            with closing(database.execute(query, _parameters(skipped, after=self._after))) as cursor:
-                for found in cursor:
-                    rows.append(Row(found[0], hash(found), *found[1:]))
-                    size += len(found[5] or "")
-                    if size >= BATCH_BYTES or len(rows) == self.batch_rows:
-                        self._after = found[0]
-                        return rows, True
-            self._after = database.execute("SELECT max(id) FROM fencepost_outbox").fetchone()[0] or 0
-            return rows, False
+            rows, more = self._batch(database.execute(query, _parameters(skipped, after=self._after)))
+            self._after = rows[-1].id if more else database.execute(_LAST_ID).fetchone()[0]
+            return rows, more
+
+        self._woken.clear()
+        return await self._transact(work, write=False)
+
+    def _batch(self, cursor: sqlite3.Cursor) -> tuple[list[Row], bool]:
+        rows, size = [], 0
+        with closing(cursor):
+            for found in cursor:
+                rows.append(Row(found[0], hash(found), *found[1:]))
+                size += len(found[5] or "")
+                if size >= BATCH_BYTES or len(rows) == self.batch_rows:
+                    return rows, True
+        return rows, False
+
+    async def cancellations(self, *, again: bool) -> Sequence[Sequence[Any]]:
+        def work(database: sqlite3.Connection) -> Sequence[Sequence[Any]]:
+            version, (before, after) = database.execute("PRAGMA schema_version").fetchone(), self._cancellations_after
+            self._cancellations_after = version, database.execute(_LAST_ID).fetchone()[0]
+            return database.execute(_CANCELLATIONS, (FIRST_ID if again or version != before else after,)).fetchall()
 
         return await self._transact(work, write=False)
 
@@ -230,7 +250,12 @@ class SqliteTable:
             return set()  # Another writer holds the database lock, so no row was changed.
 
     async def wait(self, empty_reads: int) -> None:
-        await asyncio.sleep(poll_delay_s(empty_reads, self.poll_s))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(poll_delay_s(empty_reads, self.poll_s)):
+                await self._woken.wait()
+
+    def wake(self) -> None:
+        self._woken.set()
 
     async def survey(self, skipped: Skipped, now_ns: int) -> Survey:
         def work(database: sqlite3.Connection) -> Survey:
@@ -244,11 +269,11 @@ class SqliteTable:
         query = read_by_operation_id("{}")
         return await self._transact(lambda each: each.execute(query, {"1": operation_id}).fetchall(), write=False)
 
-    async def rows_of(self, owner: Owner, operation_id: str) -> list[Row]:
+    async def rows_of(self, owner: Owner, operation_ids: Collection[str], after: int = FIRST_ID) -> list[Row]:
         def work(database: sqlite3.Connection) -> list[Row]:
             self._select = _SELECT_ADDED if _is_migrated(database) else _SELECT
-            query = f"{self._select} FROM fencepost_outbox WHERE operation_id = ? ORDER BY id"
-            return [Row(found[0], hash(found), *found[1:]) for found in database.execute(query, (operation_id,))]
+            parameters = after, json.dumps(list(operation_ids))
+            return self._batch(database.execute(f"{self._select} {_ROWS_OF}", parameters))[0]
 
         self._owner = owner
         return await self._transact(work, write=False)

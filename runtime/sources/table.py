@@ -21,6 +21,7 @@ The limit exceeds the payload limit, because whitespace and escapes make the tex
 METADATA_CHARACTERS_MAX = 8 * BYTES_MAX
 """The longest metadata text. Queries read one more character than this, to detect text that is too long."""
 REFUSED_SHOWN = 10
+FIRST_ID = -(2**63)
 LATEST_S = TIME_NS_MAX // 10**9
 """A row with a later time does not count as scheduled, so that it is read and refused."""
 
@@ -35,6 +36,12 @@ POSTGRES_ADDED = f"""SELECT attname::text FROM pg_attribute
 """``SQLITE_ADDED`` and ``POSTGRES_ADDED`` are queries that list which of ``ADDED_COLUMNS`` the table has."""
 
 UNDEFINED = f"error LIKE '{NotFound.code}:%'"
+CANCELLATION = ("", "cancel")
+"""The resource and the effect of a row that cancels a command. No resource has that name, so old versions refuse it."""
+CANCELLED = "CANCELLED: "
+"""Starts the error of a command's row that an operator has cancelled. The row is then its own cancellation."""
+IS_CANCELLATION = "(resource = '' AND effect = 'cancel')"
+CANCELS = f"({IS_CANCELLATION} OR error LIKE '{CANCELLED}%')"
 OWNER_COLUMNS = """\
     id integer PRIMARY KEY CHECK (id = 1),
     cluster text NOT NULL,
@@ -82,6 +89,10 @@ class Row(NamedTuple):
     not_before: str | None = None
     deadline: str | None = None
     metadata: str | None = None
+
+    @property
+    def is_cancellation(self) -> bool:
+        return (self.resource, self.effect) == CANCELLATION
 
 
 class Location(NamedTuple):
@@ -140,7 +151,7 @@ def read_refused(text: str) -> str:
 def read_by_operation_id(text: str) -> str:
     """The query of :meth:`Table.find`. ``text`` is as for :func:`read_refused`."""
     return f"""WITH wanted AS (SELECT id, resource, lane FROM fencepost_outbox
-            WHERE CAST(operation_id AS text) = $1 ORDER BY id LIMIT 1)
+            WHERE CAST(operation_id AS text) = $1 AND NOT {IS_CANCELLATION} ORDER BY id LIMIT 1)
         {_select_shown(text)} WHERE id IN (SELECT id FROM wanted UNION ALL
             SELECT min(r.id + 0) FROM fencepost_outbox r JOIN wanted w ON r.resource = w.resource AND r.lane = w.lane
             WHERE r.error IS NOT NULL AND r.lane <> '' AND r.id < w.id) ORDER BY id DESC"""
@@ -198,6 +209,12 @@ class Table(Protocol):
         late, and rows of lanes whose refused row has been repaired.
         """
 
+    async def cancellations(self, *, again: bool) -> Sequence[Sequence[Any]]:
+        """The operation id and the error of every cancellation, wherever it is in the table.
+
+        Unless ``again`` is true, this may omit those that it has returned before, and so needs no scan.
+        """
+
     async def first_ids(self, lanes: Collection[str], besides: Collection[int]) -> dict[str, int]:
         """Scan for the lowest id in these lanes that is not in ``besides``, by :func:`qualified` lane."""
 
@@ -210,6 +227,9 @@ class Table(Protocol):
     async def wait(self, empty_reads: int) -> None:
         """Pause until it is worth reading again, after this many consecutive empty reads."""
 
+    def wake(self) -> None:
+        """End the :meth:`wait` that follows the latest read."""
+
     async def survey(self, skipped: Skipped, now_ns: int) -> Survey:
         """Scan the whole table to count its rows. Works without calling :meth:`claim` first."""
 
@@ -219,8 +239,11 @@ class Table(Protocol):
         Each result has the row's id and ``REFUSED_COLUMNS``. Scans the table, and works without :meth:`claim`.
         """
 
-    async def rows_of(self, owner: Owner, operation_id: str) -> list[Row]:
-        """Scan for the rows with this operation id, ready or not. :meth:`settle` then acts as ``owner``."""
+    async def rows_of(self, owner: Owner, operation_ids: Collection[str], after: int = FIRST_ID) -> list[Row]:
+        """Scan for the next batch of rows with these operation ids, ready or not, after the row ``after``.
+
+        :meth:`settle` then acts as ``owner``.
+        """
 
     async def close(self) -> None: ...
 

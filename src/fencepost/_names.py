@@ -99,7 +99,12 @@ from .runtime.embedding.values import (
     LogEntry as LogEntry,
     NodeStatus as NodeStatus,
 )
-from .runtime.sources.enqueue import enqueue as enqueue, enqueue_async as enqueue_async
+from .runtime.sources.enqueue import (
+    enqueue as enqueue,
+    enqueue_async as enqueue_async,
+    enqueue_cancel as enqueue_cancel,
+    enqueue_cancel_async as enqueue_cancel_async,
+)
 from .runtime.sources.migrations import add_tables as add_tables
 from .runtime.worker.app import Worker as Worker
 from .transport.client.api import Client as Client

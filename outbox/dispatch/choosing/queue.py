@@ -20,6 +20,7 @@ from collections.abc import Callable
 from itertools import chain, islice
 from typing import NamedTuple
 
+from ...state.codec import TIME_NS_MAX
 from ...state.command_state import CommandState
 from ...state.record import TERMINAL, CommandRecord
 from ...status import BlockedLane, BlockedLanes
@@ -72,6 +73,10 @@ class DispatchQueue:
         self._waiting: list[tuple[int, int, int, CommandRecord | str]] = []
         """A heap of (due time, lane position, tie-breaker, command or lane). Each item is checked again when it is due.
         """
+        self._scheduled: list[tuple[int, tuple[int, int, int, CommandRecord | str]]] = []
+        """A heap of (not-before time, item for ``_waiting``), for the not-before times after ``_cleared_ns``."""
+        self._cleared_ns = 0
+        """The time up to which the sources have been read for cancellations. It is never ahead of ``_now_ns``."""
         self._waited = 0
         self.may_collect = 0
         """How many more commands the dispatcher may wait for in order to fill the next batch.
@@ -112,7 +117,11 @@ class DispatchQueue:
         due_ns = due_of(command)
         if due_ns:
             self._waited += 1
-            heapq.heappush(self._waiting, (due_ns, command.lane_position, self._waited, item))
+            waiting = (due_ns, command.lane_position, self._waited, item)
+            if command.not_before_ns > self._cleared_ns:
+                heapq.heappush(self._scheduled, (command.not_before_ns, waiting))
+            else:
+                heapq.heappush(self._waiting, waiting)
         else:
             self._ready[item] = None
 
@@ -317,7 +326,10 @@ class DispatchQueue:
         return "" if head is None or head is command else f"{head.operation_id!r} ({head.state})"
 
     def _may_start(self, command: CommandRecord) -> bool:
-        return due_of(command) <= self._now_ns and self.startable(command)
+        return due_of(command) <= self._now_ns and command.not_before_ns <= self._cleared_ns and self.startable(command)
+
+    def awaits_clearance(self, command: CommandRecord) -> bool:
+        return self._cleared_ns < command.not_before_ns <= self._now_ns
 
     def release(self, batch: list[CommandRecord], *, lanes_released: bool = False) -> None:
         """Release a finished batch, and queue its unfinished commands again.
@@ -349,10 +361,15 @@ class DispatchQueue:
             self._lanes[name] = deque(sorted(self._lanes[name], key=lambda each: each.lane_position))
         self._enter_lane(name)
 
-    def wake(self, cluster_time_ns: int) -> None:
+    def wake(self, cluster_time_ns: int, cleared_ns: int = TIME_NS_MAX) -> None:
         """Move due items to the ready queue. If there are too many, :meth:`next_wake_ns` stays in the past."""
         if cluster_time_ns > self._now_ns:
             self._now_ns = cluster_time_ns
+        self._cleared_ns = max(self._cleared_ns, min(cleared_ns, self._now_ns))
+        for _ in range(EXAMINED_MAX):
+            if not self._scheduled or self._scheduled[0][0] > self._cleared_ns:
+                break
+            heapq.heappush(self._waiting, heapq.heappop(self._scheduled)[1])
         for _ in range(EXAMINED_MAX):
             if not self._waiting or self._waiting[0][0] > cluster_time_ns:
                 break
@@ -365,11 +382,18 @@ class DispatchQueue:
 
     def next_wake_ns(self) -> int:
         """The cluster time at which the next waiting command may start; 0 if no command waits."""
-        return self._waiting[0][0] if self._waiting else 0
+        scheduled = self._scheduled[:1] if not self.uncleared_ns else []
+        return min((each[0] for each in (*self._waiting[:1], *scheduled)), default=0)
+
+    @property
+    def uncleared_ns(self) -> int:
+        """The earliest not-before time that has been reached but not cleared; 0 if there is none."""
+        first_ns = self._scheduled[0][0] if self._scheduled else 0
+        return first_ns if self._cleared_ns < first_ns <= self._now_ns else 0
 
     @property
     def is_empty(self) -> bool:
-        return not self._ready and not self._waiting and not self.side_lines
+        return not self._ready and not self._waiting and not self._scheduled and not self.side_lines
 
     @property
     def has_ready(self) -> bool:

@@ -1,14 +1,9 @@
 """Cancelling a command that is still a row."""
 
-import asyncio
-
 import pytest
 
 from fencepost.api.commands import CancelCommand, GetCommand
-from fencepost.api.handlers import commands
-from fencepost.base.errors import NotFound, WrongState
-from fencepost.outbox.dispatch.proposing import propose
-from fencepost.outbox.state.codec import Command
+from fencepost.base.errors import NotFound
 
 from ...waiting import eventually_async
 from .support import BOOKS, only_sqlite
@@ -49,39 +44,3 @@ async def test_row_that_cannot_become_a_command_is_named_and_not_cancelled(shop,
         with pytest.raises(NotFound, match="no command 'other' is known"):
             await shop.client.ask(CancelCommand(id="other"))
     assert shop.errors() == ["NOT_FOUND", None]
-
-
-async def test_row_is_marked_first_and_never_runs_if_the_cancel_entry_is_lost(shop, held_up, monkeypatch):
-    def only_the_command(loop, command, cancel, applied, failed):
-        assert shop.errors() == ["NOT_FOUND", "CANCELLED"]
-        propose(loop, command, applied=lambda: lost.append(applied))
-
-    lost = []
-    monkeypatch.setattr(commands, "propose", only_the_command)
-    async with held_up as node:
-        await shop.status(refused=1)
-        first = asyncio.create_task(shop.client.ask(CancelCommand(id="renewal")))
-        await eventually_async(lambda: lost and node._started.server.machine.commands.get("renewal").state == "dead")
-        with pytest.raises(WrongState, match="is dead"):
-            await shop.client.ask(CancelCommand(id="renewal"))
-        assert shop.errors() == ["NOT_FOUND"]
-        lost[0]()
-        with pytest.raises(WrongState):
-            await first
-    assert not shop.execute("SELECT id FROM books").fetchall()
-
-
-@only_sqlite
-async def test_fenced_command_that_the_relay_has_just_proposed_does_not_start(shop, held_up, monkeypatch):
-    def behind_the_relay(loop, *entries, **callbacks):
-        # The relay's entry is applied in a turn of its own, in which the dispatcher takes the command.
-        propose(loop, Command(*entries[0][:5]), applied=lambda: propose(loop, *entries, **callbacks))
-
-    monkeypatch.setattr(commands, "propose", behind_the_relay)
-    async with held_up:
-        await shop.status(refused=1)
-        await shop.client.submit(Command("before", "books", "charge", "", b"{}"))
-        assert (await shop.client.ask(CancelCommand(id="renewal"))).did == "cancelled"
-        await shop.client.submit(Command("after", "books", "charge", "a", b"{}"))
-        await eventually_async(lambda: ("after",) in shop.execute("SELECT id FROM books").fetchall())
-    assert ("renewal",) not in shop.execute("SELECT id FROM books").fetchall()

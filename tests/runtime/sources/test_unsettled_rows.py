@@ -1,6 +1,7 @@
 """Rows that the relay has submitted but cannot delete or mark, as when the application has locked them."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
@@ -36,7 +37,8 @@ async def table(shop):
 
 
 def relay_of(table, log):
-    return Relay("shop", lambda: table, OWNER, EFFECTS, log, asyncio.get_running_loop())
+    no_cancellations = SimpleNamespace(notes={}, awaited_since=None)
+    return Relay("shop", lambda: table, OWNER, EFFECTS, log, no_cancellations, asyncio.get_running_loop())
 
 
 async def settle_nothing(done, refused):

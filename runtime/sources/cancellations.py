@@ -1,0 +1,165 @@
+"""Delivers one source's cancellations to the log during one term of leadership. Runs on the node's loop.
+
+A cancellation is a row of the outbox table (docs/sources.md#cancel). The relay handles it in two steps:
+
+1. It *delivers* the cancellation as soon as it reads it. The command is cancelled if it is in the log, or else when it
+   arrives there. A scheduled command waits for this step: it starts only after a read that began when it was due.
+2. It *sweeps* the table for the rows with that operation id, which takes a scan and is therefore done for many ids at
+   once. A command that is still a row is entered in the log and cancelled, so that it has a record and a follow-up.
+
+The cancellation is deleted last. After any interruption, the next relay therefore finds it and repeats both steps.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from itertools import islice
+from typing import Any
+
+from ...base.logs import get_logger
+from ...base.metadata import METADATA_LEVEL
+from ...base.units import SECOND
+from ...outbox.dispatch.proposing import propose
+from ...outbox.dispatch.tenure import Tenure
+from ...outbox.service.submissions import ClientService
+from ...outbox.state.codec import CANCEL, TIME_NS_MAX, Cancel, Command, OutboxEntry, encode, with_metadata
+from ...outbox.state.machine import OutboxMachine, SubmitResult
+from ...outbox.state.record import AT_REST, TERMINAL, CommandRecord
+from ...raft.core.entry import Entry, EntryKind
+from ...raft.core.level import LevelTooLow
+from ...raft.node.loop import RaftLoop
+from .table import Row
+
+_LOG = get_logger("fencepost.sources")
+
+WAIT_NS = 5 * SECOND
+"""How long due commands wait for a source that is not read, unless it has ``wait_for_cancellations``."""
+SWEPT_AT_ONCE = 5000
+PROPOSED_AT_ONCE = 256
+NEVER_NS = TIME_NS_MAX - 1
+
+
+class Cancellations:
+    def __init__(
+        self, source: str, tenure: Tenure, loop: RaftLoop, machine: OutboxMachine, service: ClientService
+    ) -> None:
+        self._source = source
+        self._tenure = tenure
+        self._loop = loop
+        self._machine = machine
+        self._service = service
+        self.notes: dict[str, str] = {}
+        """The cancellations that were read and are still in the table: a note for the history, by operation id."""
+        # An operator may have cancelled a command just before the failover, and its row may not be deleted yet.
+        recent = islice(reversed(machine.ended), SWEPT_AT_ONCE)
+        self.unswept = dict.fromkeys(each.operation_id for each in recent if each.cancel_ns)
+        """The operation ids whose rows are to be swept, in that order."""
+        self.read_ns = 0
+        """Every cancellation that committed before this cluster time has been delivered."""
+        self.awaited_since: int | None = None
+        """The monotonic time since which a due command has been waiting for the next read, if one is."""
+
+    async def deliver(self, notes: Mapping[str, str], read_ns: int) -> None:
+        """Cancel these commands. ``read_ns`` is the cluster time before the read that found the cancellations."""
+        self.notes.update(notes)
+        self.unswept.update(dict.fromkeys(notes))
+        await self._cancel(list(notes))
+        self.read_ns, self.awaited_since = read_ns, None
+        self._loop.wake()
+
+    def applied(self, entries: list[Entry], results: list[Any]) -> None:
+        """Called before any of these entries' commands can start."""
+        changed: list[CommandRecord] = []
+        for entry, result in zip(entries, results, strict=True):
+            if type(result) is SubmitResult and self.notes:
+                changed.append(result.record)
+            elif type(result) is list and entry.kind == EntryKind.OUTBOX and (self.notes or entry.data[1] == CANCEL):
+                changed += result
+        for command in changed:
+            if command.cancel_ns and command.operation_id not in self.notes:
+                # The command's row may have survived a failover. It would run once the cluster has forgotten the id.
+                self.unswept[command.operation_id] = None
+        # A command may have arrived after its cancellation, or have been in doubt and now be about to be retried.
+        if cancels := self._cancels(each.operation_id for each in changed if each.operation_id in self.notes):
+            propose(self._loop, *cancels)
+
+    async def to_sweep(self) -> list[str]:
+        """The ids for the next sweep. They stay unswept until :meth:`swept`, but behind the others."""
+        names = list(islice(self.unswept, SWEPT_AT_ONCE))
+        for name in names:
+            self.unswept[name] = self.unswept.pop(name)
+        await self._cancel(names)
+        return names
+
+    async def enter(self, commands: Mapping[Row, Command]) -> tuple[list[Row], set[str]]:
+        """Enter these rows' commands in the log, cancelled. Backlog limits do not apply, since they end at once.
+
+        Returns the rows that may now be deleted, and the ids that have to wait for a higher feature level.
+        """
+        entries: list[OutboxEntry] = []
+        done, waiting = [], set()
+        for row, command in commands.items():
+            name = row.operation_id
+            if self._service.is_archived(name):
+                await asyncio.sleep(0)  # One turn of the event loop reads the archive at most once.
+            if self._service.knows(name):
+                # A different command with the same id is left for the relay to refuse.
+                if not self._service.refusal(command):
+                    done.append(row)
+            elif name in self.notes:
+                try:
+                    self._tenure.check_may_end(command.resource)
+                except LevelTooLow:
+                    waiting.add(name)
+                else:
+                    entries += self._entries(command)
+                    done.append(row)
+        await self._commit(entries)
+        return done, waiting
+
+    def _entries(self, command: Command) -> list[OutboxEntry]:
+        # A failover may keep only the first entry. The command must not run then, ahead of the earlier rows of its
+        # lane. So it is scheduled for never, and the next leader cancels it.
+        metadata = command.metadata if self._machine.level >= METADATA_LEVEL else None
+        command = with_metadata(Command(*command[:5], NEVER_NS), metadata or None)
+        if len(encode(command)) > self._loop.raft.options.entry_bytes_max:
+            return []
+        return [command, Cancel(command.operation_id, self._tenure.token, False, self.notes[command.operation_id])]
+
+    async def honoured(self, names: Iterable[str]) -> set[str]:
+        """The ids that need their cancellation no longer. A command in doubt does: it may be retried."""
+        found = ((name, self._machine.by_id.get(name)) for name in names)
+        return {name for name, command in found if not command or command.cancel_ns or command.state in TERMINAL}
+
+    async def swept(self, names: Iterable[str]) -> None:
+        for name in names:
+            self.unswept.pop(name, None)
+            self.notes.pop(name, None)
+
+    async def _cancel(self, names: Sequence[str]) -> None:
+        for first in range(0, len(names), PROPOSED_AT_ONCE):
+            await self._commit(self._cancels(names[first : first + PROPOSED_AT_ONCE]))
+
+    def _cancels(self, names: Iterable[str]) -> list[Cancel]:
+        """The entries that cancel these commands. Until they are applied, no attempt of the commands starts."""
+        cancels = []
+        for name in dict.fromkeys(names):
+            command = self._machine.by_id.get(name)
+            if command and name in self.notes and command.state not in AT_REST and not command.cancel_ns:
+                with suppress(LevelTooLow):  # The command cannot start either, and a later sweep tries again.
+                    self._tenure.check_may_end(command.resource)
+                    self._tenure.hold(command)
+                    cancels.append(Cancel(name, self._tenure.token, False, self.notes[name]))
+        return cancels
+
+    async def _commit(self, entries: Sequence[OutboxEntry]) -> None:
+        """Wait until the entries are applied. If leadership ends first, this waits until the relay is stopped."""
+        if entries:
+            applied = asyncio.Event()
+            if not self._tenure.authority.revoked:
+                propose(self._loop, *entries, applied=applied.set)
+            await applied.wait()
+            names = [each.operation_id for each in entries if isinstance(each, Cancel)]
+            _LOG.info("cancellations_delivered", source=self._source, ids=names)
