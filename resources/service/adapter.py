@@ -8,17 +8,18 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from ...base import values
-from ...base.errors import FenceError, Outcome, ResourceUnavailable
+from ...base.errors import CommandInvalid, FenceError, Outcome, ResourceUnavailable
 from ...base.logs import get_logger
 from ...base.metadata import trace_context
 from ...base.settings import DURATION, setting
 from ...base.token import FencingToken
-from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee
+from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus, Fence, Found, Guarantee, StoredFence
+from ..common.adapter import fence_of
 from ..common.errors import unavailable
 from ..common.handlers import CLAIM_TIMEOUT_S, TIMEOUT_NS, HandlerAdapter
 from ..common.http.client import HttpClient, uses_tls
@@ -50,6 +51,8 @@ _SPARE_CONNECTIONS = 4
 """Extra connections for claims, queries and descriptions, which do not count towards ``concurrency``."""
 _CHECK_SERVICE = "check that the workers run, that url leads to them, and that they have the secret; commands wait"
 _TOO_LARGE = "the call is too large for the load balancer (HTTP 413)"
+_NOBODY = FencingToken(0, 0), ""
+"""The token and holder of a call that only reads."""
 _REPLIES = msgspec.json.Decoder(Reply)
 _log = get_logger(__name__)
 
@@ -108,6 +111,7 @@ class ServiceResource(HandlerAdapter):
         self._rejection: tuple[FencingToken, FenceError] | None = None
         """A rejection of the token that the next ``execute`` raises, because its own batch had outcomes to return."""
         self._clocks = WorkerClocks(name)
+        self._has_ledger = False
         self._answering = True
         """False after a call that no worker answered, until a worker answers again."""
         self._watcher: asyncio.Task[None] | None = None
@@ -161,7 +165,7 @@ class ServiceResource(HandlerAdapter):
         reply = await self._require("describe", token, holder, "done")
         effects, self.batch_limit = reply.effects or {}, min(reply.batch_limit, self._configured_batch_limit)
         self._described_s.update((name, each.timeout_s) for name, each in effects.items() if name in self.effects)
-        self.missing_effects = self.effects.difference(effects)
+        self.missing_effects, self._has_ledger = self.effects.difference(effects), reply.ledger
 
     async def _watch(self, token: FencingToken, holder: str) -> None:
         while True:
@@ -174,6 +178,34 @@ class ServiceResource(HandlerAdapter):
         if watcher is not None:
             watcher.cancel()
             await asyncio.wait([watcher])
+
+    # -- the workers' ledger, if their resource is a database ------------------------------------------
+
+    async def fence(self) -> Fence | None:
+        return fence_of(await self._stored_fence()) if self._has_ledger else await super().fence()
+
+    async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
+        return self._has_ledger and await self._ask("forget", token, holder, below=below, limit=limit)
+
+    async def foreign_fence(self) -> StoredFence | None:
+        await self._describe(*_NOBODY)
+        if not self._has_ledger:
+            raise CommandInvalid(
+                f"resource {self.name!r} is of kind service and has no ledger that fencepost can release",
+                next_step="reset the fence in the system that stores it, or use another resource name",
+            )
+        stored = await self._stored_fence()
+        return stored if stored and stored.cluster != self._cluster_id else None
+
+    async def release(self, token: FencingToken, holder: str, owner: str) -> bool:
+        return await self._ask("release", token, holder, owner=owner)
+
+    async def _stored_fence(self) -> StoredFence | None:
+        found = (await self._require("fence", *_NOBODY, "done")).fence
+        return None if found is None else StoredFence(self.name, found.cluster_id, found.token.parsed(), found.holder)
+
+    async def _ask(self, action: Action, token: FencingToken, holder: str, **fields: Any) -> bool:
+        return bytes((await self._require(action, token, holder, "done", **fields)).result) == b"true"
 
     # -- batches -------------------------------------------------------------------------------------
 
@@ -288,7 +320,10 @@ class ServiceResource(HandlerAdapter):
         return self._outcome(reply, command)
 
     def _command(self, attempt: Attempt) -> Command:
-        return Command.of(attempt, self._configured_s.get(attempt.effect) or None)
+        command = Command.of(attempt, self._configured_s.get(attempt.effect) or None)
+        if self._has_ledger:
+            command.digest = attempt.digest
+        return command
 
     def _outcome(self, verdict: Verdict, command: Command) -> AttemptOutcome:
         status = protocol.STATUSES.get(verdict.outcome, AttemptStatus.UNKNOWN)
@@ -326,10 +361,10 @@ class ServiceResource(HandlerAdapter):
 
     # -- one call ------------------------------------------------------------------------------------
 
-    async def _require(self, action: Action, token: FencingToken, holder: str, *outcomes: str) -> Reply:
+    async def _require(self, action: Action, token: FencingToken, holder: str, *outcomes: str, **fields: Any) -> Reply:
         """Make a call that applies no effect. Raises :class:`ResourceUnavailable` for any other outcome."""
         try:
-            reply = await self._send(action, token, holder)
+            reply = await self._send(action, token, holder, **fields)
         except (NotSent, NoAnswer) as error:
             raise self._unreachable(error) from error
         if reply.outcome not in outcomes:
@@ -340,7 +375,7 @@ class ServiceResource(HandlerAdapter):
     def _unreachable(self, error: Exception) -> ResourceUnavailable:
         return unavailable(self.name, f"no worker answers at {origin(self._url)}: {error}", _CHECK_SERVICE)
 
-    async def _send(self, action: Action, token: FencingToken, holder: str, *commands: Command) -> Reply:
+    async def _send(self, action: Action, token: FencingToken, holder: str, *commands: Command, **fields: Any) -> Reply:
         """Send one call to a worker and return its reply.
 
         Raises :class:`NotSent`, :class:`NoAnswer`, :class:`InvalidValue`, or the target's :class:`FenceError`.
@@ -353,13 +388,14 @@ class ServiceResource(HandlerAdapter):
             resource=self.name,
             guarantee=self.guarantee,
             cluster_id=self._cluster_id,
-            token=Token(str(token.incarnation), str(token.term)),
+            token=Token.of(token),
             holder=holder,
             timeout_s=timeout_s,
             deadline=sent + protocol.TRANSIT_S + timeout_s,
             clock_offsets=self._clocks.offsets,
             command=commands[0] if len(commands) == 1 else None,
             commands=list(commands) if len(commands) > 1 else [],
+            **fields,
         )
         body, call_id = msgspec.json.encode(call), os.urandom(12).hex()
         headers = {"Content-Type": "application/json", protocol.CALL_HEADER: call_id}

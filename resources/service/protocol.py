@@ -14,6 +14,7 @@ from msgspec import Meta, Raw, Struct
 
 from ...base import values
 from ...base.errors import DuplicateGeneration, FenceError, StaleLeader, WrongCluster
+from ...base.token import FencingToken
 from ...outbox.resource import Attempt, AttemptStatus, AttemptWithMetadata, Guarantee
 
 CALL_HEADER = "Fencepost-Call"
@@ -46,7 +47,7 @@ REJECTIONS: dict[str, type[FenceError]] = {
     "wrong_cluster": WrongCluster,
 }
 
-Action = Literal["describe", "claim", "execute", "execute_batch", "query"]
+Action = Literal["describe", "claim", "execute", "execute_batch", "query", "fence", "forget", "release"]
 Seconds = Annotated[float, Meta(ge=0, le=1e9)]
 Digits = Annotated[str, Meta(pattern=r"^[0-9]{1,20}$")]
 
@@ -54,6 +55,19 @@ Digits = Annotated[str, Meta(pattern=r"^[0-9]{1,20}$")]
 class Token(Struct):
     incarnation: Digits
     term: Digits
+
+    @classmethod
+    def of(cls, token: FencingToken) -> Token:
+        return cls(str(token.incarnation), str(token.term))
+
+    def parsed(self) -> FencingToken:
+        return FencingToken(int(self.incarnation), int(self.term))
+
+
+class LedgerFence(Struct):
+    cluster_id: str
+    token: Token
+    holder: str
 
 
 class Command(Struct, kw_only=True, omit_defaults=True):
@@ -69,6 +83,8 @@ class Command(Struct, kw_only=True, omit_defaults=True):
     """The payload in base64, which is sent instead of ``payload`` if the payload is not JSON."""
     timeout_s: Seconds | None = None
     """The timeout that the cluster sets for the effect. It replaces the handler's own."""
+    digest: bytes = b""
+    """Identifies the command's content in a ledger. It is sent only to workers that keep one."""
 
     @classmethod
     def of(cls, attempt: Attempt, timeout_s: float | None = None) -> Command:
@@ -96,10 +112,10 @@ class Command(Struct, kw_only=True, omit_defaults=True):
         return 200 + len(self.operation_id) + len(self.lane) + len(self.payload_base64 or self.payload) + metadata
 
     def as_attempt(self) -> Attempt:
-        """Convert the message to an attempt, without a digest, which handlers do not see. Raises ValueError."""
+        """Convert the message to an attempt. Raises ValueError."""
         payload = bytes(self.payload) if self.payload_base64 is None else base64.b64decode(self.payload_base64)
-        fields = (self.operation_id, self.index, self.entry_term, self.effect, self.lane, payload, b"", self.attempt, 0)
-        return AttemptWithMetadata.of(fields, self.metadata)
+        fields = (self.operation_id, self.index, self.entry_term, self.effect, self.lane, payload, self.digest)
+        return AttemptWithMetadata.of((*fields, self.attempt, 0), self.metadata)
 
 
 class WorkerCall(Struct, kw_only=True, omit_defaults=True):
@@ -119,6 +135,11 @@ class WorkerCall(Struct, kw_only=True, omit_defaults=True):
     command: Command | None = None
     commands: list[Command] = []
     """The commands of ``execute_batch``. No two are in the same lane."""
+    below: int = 0
+    """For ``forget``: the log index below which records may be deleted, of which at most ``limit`` are examined."""
+    limit: int = 0
+    owner: str = ""
+    """For ``release``: the cluster from which the ledger is taken."""
 
 
 class EffectDescription(Struct, omit_defaults=True):
@@ -149,6 +170,9 @@ class Reply(Verdict, kw_only=True, omit_defaults=True):
     effects: dict[str, EffectDescription] | None = None
     batch_limit: Annotated[int, Meta(ge=1)] = 1
     """For ``describe``: the most commands that the worker accepts in one call."""
+    ledger: bool = False
+    """For ``describe``: whether the worker keeps a ledger, and so answers ``fence``, ``forget`` and ``release``."""
+    fence: LedgerFence | None = None
     outcomes: list[Verdict] = []
     """For ``execute_batch``: one for each command, in their order."""
 

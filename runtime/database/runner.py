@@ -80,6 +80,6 @@ class DatabaseRunner(HandlerRunner):
         return execution.run if self.ledger.awaits else Blocking(execution.run)
 
     def _with_digest(self, attempt: Attempt) -> Attempt:
-        """A call to a worker carries no digest, so compute the one that the cluster has."""
+        """An older leader sends its workers no digest, so compute the one that the cluster has."""
         digest = attempt.digest or digest_fields(self.name, attempt.effect, attempt.lane, attempt.payload)
         return attempt._replace(digest=digest)

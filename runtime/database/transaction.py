@@ -134,9 +134,11 @@ async def transaction(
                 "its handlers are async, but connect is not" if awaits else "connect is async, but no handler is",
                 next_step="use async handlers with an asyncio driver, and plain functions with a blocking driver",
             )
-        if not hasattr(made, "close"):  # It lends a connection, as a pool does.
+        lends = hasattr(made, "__enter__") or hasattr(made, "__aenter__")
+        if lends and not hasattr(made, "close"):  # It is a pool's context manager, or the like.
             connection = await _enter(stack, made)
-        elif not _is_django(connection := await _resolved(made)):  # Django's are renewed around every call.
+        elif hasattr(connection := await _resolved(made), "close") and not _is_django(connection):
+            # Django's connections are renewed around every call, as for any handler.
             stack.push_async_callback(lambda: _resolved(connection.close()))
         opened = Transaction(stack, connection, steps_for, awaits)
         await opened.begin()

@@ -374,8 +374,10 @@ class Outbox:
         ``StaleLeader`` if that has accepted a higher one. Raises :class:`ConfigurationError` unless the resource was
         added with :meth:`handlers`.
         """
+        if resource in self._connects:
+            raise ConfigurationError(f"resource {resource!r} is a database, which claims itself and takes no hook")
         attached = self._attached.get(resource)
-        if attached is None or attached.guarantee is not Guarantee.FENCED or resource in self._connects:
+        if attached is None or attached.guarantee is not Guarantee.FENCED:
             raise ConfigurationError(
                 f"the outbox has no fenced handler resource {resource!r}",
                 next_step=f"first call outbox.handlers({resource!r}, guarantee='fenced')",

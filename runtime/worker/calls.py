@@ -8,16 +8,16 @@ from collections.abc import Callable
 
 import msgspec
 
-from ...base.errors import FenceError, ResourceUnavailable
+from ...base.errors import FenceError, FencepostError
 from ...base.forks import reset_signals_in_children
 from ...base.logs import get_logger
-from ...base.token import FencingToken
 from ...outbox.dispatch.calls.batch import storable
 from ...outbox.resource import Found, Guarantee
 from ...resources.python.runner import HandlerRunner, Leader
 from ...resources.service import protocol
 from ...resources.service.protocol import Command, EffectDescription, Reply, Verdict, WorkerCall, WorkerClock
 from ...transport.http.messages import HttpAnswer
+from ..database.runner import DatabaseRunner
 from ..embedding.outbox import Outbox
 from .commands import Job, execute_all, rejection_of
 from .secrets import WorkerSecrets
@@ -64,7 +64,7 @@ class CallHandler:
             status, reply = error.status, Reply(outcome="not_attempted", error=f"the worker refuses the call: {error}")
         except FenceError as error:
             reply = Reply(outcome=rejection_of(error), error=error.message)
-        except ResourceUnavailable as error:
+        except FencepostError as error:
             reply = Reply(outcome="unknown", error=error.message)
         reply.call, reply.error = storable(header(protocol.CALL_HEADER)), storable(reply.error)
         reply.clock = WorkerClock(self._clock_name, time.time())
@@ -115,24 +115,27 @@ class CallHandler:
         if call.action == "describe":
             effects = {} if runner is None else runner.effects
             described = {name: EffectDescription(each.timeout_ns / 1e9) for name, each in effects.items()}
-            return Reply(outcome="done", effects=described, batch_limit=protocol.BATCH_LIMIT_MAX)
+            ledger = isinstance(runner, DatabaseRunner)
+            return Reply(outcome="done", effects=described, batch_limit=protocol.BATCH_LIMIT_MAX, ledger=ledger)
         if runner is None:
             # For a claim, "missing" would wrongly say that the resource has no claim hook.
             outcome = "not_attempted" if call.action == "claim" else "missing"
             return Reply(outcome=outcome, error=f"the service has no resource {call.resource!r}")
-        leader = Leader(call.cluster_id, FencingToken(int(call.token.incarnation), int(call.token.term)), call.holder)
+        leader = Leader(call.cluster_id, call.token.parsed(), call.holder)
         if call.action == "claim":
             if not runner.has_claim_hook:
                 return Reply(outcome="missing")
             await runner.claim(leader, call.timeout_s)
             return Reply(outcome="done")
+        if isinstance(runner, DatabaseRunner) and call.action in ("fence", "forget", "release"):
+            return await _of_ledger(runner, leader, call)
         if call.action == "execute_batch":
             known = [each for each in call.commands if each.effect in runner.effects]
             verdicts = iter(await execute_all(runner, leader, self._jobs(runner, call, known)))
             missing = Verdict(outcome="missing")
             outcomes = [next(verdicts) if each.effect in runner.effects else missing for each in call.commands]
             return Reply(outcome="done", outcomes=outcomes)
-        if call.command is None:
+        if call.command is None or call.action not in ("execute", "query"):
             raise _Refused(400, "it has no command")
         if call.command.effect not in runner.effects:
             return Reply(outcome="missing")
@@ -157,3 +160,15 @@ class CallHandler:
             ]
         except ValueError as error:
             raise _Refused(400, f"payload_base64: {error}") from None
+
+
+async def _of_ledger(runner: DatabaseRunner, leader: Leader, call: WorkerCall) -> Reply:
+    if call.action == "fence":
+        stored = await runner.ledger.fence()
+        fence = stored and protocol.LedgerFence(stored.cluster, protocol.Token.of(stored.token), stored.holder)
+        return Reply(outcome="done", fence=fence)
+    if call.action == "forget":
+        result = await runner.ledger.forget(leader, call.below, call.limit)
+    else:
+        result = await runner.ledger.release(leader, call.owner)
+    return Reply(outcome="done", result=msgspec.Raw(msgspec.json.encode(result)))
