@@ -9,6 +9,7 @@ from ...base.errors import StorageCorrupt
 from ...outbox.resource import Guarantee
 from ...outbox.state.codec import encode
 from ...raft.core.configuration import Configuration
+from ...runtime.sources.cancellations import NEVER_NS
 from ...storage.directory.identity import DataDirectory
 from ...storage.log.store import FileLogStore
 from ...storage.snapshots.store import FileSnapshotStore
@@ -195,6 +196,8 @@ def _check_asked_for(properties: Properties, jobs: list[Job]) -> None:
     """Every command appended during this run was requested by a client."""
     ledger = properties.ledger
     submitted = set(map(encode, ledger.world.submitted.values()))
+    for name in ledger.world.database.cancelled if ledger.world.database else ():
+        submitted.add(encode(ledger.world.submitted[name]._replace(not_before_ns=NEVER_NS, deadline_ns=0)))
     for entry in unrequested(jobs, ledger.slice(ledger.adopted_to + 1, ledger.last_index)):
         if entry.term in ledger.leaderships and entry.data not in submitted:
             raise PropertyViolated("history", f"no client requested {entry}")

@@ -29,7 +29,7 @@ from .outbox.bounded_concurrency import BoundedConcurrency
 from .outbox.effects import EffectCommitted, EffectOnce, FirstResult, LaneOrder, OutcomeRecorded
 from .outbox.fence import MarkDurable, StaleMeansHigher, TokenElected, TokenOrder
 from .outbox.follow_ups import OneFollowUp
-from .outbox.requests import CancelHolds, SubmissionOrder
+from .outbox.requests import CancelHolds, SubmissionOrder, TimelyCancelWins
 from .outbox.rules import OutboxRules
 from .outbox.throttling import PauseHolds, RateHolds
 from .property import HOOKS, DiskFate, Property
@@ -87,6 +87,7 @@ NODE_PROPERTIES: tuple[type[Property], ...] = (
     PauseHolds,
     RateHolds,
     CancelHolds,
+    TimelyCancelWins,
     SubmissionOrder,
 )
 RESOURCE_PROPERTIES: tuple[type[Property], ...] = (

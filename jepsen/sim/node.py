@@ -77,6 +77,7 @@ class SimNode(WiredNode):
             reserve_bytes=world.disk_settings.reserve_bytes,
         )
         self.boot = directory.boot
+        table = world.database
         ports = Ports(
             directory=directory,
             event_loop=process.loop,
@@ -87,7 +88,7 @@ class SimNode(WiredNode):
             runtime=lambda: SimRuntime(process.loop, self.effects_thread),
             definitions=self._definitions,
             machine=self.registers,
-            sources={SOURCE: Source("sqlite", partial(SimTable, world.database))} if world.database else {},
+            sources={SOURCE: Source("sqlite", partial(SimTable, table), table.waited_for)} if table else {},
             log_writer=lambda store: LogWriter(store, process.thread(), host.sync_ns, on_sync=self._synced),
             core=partial(SimRaft, world, self),
             applier=partial(SimApplier, world, self),

@@ -14,6 +14,7 @@ from ...base.errors import ResourceUnavailable
 from ...base.units import SECOND
 from ...outbox.state.codec import Command
 from ...runtime.sources.sqlite import SCHEMA, SqliteTable
+from ...runtime.sources.table import CANCELLATION
 
 T = TypeVar("T")
 
@@ -29,6 +30,10 @@ class Database:
         """Often tiny, so that a short run has rows beyond the relay's first batch."""
         self.failing = 0.0
         """The share of transactions that fail. Half of those commit all the same."""
+        self.waited_for = chance.random() < 0.75
+        """The source's ``wait_for_cancellations``."""
+        self.cancelled: dict[str, bool] = {}
+        """The operation ids that somebody asked to cancel, and whether the request was in time and so has to win."""
         self.connection = sqlite3.connect(":memory:", check_same_thread=False)
         weakref.finalize(self, self.connection.close)
         self.connection.create_function("julianday", 0, lambda: 0)  # A run must not depend on the real time.
@@ -42,6 +47,10 @@ class Database:
                 "VALUES (?, ?, ?, ?, ?, ?, ?)",
                 (*command[:4], command.payload.decode(), *times),
             )
+
+    def cancel(self, operation_id: str, *, in_time: bool) -> None:
+        self.cancelled[operation_id] = in_time
+        self.insert(Command(operation_id, *CANCELLATION, "", b"{}"))
 
     def delete(self, operation_id: str) -> None:
         with self.connection:

@@ -88,3 +88,18 @@ class CancelHolds(Property):
             for name, request in self._requests.items()
             if request[0] <= kept_index and name not in unknowable
         }
+
+
+class TimelyCancelWins(Property):
+    """A command is never sent to its resource if its cancellation committed with its row, or before it was due.
+
+    A restore can lose a cancellation that was delivered after the backup.
+    """
+
+    name = "timely cancellation wins"
+
+    def called(self, call: ResourceCall, resource: OutsideResource) -> None:
+        database = self.ledger.world.database
+        for attempt in call.attempts:
+            if database and database.cancelled.get(attempt.operation_id) and self.ledger.incarnation == 1:
+                raise self.broken(f"{attempt.operation_id!r} was cancelled in time, and was sent in {text(call)}")

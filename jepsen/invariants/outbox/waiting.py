@@ -65,6 +65,8 @@ class BoundedWait(Property):
                 waits.clear()
             elif (commands := list(_startable(leader, spec))) and _could_call(leader, spec):
                 for command in commands:
+                    if command.not_before_ns and world.database and world.database.failing:
+                        continue  # A scheduled command waits until the table has been read for cancellations.
                     if resource.inner.would_apply(attempt_of(command, command.attempt + 1, 0)):
                         self._count(waits, command.operation_id, COMMAND_WAIT_NS, f"would succeed at {name}")
         if world.database is not None and not world.database.failing and world.submitted:

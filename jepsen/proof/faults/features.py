@@ -49,15 +49,41 @@ def _stream(
         stage.later(after_ns + random.randint(1, 50) * MILLISECOND, burst, 0)
 
 
+def _reached_ns(stage: Stage) -> int:
+    """The latest cluster time by which any leader may have started a command."""
+    leaders = (node.loop.cluster_time_ns() for node in stage.world.up() if node.leads)
+    return max((*leaders, *(entry.time_ns for entry in stage.properties.ledger.committed[-1:])), default=0)
+
+
 @kind("clients.rows", *_STREAM, one_of("scheduled", 0, 12), one_of("percent", 0, 0, 30), lasting(2000, 12_000))
 def rows(stage: Stage, resource: OutsideResource, pick: int, scheduled: int, percent: int, for_ns: int) -> bool:
-    """The application inserts rows into its outbox table, while ``percent`` of the relay's transactions fail."""
-    database = stage.world.database
+    """The application inserts rows into its outbox table, while ``percent`` of the relay's transactions fail.
+
+    In half of these faults, the application and an operator cancel some of the commands.
+    """
+    database, random = stage.world.database, Random(-pick)
     if database is None:
         return False
     database.failing = percent / 100
     stage.world.later(for_ns, setattr, database, "failing", 0.0)
-    _stream(stage, database.insert, resource.name, pick, scheduled, for_ns)
+
+    def cancel(command: Command) -> None:
+        in_time = database.waited_for and _reached_ns(stage) < command.not_before_ns
+        database.cancel(command.operation_id, in_time=in_time)
+
+    def insert(command: Command) -> None:
+        database.insert(command)
+        drawn, name = random.random() if pick % 2 else 1, command.operation_id
+        until_due_ns = min(command.not_before_ns - _reached_ns(stage), for_ns) if command.not_before_ns else 0
+        if drawn < 0.1:
+            database.cancel(name, in_time=True)  # No relay can read between the two rows, as in one transaction.
+        elif drawn < 0.2:
+            database.cancelled[name] = False
+            stage.other_client().call("command.cancel", once=True, id=name)
+        elif drawn < (0.9 if command.not_before_ns else 0.3):
+            stage.later(max(until_due_ns + random.randint(-400, 100) * MILLISECOND, 0), cancel, command)
+
+    _stream(stage, insert, resource.name, pick, scheduled, for_ns)
     return True
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from ....outbox.dispatch.choosing.breaker import Breakers
 from ....outbox.dispatch.dispatcher import Dispatcher
 from ....outbox.service.admission import Admission
+from ....runtime.sources.relay import Relay
 from ....runtime.sources.window import Window
 from ....transport.client.engine import Engine
 from ..schedule import Focus
@@ -51,6 +52,18 @@ FOCUSED: dict[Mutant, Focus] = {
         "self._deferred[resource] = min(horizon_ns, self._deferred.get(resource, horizon_ns))",
         "self.paused[resource] = -1, reason",
     ): _focus("clients.rows", max_pending=8),
+    _mutant(
+        "a scheduled command does not wait for the read of cancellations",
+        Dispatcher.pump,
+        "queue.wake(cluster_now, self._context.cleared_ns)",
+        "queue.wake(cluster_now)",
+    ): _focus("clients.rows", 4),
+    _mutant(
+        "cancellations wait behind other rows", Relay._deliver, "if more or self._search_all:", "if self._search_all:"
+    ): _focus("clients.rows", 4),
+    _mutant("a cancellation is deleted without its command's row", Relay.sweep, "done + entered", "done"): _focus(
+        "clients.rows", 4
+    ),
 }
 """Each mutant, with the conditions that expose it."""
 MUTANTS = list(FOCUSED)
