@@ -221,6 +221,7 @@ class Outbox:
         url_env: str | None = None,
         url_file: Path | str | None = None,
         poll_s: Duration | None = None,
+        wait_for_cancellations: bool = True,
         notify: bool | None = None,
         ca_file: Path | str | None = None,
         cert_file: Path | str | None = None,
@@ -235,7 +236,8 @@ class Outbox:
         if name in self._sources:
             raise ConfigurationError(f"source {name!r} is defined twice")
         place = {"path": path, "url": url, "url_env": url_env, "url_file": url_file}
-        self._sources[name] = source_table(name, place, poll_s, notify=notify, ca_file=ca_file, cert_file=cert_file)
+        more = {"notify": notify, "ca_file": ca_file, "cert_file": cert_file}
+        self._sources[name] = source_table(name, place, poll_s, wait_for_cancellations=wait_for_cancellations, **more)
 
     # -- effects ------------------------------------------------------------------------------------
 
