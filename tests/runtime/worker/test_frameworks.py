@@ -7,6 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import httpx
 import pytest
 
 from fencepost.jepsen.cluster.local import free_peer_addresses
@@ -32,11 +33,13 @@ EFFECTS = """
 import fencepost
 from asgiref.sync import sync_to_async
 from django.db import connection
+from django.http import HttpResponse
 from django.urls import path
 
 outbox = fencepost.Outbox()
 outbox.handlers("shop", guarantee="keyed", concurrency=1)
 urlpatterns = [path("fencepost/", fencepost.Worker(outbox).django_view())]
+urlpatterns.append(path("page", lambda request: HttpResponse(str(credit(None, None)))))
 
 @outbox.effect("credit", resource="shop", payload=dict)
 def credit(context, payload):
@@ -48,6 +51,7 @@ def credit(context, payload):
 async def refund(context, payload):
     return await sync_to_async(credit)(context, payload)
 """
+WSGI = "django.core.wsgi:get_wsgi_application()"
 DROP = "SELECT pg_terminate_backend(pid, 30000) FROM pg_stat_activity WHERE application_name = 'shop'"
 EMBEDDED = f"""
 import asyncio, sys, django, psycopg
@@ -79,12 +83,12 @@ app.wsgi_app = DispatcherMiddleware(app.wsgi_app, {"/fencepost": fencepost.Worke
 """
 
 
-def gunicorn(app: str):
+def gunicorn(app: str, option: str = "--preload"):
     return lambda port: [
         sys.executable,
         "-m",
         "gunicorn",
-        "--preload",
+        option,
         "--no-control-socket",
         f"--bind=127.0.0.1:{port}",
         app,
@@ -103,7 +107,7 @@ def project(tmp_path: Path, postgres: PostgresServer) -> Path:
 
 
 @pytest.mark.parametrize(
-    "command", [None, gunicorn("django.core.wsgi:get_wsgi_application()"), uvicorn], ids=["worker", "wsgi", "asgi"]
+    "command", [None, gunicorn(WSGI), gunicorn(WSGI, "-kgevent"), uvicorn], ids=["worker", "wsgi", "gevent", "asgi"]
 )
 async def test_django_reconnects_in_a_worker(project: Path, postgres: PostgresServer, command) -> None:
     worker = WorkerProcess(project, command, DJANGO_SETTINGS_MODULE="settings")
@@ -112,6 +116,9 @@ async def test_django_reconnects_in_a_worker(project: Path, postgres: PostgresSe
             outcome = await execute(resource, {}, effect=effect)
             assert (outcome.result, outcome.error) == (b"1", "")
             postgres.query(DROP)
+        if command is not None:  # The worker's event loop must not keep the site's own pages from their database.
+            async with httpx.AsyncClient(trust_env=False, timeout=30) as browser:
+                assert (await browser.get(f"{worker.url}/page")).text == "1"
 
 
 def test_django_reconnects_in_a_node(project: Path, postgres: PostgresServer, monkeypatch: pytest.MonkeyPatch) -> None:
