@@ -389,10 +389,12 @@ def _terminated_by_signal() -> Iterator[None]:
 def run_async(make: Callable[[], Coroutine[Any, Any, T]], *, server: bool = False) -> T:
     """Run a coroutine. The first SIGINT or SIGTERM cancels the coroutine, which can then report its progress, and
     :class:`Signalled` is raised. A second signal exits immediately. A ``server`` runs on uvloop if it is installed."""
-    loop_factory = None
+    loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None
     if server:
         with suppress(ImportError):
-            from uvloop import new_event_loop as loop_factory
+            import uvloop
+
+            loop_factory = uvloop.new_event_loop
     with asyncio.Runner(loop_factory=loop_factory) as runner:
         return runner.run(_until_signal(make))
 

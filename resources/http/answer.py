@@ -67,7 +67,7 @@ def is_busy(reply: Reply) -> bool:
 
 
 def is_replay(headers: Mapping[str, str]) -> bool:
-    return any(headers.get(name, "").lower() == "true" for name in REPLAYED_HEADERS)
+    return "true" in [headers.get(name, "").lower() for name in REPLAYED_HEADERS]
 
 
 def _result(reply: Reply, body_bytes_max: int) -> bytes:
@@ -100,8 +100,10 @@ def _inflated(reply: Reply, bytes_max: int) -> bytes:
 def _text(reply: Reply, body: bytes) -> str | None:
     """Decode the body in its declared character set, or as UTF-8 if none is declared. Returns None if that fails."""
     content_type = reply.headers.get("Content-Type", "")
-    marked = "utf-16" if body.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8"
     is_json = "json" in content_type.lower()
+    if is_json and body.isascii() and b"\0" not in body:
+        return body.decode()  # A shortcut for the usual answer.
+    marked = "utf-16" if body.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8"
     charsets = [charset_of(content_type) or (marked if is_json or content_type.startswith("text/") else "utf-8")]
     if is_json and b"\0" not in body:
         charsets.insert(0, "utf-8")  # JSON is UTF-8 (RFC 8259), whatever default a web server appends to the type.
@@ -128,7 +130,7 @@ class StoredErrors:
         ``limit`` of 0 turns the counting off.
         """
         # A 303 points at the result of a request that was processed, so a retry would get the same response.
-        if reply.status == 303 or (is_replay(reply.headers) and reply.status >= 300):
+        if reply.status == 303 or (reply.status >= 300 and is_replay(reply.headers)):
             return True
         if reply.status < 500 or reply.status in GATEWAY_ERRORS or not self._limit:
             self._last.pop(operation_id, None)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import NamedTuple
 
 from ...base.settings import TEXT, Kind, choice, setting
@@ -17,6 +18,7 @@ from .headers import HEADERS, as_sent
 
 METHODS = ("POST", "PUT", "PATCH", "DELETE")
 KEY_CHARACTERS_MAX = 255
+_KEY = re.compile(r"[\x21-\x7e](?:[\x20-\x7e]*[\x21-\x7e])?")
 _TEXT_OR_EMPTY = Kind(TEXT.name, lambda value, folder: value if value == "" else TEXT.parse(value, folder))
 _TEXT_OR_NONE = Kind(TEXT.name, lambda value, folder: None if value == "" else TEXT.parse(value, folder))
 
@@ -65,6 +67,7 @@ class RequestTemplate:
             self._path = _PathTemplate(definition.path)
             self.query = _PathTemplate(definition.query) if definition.query else None
             self._body = FormTemplate(body) if is_form(content_type) else Template(body, document(content_type))
+            self._is_payload = body == "{payload}" and not is_form(content_type)
             self._headers = [(name, Template(value)) for name, value in definition.headers]
         except ValueError as error:
             raise unusable(resource, effect, "request is", error) from error
@@ -72,7 +75,7 @@ class RequestTemplate:
     def bind(self, attempt: Attempt) -> Request:
         """Build the request for an attempt. Raises :class:`NotBindable` if the payload does not fit."""
         values = Values(attempt)
-        body = self._body.bytes(values)
+        body = attempt.payload if self._is_payload else self._body.bytes(values)
         if self._charset:
             try:
                 body = body.decode().encode(self._charset)
@@ -89,6 +92,7 @@ class RequestTemplate:
         return {name: as_sent(value.fill(values)) for name, value in self._headers}
 
 
+@lru_cache(maxsize=64)
 def joined(url: str, path: str) -> str:
     """The resource's URL with an effect's path and query. Without either, the URL is used exactly as given."""
     base, has_query, query = url.partition("?")
@@ -107,9 +111,10 @@ class _PathTemplate(Template):
             )
         super().__init__(path, url)
         self._trailing_slash = path.partition("?")[0].endswith("/")
+        self._fixed = None if "{" in path or "}" in path else path
 
     def fill(self, values: Values) -> str:
-        path = super().fill(values)
+        path = super().fill(values) if self._fixed is None else self._fixed
         segments = path.partition("?")[0].split("/")[1 : -1 if self._trailing_slash else None]
         for number, segment in enumerate(segments, 1):
             if segment in ("", ".", ".."):
@@ -122,9 +127,7 @@ def key_of(operation_id: str, *, quotes: bool) -> str:
 
     Raises :class:`NotBindable` for an id that no header can carry.
     """
-    if len(operation_id) > KEY_CHARACTERS_MAX or not re.fullmatch(
-        r"[\x21-\x7e](?:[\x20-\x7e]*[\x21-\x7e])?", operation_id
-    ):
+    if len(operation_id) > KEY_CHARACTERS_MAX or not _KEY.fullmatch(operation_id):
         raise NotBindable(f"the operation id {operation_id[:80]!r} cannot be sent as a key: it is not printable ASCII")
     if not quotes:
         return operation_id

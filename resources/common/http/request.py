@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import re
 from collections.abc import Iterator, Mapping
+from functools import lru_cache
 from typing import Any, NamedTuple
 from urllib.parse import quote, unquote, urlsplit
 
@@ -18,6 +19,7 @@ HEADER_VALUE = re.compile(r"[\t\x20-\x7e\x80-\xff]*")
 
 # Ask for uncompressed responses. A compressed one could grow without bound when unpacked, and has a weak ETag.
 _DEFAULT_HEADERS = {"Accept": "*/*", "Accept-Encoding": "identity", "User-Agent": "fencepost"}
+_DEFAULT_LINES = [(name.lower(), (name, value)) for name, value in _DEFAULT_HEADERS.items()]
 _URL = re.compile(r"https?://[^/?#]+([^?#]*)(\?[^#]*)?(?:#.*)?", re.IGNORECASE)
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 # The characters that are not percent-encoded, according to the WHATWG URL standard. Existing escapes are kept.
@@ -99,27 +101,39 @@ def build_request(server: Server, method: str, url: str, headers: Mapping[str, s
 
     Raises :class:`InvalidRequest`, whose message quotes neither the URL nor a header's value.
     """
+    target = _target_of(url)
+    lines = {"host": ("Host", server.authority)}
+    if not body and method in ("POST", "PUT", "PATCH"):
+        lines["content-length"] = ("Content-Length", "0")
+    # Checking all headers at once is cheaper than checking each.
+    if "" in headers or not _is_header("a" + "".join(headers), "".join(headers.values())):
+        name = next(name for name, value in headers.items() if not _is_header(name, value))
+        raise InvalidRequest(f"the header {name!r} contains characters that HTTP does not allow")
+    for name, value in headers.items():
+        lines[name.lower()] = (name, value.strip(" \t"))
+    if body:
+        lines["content-length"] = ("Content-Length", str(len(body)))
+    for key, line in _DEFAULT_LINES:
+        if key not in lines:
+            lines[key] = line
+    if server.credentials:
+        lines["authorization"] = ("Authorization", server.credentials)
+    return Request(method, target, list(lines.values()), body)
+
+
+def _is_header(name: str, value: str) -> bool:
+    return bool(HEADER_NAME.fullmatch(name) and HEADER_VALUE.fullmatch(value))
+
+
+@lru_cache(maxsize=64)  # Most resources send all their requests to a few URLs.
+def _target_of(url: str) -> str:
     try:
         parts = _URL.fullmatch(url)
         if parts is None or len(url) > URL_CHARACTERS_MAX or _CONTROL.search(url):
             raise ValueError
-        target = (quote(_without_dots(parts[1]), _PATH_SAFE) or "/") + quote(parts[2] or "", _QUERY_SAFE)
+        return (quote(_without_dots(parts[1]), _PATH_SAFE) or "/") + quote(parts[2] or "", _QUERY_SAFE)
     except ValueError:
         raise InvalidRequest(f"the URL is invalid or too long ({len(url)} characters)") from None
-    lines = {"host": ("Host", server.authority)}
-    if not body and method in ("POST", "PUT", "PATCH"):
-        lines["content-length"] = ("Content-Length", "0")
-    for name, value in headers.items():
-        if not HEADER_NAME.fullmatch(name) or not HEADER_VALUE.fullmatch(value):
-            raise InvalidRequest(f"the header {name!r} contains characters that HTTP does not allow")
-        lines[name.lower()] = (name, value.strip(" \t"))
-    if body:
-        lines["content-length"] = ("Content-Length", str(len(body)))
-    for name, value in _DEFAULT_HEADERS.items():
-        lines.setdefault(name.lower(), (name, value))
-    if server.credentials:
-        lines["authorization"] = ("Authorization", server.credentials)
-    return Request(method, target, list(lines.values()), body)
 
 
 def server_of(url: str) -> Server:
