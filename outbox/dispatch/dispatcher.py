@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from operator import attrgetter
 
 from ...base.errors import DuplicateGeneration, FenceError, ResourceUnavailable, StaleLeader
 from ...base.logs import get_logger
@@ -38,6 +39,7 @@ from .choosing.breaker import Breakers
 from .choosing.queue import DispatchQueue
 from .choosing.rate_limit import RateLimit
 from .context import EffectsContext, ManagedResource
+from .gathering import Gathering
 from .health import HealthTracker
 from .policy import OnDead, began_ns, judge
 from .shared_entries import SharedEntries
@@ -55,6 +57,7 @@ A batch starts sooner if it is full, or if a client is waiting for an outcome.
 
 _LOG = get_logger("fencepost.effects")
 _SUCCEEDED, _SUCCESS = AttemptStatus.SUCCEEDED, int(AttemptVerdict.SUCCEEDED)
+_LANE, _CANCEL_NS, _WAITS = attrgetter("lane"), attrgetter("cancel_ns"), attrgetter("waits_for_its_dispatch")
 _SKIPPED = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)
 
 
@@ -108,11 +111,13 @@ class Dispatcher:
         self._batches: set[Batch] = set()
         """The batches that have started and whose outcomes are not yet applied."""
         name, token = resource.name, authority.token
+        self._gathering = gathering = Gathering(context.clock.monotonic_ns)
         self._dispatches = SharedEntries[DispatchRow](
-            self._proposer, lambda rows: [Dispatch(name, token, rows)], self.dispatched, self._dispatch_lost
+            self._proposer, gathering, lambda rows: [Dispatch(name, token, rows)], self.dispatched, self._dispatch_lost
         )
         self._outcomes = SharedEntries[OutcomeRow](
             self._proposer,
+            gathering,
             lambda rows: [Outcome(name, token, part) for part in in_parts(rows)],
             self.finished,
             self.late,
@@ -165,16 +170,13 @@ class Dispatcher:
 
     def pump(self) -> int:
         """Start as many batches as the concurrency allows. Returns the cluster time at which more is due, or 0."""
+        # A suspended dispatcher does not wait, because this node may be about to hand over its leadership.
+        if not self._suspended and (wait_ns := self._gathering.left_ns()):
+            return self._cluster_time_ns() + wait_ns
         # Propose collected outcomes first: the log must have a command's outcome before the next dispatch in its lane.
         self._outcomes.flush()
-        if self._suspended:
-            return 0
         queue = self.queue
-        if queue.is_empty:
-            return 0  # This is the common case, so it is checked early.
-        if self.paused:
-            return 0
-        if self._managed.outgoing:
+        if queue.is_empty or self._suspended or self.paused or self._managed.outgoing:
             return 0
         now, cluster_now = self._context.clock.monotonic_ns(), self._cluster_time_ns()
         queue.wake(cluster_now, self._context.cleared_ns)
@@ -182,9 +184,9 @@ class Dispatcher:
             due_ns = cluster_now + self._paced_until_ns - now
             return min(due_ns, queue.next_wake_ns() or due_ns)
         others = self._managed.executing - self._executing
-        due_ns, concurrency = 0, self._concurrency()
+        due_ns, concurrency, started = 0, self._concurrency(), list[Batch]()
         while (queue.has_ready or queue.side_lines) and self._running + others < concurrency:
-            if not self._authority.valid():
+            if not started and not self._authority.valid():  # It is checked again before each call.
                 break
             limit = self.rate.allowance(min(self._batch_max, self._resource.batch_limit), cluster_now)
             commands = self.breakers.take(queue, limit, concurrency, cluster_now) if limit else []
@@ -192,9 +194,12 @@ class Dispatcher:
                 due_ns = self.breakers.due_ns(queue, concurrency, cluster_now) if limit else self.rate.ready_at_ns()
                 break
             self.rate.started(len(commands), cluster_now)
-            batch = self._start(commands)
-            self._paced_until_ns = now + PACE_NS if batch.deferred else 0
+            started.append(self._start(commands))
+            self._paced_until_ns = now + PACE_NS if started[-1].deferred else 0
         self._dispatches.flush()
+        # A fenced resource starts its calls without a write. Under a rate limit, a wait would waste the allowance.
+        if started and self._resource.guarantee is not Guarantee.FENCED and not self._dispatch_policy.interval_ns:
+            self._gathering.started(started)
         wake_ns = queue.next_wake_ns()
         return min(due_ns, wake_ns) if due_ns and wake_ns else due_ns or wake_ns
 
@@ -205,7 +210,7 @@ class Dispatcher:
     def _may_run_before_commit(self, commands: list[CommandRecord]) -> bool:
         if self._held and any(each.operation_id in self._held for each in commands):
             return False
-        return not any(each.waits_for_its_dispatch for each in commands)
+        return not any(map(_WAITS, commands))
 
     def _may_defer(self, commands: list[CommandRecord]) -> bool:
         """Whether the batch's log entries may wait for the next log write. A crash is then more likely to lose them."""
@@ -219,20 +224,20 @@ class Dispatcher:
 
     def _start(self, commands: list[CommandRecord]) -> Batch:
         machine, term = self._context.machine, self._authority.token.term
-        # A command that was submitted in this term and never attempted is the common case, and leaves no doubt.
-        older = [each for each in commands if each.attempt or each.term != term]
-        doubts = {each.index: doubt for each in older if (doubt := may_have_been_applied(machine, each, term))}
-        attempts = [
-            attempt_of(each, each.attempt + 1, self._age_ns(each) if each.index in doubts else 0) for each in commands
-        ]
-        batch = Batch(commands, attempts, doubts=doubts)
+        batch, rows = Batch(commands, []), []
+        for each in commands:
+            age_ns = 0
+            # A command that was submitted in this term and never attempted is the common case, and leaves no doubt.
+            if (each.attempt or each.term != term) and (doubt := may_have_been_applied(machine, each, term)):
+                batch.doubts[each.index], age_ns = doubt, self._age_ns(each)
+            batch.attempts.append(attempt_of(each, each.attempt + 1, age_ns))
+            rows.append(new_tuple(DispatchRow, (each.index, each.attempt + 1)))
         # A fenced resource checks the token and the id atomically with the effect. So the batch can safely be executed
         # before its dispatch entry commits.
         batch.before_commit = self._resource.guarantee is Guarantee.FENCED and self._may_run_before_commit(commands)
         batch.deferred = batch.before_commit and self._may_defer(commands)
         self._running += 1
         self._batches.add(batch)
-        rows = [new_tuple(DispatchRow, (each.index, each.attempt + 1)) for each in commands]
         if batch.before_commit:
             self._dispatches.propose_now(batch, rows, deferred=batch.deferred)
             self._execute(batch)
@@ -251,7 +256,7 @@ class Dispatcher:
         ]
         # A command whose cancellation was requested is never executed. If it cannot have been applied, recording it as
         # not attempted completes the cancellation.
-        if any(given_up) or any(each.cancel_ns for each in batch.commands):
+        if any(given_up) or any(map(_CANCEL_NS, batch.commands)):
             doubts = [AttemptOutcome(AttemptStatus.DOUBT, b"", why, False) if why else _SKIPPED for why in given_up]
             self._executed(batch, doubts, None)
             return
@@ -281,7 +286,6 @@ class Dispatcher:
             self._managed.measures.ended(begun_ns)
             self._executing -= 1
             self._managed.executing -= 1
-            self._proposer.wake()
             self._executed(batch, outcomes, error, called=True)
 
         self._executing += 1
@@ -314,7 +318,10 @@ class Dispatcher:
         self, batch: Batch, outcomes: list[AttemptOutcome] | None, error: BaseException | None, *, called: bool = False
     ) -> None:
         """Handle a batch's outcomes on the node's loop. ``called`` is true if the resource was really called."""
-        if isinstance(error, StaleLeader | DuplicateGeneration):
+        self._gathering.ended(batch)
+        if self._suspended or not self._gathering.is_waiting:
+            self._proposer.wake()
+        if isinstance(error, (StaleLeader, DuplicateGeneration)):
             # This leader is deposed. The commands have not failed, and its successor will take them over.
             if isinstance(error, StaleLeader):
                 self._managed.measures.refused.append((self._authority.token, batch.attempts))
@@ -325,17 +332,16 @@ class Dispatcher:
             outcomes = [self._outcome_of(batch, error)] * len(batch.attempts)
         assert outcomes is not None
         batch.outcomes = outcomes
-        self._managed.measures.judged(outcomes)
+        succeeded, now = self._managed.measures.judged(outcomes), self._cluster_time_ns()
         if called:
-            self._observe(batch, error)
-            self._context.unanswered.update(batch.unanswered())
-        if isinstance(error, ResourceUnavailable | FenceError):
+            self._observe(batch, error, now)
+            if succeeded < len(outcomes):
+                self._context.unanswered.update(batch.unanswered())
+        if isinstance(error, (ResourceUnavailable, FenceError)):
             self._on_trouble(error)
-        self._propose_outcomes(batch)
-        self._proposer.wake()
+        self._propose_outcomes(batch, succeeded, now)
 
-    def _observe(self, batch: Batch, error: BaseException | None) -> None:
-        now = self._cluster_time_ns()
+    def _observe(self, batch: Batch, error: BaseException | None, now: int) -> None:
         self.breakers.ended(batch.commands, batch.outcomes, now, naked=self._resource.guarantee is Guarantee.NAKED)
         if text := self.health.record(batch.commands, batch.outcomes, now):
             remedy = getattr(error, "next_step", "") or capabilities(self._resource).remedy(text)
@@ -364,13 +370,12 @@ class Dispatcher:
         outcome = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", why, False)
         self._executed(batch, [outcome] * len(batch.attempts), None)
 
-    def _propose_outcomes(self, batch: Batch) -> None:
+    def _propose_outcomes(self, batch: Batch, succeeded: int, now: int) -> None:
         if self._authority.revoked:
             # A deposed leader cannot propose. Keep the successes in case this node leads again.
             self._end(batch)
             self.late(batch)
             return
-        now = self._cluster_time_ns()
         refusal_tells = capabilities(self._resource).refusal_is_definite and not batch.raised
         rows = [
             new_tuple(OutcomeRow, (command.index, attempt.number, _SUCCESS, outcome.result, "", 0))
@@ -392,14 +397,12 @@ class Dispatcher:
             )
             for command, attempt, outcome in zip(batch.commands, batch.attempts, batch.outcomes, strict=True)
         ]
-        succeeded = [outcome.status for outcome in batch.outcomes].count(_SUCCEEDED)
         if succeeded:
             self._on_success()
             self._batch_max = min(2 * self._batch_max, self._resource.batch_limit)
         deferred = batch.deferred and succeeded == len(rows) and not self._proposer.outcomes_awaited()
         if succeeded == len(rows) and not deferred:
-            # A success is valid however late it is applied. So collect these rows, and propose them together at the end
-            # of this turn of the loop.
+            # A success is valid however late it is applied. So collect these rows for ``pump`` to propose.
             self._outcomes.add(batch, rows)
         else:
             self._outcomes.propose_now(batch, rows, deferred=deferred)
@@ -447,7 +450,7 @@ class Dispatcher:
         self._batches.discard(batch)
 
     def _release_lanes(self, batch: Batch) -> None:
-        for lane in dict.fromkeys(command.lane for command in batch.commands if command.lane):
+        for lane in dict.fromkeys(filter(None, map(_LANE, batch.commands))):
             self.queue.release_lane(lane, [])
         batch.released = True
 

@@ -36,17 +36,20 @@ class ResourceMeasures:
     def begun(self, attempts: Sequence[Attempt]) -> int:
         """Count a call. Returns the start time for :meth:`ended`."""
         self.attempts += len(attempts)
-        self.retries += sum(1 for attempt in attempts if attempt.number > 1)
+        self.retries += len([attempt for attempt in attempts if attempt.number > 1])
         return self._monotonic_ns()
 
     def ended(self, begun_ns: int) -> None:
         self.seconds.observe((self._monotonic_ns() - begun_ns) / 1e9)
 
-    def judged(self, outcomes: Sequence[AttemptOutcome]) -> None:
+    def judged(self, outcomes: Sequence[AttemptOutcome]) -> int:
+        """Count the outcomes of a batch. Returns how many are successes."""
+        before = self.outcomes[AttemptStatus.SUCCEEDED]
         for outcome in outcomes:
             self.outcomes[outcome.status] += 1
             if outcome.replayed:
                 self.replayed += 1
+        return self.outcomes[AttemptStatus.SUCCEEDED] - before
 
     # -- activation -----------------------------------------------------------------------------------
 

@@ -1,4 +1,4 @@
-"""Lets the calls that start or end in one turn of the loop share log entries.
+"""Lets the calls that start or end at about the same time share log entries.
 
 A resource that takes one command a call, such as an HTTP API, would otherwise need a dispatch entry and an outcome
 entry for every command, and every node pays for each entry. Rows are judged one by one when an entry is applied, so
@@ -13,6 +13,7 @@ from typing import Generic, TypeVar
 
 from ..state.codec import OutboxEntry
 from .calls.batch import Batch
+from .gathering import Gathering
 from .proposing import NodeLoop, propose
 
 Row = TypeVar("Row")
@@ -33,11 +34,12 @@ class SharedEntries(Generic[Row]):
     def __init__(
         self,
         proposer: NodeLoop,
+        gathering: Gathering,
         entries_of: Callable[[list[Row]], Iterable[OutboxEntry]],
         applied: Callable[[Batch], None],
         failed: Callable[[Batch], None],
     ) -> None:
-        self._proposer = proposer
+        self._proposer, self._gathering = proposer, gathering
         self._entries_of = entries_of
         self._applied, self._failed = applied, failed
         self._batches: list[Batch] = []
@@ -62,7 +64,12 @@ class SharedEntries(Generic[Row]):
         self._propose([batch], rows, deferred=deferred)
 
     def _propose(self, batches: list[Batch], rows: list[Row], *, deferred: bool) -> None:
-        applied, failed = partial(_each, self._applied, batches), partial(_each, self._failed, batches)
+        proposed_ns, failed = self._gathering.proposed(), partial(_each, self._failed, batches)
+
+        def applied() -> None:
+            self._gathering.applied(proposed_ns)
+            _each(self._applied, batches)
+
         propose(self._proposer, *self._entries_of(rows), applied=applied, failed=failed, deferred=deferred)
 
     def abandon(self) -> None:

@@ -23,7 +23,7 @@ FOCUSED: dict[Mutant, Focus] = {
     _mutant(
         "a command is executed to find out whether it can be cancelled",
         Dispatcher._execute,
-        " or any(each.cancel_ns for each in batch.commands)",
+        " or any(map(_CANCEL_NS, batch.commands))",
         "",
     )._replace(also=((Dispatcher._why_not_repeated, "if command.cancel_ns:", "if False:"),)): _focus(
         "operator.pause membership.transfer", 6, level=3, queryable=0
