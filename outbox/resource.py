@@ -145,17 +145,19 @@ class Resource(Protocol):
     :class:`DuplicateGeneration` or :class:`WrongCluster` if the fence refuses them, and :class:`ResourceUnavailable`
     for an outage. Other exceptions count against the command that causes them.
 
-    Six members are optional. ``missing_effects``: the effects that the target cannot execute yet, for the status.
+    Seven members are optional. ``status_warning``: a fault that does not stop the resource, for the status.
+    ``missing_effects``: the effects that the target cannot execute yet, for the status.
     ``remedy(error)``: what an operator can do about an outcome's error, or "".
     ``retry_horizon_ns``: how long to retry if no attempt limit is set. ``async revoke(token)``: cancels the work of a
     deposed leader. ``no_modes``: two strings, why it is not a :class:`ModalResource` and what to do instead.
     ``take_over(previous)``: after a reload, keeps state of the adapter of the same class that this one replaces, which
     has no call running and is closed next.
 
-    Two flags are optional too, and false by default. ``dedupes_by_position`` (or ``dedupes_by_place``): it drops old
+    Three flags are optional too, and false by default. ``dedupes_by_position`` (or ``dedupes_by_place``): it drops old
     records and then recognises old commands only by log position. A redriven command gets a new position, so its
     earlier outcome must be known first. ``refusal_is_definite`` (or ``refusal_tells``): it deduplicates before
-    refusing, so that a refusal proves that no earlier attempt was applied.
+    refusing, so that a refusal proves that no earlier attempt was applied. ``one_per_lane``: it executes the attempts
+    of a batch side by side, so it must get no two of one lane.
     """
 
     name: str

@@ -108,7 +108,7 @@ class ServiceResource(HandlerAdapter):
         self._configured_batch_limit = self.batch_limit = settings.batch_limit
         """``batch_limit`` is lowered to what the workers accept, according to the last one that answered."""
         self._batch_bytes = BATCH_BYTES
-        self._rejection: tuple[FencingToken, FenceError] | None = None
+        self._rejections: dict[FencingToken, FenceError] = {}
         """A rejection of the token that the next ``execute`` raises, because its own batch had outcomes to return."""
         self._clocks = WorkerClocks(name)
         self._has_ledger = False
@@ -142,7 +142,7 @@ class ServiceResource(HandlerAdapter):
         If the resource is fenced and has a claim hook, that hook must succeed too.
         """
         check_fence(self.name, self._fence, self._cluster_id, token, holder)
-        self._batch_bytes = BATCH_BYTES
+        self._batch_bytes, self._rejections = BATCH_BYTES, {}
         await self._describe(token, holder)
         if self.guarantee is Guarantee.FENCED:
             self.absence_is_final = (await self._require("claim", token, holder, "done", "missing")).outcome == "done"
@@ -214,9 +214,8 @@ class ServiceResource(HandlerAdapter):
         return await self._batch(token, holder, attempts)
 
     async def _batch(self, token: FencingToken, holder: str, attempts: Sequence[Attempt]) -> list[AttemptOutcome]:
-        rejection, self._rejection = self._rejection, None
-        if rejection is not None and rejection[0] == token:
-            raise rejection[1]
+        if token in self._rejections:
+            raise self._rejections.pop(token)
         if len(attempts) == 1:
             return await super()._batch(token, holder, attempts)
         self._pass_fence(token, holder)
@@ -227,7 +226,7 @@ class ServiceResource(HandlerAdapter):
         outcomes: dict[str, AttemptOutcome] = {}
         until = time.monotonic() + SPLIT_S
         try:
-            while waiting and not (self._rejection or self._is_revoked(token)):
+            while waiting and not (token in self._rejections or self._is_revoked(token)):
                 if len(commands := self._next_call(waiting)) > 1:
                     part = await self._call_handlers(token, holder, commands, whole=len(commands) == len(attempts))
                 else:
@@ -241,7 +240,7 @@ class ServiceResource(HandlerAdapter):
             if not outcomes:
                 raise
             if isinstance(error, FenceError):
-                self._rejection = token, error
+                self._rejections[token] = error
         return [outcomes.get(each.operation_id, BEHIND) for each in attempts]
 
     def _next_call(self, attempts: Sequence[Attempt]) -> list[Command]:
@@ -287,7 +286,7 @@ class ServiceResource(HandlerAdapter):
         outcomes = []
         for command, verdict in zip(commands, reply.outcomes, strict=True):
             if rejection := protocol.REJECTIONS.get(verdict.outcome):
-                self._rejection = token, rejection(_reason(verdict))
+                self._rejections[token] = rejection(_reason(verdict))
             outcomes.append(BEHIND if rejection else self._outcome(verdict, command))
         return outcomes
 

@@ -27,9 +27,9 @@ class WorkerClocks:
 
     def observe(self, clock: WorkerClock, sent: float, received: float) -> None:
         """Learn from a reply to a call that was sent and answered at these times of the leader's clock."""
-        # The worker read its clock between the two times, which bounds the offset. Only the lower bound is adopted: an
-        # offset that is too low makes a worker refuse a call early, but one that is too high lets it start a call late.
-        low, high = clock.time - received, clock.time - sent
+        # A message arrives after it was sent, so the reply and the call bound the offset. Only the lower bound is
+        # adopted. Too low an offset makes a worker refuse a call early, but too high a one lets it start a call late.
+        low, high = clock.replied - received, clock.received - sent
         known = self.offsets.get(clock.name, 0.0)
         offset = low if known > high + TOLERANCE_S / 2 else max(known, low)
         if abs(offset) > TOLERANCE_S and (known or len(self.offsets) < MACHINES_MAX):

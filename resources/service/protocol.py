@@ -149,7 +149,9 @@ class EffectDescription(Struct, omit_defaults=True):
 class WorkerClock(Struct):
     name: Annotated[str, Meta(max_length=255)]
     """Workers with the same name must share a clock."""
-    time: float
+    received: float
+    """When the call arrived, in seconds since the Unix epoch."""
+    replied: float
 
 
 class Verdict(Struct, kw_only=True, omit_defaults=True):

@@ -56,7 +56,7 @@ class CallHandler:
             hung = "; ".join(each.hung for each in self._runners.values() if each.hung)
             health = {"worker": "hung", "error": hung} if hung else {"worker": "ready"}
             return HttpAnswer(503 if hung else 200, msgspec.json.encode(health) if method == "GET" else b"")
-        status = 200
+        status, received = 200, time.time()
         try:
             reply = await self._reply(self._accepted(method, header, body))
         except _Refused as error:
@@ -67,7 +67,7 @@ class CallHandler:
         except FencepostError as error:
             reply = Reply(outcome="unknown", error=error.message)
         reply.call, reply.error = storable(header(protocol.CALL_HEADER)), storable(reply.error)
-        reply.clock = WorkerClock(self._clock_name, time.time())
+        reply.clock = WorkerClock(self._clock_name, received, time.time())
         return HttpAnswer(status, msgspec.json.encode(reply))
 
     def _accepted(self, method: str, header: Callable[[str], str], body: bytes) -> WorkerCall:

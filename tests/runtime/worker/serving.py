@@ -52,9 +52,9 @@ async def service(outbox: Outbox, guarantee: str = "keyed", **options: Any) -> A
             yield resource
 
 
-def outbox_of(handler: Any, guarantee: str = "keyed", **options: Any) -> Outbox:
+def outbox_of(handler: Any, guarantee: str = "keyed", concurrency: int = 16, **options: Any) -> Outbox:
     outbox = Outbox()
-    outbox.handlers("shop", guarantee=guarantee, allow_duplicates=True)
+    outbox.handlers("shop", guarantee=guarantee, allow_duplicates=True, concurrency=concurrency)
     outbox.effect("credit", resource="shop", payload=Any, **options)(handler)
     return outbox
 
@@ -67,4 +67,8 @@ async def execute(resource: Any, payload: Any = None, operation_id: str = "a", *
 def documented_call(**changes: Any) -> bytes:
     page = blocks(ROOT / "docs/resources/service-protocol.md", ROOT)
     example = next(block.text for block in page if block.language == "json")
-    return json.dumps({**json.loads(example), "time": int(time.time()), **changes}).replace("charge", "credit").encode()
+    return (
+        json.dumps({**json.loads(example), "time": int(time.time()), "deadline": time.time() + 31, **changes})
+        .replace("charge", "credit")
+        .encode()
+    )

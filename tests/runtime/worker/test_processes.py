@@ -7,7 +7,9 @@ import os
 import signal
 import socket
 import subprocess
+import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -15,6 +17,7 @@ from fencepost import Command, Wait
 from fencepost.jepsen.cluster.local import LocalCluster, node_command
 from fencepost.jepsen.cluster.servers import find_program
 from fencepost.outbox.resource import AttemptStatus, Found
+from fencepost.resources.service import adapter
 from fencepost.resources.service.adapter import ServiceEffect
 
 from ...project.tree import ROOT
@@ -109,6 +112,57 @@ async def test_commands_survive_the_redeployment_and_the_crash_of_a_worker(tmp_p
     assert (tmp_path / "charges").read_text().split() == ["a", "k"]
 
 
+BATCHING = """
+import time
+import fencepost
+from fencepost.runtime.worker import calls
+
+outbox = fencepost.Outbox()
+outbox.handlers("shop", guarantee="keyed")
+
+@outbox.effect("charge", resource="shop", payload=int)
+def charge(context, number):
+    return context.attempt
+
+def recording(runner, leader, jobs, execute_all=calls.execute_all):
+    with open("calls", "a") as file:
+        print(*(job.attempt.operation_id for job in jobs), file=file)
+    return execute_all(runner, leader, jobs)
+
+calls.execute_all = recording
+time.time = lambda real=time.time: real() + 200
+"""
+
+
+async def test_node_sends_the_heads_of_its_lanes_together_and_reports_the_workers_clock(tmp_path: Path) -> None:
+    (tmp_path / "effects.py").write_text(BATCHING)
+    (tmp_path / "node-secret").write_text(SECRET)
+    worker = WorkerProcess(tmp_path)
+    definitions = f"""
+        [resources.shop]
+        kind = "service"
+        url = "{worker.url}"
+        secret_file = "../node-secret"
+        guarantee = "keyed"
+        batch_limit = 8
+        effects.charge = {{}}
+    """
+    async with worker, LocalCluster(tmp_path / "cluster", nodes=["n1"], definitions=definitions) as cluster:
+        cluster.start()
+        await cluster.ready()
+        async with cluster.client(timeout_s=60) as client:
+            await client.pause("shop")
+            commands = [Command(f"{lane}{each}", "shop", "charge", lane, each) for each in range(3) for lane in "abcd"]
+            for command in commands:
+                await client.submit(command, wait=Wait.COMMITTED)
+            await client.resume("shop")
+            assert [(await client.submit(command)).result for command in commands] == [b"1"] * 12
+        status = [*node_command(), "status", "--endpoints", cluster.endpoints["n1"]]
+        done = await asyncio.to_thread(subprocess.run, status, capture_output=True, text=True)
+    assert (tmp_path / "calls").read_text().splitlines() == ["a0 b0 c0 d0", "a1 b1 c1 d1", "a2 b2 c2 d2"]
+    assert "s ahead of the leader's" in " ".join((done.stdout + done.stderr).split())
+
+
 @pytest.mark.parametrize(
     ("source", "listen", "message"),
     [
@@ -132,7 +186,7 @@ def test_a_misconfigured_worker_refuses_to_start(tmp_path: Path, source: str, li
 
 
 @pytest.mark.servers
-async def test_a_worker_written_in_node_js_executes_commands(tmp_path: Path) -> None:
+async def test_a_worker_written_in_node_js_executes_commands(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     command = [find_program("node", "nodejs", package="nodejs"), str(ROOT / "examples/node-worker/worker.mjs")]
     worker = WorkerProcess(tmp_path, lambda port: [*command, str(port)])
     effects = {"charge": ServiceEffect(), "refund": ServiceEffect()}
@@ -146,5 +200,17 @@ async def test_a_worker_written_in_node_js_executes_commands(tmp_path: Path) -> 
         assert (await execute(resource, {"cents": -1}, "b", effect="charge")).status is AttemptStatus.FAILED
         assert (await execute(resource, None, "c", effect="charge")).status is AttemptStatus.UNKNOWN
         assert (await execute(resource, {}, "d", effect="refund")).status is AttemptStatus.NOT_ATTEMPTED
+        async with leader(worker.url, effects=effects, batch_limit=8) as batching:
+            await batching.claim(token(1), "n1")
+            batch = [attempt_of({"cents": cents}, f"f{cents}", effect="charge") for cents in (1, 0)]
+            outcomes = await batching.execute(token(1), "n1", [*batch, attempt_of(None, "g", effect="charge")])
+            assert ([each.status.name for each in outcomes], batching.batch_limit) == (
+                ["SUCCEEDED", "FAILED", "UNKNOWN"],
+                8,
+            )
+            monkeypatch.setattr(adapter, "time", SimpleNamespace(time=lambda: time.time() - 100))
+            late, adjusted = [await execute(batching, {"cents": 5}, "h", effect="charge") for _ in range(2)]
+            assert (late.status, adjusted.status) == (AttemptStatus.NOT_ATTEMPTED, AttemptStatus.SUCCEEDED)
+            monkeypatch.undo()
         async with leader(worker.url, effects=effects, secrets=["an-older-shared-secret"]) as unsigned:
             assert (await execute(unsigned, {"cents": 5}, "e", effect="charge")).status is AttemptStatus.NOT_ATTEMPTED
