@@ -61,9 +61,11 @@ async def test_call_that_waited_in_a_queue_starts_only_early_in_its_timeout(mach
 
 @pytest.mark.parametrize("is_async", [False, True])
 async def test_handler_does_not_start_after_a_freeze_between_the_calls_arrival_and_its_turn(machine, is_async):
-    began = []
+    began, loop = [], asyncio.get_running_loop()
 
     def freeze(context, _):
+        if not is_async:  # After a turn of the loop, both commands have been handed to the thread.
+            asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop).result()
         began.append(context.operation_id)
         machine.passed_s = 60
 
