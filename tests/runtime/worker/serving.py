@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import time
 from collections.abc import AsyncIterator
@@ -62,6 +63,14 @@ def outbox_of(handler: Any, guarantee: str = "keyed", concurrency: int = 16, **o
 async def execute(resource: Any, payload: Any = None, operation_id: str = "a", **fields: Any) -> AttemptOutcome:
     (outcome,) = await resource.execute(token(1), "n1", [attempt_of(payload, operation_id, **fields)])
     return outcome
+
+
+def through_wsgi(worker, method, body=b"", *, chunked=False):
+    statuses = []
+    framing = {"wsgi.input_terminated": True} if chunked else {"CONTENT_LENGTH": str(len(body))}
+    request = {"REQUEST_METHOD": method, "wsgi.input": io.BytesIO(body), **framing}
+    (reply,) = worker.wsgi()(request, lambda status, _: statuses.append(status))
+    return statuses[0], reply
 
 
 def documented_call(**changes: Any) -> bytes:

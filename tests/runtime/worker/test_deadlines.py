@@ -22,8 +22,7 @@ from fencepost.runtime.worker import calls, commands
 from ...resources.subjects import attempt_of, token
 from ...waiting import eventually_async
 from .processes import SECRET
-from .serving import execute, leader, outbox_of, served, service
-from .test_requests import through_wsgi
+from .serving import execute, leader, outbox_of, served, service, through_wsgi
 
 
 class Machine:

@@ -1,6 +1,5 @@
 """How a worker reads requests, and what it answers if no handler gives an outcome."""
 
-import io
 import json
 from contextlib import closing
 
@@ -8,21 +7,13 @@ import pytest
 
 from fencepost import Worker
 
-from .serving import documented_call, outbox_of
+from .serving import documented_call, outbox_of, through_wsgi
 
 
 @pytest.fixture
 def worker():
     with closing(Worker(outbox_of(lambda *_: "charged"), allow_unsigned=True)) as worker:
         yield worker
-
-
-def through_wsgi(worker, method, body=b"", *, chunked=False):
-    statuses = []
-    framing = {"wsgi.input_terminated": True} if chunked else {"CONTENT_LENGTH": str(len(body))}
-    request = {"REQUEST_METHOD": method, "wsgi.input": io.BytesIO(body), **framing}
-    (reply,) = worker.wsgi()(request, lambda status, _: statuses.append(status))
-    return statuses[0], reply
 
 
 def test_health_check_needs_no_call(worker):
