@@ -13,32 +13,36 @@ from ...outbox.handlers import EffectContext
 from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus
 from ...resources.common.handlers import CLAIM_TIMEOUT_S
 from ...resources.common.outcomes import again, replay, succeeded, unknown, waits
-from ...resources.python.runner import HandlerRunner, Leader
+from ...resources.python.runner import Leader
 from .ledger import DatabaseLedger
-from .steps import ENDED, UNFINISHED, LedgerSteps
-from .transaction import MUST_NOT_COMMIT
+from .steps import ENDED, MUST_NOT_COMMIT, UNFINISHED, LedgerSteps
 
 
 @dataclass
 class Execution:
-    """:meth:`run` is called in place of the handler. With a blocking driver, its thread may outlive the attempt."""
+    """It is called in place of the handler. With a blocking driver, its thread may outlive the attempt."""
 
     ledger: DatabaseLedger
     handler: Callable[..., Any]
+    encode: Callable[[EffectContext, Any], bytes]
     leader: Leader
     attempt: Attempt
     outcome: AttemptOutcome | None = None
     """Set once the ledger has decided the attempt, or the commit is confirmed."""
+    entered: bool = False
+    """A thread was free, and no around hook raised before the transaction."""
     started: bool = False
     """The ledger had no record of the command, and the handler was called."""
     committing: bool = False
     abandoned: bool = False
     """The attempt has ended, so it must not commit any more."""
     raised: bool = False
+    """It ended in an exception, and not in a timeout."""
     rolled_back: bool = False
     """The handler's SQL has rolled the transaction back, so its later statements may have committed by themselves."""
 
-    async def run(self, context: EffectContext, payload: Any) -> None:
+    async def __call__(self, context: EffectContext, payload: Any) -> None:
+        self.entered = True
         try:
             await self._apply(context, payload)
         except Exception:
@@ -57,7 +61,7 @@ class Execution:
                 raise TimeoutError
             self.started = True
             try:
-                result = HandlerRunner._encode(context, await opened.lend(self.handler, context, payload))
+                result = self.encode(context, await opened.lend(self.handler, context, payload))
             except Exception as error:
                 if MUST_NOT_COMMIT not in str(error):
                     with suppress(Exception):  # A transaction that has failed refuses to read.
@@ -82,6 +86,8 @@ class Execution:
         self.abandoned = True
         if self.outcome:
             return self.outcome
+        if not self.entered and ordinary.status is not AttemptStatus.NOT_ATTEMPTED:
+            self.started = self.raised = True  # An around hook's exception counts as the handler's.
         try:
             if self.rolled_back:  # Leave an unfinished record, so that the handler is not called again.
                 await self.ledger.call(LedgerSteps.begin, self.leader, self.attempt, CLAIM_TIMEOUT_S)

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from ...base.errors import ConfigurationError, FenceError, FencepostError
@@ -17,21 +16,11 @@ from ...resources.python.call import HandlerCall, HandlerCrashed, Interrupted
 from ...resources.python.runner import Leader
 from ..sources.drivers import Steps
 from .steps import LedgerSteps
-from .transaction import Transaction, complete, transaction
+from .transaction import Transaction, as_handler, transaction
 
 T = TypeVar("T")
 
 _CHECK_DATABASE = "check the database; commands wait. If its role may not create tables, create them in a migration"
-
-
-@dataclass(frozen=True)
-class Blocking:
-    """Makes a plain function of ``work``, so that a :class:`HandlerCall` runs it on a thread."""
-
-    work: Callable[..., Coroutine[Any, Any, Any]]
-
-    def __call__(self, *arguments: Any) -> Any:
-        return complete(self.work(*arguments))
 
 
 class DatabaseLedger:
@@ -40,13 +29,14 @@ class DatabaseLedger:
     def __init__(self, name: str, connect: Callable[[], Any], threads: int, *, awaits: bool) -> None:
         self.awaits = awaits
         self.is_sqlite = False
+        self.claimed: Leader | None = None
+        """The leader for whom this process has claimed the ledger."""
         self._name = name
         self._connect = connect
         self._threads_max = threads
         self._threads: ThreadPoolExecutor | None = None
         """Separate from the handlers' threads, so that hung handlers cannot hold up a claim."""
         self._installed = False
-        self.claimed: Leader | None = None
         self._pruned = 0
 
     def stop(self) -> None:
@@ -76,7 +66,7 @@ class DatabaseLedger:
             return await self._transact(steps, *arguments)
 
         self._threads = self._threads or ThreadPoolExecutor(self._threads_max, f"ledger-{self._name}")
-        call = HandlerCall(work if self.awaits else Blocking(work), None, timeout_s=CLAIM_TIMEOUT_S)
+        call = HandlerCall(as_handler(work, awaits=self.awaits), None, timeout_s=CLAIM_TIMEOUT_S)
         call.submit(self._threads)
         try:
             result: T = await call.run()
@@ -93,8 +83,8 @@ class DatabaseLedger:
 
     # -- where the driver may be used: on the event loop if it is async, and otherwise on a thread -----
 
-    def transaction(self) -> AbstractAsyncContextManager[Transaction[LedgerSteps]]:
-        return transaction(self._connect, lambda database: LedgerSteps(self._name, database), awaits=self.awaits)
+    def transaction(self) -> AbstractAsyncContextManager[Transaction]:
+        return transaction(self._name, self._connect, awaits=self.awaits)
 
     async def ensure_claimed(self, leader: Leader, attempt: Attempt) -> None:
         """Claim before this process's first attempt of a term, since the leader's claim reaches only one worker."""

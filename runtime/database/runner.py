@@ -5,7 +5,8 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from functools import partial
+from typing import Any, cast
 
 from ...base.errors import FenceError, ResourceUnavailable
 from ...outbox.resource import Attempt, AttemptOutcome
@@ -16,8 +17,9 @@ from ...resources.python.around import AroundHook
 from ...resources.python.call import HandlerCall
 from ...resources.python.runner import Handler, HandlerRunner, Leader, PythonEffect
 from .attempt import Execution
-from .ledger import Blocking, DatabaseLedger
+from .ledger import DatabaseLedger
 from .steps import UNFINISHED, LedgerSteps
+from .transaction import as_handler
 
 
 class DatabaseRunner(HandlerRunner):
@@ -60,8 +62,7 @@ class DatabaseRunner(HandlerRunner):
         return None if outcome is None or outcome.replayed else waits(outcome.error)
 
     async def finish(self, leader: Leader, attempt: Attempt, call: HandlerCall) -> AttemptOutcome:
-        work: Any = call.function
-        execution: Execution = (work if self.ledger.awaits else work.work).__self__
+        execution: Execution = cast("partial[Any]", call.function).args[0]
         try:
             ordinary = await super().finish(leader, attempt, call)
         except FenceError as error:
@@ -76,8 +77,9 @@ class DatabaseRunner(HandlerRunner):
         return await execution.settle(ordinary)
 
     def _handler(self, leader: Leader, attempt: Attempt) -> Handler:
-        execution = Execution(self.ledger, self._handlers[attempt.effect], leader, self._with_digest(attempt))
-        return execution.run if self.ledger.awaits else Blocking(execution.run)
+        handler = self._handlers[attempt.effect]
+        execution = Execution(self.ledger, handler, self._encode, leader, self._with_digest(attempt))
+        return as_handler(execution, awaits=self.ledger.awaits)
 
     def _with_digest(self, attempt: Attempt) -> Attempt:
         """An older leader sends its workers no digest, so compute the one that the cluster has."""

@@ -27,17 +27,23 @@ from ...resources.python.runner import Leader
 from ...resources.sqlite import guard
 from ...resources.sqlite import tables as sqlite
 from ..sources.drivers import Database, Steps
-from .transaction import MUST_NOT_COMMIT
 
+MUST_NOT_COMMIT = "a handler must not commit or roll back"
 UNFINISHED = b""
 """The result in a command's record while its handler runs. No real result is empty, since results are JSON."""
 ENDED = doubt(f"{MUST_NOT_COMMIT}, but its SQL ended the transaction, so it may be partly applied")
 
-_IDLE = "set_config('idle_in_transaction_session_timeout', ?, true)"
 _BOUNDS = PostgresBounds()
-_IDLE_MS, _LOCK_MS = str(_BOUNDS.idle_ns // 1_000_000), str(_BOUNDS.lock_ns // 1_000_000)
-_FOR_HANDLER = f"""SELECT {_IDLE} AS idle, {guard_tables.PASS} AS pass, ({postgres.DURABLE}) AS durable,
-    (SELECT set_config('statement_timeout', ?, true) WHERE current_setting('statement_timeout') = '0') AS bound"""
+_SETTINGS = (
+    f"SELECT ({postgres.DURABLE}) AS durable, set_config('idle_in_transaction_session_timeout', ?, true) AS idle"
+)
+_NO_LONG_WAITS = (
+    f"{_SETTINGS}, set_config('lock_timeout', ?, true)",
+    (str(_BOUNDS.idle_ns // 1_000_000), str(_BOUNDS.lock_ns // 1_000_000)),
+)
+"""For whatever locks the fence: the server ends a frozen holder's transaction before a claim gives up waiting."""
+_FOR_HANDLER = f"""{_SETTINGS}, {guard_tables.PASS} AS pass,
+    (SELECT set_config('statement_timeout', ?, true) WHERE current_setting('statement_timeout') = '0')"""
 _NO_COMMIT = f"DECLARE fencepost CURSOR WITH HOLD FOR SELECT current_setting('{MUST_NOT_COMMIT}')"
 """PostgreSQL executes the query of such a cursor at the commit. It fails, so no commit succeeds while it is open."""
 
@@ -51,7 +57,8 @@ class LedgerSteps:
     """One resource's steps in one transaction."""
 
     def __init__(self, name: str, database: Database) -> None:
-        self._autocommits = database.autocommit
+        if database.autocommit:
+            raise ConfigurationError("its connection commits every statement", next_step="turn AUTOCOMMIT off")
         self._name = name
         self._sqlite = database.sqlite
         self._tables: Any = sqlite if database.sqlite else postgres
@@ -62,26 +69,19 @@ class LedgerSteps:
             sql, parameters = re.sub(r"\$\d+", "?", sql), tuple(parameters[int(each) - 1] for each in numbers)
         return (sql if self._sqlite else sql.replace(sqlite.TABLE_PREFIX, f"{postgres.SCHEMA_NAME}.")), parameters
 
-    def _check_transaction(self) -> None:
-        if self._autocommits:
-            raise ConfigurationError("its connection commits every statement", next_step="turn AUTOCOMMIT off")
-
     # -- transactions without a handler ----------------------------------------------------------------
 
     def prepare(self) -> Steps[None]:
         """Override the application's settings, so that each statement sees the latest commits and no wait is long."""
-        self._check_transaction()
         if not self._sqlite:
             yield "SET TRANSACTION ISOLATION LEVEL READ COMMITTED", ()
-            settings = f"SELECT {_IDLE}, set_config('lock_timeout', ?, true) AS lock, ({postgres.DURABLE}) AS durable"
-            yield settings, (_IDLE_MS, _LOCK_MS)
+            yield _NO_LONG_WAITS
 
     def install(self) -> Steps[bool]:
         """Create the tables, unless they exist. Returns whether the database is SQLite."""
         if self._sqlite:
             for statement in (*sqlite.SCHEMA, *guard.SCHEMA):
                 yield statement, ()
-            yield sqlite.WRITE_FORMAT, (sqlite.SCHEMA_VERSION,)
         else:
             yield f"SELECT pg_advisory_xact_lock({postgres.SCHEMA_LOCK})", ()
             if not (yield f"SELECT 1 WHERE ({postgres.HAS_TABLES})", ()):
@@ -90,6 +90,8 @@ class LedgerSteps:
                 yield "SELECT set_config('fencepost.script', ?, true) IS NULL", (script,)
                 yield "DO $$ BEGIN EXECUTE current_setting('fencepost.script'); END $$", ()
         [(found,)] = yield self._tables.READ_FORMAT, ()
+        if found is None and self._sqlite:
+            yield sqlite.WRITE_FORMAT, (sqlite.SCHEMA_VERSION,)
         check_format(self._name, "its database", found, guard.FORMAT if self._sqlite else guard_tables.FORMAT)
         return self._sqlite
 
@@ -99,8 +101,12 @@ class LedgerSteps:
 
     def claim(self, leader: Leader, attempts: Sequence[Attempt] = ()) -> Steps[StoredFence | FenceError | None]:
         """Raise the fence, and return the previous one. A refusal is returned too, so that its record can commit."""
-        stored = yield from self._locked_fence()
+        yield from self._lock("")  # The first claim finds no row to lock.
+        stored = yield from self.fence()
         try:
+            # Lock the row only to raise it, because the commits of the current term hold it nearly all the time.
+            if check_fence(self._name, stored, *leader):
+                stored = yield from self.fence(" FOR UPDATE")
             if check_fence(self._name, stored, *leader):
                 yield from self._raise_fence(leader)
         except FenceError as error:
@@ -112,7 +118,8 @@ class LedgerSteps:
         return stored
 
     def release(self, leader: Leader, owner: str) -> Steps[bool]:
-        if not check_release(self._name, (yield from self._locked_fence()), leader.cluster_id, owner):
+        yield from self._lock("")
+        if not check_release(self._name, (yield from self.fence(" FOR UPDATE")), leader.cluster_id, owner):
             return False
         for statement in sqlite.RELEASE if self._sqlite else [postgres.RELEASE]:
             fence = () if self._sqlite else (leader.cluster_id, *leader.token, leader.holder)
@@ -146,10 +153,9 @@ class LedgerSteps:
         Above READ COMMITTED, the reads may miss what was committed while they waited for the lock. Writing the record
         or the lane's position then fails, and the attempt is repeated.
         """
-        self._check_transaction()
         if not self._sqlite:
             # The server ends the transaction of a frozen process soon after its attempt has timed out.
-            limit_ms = str(min(int(timeout_s * 1000) + 1000, 2**31 - 1))
+            limit_ms = str(min(int(max(timeout_s, 0) * 1000) + 1000, 2**31 - 1))
             yield _FOR_HANDLER, (limit_ms, limit_ms)
         decisions = Decisions([attempt], leader.token.incarnation)
         if known := (yield from self.look_up(leader, attempt)):
@@ -178,7 +184,7 @@ class LedgerSteps:
         if self._sqlite:
             yield guard.LEAVE, ()
         else:
-            yield f"SELECT {_IDLE}", (_IDLE_MS,)
+            yield _NO_LONG_WAITS
             yield from self._check(leader, " FOR SHARE")
 
     def record(self, attempt: Attempt) -> Steps[Known | None]:
@@ -190,15 +196,12 @@ class LedgerSteps:
     # -- the fence -------------------------------------------------------------------------------------
 
     def _lock(self, key: str) -> Steps[None]:
+        """Lock a command or lane of this resource until the transaction ends, or with no key, its claims."""
         if self._sqlite:
             # Start with a write: a transaction that has already read fails instead of waiting for the write lock.
             yield "UPDATE fencepost_fence SET term = term WHERE 0", ()
         else:
             yield self._sql(postgres.LOCK_FIRST_FENCE, f"{self._name} {key}".strip())
-
-    def _locked_fence(self) -> Steps[StoredFence | None]:
-        yield from self._lock("")  # The first claim finds no row to lock.
-        return (yield from self.fence(" FOR UPDATE"))
 
     def _check(self, leader: Leader, lock: str = "") -> Steps[None]:
         stored = yield from self.fence(lock)

@@ -1,44 +1,48 @@
 """Opens, commits and closes a transaction on the application's own connection, whichever driver it has.
 
-The code is written once, as coroutines. With a blocking driver they never suspend, so :func:`complete` runs them on a
-thread without an event loop.
+The code is written once, as coroutines. With a blocking driver they never suspend, so they can run on a thread without
+an event loop.
 """
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import AsyncExitStack, asynccontextmanager
-from typing import Any, Generic, TypeVar
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from functools import partial
+from typing import Any, TypeVar
 
 from ...base.errors import ConfigurationError
-from ..guards.drivers import is_instance
+from ...base.foreign import is_instance
 from ..sources.drivers import Database, Steps, run, run_async
+from .steps import MUST_NOT_COMMIT, LedgerSteps
 
-S = TypeVar("S")
 T = TypeVar("T")
 
-MUST_NOT_COMMIT = "a handler must not commit or roll back"
+ROLLBACK_S = 0.5
+"""How long a cancelled call waits for its rollback, which goes on in the background if the database does not answer."""
+_running: set[asyncio.Task[Any]] = set()
 
 
-class Transaction(Generic[S]):
+class Transaction:
     """A transaction on ``connection``. It ends with ``stack``: in a rollback after an exception, else in a commit."""
 
-    def __init__(
-        self, stack: AsyncExitStack, connection: Any, steps_for: Callable[[Database], S], awaits: bool
-    ) -> None:
-        self._steps_for = steps_for
+    def __init__(self, resource: str, stack: AsyncExitStack, connection: Any, *, awaits: bool) -> None:
         self.connection = connection
+        self._resource = resource
         self._stack = stack
         self._awaits = awaits
+        self._steps: LedgerSteps | None = None
         self._lent = False
 
     async def run(self, method: Callable[..., Steps[T]], *arguments: Any) -> T:
-        """Execute the statements of ``method``, which belongs to the object that ``steps_for`` returns."""
+        """Execute the statements of a method of :class:`LedgerSteps`."""
 
         def work(database: Database) -> Steps[T]:
-            return method(self._steps_for(database), *arguments)
+            self._steps = self._steps or LedgerSteps(self._resource, database)
+            return method(self._steps, *arguments)
 
         return await run_async(self.connection, work) if self._awaits else run(self.connection, work)
 
@@ -72,6 +76,7 @@ class Transaction(Generic[S]):
             # psycopg2 refuses commit() and rollback() in a two-phase transaction. This one is never prepared, so the
             # server sees an ordinary transaction.
             connection.commit()
+            stack.callback(setattr, connection, "autocommit", connection.autocommit)
             connection.autocommit = False
             connection.tpc_begin("fencepost")
             stack.push(lambda kind, *_: connection.tpc_rollback() if kind else connection.tpc_commit())
@@ -111,6 +116,7 @@ class Transaction(Generic[S]):
         return sqlite3.SQLITE_DENY if self._lent and action == sqlite3.SQLITE_TRANSACTION else sqlite3.SQLITE_OK
 
     def _end_sqlite(self, raised: object, *_: object) -> None:
+        self.connection.set_authorizer(None)
         # These are statements because commit() and rollback() do nothing on a connection with autocommit=True.
         try:
             if not raised:
@@ -121,9 +127,7 @@ class Transaction(Generic[S]):
 
 
 @asynccontextmanager
-async def transaction(
-    connect: Callable[[], Any], steps_for: Callable[[Database], S], *, awaits: bool
-) -> AsyncIterator[Transaction[S]]:
+async def transaction(resource: str, connect: Callable[[], Any], *, awaits: bool) -> AsyncIterator[Transaction]:
     """A transaction on the connection that ``connect`` returns, which is closed or given back afterwards."""
     async with AsyncExitStack() as stack:
         made = connect()
@@ -140,19 +144,46 @@ async def transaction(
         elif hasattr(connection := await _resolved(made), "close") and not _is_django(connection):
             # Django's connections are renewed around every call, as for any handler.
             stack.push_async_callback(lambda: _resolved(connection.close()))
-        opened = Transaction(stack, connection, steps_for, awaits)
+        opened = Transaction(resource, stack, connection, awaits=awaits)
         await opened.begin()
         yield opened
 
 
-def complete(work: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine that only makes blocking calls."""
-    try:
-        work.send(None)
-    except StopIteration as stop:
-        return stop.value  # type: ignore[no-any-return]  # StopIteration does not keep the coroutine's type.
-    work.close()
+def as_handler(work: Callable[..., Coroutine[Any, Any, Any]], *, awaits: bool) -> partial[Any]:
+    """The function for a ``HandlerCall``, which runs an async one on the event loop and a plain one on a thread."""
+    return partial(_in_own_task if awaits else _blocking, work)
+
+
+def _blocking(work: Callable[..., Coroutine[Any, Any, Any]], *arguments: Any) -> Any:
+    with closing(work(*arguments)) as coroutine:
+        try:
+            coroutine.send(None)
+        except StopIteration as stop:
+            return stop.value
     raise TypeError("a handler that awaits must be defined with async def, and needs an asyncio driver")
+
+
+async def _in_own_task(work: Callable[..., Coroutine[Any, Any, Any]], *arguments: Any) -> Any:
+    """Drivers wait for the server while they are being cancelled, so a timeout could not end a call in this task."""
+
+    async def caught() -> tuple[Any, BaseException | None]:
+        try:
+            return await work(*arguments), None
+        except BaseException as error:  # The caller raises it. Raised here, a SystemExit would stop the event loop.
+            return None, error
+
+    task = asyncio.create_task(caught())
+    _running.add(task)
+    task.add_done_callback(_running.discard)
+    try:
+        result, error = await asyncio.shield(task)
+    except asyncio.CancelledError:
+        task.cancel()
+        await asyncio.wait([task], timeout=ROLLBACK_S)
+        raise
+    if error is not None:
+        raise error
+    return result
 
 
 async def _resolved(value: Any) -> Any:

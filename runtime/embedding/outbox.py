@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import sqlite3
 import sys
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -152,16 +151,40 @@ class Outbox:
         self._attach(name, Attached(make, retry or Retry(), required, activation_timeout_s, *declared))
         self._concurrency[name] = concurrency
 
-    def database(self, name: str, *, connect: Callable[[], Any], concurrency: int = 8, **options: Any) -> None:
+    def database(
+        self,
+        name: str,
+        *,
+        connect: Callable[[], Any],
+        concurrency: int = 8,
+        retry: Retry | None = None,
+        required: bool = True,
+        activation_timeout_s: Duration = 30.0,
+        rate: str | None = None,
+        burst: int | None = None,
+        max_pending: int = _LIMITS.commands,
+        max_pending_bytes: int = _LIMITS.payload_bytes,
+    ) -> None:
         """Add your SQLite or PostgreSQL database as a ``fenced`` resource whose effects are Python functions.
 
         A handler's third argument is a connection or session from ``connect()``, in a transaction that the handler must
         not end. ``connect`` may be a function, a ``sessionmaker``, ``engine.connect`` or a pool's ``acquire``. The
-        ``options`` are those of :meth:`handlers`, such as ``retry`` and ``rate``. Raises :class:`ConfigurationError`.
+        other arguments are those of :meth:`handlers`. Raises :class:`ConfigurationError`.
         """
-        if not callable(connect) or isinstance(connect, sqlite3.Connection):
+        if hasattr(connect, "cursor") or not callable(connect):
             raise ConfigurationError(f"resource {name!r}: connect must be a function that returns a connection")
-        self.handlers(name, guarantee=Guarantee.FENCED, concurrency=concurrency, **options)
+        self.handlers(
+            name,
+            guarantee=Guarantee.FENCED,
+            concurrency=concurrency,
+            retry=retry,
+            required=required,
+            activation_timeout_s=activation_timeout_s,
+            rate=rate,
+            burst=burst,
+            max_pending=max_pending,
+            max_pending_bytes=max_pending_bytes,
+        )
         self._connects[name] = connect
 
     def sqlite(

@@ -10,9 +10,10 @@ from fencepost.resources.common.ledger.audit import check_ledger
 
 from .support import DRIVERS, NEW, OLD, attempt, execute, outcome_of, pay, using
 
-pytestmark = using(*DRIVERS)
+every_driver = using(*DRIVERS)
 
 
+@every_driver
 async def test_a_command_is_applied_once_under_the_fence(bank):
     old = await bank.resource()
     assert await outcome_of(old, attempt("a", 5, lane="l")) == (AttemptStatus.SUCCEEDED, b'{"attempt":1}', "", False, 0)
@@ -40,6 +41,7 @@ async def test_a_command_is_applied_once_under_the_fence(bank):
     assert not (await outcome_of(other, attempt("d", 1))).replayed
 
 
+@every_driver
 async def test_a_failure_is_rolled_back_and_leaves_the_connection_usable(bank):
     def script(context, payload, connection):
         result = yield from pay(context, payload, connection)
@@ -67,24 +69,24 @@ async def test_a_failure_is_rolled_back_and_leaves_the_connection_usable(bank):
     assert bank.payments() == ["b"]
 
 
+@using(*(each for each in DRIVERS if ":asyncpg" not in each))  # asyncpg has no such methods.
 @pytest.mark.parametrize("verb", ["commit", "rollback"])
 async def test_a_handler_cannot_end_the_transaction_with_a_method(bank, verb):
-    if not bank.driver.startswith("asyncpg"):  # asyncpg has no such methods.
-
-        def script(context, payload, connection):
+    def script(context, payload, connection):
+        yield from pay(context, payload, connection)
+        if payload == 2:
+            with suppress(Exception):
+                yield getattr(connection, verb)()
             yield from pay(context, payload, connection)
-            if payload == 2:
-                with suppress(Exception):
-                    yield getattr(connection, verb)()
-                yield from pay(context, payload, connection)
-                yield connection.commit()
+            yield connection.commit()
 
-        resource = await bank.resource(script)
-        assert (await outcome_of(resource, attempt("a", payload=b"2"))).status is AttemptStatus.RETRY
-        assert (await outcome_of(resource, attempt("b"))).status is AttemptStatus.SUCCEEDED
-        assert bank.payments() == ["b"]
+    resource = await bank.resource(script)
+    assert (await outcome_of(resource, attempt("a", payload=b"2"))).status is AttemptStatus.RETRY
+    assert (await outcome_of(resource, attempt("b"))).status is AttemptStatus.SUCCEEDED
+    assert bank.payments() == ["b"]
 
 
+@every_driver
 @pytest.mark.parametrize("statement", ["COMMIT", "ROLLBACK"])
 async def test_sql_that_ends_the_transaction_never_applies_a_command_twice(bank, statement):
     def script(context, payload, connection):

@@ -1,13 +1,15 @@
 """Timeouts, outages, concurrent transactions, and definitions that cannot work."""
 
 import asyncio
+import os
+import signal
 import sqlite3
 import threading
 from contextlib import closing
 
 import pytest
 
-from fencepost import ConfigurationError, EffectContext, Outbox, ResourceUnavailable, StaleLeader
+from fencepost import ConfigurationError, EffectContext, Outbox, Permanent, ResourceUnavailable, StaleLeader
 from fencepost.base.errors import Outcome
 from fencepost.outbox.resource import AttemptStatus, FenceMode, Found
 from fencepost.resources.common.ledger.audit import check_ledger
@@ -113,6 +115,44 @@ async def test_a_handler_that_has_timed_out_never_commits(bank):
     while (outcome := await outcome_of(resource, attempt("a", number=2))).status is not AttemptStatus.SUCCEEDED:
         pass
     assert (outcome.result, bank.payments()) == (b'{"attempt":2}', ["a"])
+
+
+async def test_an_around_hook_sees_the_handlers_exception_and_its_own_counts_as_one(bank):
+    seen, outbox = [], Outbox()
+
+    @outbox.around
+    def hook(context):
+        if context.attempt == 2:
+            raise Permanent("no tenant")
+        try:
+            yield
+        except KeyError as error:
+            seen.append(error)
+            raise
+
+    resource = await bank.resource(lambda *_: (yield {}["bug"]), outbox=outbox)
+    statuses = [(await outcome_of(resource, attempt("a", number=number))).status for number in (1, 2)]
+    assert (statuses, len(seen)) == ([AttemptStatus.RETRY, AttemptStatus.FAILED], 1)
+
+
+@using("postgres:asyncpg")
+async def test_an_attempt_times_out_although_the_server_does_not_answer_its_rollback(bank):
+    stopped = []
+
+    def script(context, payload, connection):
+        stopped.append(connection.get_server_pid())
+        os.kill(stopped[0], signal.SIGSTOP)
+        yield from pay(context, payload, connection)
+
+    resource = await bank.resource(script, timeout_s=0.3)
+    try:
+        async with asyncio.timeout(30):
+            while not stopped:
+                outcome = await outcome_of(resource, attempt("a"))
+    finally:
+        os.kill(stopped[0], signal.SIGCONT)
+    assert outcome.status is AttemptStatus.RETRY
+    assert (await resource.query(attempt("a"))).found is Found.NOT_APPLIED
 
 
 @using("postgres:psycopg", "postgres:session+asyncpg")
