@@ -2,8 +2,6 @@
 
 import asyncio
 import socket
-from contextlib import asynccontextmanager
-from types import SimpleNamespace
 
 import httpx
 import pytest
@@ -11,34 +9,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fencepost.resources.common.http import addresses as http_addresses
-from fencepost.resources.common.http import connection as http_connection
 from fencepost.resources.common.http import pool as http_pool
-from fencepost.resources.common.http.client import HttpClient
 from fencepost.resources.common.http.request import InvalidRequest, NoAnswer, NotSent, build_request, server_of
 
 from ...servers.raw import raw_server
 from ..closing import closing
+from .callers import client_of, clock
+
+__all__ = ["clock"]
+pytestmark = pytest.mark.usefixtures("clock")
 
 OK = b"HTTP/1.1 200 OK\r\n"
 BODY = b"Content-Length: 2\r\n\r\n{}"
 CHUNKED = b"Transfer-Encoding: chunked\r\n\r\n"
-
-
-@pytest.fixture(autouse=True)
-def clock(monkeypatch):
-    """The clock by which connections and addresses expire. It stands still, so a slow machine changes nothing."""
-    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
-    for module in (http_addresses, http_connection, http_pool):
-        monkeypatch.setattr(module, "time", clock)
-    return clock
-
-
-@asynccontextmanager
-async def client_of(url, **options):
-    options = {"connect_ns": 30 * 10**9, "answer_ns": 30 * 10**9, "connections": 4, "body_bytes_max": 100, **options}
-    async with closing(HttpClient("api", "http", url, **options)) as client:
-        await client.open()
-        yield lambda method="POST", **more: client.request(method, url, **{"headers": {}, **more})
 
 
 @pytest.mark.parametrize("body", [b"", b"{}"])

@@ -11,8 +11,7 @@ from fencepost.resources.common.http.request import NoAnswer
 
 from ...runtime.worker.processes import WorkerProcess
 from ...servers.nginx import nginx
-from .test_client import client_of
-from .test_settings import api, call, not_sent, pki
+from .callers import api, call, client_of, not_sent, pki
 
 __all__ = ["api", "nginx", "pki"]
 pytestmark = [pytest.mark.slow, pytest.mark.servers]
@@ -25,7 +24,7 @@ def app(environ, start_response):
 """
 
 
-async def test_gunicorn_gets_whole_requests_and_no_connection_that_it_is_about_to_close(tmp_path):
+async def test_connections_expire_before_gunicorns(tmp_path):
     (tmp_path / "site_app.py").write_text(APP)
     words = "-m gunicorn --threads=4 -b 127.0.0.1:%d site_app:app"
     server = WorkerProcess(tmp_path, lambda port: [sys.executable, *(words % port).split()], HOME=str(tmp_path))

@@ -4,12 +4,12 @@ import asyncio
 import shutil
 import socket
 import ssl
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from urllib.parse import unquote
 
 import pytest
 
-from fencepost import Command, ConfigurationError, Outcome, ResourceUnavailable, Wait
+from fencepost import Command, ConfigurationError, Wait
 from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.outbox.resource import AttemptWithMetadata
 from fencepost.resources.common.http import pool as http_pool
@@ -17,56 +17,21 @@ from fencepost.runtime.config_file import load
 
 from ...servers.raw import forward_proxy, raw_server
 from ...servers.scripted import scripted
-from ...transport.certificates import Pki
 from ...waiting import eventually_async
-from ..closing import closing
 from ..subjects import attempt_of, token
+from .callers import api, call, clock, not_sent, pki
 
-__all__ = ["scripted"]
+__all__ = ["api", "clock", "pki", "scripted"]
+pytestmark = pytest.mark.usefixtures("clock")
 
-NODE = """cluster.id = "c"
-node = {id = "n1", data_dir = "n1", peer = "127.0.0.1:7001", client = "127.0.0.1:7101"}
-[resources.api]
-kind = "http"
-"""
 NAKED = 'guarantee = "naked"\nallow_duplicates = true'
 LOGIN = b"Basic bWU6aHVudGVyLzI="  # me:hunter/2
-
-
-@pytest.fixture
-def api(tmp_path):
-    @asynccontextmanager
-    async def api(settings, effect="", **environment):
-        (tmp_path / "n1.toml").write_text(f"{NODE}{settings}\n[resources.api.effects.credit]\n{effect}")
-        async with closing(load(tmp_path / "n1.toml").resources["api"].make("c", environment)) as resource:
-            await resource.open()
-            yield resource
-
-    return api
-
-
-@pytest.fixture
-def pki(tmp_path):
-    return Pki(tmp_path)
 
 
 def serving(pki, host="127.0.0.1", clients=ssl.CERT_NONE):
     context = pki.issue("api", host=host).context(server=True)
     context.verify_mode = clients
     return context
-
-
-async def call(resource, payload=None):
-    [outcome] = await resource.execute(token(1), "n1", [attempt_of(payload)])
-    return outcome
-
-
-async def not_sent(resource, says, remedy, payload=None):
-    with pytest.raises(ResourceUnavailable, match=says) as caught:
-        await call(resource, payload)
-    assert caught.value.outcome is Outcome.RETRY
-    assert remedy in caught.value.next_step
-    assert "hunter" not in str(caught.value.as_dict())
 
 
 @pytest.mark.parametrize(
