@@ -236,7 +236,9 @@ class Relay:
             self._table.wake()
             await table.close()
         knows, notes = self._submitter.knows, self._cancellations.notes
-        while not await self._on_node(knows, operation_id) or operation_id in notes:  # noqa: ASYNC110 - other thread
+        while not await self._on_node(knows, operation_id) or operation_id in notes:
+            if self.stop.cancelled():
+                raise Busy(f"the cancellation of {operation_id!r} is stored, and not delivered yet", next_step="retry")
             await asyncio.sleep(RESUME_S / 5)
 
     async def wake(self) -> None:

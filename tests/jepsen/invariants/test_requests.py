@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from fencepost.jepsen.invariants.outbox.requests import CancelHolds, SubmissionOrder
+from random import Random
+
+from fencepost.jepsen.invariants.outbox.requests import CancelHolds, SubmissionOrder, TimelyCancelWins
 from fencepost.jepsen.sim.resource import ResourceCall
+from fencepost.jepsen.sim.table import Database
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.codec import Command
 
@@ -38,3 +41,13 @@ def test_only_an_earlier_leader_or_a_redrive_may_follow_a_cancellation_with_an_a
         it.tell(CancelHolds, call_with(it, "a", index=it.ledger.last_index + 1))
         with it.breaks(CancelHolds, "after attempt 0, and attempt 1 followed"):
             it.tell(CancelHolds, call)
+
+
+def test_only_a_cancellation_that_came_too_late_may_be_followed_by_a_call() -> None:
+    with scene() as it:
+        it.world.database = Database(Random(0))
+        it.world.database.cancel("late", in_time=False)
+        it.world.database.cancel("timely", in_time=True)
+        it.tell(TimelyCancelWins, call_with(it, "late"))
+        with it.breaks(TimelyCancelWins, "'timely' was cancelled in time"):
+            it.tell(TimelyCancelWins, call_with(it, "timely"))

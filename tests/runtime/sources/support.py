@@ -19,12 +19,12 @@ from ...waiting import eventually_async
 class Shop:
     """An application's database: PostgreSQL if ``url`` is given, and otherwise SQLite.
 
-    The effect ``charge`` of the resource ``cards`` appends its payload to ``charged``.
+    The effect ``charge`` of the resource ``cards`` appends its payload to ``charged``, and awaits ``then`` if set.
     """
 
     def __init__(self, folder, url=""):
         self.folder, self.url, self.path = folder, url, folder / "shop.db"
-        self.charged = []
+        self.charged, self.then = [], None
         self.stack = ExitStack()
         self.connection = self.connect()
         self.execute = self.connection.execute
@@ -67,7 +67,7 @@ class Shop:
         return [error and error.partition(":")[0] for (error,) in rows]
 
     @asynccontextmanager
-    async def node(self, more="", keys=""):
+    async def node(self, more="", keys="", define=lambda outbox: None):
         """Run an embedded node, and connect ``self.client`` to it."""
         outbox = Outbox()
         outbox.handlers("cards", guarantee="keyed")
@@ -75,7 +75,10 @@ class Shop:
         @outbox.effect("charge", resource="cards", payload=Any)
         async def charge(context, payload) -> None:
             self.charged.append(payload)
+            if self.then:
+                await self.then(payload)
 
+        define(outbox)
         peers = free_peer_addresses(["n1"], reserved=self.stack)
         # The election timeout is long, so that a stall cannot depose the leader. The election is started explicitly.
         definitions = '\n[raft]\nheartbeat = "10ms"\nelection_timeout = "30s"\n'
