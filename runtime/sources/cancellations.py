@@ -20,7 +20,6 @@ from typing import Any
 
 from ...base.logs import get_logger
 from ...base.metadata import METADATA_LEVEL
-from ...base.units import SECOND
 from ...outbox.dispatch.proposing import propose
 from ...outbox.dispatch.tenure import Tenure
 from ...outbox.service.submissions import ClientService
@@ -34,7 +33,7 @@ from .table import Row
 
 _LOG = get_logger("fencepost.sources")
 
-WAIT_NS = 5 * SECOND
+WAIT_S = 5
 """How long due commands wait for a source that is not read, unless it has ``wait_for_cancellations``."""
 SWEPT_AT_ONCE = 5000
 PROPOSED_AT_ONCE = 256

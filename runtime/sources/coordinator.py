@@ -21,7 +21,7 @@ from ...outbox.state.machine import OutboxMachine
 from ...raft.core.entry import Entry
 from ...raft.node.loop import RaftLoop
 from ...raft.node.observers import LoopObserver
-from .cancellations import WAIT_NS, Cancellations
+from .cancellations import WAIT_S, Cancellations
 from .health import SourceHealth
 from .relay import Progress, Relay
 from .submitter import BatchSubmitter
@@ -123,7 +123,7 @@ class SourceCoordinator(LoopObserver):
                 each.awaited_since = now
                 self.runtime.run(self.relay(name).wake, _ended)
             waited_ns = 0 if each.awaited_since is None else now - each.awaited_since
-            if waited_ns < WAIT_NS or self.sources[name].wait_for_cancellations:
+            if waited_ns < WAIT_S * SECOND or self.sources[name].wait_for_cancellations:
                 cleared_ns, late = min(cleared_ns, read_ns), name if waited_ns > SECOND else late
         self._effects.clear_scheduled(cleared_ns, late)
 

@@ -299,7 +299,7 @@ LIMITS = {
         ("runtime.sources.window:RESOURCE_COMMANDS_MAX", "Unfinished commands per resource", "Rows wait"),
         ("outbox.state.backlog:COMMAND_BYTES", "Payload that counts as one more command", ""),
         ("runtime.sources.window:LOOKAHEAD_S", "How early a waiting scheduled row may be taken", ""),
-        ("runtime.sources.cancellations:WAIT_NS", "A scheduled command's wait for a source", "Starts, by default"),
+        ("runtime.sources.cancellations:WAIT_S", "A scheduled command's wait for a source", "Starts, by default"),
         ("runtime.sources.postgres:STATEMENT_TIMEOUT_S", "One PostgreSQL statement", "Retried"),
     ],
     "Access": [

@@ -382,8 +382,10 @@ class DispatchQueue:
 
     def next_wake_ns(self) -> int:
         """The cluster time at which the next waiting command may start; 0 if no command waits."""
-        scheduled = self._scheduled[:1] if not self.uncleared_ns else []
-        return min((each[0] for each in (*self._waiting[:1], *scheduled)), default=0)
+        waiting_ns = self._waiting[0][0] if self._waiting else 0
+        if not self._scheduled or self.uncleared_ns:  # An uncleared command waits for a read, and not for a time.
+            return waiting_ns
+        return min(self._scheduled[0][0], waiting_ns or TIME_NS_MAX)
 
     @property
     def uncleared_ns(self) -> int:

@@ -10,11 +10,20 @@ from uuid import UUID
 import psycopg
 import pytest
 
-from fencepost import CommandInvalid, ConfigurationError, Retry, Retryable, enqueue, enqueue_cancel, enqueue_cancel_async
+from fencepost import (
+    CommandInvalid,
+    ConfigurationError,
+    Retry,
+    Retryable,
+    enqueue,
+    enqueue_cancel,
+    enqueue_cancel_async,
+)
 from fencepost.api.commands import CancelCommand, GetCommand
 from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.outbox.dispatch.proposing import propose
 from fencepost.outbox.requests import Wait
+from fencepost.outbox.state.command_state import CommandState
 from fencepost.runtime.sources import cancellations, coordinator
 from fencepost.runtime.sources.sqlite import SCHEMA
 from fencepost.runtime.sources.table import Owner
@@ -126,7 +135,7 @@ def other_source(shop, keys=""):
 
 @only_sqlite
 async def test_scheduled_commands_wait_for_an_unavailable_source_and_say_so(shop, monkeypatch):
-    monkeypatch.setattr(coordinator, "WAIT_NS", 0)
+    monkeypatch.setattr(coordinator, "WAIT_S", 0)
     other, create = other_source(shop, WAITS)
     async with shop.node(other):
         with transaction(shop) as connection:
@@ -148,7 +157,7 @@ async def test_scheduled_commands_wait_for_an_unavailable_source_and_say_so(shop
 
 @only_sqlite
 async def test_by_default_an_unavailable_source_delays_scheduled_commands_only_briefly(shop, monkeypatch):
-    monkeypatch.setattr(coordinator, "WAIT_NS", 10**8)
+    monkeypatch.setattr(coordinator, "WAIT_S", 0.1)
     async with shop.node(other_source(shop)[0]):
         await shop.client.submit(Command("a", "cards", "charge", "", 1, not_before=PAST))
         await eventually_async(lambda: shop.charged == [1])
@@ -165,7 +174,7 @@ async def test_removing_an_unavailable_source_releases_scheduled_commands(shop):
 
 
 async def test_command_that_becomes_due_has_the_table_read_at_once(shop, monkeypatch):
-    monkeypatch.setattr(coordinator, "WAIT_NS", 10**18)
+    monkeypatch.setattr(coordinator, "WAIT_S", 3600)
     async with shop.table() as table:
         monkeypatch.setattr(type(table), "wait", waiting_an_hour(type(table).wait))
     async with shop.node():
@@ -221,7 +230,7 @@ async def test_command_is_cancelled_while_it_waits_for_a_retry(shop):
     async with shop.node():
         shop.insert(1, operation_id="a")
         await emptied(shop)
-        await reaches(shop, "a", "retry_wait")
+        await reaches(shop, "a", CommandState.RETRY_WAIT)
         with transaction(shop) as connection:
             enqueue_cancel(connection, "a")
         await reaches(shop, "a", "cancelled")
@@ -236,7 +245,8 @@ async def test_command_in_doubt_is_not_retried_once_its_query_finds_nothing(shop
             await eventually_async(may_answer.is_set)
             return False
 
-        outbox.handlers("mail", guarantee="keyed", claim=lambda context: None)
+        outbox.handlers("mail", guarantee="fenced")
+        outbox.claim(resource="mail")(lambda context: None)
 
         @outbox.effect("send", resource="mail", payload=Any, query=find, retry=Retry(max_attempts=1))
         async def send(context, payload) -> None:
@@ -246,7 +256,8 @@ async def test_command_in_doubt_is_not_retried_once_its_query_finds_nothing(shop
     async with shop.node(define=define):
         shop.insert(1, operation_id="a", resource="mail", effect="send")
         await emptied(shop)
-        await reaches(shop, "a", "in_doubt")
+        await reaches(shop, "a", CommandState.IN_DOUBT)
+    async with shop.node(define=define):  # Only a later leader's claim makes the query's answer final.
         with transaction(shop) as connection:
             enqueue_cancel(connection, "a")
             enqueue(connection, "cards", "charge", 2)

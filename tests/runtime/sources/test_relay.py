@@ -419,10 +419,13 @@ def test_check_config_reports_mistakes_in_a_source_without_showing_its_password(
 
 APPLICATION = """
 import sys, django, django.conf, psycopg, sqlalchemy.orm, with_psycopg, with_sqlalchemy, with_django
+import fencepost, with_cancel
 from django.db import models, transaction
 
 with psycopg.connect(sys.argv[1]) as connection:
     with_psycopg.place_order(connection, 1)
+    fencepost.enqueue(connection, "cards", "charge", {"order": 4}, id="renew-4")
+    with_cancel.unsubscribe(connection, 4)
 url = sqlalchemy.make_url(sys.argv[1]).set(drivername="postgresql+psycopg")
 with_sqlalchemy.place_order(sqlalchemy.orm.Session(sqlalchemy.create_engine(url)), 2)
 database = dict(ENGINE="django.db.backends.postgresql", NAME="postgres", USER="owner", HOST=url.host, PORT=url.port)
@@ -443,7 +446,7 @@ async def test_the_manuals_examples_of_enqueuing_produce_commands_that_are_execu
     for block in blocks(ROOT / "docs" / "sources.md", ROOT):
         if block.file:
             (shop.folder / block.file).write_text(block.text)
-    shop.execute("CREATE TABLE orders(id integer)")
+    shop.execute("CREATE TABLE orders(id integer); CREATE TABLE subscriptions(id integer)")
     subprocess.run([sys.executable, "-c", APPLICATION, shop.url], cwd=shop.folder, check=True)
     async with shop.node():
         await eventually_async(lambda: len(shop.charged) >= 3)
