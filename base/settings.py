@@ -353,7 +353,7 @@ class Document:
             where = ""
             if overrides is not None and key in overrides:
                 where, raw = overrides[key]
-                value: Any = raw if described.kind.text else _toml_value(raw)
+                value: Any = raw if described.kind.text else toml_value(raw)
                 folder = Path()
             elif key in table:
                 value, folder = table[key], self.folder
@@ -378,7 +378,7 @@ def _complete(section: type, values: Mapping[str, Any]) -> bool:
     return all(name in values for name, described in settings_of(section).values() if described.required)
 
 
-def _toml_value(raw: str) -> Any:
+def toml_value(raw: str) -> Any:
     try:
         return tomllib.loads(f"value = {raw}")["value"]
     except tomllib.TOMLDecodeError:

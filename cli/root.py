@@ -201,6 +201,7 @@ debug = FencepostGroup(
         "Develop an application": {
             "demo": ".commands.processes.demo:demo",
             "dev": ".commands.processes.dev:dev",
+            "definitions": ".commands.processes.definitions:definitions",
             "worker": ".commands.processes.worker:worker",
             "source": source,
         },

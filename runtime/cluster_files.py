@@ -11,6 +11,7 @@ from ..base.errors import ConfigurationError, TlsFailed
 from ..base.principal import ADMIN_ROLES, PEER
 from ..base.settings import parse_address
 from ..raft.core.level import SUPPORTED_LEVEL
+from ..storage.directory.formatting import Identity
 from ..transport.address import host_of, is_wildcard
 from .config import TlsSettings
 
@@ -30,10 +31,13 @@ def write_cluster(
     http: bool = False,
     insecure: bool = False,
     initial_level: int = SUPPORTED_LEVEL,
+    shared: str = "",
+    grown_from: Identity | None = None,
 ) -> list[Path]:
     """Write one file per node, the client file and any certificates; ``addresses`` are peer addresses by node id.
 
-    ``definitions`` is TOML that every node's file ends with. Raises ConfigurationError if a file is there already.
+    ``definitions`` is TOML that every node's file ends with, and ``shared`` the path of a file that has them instead.
+    With ``grown_from``, that node keeps its data and the others join it. Raises ConfigurationError if a file exists.
     """
     files = {}
     for node, peer in addresses.items():
@@ -47,6 +51,10 @@ def write_cluster(
             http=web,
             insecure=insecure,
             initial_level=initial_level,
+            shared=shared,
+            join=grown_from is not None and node != grown_from.node_id,
+            bootstrap=grown_from is None or node != grown_from.node_id,
+            incarnation=grown_from.incarnation if grown_from else 1,
         )
         files[out / f"{node}.toml"] = own + (tls_table(node) if tls else "") + definitions
     files[out / "fencepost.toml"] = _client_file(cluster_id, addresses) + (_tls_keys(ADMIN) if tls else "")
@@ -137,6 +145,7 @@ def node_tables(
     addresses: Mapping[str, str],
     *,
     join: bool = False,
+    bootstrap: bool = True,
     incarnation: int = 1,
     initial_level: int = 1,
     http: str = "",
@@ -151,6 +160,8 @@ def node_tables(
     """
     peers = "".join(f"{_key(each)} = {_text(at)}\n" for each, at in addresses.items() if each != node)
     waits = "join = true    # begin without members, and wait to be added\n" if join else ""
+    if not bootstrap:
+        waits += "bootstrap = false    # never found a cluster in an empty directory\n"
     if incarnation > 1:
         waits += f"incarnation = {incarnation}    # raised by each restore or forced recovery\n"
     if initial_level > 1:

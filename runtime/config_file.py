@@ -25,26 +25,32 @@ from ..base.settings import (
     settings_of,
 )
 from ..base.units import SECOND
-from ..outbox.state.on_end import OnEnd
 from ..outbox.state.operation_id import FUTURE_NS_MAX
 from ..resources.common.on_end import OnEndSettings
-from ..resources.common.registration import ResourceSettings
+from ..resources.common.registration import ResourceSettings, RetrySettings
 from ..resources.registry import calling, find_kind
 from ..transport.address import is_wildcard
 from .config import SECTIONS, NodeConfiguration, NodeSection, RaftConfiguration
 from .sources.settings import SourceSettings, read_sources
 
 _DEFINITIONS = ("resources", "sources")
+NO_NODE = "no-node"
+_PLACEHOLDERS = {
+    "cluster": {"id": "none"},
+    "node": {"id": NO_NODE, "data_dir": NO_NODE, "peer": "127.0.0.1:1", "client": "127.0.0.1:2"},
+}
+"""What a file of shared definitions lacks to be read as a node's."""
 _SERVICE_LINK = re.compile(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_\w+)?)$")
 
 
 def load(
-    path: Path, *, overrides: Sequence[str] = (), environment: Mapping[str, str] | None = None
+    path: Path, *, overrides: Sequence[str] = (), environment: Mapping[str, str] | None = None, or_shared: bool = False
 ) -> NodeConfiguration:
     """Read and check a node's configuration.
 
-    ``overrides`` are ``section.key=value`` (the flag ``--set``). Raises
-    :class:`ConfigurationError`, whose ``tried`` names every problem with file, line and key.
+    ``overrides`` are ``section.key=value`` (the flag ``--set``). With ``or_shared``, the file may also be one of shared
+    definitions; the result then has the node ``NO_NODE``. Raises :class:`ConfigurationError`, whose ``tried`` names
+    every problem with file, line and key.
     """
     try:
         text = read_file_text(path)
@@ -54,6 +60,8 @@ def load(
             next_step="fencepost cluster init --nodes n1=127.0.0.1:7001,n2=127.0.0.1:7002,n3=127.0.0.1:7003 --out DIR",
         ) from error
     document = Document(str(path), text, path.parent)
+    if or_shared and document.root and document.root.keys() <= set(_DEFINITIONS):
+        document.root, environment = document.root | _PLACEHOLDERS, {}
     configuration = None
     if not document.problems:
         found = _overrides(document, overrides, os.environ if environment is None else environment)
@@ -69,6 +77,11 @@ def problems_of(tables: dict[str, Any]) -> list[Problem]:
     document.root = tables
     _read(document, {section: {} for section in SECTIONS}, Path())
     return document.problems
+
+
+def problems_of_definitions(tables: dict[str, Any]) -> list[str]:
+    """The problems that a file of shared definitions with these tables would have."""
+    return [f"{each.key}: {each.text}" for each in problems_of(tables | _PLACEHOLDERS)]
 
 
 def invalid(path: Path, problems: list[str]) -> ConfigurationError:
@@ -222,10 +235,8 @@ def _read_resource(document: Document, tables: Mapping[str, Any], name: str) -> 
         document.problem([*path, "kind"], str(error))
         return None
     with calling(registration.kind, name):
-        effects, on_end = _read_effects(document, registration, table, [*path, "effects"])
-        resource = document.section(
-            registration, table, path, also=("kind", "effects"), name=name, effects=effects, on_end=on_end
-        )
+        effects = _read_effects(document, registration, table, [*path, "effects"])
+        resource = document.section(registration, table, path, also=("kind", "effects"), name=name, **effects)
         if resource is None:
             return None
         for key, text in resource.validate(table):
@@ -237,18 +248,24 @@ def _read_resource(document: Document, tables: Mapping[str, Any], name: str) -> 
 
 def _read_effects(
     document: Document, registration: type[ResourceSettings], table: Mapping[str, Any], path: list[str]
-) -> tuple[dict[str, Any], dict[str, OnEnd]]:
+) -> dict[str, Any]:
+    """The fields of a resource that come from the tables of its effects."""
     tables, section = document.table(table, path), registration.effect_type
     if not tables and not registration.effects_optional:
         keys = ", ".join(f"{key} = …" for key, (_, each) in settings_of(section).items() if each.required)
         document.problem(path, f"no effect; add [{'.'.join(path)}.NAME]{keys and ' with '}{keys}")
-    effects, on_end = {}, {}
+    # The effects of a plugin may have a key of their own that is named retry.
+    also = ("on_end",) if "retry" in settings_of(section) else ("on_end", "retry")
+    effects, on_end, retry = {}, {}, {}
     for name in tables:
         keys_given, where = document.table(tables, [*path, name]), [*path, name, "on_end"]
-        if (effect := document.section(section, keys_given, [*path, name], also=("on_end",))) is not None:
+        if (effect := document.section(section, keys_given, [*path, name], also=also)) is not None:
             effects[name] = effect
         if not isinstance(keys_given.get("on_end", {}), dict):
             document.problem(where, 'must be a table such as {resource = "shop", effect = "settle"}')
         elif "on_end" in keys_given and (target := document.section(OnEndSettings, keys_given["on_end"], where)):
             on_end[name] = target.definition()
-    return effects, on_end
+        if "retry" in also and "retry" in keys_given:
+            where = [*path, name, "retry"]
+            retry[name] = document.section(RetrySettings, document.table(keys_given, where), where)
+    return {"effects": effects, "on_end": on_end, "retry_by_effect": retry}

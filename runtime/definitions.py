@@ -5,14 +5,14 @@ from __future__ import annotations
 import importlib
 import os
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from ..outbox.dispatch.definition import Definition
 from ..outbox.dispatch.policy import ActivationPolicy, DispatchPolicy, OnDead, RetryPolicy
 from ..outbox.resource import Resource
 from ..outbox.state.backlog_limits import Limits
 from ..resources.common.on_end import on_end_problems
-from ..resources.common.registration import Finding, ResourceSettings, burst_of
+from ..resources.common.registration import Finding, ResourceSettings, RetrySettings, burst_of
 from ..resources.registry import calling
 from .config import NodeConfiguration
 from .config_file import invalid
@@ -41,7 +41,7 @@ def make_definitions(configuration: NodeConfiguration, extensions: Extensions) -
 def _definition(settings: ResourceSettings, resource: Resource) -> Definition:
     return Definition(
         resource,
-        RetryPolicy(settings.max_attempts, settings.backoff_ns, settings.backoff_max_ns),
+        replace(_retry(settings), by_effect={name: _retry(each) for name, each in settings.retry_by_effect.items()}),
         DispatchPolicy(
             concurrency=settings.calls_at_once,
             slow_start=settings.slow_start,
@@ -54,6 +54,10 @@ def _definition(settings: ResourceSettings, resource: Resource) -> Definition:
         ActivationPolicy(settings.required, settings.activation_timeout_ns, settings.before_activation),
         settings.on_end,
     )
+
+
+def _retry(settings: RetrySettings) -> RetryPolicy:
+    return RetryPolicy(settings.max_attempts, settings.backoff_ns, settings.backoff_max_ns)
 
 
 def check_on_end(configuration: NodeConfiguration, extensions: Extensions) -> None:

@@ -52,7 +52,7 @@ class Declared:
     on_end: Mapping[str, OnEnd]
 
     def amend(self, definition: Definition) -> Definition:
-        retry = replace(definition.retry, by_effect=self.retry)
+        retry = replace(definition.retry, by_effect={**definition.retry.by_effect, **self.retry})
         return replace(definition, retry=retry, on_end={**definition.on_end, **self.on_end})
 
 

@@ -69,7 +69,21 @@ def burst_of(interval_ns: int | None, burst: int | None) -> int:
 
 
 @dataclass(frozen=True, kw_only=True)
-class ResourceSettings(ABC):
+class RetrySettings:
+    """The retry policy of a resource, or the ``retry`` table with which an effect replaces it."""
+
+    max_attempts: int | None = setting(
+        "max_attempts",
+        count(1, 1_000_000),
+        "failed attempts after which a command is dead; if unset, 10 and then until the horizon, if there is one",
+        default=None,
+    )
+    backoff_ns: int = setting("backoff", DURATION, "pause before the second attempt, at most", default=SECOND // 10)
+    backoff_max_ns: int = setting("backoff_max", DURATION, "the longest pause between attempts", default=30 * SECOND)
+
+
+@dataclass(frozen=True, kw_only=True)
+class ResourceSettings(RetrySettings, ABC):
     """A subclass registers a kind of resource; an instance is one ``[resources.NAME]`` table."""
 
     kind: ClassVar[str]
@@ -86,6 +100,7 @@ class ResourceSettings(ABC):
     effects: Mapping[str, Any] = field(default_factory=dict)
     on_end: Mapping[str, OnEnd] = field(default_factory=dict)
     """The follow-up of each effect. Every kind has this setting, so it is not a field of ``effect_type``."""
+    retry_by_effect: Mapping[str, RetrySettings] = field(default_factory=dict)
     required: bool = setting(
         "required", BOOL, "whether the node is ready only once this resource is active", default=True
     )
@@ -101,14 +116,6 @@ class ResourceSettings(ABC):
         "a program that must succeed, within activation_timeout, before a new leader uses this resource",
         default=None,
     )
-    max_attempts: int | None = setting(
-        "max_attempts",
-        count(1, 1_000_000),
-        "failed attempts after which a command is dead; if unset, 10 and then until the horizon, if there is one",
-        default=None,
-    )
-    backoff_ns: int = setting("backoff", DURATION, "pause before the second attempt, at most", default=SECOND // 10)
-    backoff_max_ns: int = setting("backoff_max", DURATION, "the longest pause between attempts", default=30 * SECOND)
     on_dead_name: str = setting(
         "on_dead",
         choice("continue", "block"),
@@ -209,6 +216,7 @@ class ResourceSettings(ABC):
             "schema": "",
             "effects": effects,
             **({"on_end": dict(self.on_end)} if self.on_end else {}),
+            **({"retry": dict(self.retry_by_effect)} if self.retry_by_effect else {}),
             **({"before_activation": True} if self.before_activation else {}),
             **{name: getattr(self, name) for name in self.compared},
         }

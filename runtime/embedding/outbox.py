@@ -14,7 +14,6 @@ from uuid import UUID
 
 from ...api.commands import CommandDecision
 from ...base.errors import ConfigurationError, FencepostError
-from ...base.logs import get_logger
 from ...base.metadata import check_metadata
 from ...base.times import Duration, duration_ns, moment_ns
 from ...base.tracing import current_trace
@@ -530,9 +529,6 @@ class Outbox:
 
     def _runner(self, name: str) -> HandlerRunner:
         effects = self._effects.get(name, {})
-        if unused := sorted(key for key, each in effects.items() if each.on_end or each.retry):
-            step = "set on_end and the retry policy in the cluster's definition of the resource"
-            get_logger("fencepost.worker").warning("options_unused", resource=name, effects=unused, next_step=step)
         if name in self._connects:
             return self._database(name)
         return HandlerRunner(

@@ -11,7 +11,7 @@ import uuid
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
@@ -68,15 +68,10 @@ class SingleNode:
             page = client_address(address, HTTP_PORT_OFFSET) if http else ""
         except ValueError as error:
             raise ConfigurationError(f"address: {error}") from None
-        self._settings = NodeSettings(
-            cluster_id=f"c-{uuid.uuid4().hex[:12]}",
-            node_id="n1",
-            data_dir=data_dir.absolute(),
-            peer=address,
-            client=client,
-            http=page,
-        )
-        """The ids and the incarnation apply only to a new directory."""
+        self._data_dir = data_dir.absolute()
+        self._settings = partial(NodeSettings, data_dir=self._data_dir, peer=address, client=client, http=page)
+        self._new = Identity(f"c-{uuid.uuid4().hex[:12]}", 1, "n1", uuid.uuid4().hex, ("n1",))
+        """The identity that an empty directory gets."""
         self._make = make
         self._outbox = outbox
         self._create_tables = create
@@ -182,17 +177,15 @@ class SingleNode:
 
     async def _take_over(self) -> None:
         """Start the node, unless another process has its directory."""
-        wanted, data_dir = self._settings, Path(self._settings.data_dir)
-        new = Identity(wanted.cluster_id, wanted.incarnation, wanted.node_id, uuid.uuid4().hex, (wanted.node_id,))
         with suppress(DirectoryLocked):
-            with ensure_identity(data_dir, new) as identity:
+            with ensure_identity(self._data_dir, self._new) as identity:
                 for source in self._outbox._source_settings().values():
                     if self._create_tables:
                         await create_table(source)
-                    await check_owner(source, identity, data_dir)
-            settings = replace(wanted, cluster_id=identity.cluster_id, node_id=identity.node_id)
+                    await check_owner(source, identity, self._data_dir)
+            settings = self._settings(cluster_id=identity.cluster_id, node_id=identity.node_id)
             node = self._make(settings, outbox=self._outbox, start_wait_s=0)
-            node._runtime = self._runtime
+            node._runtime = self._runtime or node._runtime
             try:
                 self.node = await node.__aenter__()
             except ConfigurationError as error:

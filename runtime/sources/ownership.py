@@ -32,7 +32,7 @@ async def check_owner(source: SourceSettings, node: Identity, data_dir: Path) ->
             next_step=f"to go on with this one:  fencepost cluster recover --unsafe --data-dir {folder} "
             f"--incarnation {owner.incarnation + 1}",
         )
-    step = "use the data directory that has that cluster's commands"
+    step = "use the data directory that has that cluster's commands, which fencepost dev takes as --data-dir"
     if owner.cluster == DEV_CLUSTER:
         step = "run fencepost dev once with an empty --data-dir, and then use that directory for both"
     raise ConfigurationError(

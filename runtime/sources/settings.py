@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -20,6 +21,8 @@ from ...resources.common.errors import library
 from ...resources.common.shared_settings import VARIABLE, ServerSettings
 from ...resources.common.tls import TlsFiles
 from .table import Location, Table
+
+_SQLITE_URL = re.compile(r"sqlite[+\w]*://(/|$|:memory:)")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -110,17 +113,19 @@ class UrlSource(PostgresSource):
     def resolved(self, environment: Mapping[str, str]) -> SourceSettings:
         with as_source(self.name):
             url = self._server().secret(environment, self.url_env) if self.url_env else self.url
-        kind, more = PostgresSource, {}
-        if url.startswith("sqlite"):
-            # The path follows the third slash. Like the application, the node takes it from its current directory.
-            path = unquote(url.partition(":///")[2].partition("?")[0].removeprefix("file:"))
-            if path in ("", ":memory:") or "mode=memory" in url:
-                raise ConfigurationError(f"source {self.name!r}: its url names no file, as sqlite:///shop.db does")
-            kind, more = SqliteSource, {"path": Path(path).absolute()}  # type: ignore[assignment]
+        if not _SQLITE_URL.match(url):
+            return self._as(PostgresSource)
+        # The path follows the third slash. Like the application, the node takes it from its current directory.
+        path = unquote(url.partition(":///")[2].partition("?")[0].removeprefix("file:"))
+        if path in ("", ":memory:") or "mode=memory" in url:
+            raise ConfigurationError(f"source {self.name!r}: its url names no file, as sqlite:///shop.db does")
+        return self._as(SqliteSource, path=Path(path).absolute())
+
+    def _as(self, kind: type[SourceSettings], **more: Any) -> SourceSettings:
         return kind(**{each.name: getattr(self, each.name) for each in fields(kind) if each.name not in more}, **more)
 
     def validate(self, table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-        if self.url_env or not self.url.startswith("sqlite"):
+        if self.url_env or not _SQLITE_URL.match(self.url):
             yield from super().validate(table)
 
     def connector(self, environment: Mapping[str, str]) -> Callable[[], Table]:

@@ -27,7 +27,7 @@ CONNECTIONS_EXPECTED = 2048
 _LOG = get_logger("fencepost.worker")
 
 
-def load_outbox(target: str) -> Outbox:
+def load_outbox(target: str, *, needs_handlers: bool = True) -> Outbox:
     """Import ``module:name``, also from the current directory. Raises :class:`ConfigurationError`."""
     module, _, name = target.partition(":")
     if not (module and name):
@@ -45,7 +45,7 @@ def load_outbox(target: str) -> Outbox:
             next_step="check the name, the current directory and PYTHONPATH; for Django, set DJANGO_SETTINGS_MODULE",
         ) from error
     found: object = outbox
-    if not isinstance(found, Outbox) or not found._guarantees():
+    if not isinstance(found, Outbox) or (needs_handlers and not found._guarantees()):
         raise ConfigurationError(
             f"{target} is not an Outbox with handlers", next_step="name one on which outbox.handlers(...) was called"
         )

@@ -1,6 +1,7 @@
 """``fencepost dev``, in a process of its own."""
 
 import json
+import select
 import shlex
 import signal
 import sqlite3
@@ -29,9 +30,12 @@ path = "{name}.db"
 class Dev:
     def __init__(self, process, log):
         self.process, self.log = process, log
-        line = process.stdout.readline()
-        assert line, log.read_text()
-        self.printed = json.loads(line)
+        self.printed = self.announcement()
+
+    def announcement(self):
+        line = self.process.stdout.readline() if select.select([self.process.stdout], [], [], 60)[0] else ""
+        assert line, self.log.read_text()
+        return json.loads(line)
 
     def submit(self, effect, cents, *flags):
         payload = json.dumps({"cents": cents})
@@ -144,3 +148,54 @@ def test_dev_exits_with_2_on_invalid_input_and_says_why(tmp_path, text, flags, s
     assert result.exit_code == 2
     assert says in result.stderr
     assert "n1.toml" not in result.stderr
+
+
+SHOP = """
+from fencepost import EffectContext, Outbox
+
+outbox = Outbox()
+outbox.source("app", path="shop.db")
+outbox.handlers("ledger", guarantee="keyed")
+
+@outbox.effect(resource="ledger")
+def credit(context: EffectContext, payload: dict) -> str:
+    return "{version}"
+"""
+
+
+def result_of(node, operation_id):
+    arguments = "submit", "ledger", "credit", "{}", "--id", operation_id, "--endpoints", node.printed["client"]
+    return run_json(*arguments)[1]["result"]
+
+
+def test_module_restarts_with_its_commands_and_outlives_a_syntax_error(dev, tmp_path):
+    (tmp_path / "shop.py").write_text(SHOP.format(version="old"))
+    with dev("shop:outbox") as node:
+        assert result_of(node, "a") == "old"
+        (tmp_path / "shop.py").write_text("def (")
+        node.wait_until_it_says("starts again when the code changes")
+        assert "SyntaxError" in node.log.read_text()
+        (tmp_path / "shop.py").write_text(SHOP.format(version="new"))
+        assert node.announcement() == node.printed
+        assert (result_of(node, "a"), result_of(node, "b")) == ("old", "new")
+    assert (node.process.returncode, list((tmp_path / "tmp").iterdir())) == (0, [])
+
+
+@pytest.mark.parametrize("target", ["shop:outbox", "resources.toml"])
+def test_overtaken_data_dir_is_refused_with_the_command_that_revives_it(dev, tmp_path, monkeypatch, target):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "shop.py").write_text(SHOP.format(version="old"))
+    (tmp_path / "resources.toml").write_text(LEDGER + SOURCE.format(name="shop"))
+    with dev(target, "--data-dir", "data") as node, closing(sqlite3.connect("shop.db", timeout=10)) as database:
+        assert node.submit("credit", 5, "--id", "kept") == "succeeded"
+        # This is what a run without --data-dir leaves.
+        raised = "UPDATE fencepost_source SET incarnation = incarnation + 1000"
+        database.isolation_level = None
+        eventually(lambda: database.execute(raised).rowcount, within_s=30, what="the claim")
+    with pytest.raises(AssertionError, match="used since"), dev(target, "--data-dir", "data"):
+        pass
+    step = json.loads(node.log.read_text().splitlines()[-1])["error"]["next_step"]
+    assert run(*shlex.split(step.partition("  fencepost ")[2]), "--yes").exit_code == 0
+    with dev(target, "--data-dir", "data") as node:
+        where = "--endpoints", node.printed["client"]
+        assert run_json("command", "show", "kept", *where)[1]["state"] == "succeeded"

@@ -19,6 +19,7 @@ from fencepost.cli.app import FencepostCommand, _remember
 from fencepost.cli.explanations import EXPLANATIONS, describe
 from fencepost.cli.root import fencepost as root
 from fencepost.resources.common.on_end import OnEndSettings
+from fencepost.resources.common.registration import RetrySettings
 from fencepost.resources.registry import built_in_kinds, find_kind
 from fencepost.runtime import config
 from fencepost.runtime.proxy.settings import ProxySettings
@@ -185,6 +186,9 @@ def _configuration() -> Iterator[str]:
     yield "## [resources.NAME.effects.EFFECT.on_end]\n"
     yield "An effect of any kind can have a [follow-up](../follow-ups.md).\n"
     yield from _settings(OnEndSettings)
+    yield "## [resources.NAME.effects.EFFECT.retry]\n"
+    yield "This table replaces the resource's whole retry policy for one effect.\n"
+    yield from _settings(RetrySettings)
     yield "## [sources.NAME]\n"
     yield "Every [source](../sources.md) needs a `kind`: `postgres`, `sqlite`, or `url` for either of them.\n"
     yield from _by_kind(SOURCE_KINDS)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import tomllib
 import uuid
@@ -20,6 +21,8 @@ from ....runtime.cluster_files import (
     write_cluster,
 )
 from ....runtime.tls import exposure_warnings
+from ....storage.directory.identity import read_identity
+from ....storage.disk import RealDisk
 from ....transport.address import is_wildcard
 from ...app import PATH, Session, UsageProblem, subcommand
 
@@ -54,6 +57,19 @@ _RESOURCE_EXAMPLE = """
     help="TOML with [resources.…] and [sources.…] tables for every node's file. Relative paths in it start at DIR.",
 )
 @click.option(
+    "--definitions",
+    "shared",
+    metavar="FILE",
+    type=PATH,
+    help="Like --resources, but the nodes' files refer to FILE instead of copying it.",
+)
+@click.option(
+    "--grow",
+    metavar="DATA_DIR",
+    type=PATH,
+    help="Keep the cluster of the single node that has this data directory. The other nodes join it.",
+)
+@click.option(
     "--tls",
     is_flag=True,
     help=f"Require TLS, serve HTTPS on the port {HTTP_PORT_OFFSET} above, and write a development authority with "
@@ -63,35 +79,66 @@ _RESOURCE_EXAMPLE = """
     "--http", is_flag=True, help=f"Serve the status page, HTTP API and metrics on the port {HTTP_PORT_OFFSET} above."
 )
 def init(
-    session: Session, nodes: str, out: Path, cluster_id: str | None, resources: Path | None, tls: bool, http: bool
+    session: Session,
+    nodes: str,
+    out: Path,
+    cluster_id: str | None,
+    resources: Path | None,
+    shared: Path | None,
+    grow: Path | None,
+    tls: bool,
+    http: bool,
 ) -> None:
     addresses = parse_nodes(nodes, tls=tls, http=http)
+    first = None if grow is None else read_identity(RealDisk(), grow)
+    if first is not None:
+        if first.node_id not in addresses or cluster_id not in (None, first.cluster_id):
+            raise UsageProblem(f"--grow: --nodes must name {first.node_id}, and the cluster is {first.cluster_id}")
+        cluster_id = first.cluster_id
     try:
         cluster = parse_name(cluster_id) if cluster_id is not None else f"c-{uuid.uuid4().hex[:12]}"
     except ValueError as error:
         raise UsageProblem(f"--cluster-id: {error}; nothing was written") from error
-    definitions = _RESOURCE_EXAMPLE if resources is None else "\n" + _read_resources(resources)
+    definitions = "" if shared else _RESOURCE_EXAMPLE
+    if resources is not None:
+        definitions = "\n" + _read_resources(resources, "--resources")
+    if shared is not None:
+        _read_resources(shared, "--definitions")
+        shared = shared if shared.is_absolute() else Path(os.path.relpath(shared, out.resolve()))
     insecure = session.settings.sources.get("insecure") == "flag --insecure"
     if tls and insecure:
         raise UsageProblem("--tls and --insecure exclude each other; nothing was written")
     files = write_cluster(
-        out, addresses, cluster_id=cluster, definitions=definitions, tls=tls, http=tls or http, insecure=insecure
+        out,
+        addresses,
+        cluster_id=cluster,
+        definitions=definitions,
+        tls=tls,
+        http=tls or http,
+        insecure=insecure,
+        shared=str(shared or ""),
+        grown_from=first,
     )
     for warning in exposure_warnings(() if tls or insecure else addresses.values()):
         session.render.warning(f"{warning} (cluster init --tls or --insecure)")
     starts = [f"fencepost node start --config {shlex.quote(str(out / f'{node}.toml'))}" for node in addresses]
+    move, joins = [], []
+    if first is not None:
+        move = [f"Stop the single node, and move {grow} to {out / first.node_id}."]
+        joins = [f"fencepost member add {node} {peer}" for node, peer in addresses.items() if node != first.node_id]
     body: dict[str, Any] = {
         "cluster_id": cluster,
         "files": [str(path) for path in files],
-        "next": starts,
+        "next": starts + joins,
     }
     lines = [
         f"cluster {cluster}: wrote {', '.join(str(path) for path in files if path.suffix == '.toml')}",
         *([f"Certificates are in {out / TLS_FOLDER}. Keep ca.key secret; no node needs it."] if tls else []),
+        *move,
         "Start each node in a separate shell:",
         *(f"  {line}" for line in starts),
         "Then:" if out == Path() else f"Then, in {out}:",
-        "  fencepost status",
+        *(f"  {line}" for line in (*joins, "fencepost status")),
     ]
     if tls or http:
         scheme = "https" if tls else "http"
@@ -130,17 +177,17 @@ def parse_nodes(text: str, *, tls: bool = False, http: bool = False) -> dict[str
     return found
 
 
-def _read_resources(path: Path) -> str:
-    """Read the file of resource definitions, which is appended to each node's file. Raises UsageProblem."""
+def _read_resources(path: Path, flag: str) -> str:
+    """Read the file of resource definitions that ``flag`` names. Raises UsageProblem."""
     try:
         text = read_file_text(path)
         others = [key for key in tomllib.loads(text) if key not in ("resources", "sources")]
     except tomllib.TOMLDecodeError as error:
-        raise UsageProblem(f"--resources: {path} is not TOML: {error}; nothing was written") from error
+        raise UsageProblem(f"{flag}: {path} is not TOML: {error}; nothing was written") from error
     except ValueError as error:
-        raise UsageProblem(f"--resources: {error}; nothing was written") from error
+        raise UsageProblem(f"{flag}: {error}; nothing was written") from error
     if others:
         # Other keys would be duplicated in the node's file, or end up in the wrong section.
         names = ", ".join(f"{key!r}" for key in others)
-        raise UsageProblem(f"--resources: {path} holds {names} besides 'resources'; nothing was written")
+        raise UsageProblem(f"{flag}: {path} holds {names} besides 'resources'; nothing was written")
     return text

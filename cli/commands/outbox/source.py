@@ -23,7 +23,13 @@ from ...app import PATH, Session, subcommand
 )
 @click.argument("name")
 @click.option(
-    "--config", "path", required=True, envvar="FENCEPOST_CONFIG", metavar="FILE", type=PATH, help="A node's TOML file."
+    "--config",
+    "path",
+    required=True,
+    envvar="FENCEPOST_CONFIG",
+    metavar="FILE",
+    type=PATH,
+    help="A node's TOML file, or the shared definitions.",
 )
 @click.option("--sql", is_flag=True, help="Print the SQL for a migration instead of connecting.")
 @click.option("--upgrade", is_flag=True, help="With --sql: print the SQL for a table created before 0.3.0.")
@@ -37,7 +43,7 @@ from ...app import PATH, Session, subcommand
 async def init(session: Session, name: str, path: Path, sql: bool, upgrade: bool, in_schema: str) -> None:
     if sql and in_schema:
         raise click.UsageError("--sql takes no --schema: a migration uses the first schema of its own search_path")
-    sources = load(path).sources
+    sources = load(path, or_shared=True).sources
     if name not in sources:
         raise ConfigurationError(
             f"{path} has no source {name!r}{did_you_mean(name, sources)}",

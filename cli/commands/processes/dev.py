@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import shlex
 import signal
 import tempfile
 import time
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import click
@@ -21,12 +24,15 @@ from ....runtime.cluster_files import CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET, clie
 from ....runtime.config import SECTIONS, NodeConfiguration
 from ....runtime.config_file import load
 from ....runtime.definitions import check_definitions
+from ....runtime.sources.ownership import DEV_CLUSTER, check_owner
 from ....runtime.sources.settings import create_table
+from ....storage.directory.formatting import Identity
+from ....storage.directory.identity import ensure_identity
 from ....transport.address import is_loopback
-from ...app import PATH, Session, UsageProblem, subcommand
+from ...app import PATH, Session, UsageProblem, run_async, subcommand
+from .dev_module import CHILD_VARIABLE, run_child, supervise
 from .node import serve
 
-CLUSTER_ID = "dev"
 DEFAULT_FILE = Path("resources.toml")
 WATCH_S = 0.1
 
@@ -46,12 +52,14 @@ _SAMPLE_PAYLOAD = '{"account": "alice", "cents": 250}'
 @subcommand(
     examples=("fencepost dev", "fencepost dev resources.toml --address 127.0.0.1:7005"),
     short_help="Run a throw-away node for development.",
-    help="Run one node with the status page until SIGINT or SIGTERM. It takes [resources.…] and [sources.…] from FILE, "
-    "creates the sources' tables, and reloads when FILE changes. The default is resources.toml or, if there is none, "
-    "a sample ledger. Commands are forgotten when it stops, including unfinished ones; your databases are kept. "
-    "It logs only warnings and errors, unless you pass --verbose.",
+    help="Run one node with the status page until SIGINT or SIGTERM, and create its sources' tables. Given "
+    "MODULE:OUTBOX, it runs that Outbox, and restarts with its commands when the code changes. Given FILE, it takes "
+    "[resources.…] and [sources.…] from it, and reloads when it changes. The default is resources.toml or, if there is "
+    "none, a sample ledger. Without --data-dir, commands are forgotten when it stops, including unfinished ones; your "
+    "databases are kept. It logs only warnings and errors, unless you pass --verbose.",
 )
-@click.argument("path", metavar="[FILE]", type=PATH, required=False)
+@click.argument("path", metavar="[MODULE:OUTBOX|FILE]", type=PATH, required=False)
+@click.option("--data-dir", metavar="DIR", type=PATH, help="Keep the commands here. Node.single can use it too.")
 @click.option(
     "--address",
     default="127.0.0.1:7001",
@@ -59,18 +67,37 @@ _SAMPLE_PAYLOAD = '{"account": "alice", "cents": 250}'
     metavar="HOST:PORT",
     help=f"A loopback address. Clients use the port {CLIENT_PORT_OFFSET} above, and the page {HTTP_PORT_OFFSET} above.",
 )
-def dev(session: Session, path: Path | None, address: str) -> int:
+def dev(session: Session, path: Path | None, data_dir: Path | None, address: str) -> int:
     # Ignore environment variables meant for a real node. They could point the development node at real data or
     # resources.
     prefixes = tuple(f"FENCEPOST_{section.upper()}_" for section in SECTIONS)
     for name in [name for name in os.environ if name.startswith(prefixes)]:
         del os.environ[name]
+    try:
+        client_address(parse_address(address), HTTP_PORT_OFFSET)
+        if not is_loopback(address):
+            raise ValueError("this node has no authentication, so it listens only on loopback")
+    except ValueError as error:
+        raise UsageProblem(f"--address: {error}") from error
+    # The user's databases outlive this node, and remember its cluster id and fencing token. So every new directory of
+    # `fencepost dev` gets the same cluster id with a higher incarnation. It can then take over a database from earlier
+    # runs, but a database that belongs to a real cluster refuses it.
+    new = Identity(DEV_CLUSTER, time.time_ns() // 1_000_000, "n1", os.urandom(16).hex(), ("n1",))
+    announce = partial(_announce, session, address, data_dir)
+    target = str(path) if path and re.fullmatch(r"\w[\w.]*:[\w.]+", str(path)) and not path.exists() else ""
+    if target and CHILD_VARIABLE in os.environ:
+        return run_child(session, target, address, new, partial(announce, target, "restarts when the code changes", []))
     with tempfile.TemporaryDirectory(prefix="fencepost-dev-", ignore_cleanup_errors=True) as folder:
+        directory = (data_dir or Path(folder, "n1")).absolute()
+        if target:
+            return run_async(lambda: supervise(session, target, directory))
         definitions, payload = path or DEFAULT_FILE, _PLACEHOLDER
         if path is None and not DEFAULT_FILE.exists():
             definitions, payload = Path(folder, DEFAULT_FILE), _SAMPLE_PAYLOAD
             definitions.write_text(_SAMPLE, encoding="utf-8")
-        node = DevNode(session, _write_node_file(Path(folder), address, definitions), definitions)
+        with ensure_identity(directory, new) as identity:
+            node_file = _write_node_file(Path(folder), address, definitions, identity, directory)
+        node = DevNode(session, node_file, definitions, identity if data_dir else None, announce)
         configuration = node.load()
         problems, warnings = check_definitions(configuration, strict=True)
         if problems:
@@ -80,26 +107,16 @@ def dev(session: Session, path: Path | None, address: str) -> int:
         return serve(session, configuration, lambda: node.run(configuration, payload))
 
 
-def _write_node_file(folder: Path, address: str, definitions: Path) -> Path:
-    try:
-        peer = parse_address(address)
-        client, http = client_address(peer), client_address(peer, HTTP_PORT_OFFSET)
-        if not is_loopback(peer):
-            raise ValueError("this node has no authentication, so it listens only on loopback")
-    except ValueError as error:
-        raise UsageProblem(f"--address: {error}") from error
-    # The user's databases outlive this node, and remember its cluster id and fencing token. So every run of `fencepost
-    # dev` uses the same cluster id with a higher incarnation. It can then take over a database from earlier runs, but a
-    # database that belongs to a real cluster refuses it.
+def _write_node_file(folder: Path, address: str, definitions: Path, identity: Identity, data_dir: Path) -> Path:
     tables = node_tables(
-        CLUSTER_ID,
-        "n1",
-        peer,
-        client,
+        identity.cluster_id,
+        identity.node_id,
+        address,
+        client_address(address),
         {},
-        incarnation=time.time_ns() // 1_000_000,
         initial_level=SUPPORTED_LEVEL,
-        http=http,
+        http=client_address(address, HTTP_PORT_OFFSET),
+        settings={"data_dir": str(data_dir)},
         shared=str(definitions.absolute()),
     )
     (folder / "n1.toml").write_text(tables, encoding="utf-8")
@@ -107,7 +124,16 @@ def _write_node_file(folder: Path, address: str, definitions: Path) -> Path:
 
 
 class DevNode:
-    def __init__(self, session: Session, node_file: Path, definitions: Path) -> None:
+    def __init__(
+        self,
+        session: Session,
+        node_file: Path,
+        definitions: Path,
+        identity: Identity | None,
+        announce: Callable[..., None],
+    ) -> None:
+        self._identity = identity
+        self._show = announce
         self._session = session
         self._node_file = node_file
         self._definitions = definitions
@@ -128,6 +154,9 @@ class DevNode:
         from ....runtime.process import run_node
 
         await _create_sources(configuration)
+        if self._identity is not None:  # The directory is kept, and may have been overtaken.
+            for source in configuration.sources.values():
+                await check_owner(source, self._identity, configuration.node.data_dir)
         return await run_node(configuration, companion=lambda: self._watch_definitions(configuration, payload))
 
     async def _watch_definitions(self, configuration: NodeConfiguration, payload: str) -> None:
@@ -165,27 +194,31 @@ class DevNode:
             render.notice(f"Reloaded {self._definitions}")
 
     def _announce(self, configuration: NodeConfiguration, payload: str) -> None:
-        node, settings = configuration.node, self._session.settings
-        found_by_default = node.client in settings.endpoints and not settings.cluster_id
-        flags = [] if found_by_default else ["--endpoints", node.client]
         resources = configuration.resources
         follow_ups = {
             (target.resource, target.effect) for each in resources.values() for target in each.on_end.values()
         }
         effects = [(name, effect) for name in resources for effect in resources[name].effects]
         submissions = [["submit", *effect, payload] for effect in effects if effect not in follow_ups]
-        commands = [["status"], *submissions[:1]]
-        first = [shlex.join(["fencepost", *command, *flags]) for command in commands]
-        page = f"http://{node.http}/"
-        body = {"page": page, "client": node.client, "definitions": str(self._definitions), "next": first}
-        lines = [
-            f"A throw-away node is running. It reloads when {self._definitions} changes.",
-            f"Status page:  {page}",
-            f"Clients:      {node.client}",
-            "In another shell, try:",
-            *(f"  {line}" for line in first),
-        ]
-        self._session.render.show_text("Dev", body, lines)
+        self._show(str(self._definitions), f"reloads when {self._definitions} changes", submissions[:1])
+
+
+def _announce(
+    session: Session, address: str, data_dir: Path | None, definitions: str, on_change: str, more: list[list[str]]
+) -> None:
+    client, page = client_address(address), f"http://{client_address(address, HTTP_PORT_OFFSET)}/"
+    found_by_default = client in session.settings.endpoints and not session.settings.cluster_id
+    flags = [] if found_by_default else ["--endpoints", client]
+    first = [shlex.join(["fencepost", *command, *flags]) for command in [["status"], *more]]
+    node = f"A node with its commands in {data_dir}" if data_dir else "A throw-away node"
+    lines = [
+        f"{node} is running. It {on_change}.",
+        f"Status page:  {page}",
+        f"Clients:      {client}",
+        "In another shell, try:",
+        *(f"  {line}" for line in first),
+    ]
+    session.render.show_text("Dev", {"page": page, "client": client, "definitions": definitions, "next": first}, lines)
 
 
 async def _create_sources(configuration: NodeConfiguration) -> None:

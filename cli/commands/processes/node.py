@@ -12,7 +12,7 @@ import click
 from ....base.errors import StorageError
 from ....base.settings import format_duration
 from ....runtime.config import NodeConfiguration, definitions_digest
-from ....runtime.config_file import invalid, load
+from ....runtime.config_file import NO_NODE, invalid, load
 from ....runtime.definitions import check_definitions
 from ....runtime.telemetry import exporting_spans
 from ....runtime.tls import load_tls, tls_status
@@ -107,14 +107,15 @@ def serve(session: Session, configuration: NodeConfiguration, run_node: Callable
     examples=("fencepost node check-config n1.toml", "fencepost node check-config n1.toml -o json"),
     short_help="Check a node's configuration file.",
     help="Check a node's configuration file without starting anything: every problem with its line, and whether "
-    "the SQL of each effect is valid, handlers can be imported, and the data directory is this node's.",
+    "the SQL of each effect is valid, handlers can be imported, and the data directory is this node's. FILE may also "
+    "be the definitions that nodes share.",
 )
 @click.argument("path", metavar="FILE", type=PATH)
 @_overrides
 @click.option("--strict", is_flag=True, help="Also fail if a handler, library or secret is missing on this machine.")
 def check_config(session: Session, path: Path, overrides: tuple[str, ...], strict: bool) -> None:
     render = session.render
-    configuration = load(path, overrides=overrides)
+    configuration = load(path, overrides=overrides, or_shared=True)
     problems, warnings = check_definitions(configuration, strict=strict)
     problems += run_async(lambda: _check_directory(configuration))
     if problems:
@@ -123,6 +124,8 @@ def check_config(session: Session, path: Path, overrides: tuple[str, ...], stric
     for warning in warnings:
         render.warning(warning)
     body = _describe(configuration)
+    if configuration.node.id == NO_NODE:
+        body = {key: body[key] for key in ("resources", "definitions_digest")}
     columns: Columns = [Column(key, _voters) if key == "voters" else key for key in body if key != "join"]
     if render.format == "table":
         render.line(f"{path}: ok")

@@ -13,11 +13,9 @@ from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Mount
-from structlog.testing import capture_logs
 
 from fencepost import (
     DuplicateGeneration,
-    OnEnd,
     Permanent,
     ResourceUnavailable,
     Retryable,
@@ -232,10 +230,3 @@ async def test_a_worker_can_be_mounted_in_a_starlette_application() -> None:
         app = Starlette(routes=[Mount("/fencepost", worker.asgi())])
         async with served(app) as url, leader(f"{url}/fencepost") as resource:
             assert (await execute(resource, 1)).result == b"1"
-
-
-async def test_worker_reports_effect_options_that_it_cannot_apply() -> None:
-    with capture_logs() as events:
-        async with service(outbox_of(echo, on_end=OnEnd("orders", "settle"))) as resource:
-            await resource.claim(token(1), "n1")
-    assert [each["effects"] for each in events if each["event"] == "options_unused"] == [["credit"]]
