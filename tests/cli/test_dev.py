@@ -194,7 +194,7 @@ def test_overtaken_data_dir_is_refused_with_the_command_that_revives_it(dev, tmp
         eventually(lambda: database.execute(raised).rowcount, within_s=30, what="the claim")
     with pytest.raises(AssertionError, match="used since"), dev(target, "--data-dir", "data"):
         pass
-    step = json.loads(node.log.read_text().splitlines()[-1])["error"]["next_step"]
+    step = json.loads(node.log.read_text().splitlines()[-1])["error"]["next"]
     assert run(*shlex.split(step.partition("  fencepost ")[2]), "--yes").exit_code == 0
     with dev(target, "--data-dir", "data") as node:
         where = "--endpoints", node.printed["client"]
