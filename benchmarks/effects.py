@@ -49,7 +49,7 @@ from benchmarks.load import processor_s
 from benchmarks.rounds import alternate, machine
 from fencepost import Command
 from fencepost.jepsen.cluster.local import LocalCluster, node_command
-from fencepost.jepsen.cluster.servers import Server, find_program
+from fencepost.jepsen.rigs.servers import Server, find_program
 from fencepost.runtime.certificates import Authority, replace_files
 from fencepost.runtime.cluster_files import write_new
 

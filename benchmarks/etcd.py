@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from fencepost.jepsen.cluster.local import free_peer_addresses
-from fencepost.jepsen.cluster.servers import Server
+from fencepost.jepsen.rigs.servers import Server
 
 KEY_BYTES = 16
 PUT_PATH = "/etcdserverpb.KV/Put"

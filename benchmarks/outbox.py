@@ -34,7 +34,7 @@ from typing import Any, NamedTuple
 from benchmarks.rounds import alternate, machine
 from fencepost.base.errors import ConfigurationError
 from fencepost.jepsen.cluster.local import LocalCluster
-from fencepost.jepsen.cluster.servers import PostgresServer
+from fencepost.jepsen.rigs.servers import PostgresServer
 
 VALUE_BYTES = 200
 SQLITE = """

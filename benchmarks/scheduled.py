@@ -25,7 +25,7 @@ import psycopg
 
 from fencepost.base.errors import NotFound
 from fencepost.jepsen.cluster.local import LocalCluster
-from fencepost.jepsen.cluster.servers import PostgresServer
+from fencepost.jepsen.rigs.servers import PostgresServer
 from fencepost.runtime.sources import postgres, sqlite
 
 from .rounds import machine

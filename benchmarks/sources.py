@@ -31,7 +31,7 @@ import uvloop
 from asyncpg import Connection
 
 from fencepost.jepsen.cluster.local import LocalCluster, until
-from fencepost.jepsen.cluster.servers import PostgresServer
+from fencepost.jepsen.rigs.servers import PostgresServer
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.codec import Command
 from fencepost.runtime.sources.postgres import SCHEMA

@@ -37,7 +37,6 @@ from ...runtime.cluster_files import (
 )
 from ...transport.client.api import Client
 from ...transport.tls.credentials import Credentials
-from .servers import free_port
 
 T = TypeVar("T")
 Status = dict[str, Any]
@@ -85,6 +84,17 @@ def _source() -> str:
     package_file = sys.modules[__name__.partition(".")[0]].__file__
     assert package_file is not None
     return str(Path(package_file).absolute().parents[1])
+
+
+def free_port(port: int = 0) -> int:
+    """Reserve a loopback port for about a minute, by default one that the system chooses.
+
+    A closed connection leaves the port in TIME_WAIT. The system then gives it to nobody else, but a server can bind it,
+    because servers set SO_REUSEADDR.
+    """
+    with socket.create_server(("127.0.0.1", port)) as held, socket.create_connection(held.getsockname()):
+        held.accept()[0].close()
+        return int(held.getsockname()[1])
 
 
 def free_peer_addresses(

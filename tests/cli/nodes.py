@@ -13,8 +13,7 @@ from typing import Any
 import uvloop
 
 from fencepost import Command, FencepostError, Guarantee, PythonEffect, PythonResource, Retryable, SyncClient, Wait
-from fencepost.jepsen.cluster.local import free_peer_addresses
-from fencepost.jepsen.cluster.servers import free_port
+from fencepost.jepsen.cluster.local import free_peer_addresses, free_port
 from fencepost.outbox.dispatch.definition import Definition
 from fencepost.outbox.dispatch.policy import RetryPolicy
 from fencepost.outbox.requests import Answer, AnswerStatus

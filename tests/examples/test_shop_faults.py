@@ -16,8 +16,8 @@ import pytest
 
 from fencepost import FencepostError
 from fencepost.api.commands import CancelCommand, ListCommands, ResolveCommand
-from fencepost.jepsen.cluster.local import LocalCluster
-from fencepost.jepsen.cluster.servers import free_port, reachable
+from fencepost.jepsen.cluster.local import LocalCluster, free_port
+from fencepost.jepsen.rigs.servers import reachable
 
 from ..end_to_end.support import steady
 from ..servers.postgres import PostgresServer

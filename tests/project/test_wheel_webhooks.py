@@ -10,9 +10,9 @@ import asyncpg
 import pytest
 
 from fencepost.jepsen.cluster.local import LocalCluster
-from fencepost.jepsen.cluster.servers import PostgresServer
 from fencepost.jepsen.rigs.cluster.api_server import ApiServer
 from fencepost.jepsen.rigs.cluster.keyed_api import read_calls
+from fencepost.jepsen.rigs.servers import PostgresServer
 
 from ..servers.program import require, shared_folder
 from ..waiting import eventually_async

@@ -5,8 +5,8 @@ import ssl
 import pytest
 
 from fencepost import Command, ConfigurationError, ResourceUnavailable
-from fencepost.jepsen.cluster.local import LocalCluster, node_command
-from fencepost.jepsen.cluster.servers import Server, free_port
+from fencepost.jepsen.cluster.local import LocalCluster, free_port, node_command
+from fencepost.jepsen.rigs.servers import Server
 from fencepost.resources.nats.settings import Settings as NatsSettings
 from fencepost.resources.redis.settings import Settings as RedisSettings
 from fencepost.resources.s3.settings import Settings as S3Settings

@@ -17,8 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from structlog.testing import capture_logs
 
 from fencepost.base.errors import OperationIdExpired
-from fencepost.jepsen.cluster.local import free_peer_addresses
-from fencepost.jepsen.cluster.servers import free_port
+from fencepost.jepsen.cluster.local import free_peer_addresses, free_port
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.codec import Command
 from fencepost.runtime.config import NodeConfiguration

@@ -5,7 +5,7 @@ import json
 import re
 import socket
 
-from fencepost.jepsen.cluster.servers import Server
+from fencepost.jepsen.rigs.servers import Server
 
 from .program import require
 

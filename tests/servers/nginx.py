@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from fencepost.jepsen.cluster.servers import Server
+from fencepost.jepsen.rigs.servers import Server
 
 from ..waiting import eventually_async
 from .program import require

@@ -12,7 +12,7 @@ from typing import Any
 import asyncpg
 import pytest
 
-from fencepost.jepsen.cluster import servers
+from fencepost.jepsen.rigs import servers
 
 from ..waiting import eventually
 from .program import require, running, shared

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from fencepost.base.errors import ConfigurationError
-from fencepost.jepsen.cluster.servers import find_program
+from fencepost.jepsen.rigs.servers import find_program
 
 
 def missing(program, package):

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from redis import Redis, RedisError
 
-from fencepost.jepsen.cluster.servers import Server
+from fencepost.jepsen.rigs.servers import Server
 
 from .program import require, shared
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.jepsen.cluster.servers import Server
+from fencepost.jepsen.rigs.servers import Server
 
 from .program import shared
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from ...cluster.servers import Server
+from ..servers import Server
 
 
 class ApiServer(Server):

@@ -17,7 +17,7 @@ from ....base.token import FencingToken
 from ....transport.client.api import Client
 from ...cluster.local import LocalCluster, until
 from ...cluster.network import LocalNetwork
-from ...cluster.servers import Server
+from ..servers import Server
 from .evidence import FenceSample, database_fence, file_fence
 from .host import DESCRIPTORS, Host
 from .workload import DATABASE, FILE

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from ....raft.core.entry import EntryKind
 from ...cluster.local import LocalCluster, node_command
 from ...cluster.network import LocalNetwork
-from ...cluster.servers import PostgresServer
+from ..servers import PostgresServer
 from .api_server import ApiServer
 from .evidence import Evidence, gather
 from .host import Host

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from fencepost import DuplicateGeneration, Worker, WrongCluster
-from fencepost.jepsen.cluster.servers import free_port
+from fencepost.jepsen.cluster.local import free_port
 from fencepost.resources.service.adapter import ServiceEffect, ServiceResource
 from fencepost.resources.service.settings import Settings
 from fencepost.testing import effect_contract

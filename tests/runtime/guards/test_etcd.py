@@ -9,7 +9,8 @@ import pytest
 
 from fencepost import ScopeToken, StaleLeader, WrongCluster
 from fencepost.guards import etcd_token, guard
-from fencepost.jepsen.cluster.servers import Server, free_port
+from fencepost.jepsen.cluster.local import free_port
+from fencepost.jepsen.rigs.servers import Server
 
 from ...servers.program import require, running
 

@@ -10,7 +10,8 @@ from typing import Any
 import httpx
 import pytest_asyncio
 
-from fencepost.jepsen.cluster.servers import free_port, reachable
+from fencepost.jepsen.cluster.local import free_port
+from fencepost.jepsen.rigs.servers import reachable
 
 from ...cli.running import fork
 from ...servers.http_api import HttpApi

@@ -15,7 +15,7 @@ import pytest
 from fencepost import ScopeToken
 from fencepost.base.errors import ConfigurationError
 from fencepost.guards import proxy_headers
-from fencepost.jepsen.cluster.servers import free_port
+from fencepost.jepsen.cluster.local import free_port
 from fencepost.runtime.proxy.settings import load_proxy
 
 from ...cli.running import start

@@ -12,8 +12,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from fencepost.jepsen.cluster.local import LocalCluster, node_command
-from fencepost.jepsen.cluster.servers import free_port
+from fencepost.jepsen.cluster.local import LocalCluster, free_port, node_command
 from fencepost.jepsen.rigs.cluster.preludes import DELETES_BEFORE_COMMIT, SKIPS_LOWER_IDS
 
 from ...waiting import eventually_async

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from fencepost.jepsen.cluster.local import node_command
-from fencepost.jepsen.cluster.servers import Server
+from fencepost.jepsen.rigs.servers import Server
 
 SECRET = "a-secret-of-the-tests"
 

@@ -15,7 +15,7 @@ import pytest
 
 from fencepost import Command, Wait
 from fencepost.jepsen.cluster.local import LocalCluster, node_command
-from fencepost.jepsen.cluster.servers import find_program
+from fencepost.jepsen.rigs.servers import find_program
 from fencepost.outbox.resource import AttemptStatus, Found
 from fencepost.resources.service import adapter
 from fencepost.resources.service.adapter import ServiceEffect

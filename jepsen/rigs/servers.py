@@ -13,19 +13,9 @@ from pathlib import Path
 from typing import Self
 
 from ...base.errors import ConfigurationError
+from ..cluster.local import free_port
 
 TIMEOUT_S = 60.0
-
-
-def free_port(port: int = 0) -> int:
-    """Reserve a loopback port for about a minute, by default one that the system chooses.
-
-    A closed connection leaves the port in TIME_WAIT. The system then gives it to nobody else, but a server can bind it,
-    because servers set SO_REUSEADDR.
-    """
-    with socket.create_server(("127.0.0.1", port)) as held, socket.create_connection(held.getsockname()):
-        held.accept()[0].close()
-        return int(held.getsockname()[1])
 
 
 def reachable(port: int) -> bool:
