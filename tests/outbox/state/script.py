@@ -15,11 +15,13 @@ from fencepost.outbox.state.codec import (
     OutcomeRow,
     encode,
 )
-from fencepost.outbox.state.invariants import check, check_step, view
+from fencepost.outbox.state.invariants import check
 from fencepost.outbox.state.machine import OutboxMachine, SubmitResult
 from fencepost.outbox.state.record import CommandRecord
 from fencepost.outbox.state.transitions import AttemptVerdict
 from fencepost.raft.core.entry import Entry, EntryKind
+
+from .steps import check_step, view
 
 RESOURCE = "ledger"
 SECOND_NS = 1_000_000_000

@@ -8,12 +8,13 @@ from fencepost.base.errors import StorageCorrupt
 from fencepost.base.token import FencingToken
 from fencepost.outbox.state import archive, lifecycle
 from fencepost.outbox.state.codec import Command, Dispatch, Outcome, Retention, Tick
-from fencepost.outbox.state.invariants import check, view
+from fencepost.outbox.state.invariants import check
 from fencepost.outbox.state.listing import Filter, records_at, scan
 from fencepost.outbox.state.machine import OutboxMachine, SubmitResult
 from fencepost.raft.core.contents import Contents
 
 from .archive_helpers import finish, write
+from .steps import view
 from .walk_helpers import RESOURCES, Walk
 
 MINUTE_NS = 60 * 10**9

@@ -10,12 +10,13 @@ from fencepost.base.token import FencingToken
 from fencepost.outbox.resource import Guarantee
 from fencepost.outbox.state.codec import Activation
 from fencepost.outbox.state.command_state import CommandState
-from fencepost.outbox.state.invariants import View, check, check_step, view
+from fencepost.outbox.state.invariants import check
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.outbox.state.record import HistoryRow
 from fencepost.outbox.state.transitions import ARROWS, TAKE_OVER_BY_GUARANTEE, TRANSITIONS, Trigger
 
 from .script import RESOURCE, Script
+from .steps import View, check_step, view
 
 
 def _machine() -> OutboxMachine:

@@ -10,13 +10,13 @@ from fencepost.base.token import FencingToken
 from fencepost.outbox.state.bookkeeping import HISTORY_ROWS_MAX
 from fencepost.outbox.state.codec import Activation, Command, Dispatch, DispatchRow, Election, StageSeconds, encode
 from fencepost.outbox.state.command_state import CommandState
-from fencepost.outbox.state.invariants import lane_violations
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.outbox.state.state import EVENTS_KEPT
 from fencepost.outbox.state.transitions import AttemptVerdict
 from fencepost.raft.core.entry import Entry, EntryKind
 
 from .script import RESOURCE, Script
+from .steps import lane_violations
 
 FAILURES = [
     AttemptVerdict.FAILED,

@@ -6,13 +6,13 @@ import pytest
 
 from fencepost.base.errors import StorageCorrupt, StorageFormatUnknown
 from fencepost.outbox.state.codec import Command, encode
-from fencepost.outbox.state.invariants import view
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.outbox.state.snapshot import COMMANDS_PER_CHUNK
 from fencepost.outbox.state.transitions import AttemptVerdict
 from fencepost.raft.core.entry import Entry, EntryKind
 
 from .script import Script
+from .steps import view
 
 
 @pytest.fixture

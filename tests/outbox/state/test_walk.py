@@ -12,10 +12,11 @@ from itertools import pairwise
 import pytest
 
 from fencepost.outbox.state.command_state import CommandState
-from fencepost.outbox.state.invariants import check, view
+from fencepost.outbox.state.invariants import check
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.outbox.state.transitions import ARROWS
 
+from .steps import view
 from .walk_helpers import STEPS, Walk
 
 pytestmark = pytest.mark.slow

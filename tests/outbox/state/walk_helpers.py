@@ -27,10 +27,12 @@ from fencepost.outbox.state.codec import (
     encode,
 )
 from fencepost.outbox.state.command_state import CommandState
-from fencepost.outbox.state.invariants import check, check_step, view
+from fencepost.outbox.state.invariants import check
 from fencepost.outbox.state.machine import OutboxMachine
 from fencepost.outbox.state.transitions import AttemptVerdict
 from fencepost.raft.core.entry import Entry, EntryKind
+
+from .steps import check_step, view
 
 STEPS = 250
 RESOURCES = ["ledger", "mail", "bank"]
