@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sqlite3
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -13,14 +14,16 @@ from ...outbox.handlers import EffectContext
 from ...outbox.resource import Attempt, AttemptOutcome, AttemptStatus
 from ...resources.common.handlers import CLAIM_TIMEOUT_S
 from ...resources.common.outcomes import again, replay, succeeded, unknown, waits
+from ...resources.python.call import printable
 from ...resources.python.runner import Leader
+from ...resources.sqlite.connection import primary_code
 from .ledger import DatabaseLedger
 from .steps import ENDED, MUST_NOT_COMMIT, UNFINISHED, LedgerSteps
 
 
 @dataclass
 class Execution:
-    """It is called in place of the handler. With a blocking driver, its thread may outlive the attempt."""
+    """One attempt, which is called in place of the handler. With a blocking driver, its thread may outlive it."""
 
     ledger: DatabaseLedger
     handler: Callable[..., Any]
@@ -63,7 +66,7 @@ class Execution:
             try:
                 result = self.encode(context, await opened.lend(self.handler, context, payload))
             except Exception as error:
-                if MUST_NOT_COMMIT not in str(error):
+                if not _explains_a_rollback(error):
                     with suppress(Exception):  # A transaction that has failed refuses to read.
                         self.rolled_back = not await opened.run(LedgerSteps.record, attempt)
                 raise
@@ -102,3 +105,9 @@ class Execution:
         if not self.started:
             return waits(ordinary.error)
         return ordinary if ordinary.status in (AttemptStatus.FAILED, AttemptStatus.RETRY) else again(ordinary.error)
+
+
+def _explains_a_rollback(error: Exception) -> bool:
+    """Whether the transaction has ended with this very error: a refused commit, or a disk that fails under SQLite."""
+    code = primary_code(error.__cause__ or error)
+    return code in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR) or MUST_NOT_COMMIT in printable(error)

@@ -23,6 +23,7 @@ T = TypeVar("T")
 
 ROLLBACK_S = 0.5
 """How long a cancelled call waits for its rollback, which goes on in the background if the database does not answer."""
+_SQLALCHEMY = ("Session", "Connection", "AsyncSession", "AsyncConnection")
 _running: set[asyncio.Task[Any]] = set()
 
 
@@ -51,6 +52,8 @@ class Transaction:
         self._lent = True
         try:
             result = await _resolved(handler(*arguments, self.connection))
+            if is_instance(self.connection, "sqlalchemy", *_SQLALCHEMY) and not self.connection.in_transaction():
+                raise RuntimeError(MUST_NOT_COMMIT)
             if is_instance(self.connection, "sqlalchemy", "Session", "AsyncSession"):
                 await _resolved(self.connection.flush())
             return result
@@ -64,7 +67,7 @@ class Transaction:
     async def begin(self) -> None:
         """Begin in the way that makes the driver refuse a handler's ``commit()``, and any write after a rollback."""
         connection, stack = self.connection, self._stack
-        if is_instance(connection, "sqlalchemy", "Session", "Connection", "AsyncSession", "AsyncConnection"):
+        if is_instance(connection, "sqlalchemy", *_SQLALCHEMY):
             context = await self._synchronously(self._begin_sqlalchemy)
             stack.push_async_exit(lambda *raised: self._synchronously(lambda _: context.__exit__(*raised)))
         elif isinstance(connection, sqlite3.Connection):
@@ -129,6 +132,12 @@ class Transaction:
 @asynccontextmanager
 async def transaction(resource: str, connect: Callable[[], Any], *, awaits: bool) -> AsyncIterator[Transaction]:
     """A transaction on the connection that ``connect`` returns, which is closed or given back afterwards."""
+    raised: list[BaseException] = []
+
+    def remember(_: object, error: BaseException | None, __: object) -> None:
+        if error is not None:
+            raised.append(error)
+
     async with AsyncExitStack() as stack:
         made = connect()
         if awaits != (inspect.isawaitable(made) or hasattr(made, "__aenter__")):
@@ -145,8 +154,12 @@ async def transaction(resource: str, connect: Callable[[], Any], *, awaits: bool
             # Django's connections are renewed around every call, as for any handler.
             stack.push_async_callback(lambda: _resolved(connection.close()))
         opened = Transaction(resource, stack, connection, awaits=awaits)
+        stack.push(remember)
         await opened.begin()
+        stack.push(remember)
         yield opened
+    if raised:  # The driver or the lender has suppressed it, but the transaction has not committed.
+        raise raised[-1]
 
 
 def as_handler(work: Callable[..., Coroutine[Any, Any, Any]], *, awaits: bool) -> partial[Any]:

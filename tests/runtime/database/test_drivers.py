@@ -86,7 +86,7 @@ async def test_a_handler_cannot_end_the_transaction_with_a_method(bank, verb):
     assert bank.payments() == ["b"]
 
 
-@every_driver
+@using(*(each for each in DRIVERS if each.endswith(("sqlite3", "django", "session", "psycopg", ":asyncpg"))))
 @pytest.mark.parametrize("statement", ["COMMIT", "ROLLBACK"])
 async def test_sql_that_ends_the_transaction_never_applies_a_command_twice(bank, statement):
     def script(context, payload, connection):

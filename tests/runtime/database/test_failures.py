@@ -5,7 +5,7 @@ import os
 import signal
 import sqlite3
 import threading
-from contextlib import closing
+from contextlib import closing, contextmanager, suppress
 
 import pytest
 
@@ -196,6 +196,34 @@ async def test_a_locked_file_is_an_outage(bank):
         with pytest.raises(ResourceUnavailable, match="locked"):
             await outcome_of(resource, attempt("a"))
     assert (await outcome_of(resource, attempt("a"))).status is AttemptStatus.SUCCEEDED
+
+
+async def test_a_failed_commit_is_noticed_although_the_lender_of_the_connection_suppresses_it(bank):
+    @contextmanager
+    def lend(connect=bank.connect):
+        with suppress(Exception), closing(connect()) as connection:
+            yield connection
+
+    bank.connect = lend
+    resource = await bank.resource(lambda _, __, db: (yield execute(db, "INSERT INTO payments VALUES ('a', 'nobody')")))
+    assert (await outcome_of(resource, attempt("a"))).status is AttemptStatus.RETRY
+
+
+@using("sqlite:sqlite3", "sqlite:session")
+async def test_a_full_disk_puts_no_command_in_doubt(bank):
+    def script(context, payload, connection):
+        yield execute(connection, "PRAGMA max_page_count = 100")
+        yield execute(connection, "INSERT INTO payments (id) VALUES (zeroblob(1000000))")
+
+    outcome = await outcome_of(await bank.resource(script), attempt("a"))
+    assert (outcome.status, "disk is full" in outcome.error) == (AttemptStatus.RETRY, True)
+
+
+@using("sqlite:sqlite3", "sqlite:session+aiosqlite")
+@pytest.mark.parametrize("verb", ["commit", "rollback"])
+async def test_the_error_says_that_a_handler_must_not_end_its_transaction(bank, verb):
+    resource = await bank.resource(lambda _, __, connection: (yield getattr(connection, verb)()))
+    assert "must not commit or roll back" in (await outcome_of(resource, attempt("a"))).error
 
 
 async def test_a_result_that_cannot_be_stored_becomes_null(bank):
