@@ -83,6 +83,7 @@ bench: $(VENV)/dev.stamp
 	$(PY) -m benchmarks.failover
 	$(PY) -m benchmarks.http
 	$(PY) -m benchmarks.effects
+	$(PY) -m benchmarks.workers
 	$(PY) -m benchmarks.leases
 	$(PY) -m benchmarks.sources
 	$(PY) -m benchmarks.scheduled

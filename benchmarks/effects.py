@@ -44,12 +44,13 @@ import nats
 import uvloop
 from aiohttp import web
 
-from benchmarks import workers
+from benchmarks import effects_workers as workers
 from benchmarks.load import processor_s
 from benchmarks.rounds import alternate, machine
+from benchmarks.worker_systems import Program
 from fencepost import Command
 from fencepost.jepsen.cluster.local import LocalCluster, node_command
-from fencepost.jepsen.rigs.servers import Server, find_program
+from fencepost.jepsen.rigs.servers import find_program
 from fencepost.runtime.certificates import Authority, replace_files
 from fencepost.runtime.cluster_files import write_new
 
@@ -80,16 +81,6 @@ class Target(NamedTuple):
     """One call by the bare client, if there is one."""
     received: Callable[[], Awaitable[int]]
     """How many different ids have arrived. Raises if the API has received one twice."""
-
-
-class Program(Server):
-    def __init__(self, folder: Path, name: str, command: Callable[[int], list[str]]) -> None:
-        self.name = name
-        super().__init__(folder)
-        self._command = command
-
-    def command(self) -> list[str]:
-        return self._command(self.port)
 
 
 def serve(port: int, delay_ms: int, certificates: str) -> None:
@@ -193,7 +184,12 @@ async def service(folder: Path, row: Row) -> AsyncIterator[Target]:
     # The workers and the nodes inherit these.
     os.environ["BENCH_CALLS"] = str(calls)
     os.environ["BENCH_SECRET"] = os.environ["FENCEPOST_WORKER_SECRET"] = os.urandom(16).hex()
-    command = [*node_command(), "worker", f"benchmarks.workers:{'blocking' if blocks else 'waiting'}", "--listen"]
+    command = [
+        *node_command(),
+        "worker",
+        f"benchmarks.effects_workers:{'blocking' if blocks else 'waiting'}",
+        "--listen",
+    ]
     async with AsyncExitStack() as stack:
         ports = []
         for number in range(row.workers):
@@ -201,7 +197,7 @@ async def service(folder: Path, row: Row) -> AsyncIterator[Target]:
             ports.append((await stack.enter_async_context(worker)).port)
         front = ports[0]
         if blocks:
-            source = f"import uvloop, benchmarks.workers as w; uvloop.run(w.balance({{}}, {ports}))"
+            source = f"import uvloop, benchmarks.effects_workers as w; uvloop.run(w.balance({{}}, {ports}))"
             balancer = Program(folder, "balancer", lambda port: [sys.executable, "-c", source.format(port)])
             front = (await stack.enter_async_context(balancer)).port
 

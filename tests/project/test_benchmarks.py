@@ -78,6 +78,26 @@ def test_effects_are_compared_with_a_bare_client() -> None:
     assert rows == [["tls", "256", "100"], ["nats", "16", "0"], ["block2", "64", "100"]]
 
 
+@pytest.mark.servers
+def test_workers_are_compared_with_dbos_and_restate_is_skipped_without_its_program(monkeypatch) -> None:
+    monkeypatch.setenv("RESTATE_SERVER", "no-such-program")
+    sizes = ("--rounds", "1", "--seconds", "0.1", "--outstanding", "4")
+    _, skipped, _, *rows = run("benchmarks.workers", "--only", "batches,restate-4,dbos", *sizes).splitlines()
+    assert skipped.startswith("Restate is skipped: set RESTATE_SERVER")
+    assert [row.split()[:2] for row in rows] == [["batches", "4"], ["dbos", "4"]]
+
+
+async def test_restate_is_never_started_beside_a_real_network(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(str(ROOT))
+    systems = importlib.import_module("benchmarks.worker_systems")
+    monkeypatch.setenv("RESTATE_SERVER", "false")
+    monkeypatch.setattr("socket.if_nameindex", lambda: [(1, "lo"), (2, "eth0")])
+    with pytest.raises(RuntimeError, match="only loopback"):
+        async with systems.restate(tmp_path, 4):
+            pass
+    assert not list(tmp_path.iterdir())
+
+
 async def test_benchmark_rounds_alternate_wait_for_an_idle_cpu_and_discard_disturbed_runs(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
