@@ -76,7 +76,7 @@ def parse(data: bytes | str, *, unique_keys: bool = False) -> Any:
         except (ValueError, msgspec.DecodeError, RecursionError):
             pass  # Fall through to the slower parser below, which reports what is wrong and where.
         else:
-            if _may_be_too_deep(data):
+            if len(data) > 2 * DEPTH_MAX and _may_be_too_deep(data):  # Most payloads are short, and need no call.
                 _check_depth(value)
             return value
     try:

@@ -19,11 +19,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from operator import attrgetter
+from typing import Any
 
 from ...base.errors import DuplicateGeneration, FenceError, ResourceUnavailable, StaleLeader
 from ...base.logs import get_logger
 from ...base.tracing import has_opentelemetry
-from ...raft.core.entry import new_tuple
 from ..capabilities import capabilities
 from ..resource import AttemptOutcome, AttemptStatus, Guarantee
 from ..state.codec import Dispatch, DispatchRow, Outcome, OutcomeRow
@@ -57,7 +57,7 @@ A batch starts sooner if it is full, or if a client is waiting for an outcome.
 
 _LOG = get_logger("fencepost.effects")
 _SUCCEEDED, _SUCCESS = AttemptStatus.SUCCEEDED, int(AttemptVerdict.SUCCEEDED)
-_LANE, _CANCEL_NS, _WAITS = attrgetter("lane"), attrgetter("cancel_ns"), attrgetter("waits_for_its_dispatch")
+_LANE, _TERM, _CANCEL_NS, _WAITS = map(attrgetter, ("lane", "term", "cancel_ns", "waits_for_its_dispatch"))
 _SKIPPED = AttemptOutcome(AttemptStatus.NOT_ATTEMPTED, b"", "", False)
 
 
@@ -220,18 +220,19 @@ class Dispatcher:
         # that deduplicates by lane position, it decides whether a redrive is safe. For a command from an earlier term,
         # it decides when to give up in case the command is crashing leaders.
         term = self._authority.token.term
-        return not capabilities(self._resource).dedupes_by_position and all(each.term == term for each in commands)
+        return not capabilities(self._resource).dedupes_by_position and set(map(_TERM, commands)) == {term}
 
     def _start(self, commands: list[CommandRecord]) -> Batch:
         machine, term = self._context.machine, self._authority.token.term
-        batch, rows = Batch(commands, []), []
+        batch = Batch(commands, [])
+        rows: list[Any] = []  # Plain tuples are encoded like named ones, and are faster to make.
         for each in commands:
             age_ns = 0
             # A command that was submitted in this term and never attempted is the common case, and leaves no doubt.
             if (each.attempt or each.term != term) and (doubt := may_have_been_applied(machine, each, term)):
                 batch.doubts[each.index], age_ns = doubt, self._age_ns(each)
             batch.attempts.append(attempt_of(each, each.attempt + 1, age_ns))
-            rows.append(new_tuple(DispatchRow, (each.index, each.attempt + 1)))
+            rows.append((each.index, each.attempt + 1))
         # A fenced resource checks the token and the id atomically with the effect. So the batch can safely be executed
         # before its dispatch entry commits.
         batch.before_commit = self._resource.guarantee is Guarantee.FENCED and self._may_run_before_commit(commands)
@@ -250,10 +251,10 @@ class Dispatcher:
             # The leader's lease has lapsed. This node may regain it, so put the commands back in the queue.
             self._give_back(batch, "the leader had not heard a quorum when it was due")
             return
-        given_up = [
-            self._why_not_repeated(each, batch.doubts[each.index]) if each.index in batch.doubts else ""
-            for each in batch.commands
-        ]
+        given_up = [""] * len(batch.commands)
+        for position, each in enumerate(batch.commands) if batch.doubts else ():
+            if each.index in batch.doubts:
+                given_up[position] = self._why_not_repeated(each, batch.doubts[each.index])
         # A command whose cancellation was requested is never executed. If it cannot have been applied, recording it as
         # not attempted completes the cancellation.
         if any(given_up) or any(map(_CANCEL_NS, batch.commands)):
@@ -377,8 +378,8 @@ class Dispatcher:
             self.late(batch)
             return
         refusal_tells = capabilities(self._resource).refusal_is_definite and not batch.raised
-        rows = [
-            new_tuple(OutcomeRow, (command.index, attempt.number, _SUCCESS, outcome.result, "", 0))
+        rows: list[Any] = [
+            (command.index, attempt.number, _SUCCESS, outcome.result, "", 0)
             if outcome.status == _SUCCEEDED
             else judge(
                 command,

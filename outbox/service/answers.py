@@ -173,12 +173,13 @@ class ClientAnswers(LoopObserver):
 
     def _answer_submission(self, key: Key, result: SubmitResult | Expired) -> None:
         connection, request_id, wait = key
-        if isinstance(result, Expired):
+        if not isinstance(result, SubmitResult):
             self._refuse(connection, request_id, expired_error(result.operation_id))
             return
         command, replayed, reused = result
-        self.replayed += replayed
-        self.reused += reused
+        if replayed or reused:
+            self.replayed += replayed
+            self.reused += reused
         if command.state is _DEAD and self._doubt_about(command) is Doubt.RESTORE:
             # This dead letter may have been redriven in history that a restore lost. Clients take "dead" to mean "not
             # applied", so report the command as in doubt.

@@ -27,6 +27,7 @@ from ..state.command_state import CommandState
 from ..state.machine import OutboxMachine, SubmitResult
 from ..state.retention import is_expired
 from ..state.revival import may_be_revived
+from ..state.tables import ID_PARTS
 from .admission import Admission
 from .answers import ClientAnswers, Key, expired_error
 
@@ -105,7 +106,7 @@ class ClientService(ClientAnswers):
         keys: list[Key] = []
         data: list[bytes] = []
         commands: list[Command | None] = []
-        resident, archive = self._machine.by_id.get, self._machine.archive
+        shards, archive = self._machine.by_id.parts, self._machine.archive
         entry_bytes_max = self._loop.raft.options.entry_bytes_max
         low_level, level_unknown = self._machine.level < METADATA_LEVEL, False
         lane_reads = 0
@@ -116,14 +117,15 @@ class ClientService(ClientAnswers):
                 command = decode_submission(body)
                 if authorize is not None:
                     authorize(command)
-                record = resident(command.operation_id)
-                if record is None and archive.may_hold(command.operation_id):
+                operation_id = command.operation_id
+                record = shards[hash(operation_id) & (ID_PARTS - 1)].get(operation_id)  # This inlines ``by_id.get``.
+                if record is None and archive.may_hold(operation_id):
                     if command.lane and lane_reads < LANE_READS_MAX:
                         lane_reads += 1
                     elif not may_read:
                         self._repeat(connection, SubmitRequest(request_id, wait, body))
                         continue
-                    record = archive.get(command.operation_id)
+                    record = archive.get(operation_id)
                 if record is not None and not confirmed and may_be_revived(record):
                     self._repeat_when_current(connection, SubmitRequest(request_id, wait, body))
                     continue

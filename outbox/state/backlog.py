@@ -6,6 +6,7 @@ They are derived from the commands, and rebuilt when a snapshot is loaded.
 from __future__ import annotations
 
 from bisect import bisect_right, insort
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from operator import attrgetter
 
@@ -48,16 +49,19 @@ class Backlog:
             self.scheduled_bytes += sign * len(command.payload)
             self._count_time(command.not_before_ns, sign)
         else:
-            self.count_due(command.lane, sign, len(command.payload))
+            self.count_due((command,), sign)
 
-    def count_due(self, lane: str, sign: int, size: int) -> None:
-        """:meth:`count` for a command that is known not to be scheduled. ``size`` is that of its payload."""
-        self.payload_bytes += sign * size
-        lanes = self.lanes
-        if load := lanes.get(lane, 0) + sign * (1 + size // COMMAND_BYTES):
-            lanes[lane] = load
-        elif sign:
-            del lanes[lane]
+    def count_due(self, commands: Iterable[CommandRecord], sign: int) -> None:
+        """:meth:`count` for commands that are known not to be scheduled."""
+        lanes, payload_bytes = self.lanes, 0
+        for command in commands:
+            lane, size = command.lane, len(command.payload)
+            payload_bytes += size
+            if load := lanes.get(lane, 0) + sign * (1 + size // COMMAND_BYTES):
+                lanes[lane] = load
+            elif sign:
+                del lanes[lane]
+        self.payload_bytes += sign * payload_bytes
 
     def _count_time(self, time_ns: int, sign: int) -> None:
         times = self.due_times.setdefault(time_ns // _PERIOD_NS, [])

@@ -376,7 +376,7 @@ def decode_submission(data: bytes) -> Command:
             command = _decode_with_metadata(data)
             check_metadata(command.metadata)
         else:
-            command = _SUBMIT_DECODER.decode(memoryview(data)[2:])
+            command = _SUBMIT_DECODER.decode(data[2:])
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise CommandInvalid(f"submission cannot be decoded: {error}") from error
     # The leader does not parse payloads. If a client submits an invalid payload, the command fails when it is executed.

@@ -127,22 +127,23 @@ def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[A
     by_id, by_index, mask = state.by_id.parts, state.by_index.parts, ID_PARTS - 1
     old_ids = id_bound(state.forgotten_ids_ns) if state.forgotten_ids_ns else ""
     current, part_end = None, 0
+    created: dict[str, list[CommandRecord]] = {}
     for position in range(len(results), len(entries)):
         index, term, _, time_ns, data = entries[position]
         if data[:2] != SUBMIT_HEAD:
-            return
+            break
         try:
             operation_id, resource, effect, lane, payload = decode(data[2:])
         except DecodeError:
-            return
+            break
         ids = by_id[hash(operation_id) & mask]
         if operation_id in ids or (archived(operation_id) and state.archive.get(operation_id)):
-            return
+            break
         if operation_id <= old_ids and is_expired(state, operation_id):
-            return
+            break
         if resource != current:
-            current, counts, pending = resource, state.counts_of(resource), state.pending[resource]
-            backlog = state.backlogs[resource]
+            state.counts_of(resource)  # This creates the tables of a new resource.
+            current, pending, commands = resource, state.pending[resource], created.setdefault(resource, [])
         if index >= part_end:
             part, part_end = by_index.setdefault(index >> INDEX_BITS, {}), ((index >> INDEX_BITS) + 1) << INDEX_BITS
         # The arguments are positional up to ``lane_position``, because keywords are slower.
@@ -150,11 +151,13 @@ def apply_new_commands(state: OutboxState, entries: list[Entry], results: list[A
             operation_id, resource, effect, lane, payload, b"", index, term, time_ns,
             _COMMITTED, 0, 0, 0, None, b"", "", 0, 0, _NO_ROWS, index,
         )  # fmt: skip
-        counts[_COMMITTED] += 1
-        backlog.count_due(lane, 1, len(payload))
+        commands.append(command)
         results.append(new_tuple(SubmitResult, (command, False, False)))
         if time_ns >= due_ns:
-            return
+            break
+    for resource, commands in created.items():
+        state.counts[resource][_COMMITTED] += len(commands)
+        state.backlogs[resource].count_due(commands, 1)
 
 
 def apply_dispatch(state: OutboxState, entry: Entry, dispatch: Dispatch) -> list[CommandRecord]:
@@ -232,8 +235,6 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Co
             if command.rows is not dispatched:
                 dispatched, shared = command.rows, [*command.rows, success]
             del pending[command_index], backlog.attempted[command_index]
-            # A compact command has no not-before time, so it is not scheduled.
-            backlog.count_due(command.lane, -1, len(command.payload))
             command.state = _SUCCEEDED
             command.finished_ns = time_ns
             command.rows = shared
@@ -266,6 +267,7 @@ def apply_outcome(state: OutboxState, entry: Entry, outcome: Outcome) -> list[Co
         state.ended.append(command)
         expanded.append(command)
     state.ended += compact
+    backlog.count_due(compact, -1)  # A compact command has no not-before time, so it is not scheduled.
     counts[_DISPATCHED] -= len(compact)
     counts[_SUCCEEDED] += len(compact)
     state.hash_sum = sum_of(state.hash_sum + hash_sum)

@@ -61,8 +61,9 @@ def fit_column(name: str, values: list[Any]) -> list[Any]:
     Raises :class:`NotBindable` for a number that a column could round, because its row must be inserted alone and
     checked.
     """
-    if set(map(type, values)) == {int} and max(map(abs, values)) <= 1 << 53:
-        return values
+    types = set(map(type, values))
+    if (types == {int} and max(map(abs, values)) <= 1 << 53) or (types == {str} and min(values) >= ":"):
+        return values  # None of them is a long number.
     values = [each if type(each) is str else fit(name, each) for each in values]
     if any(map(is_long_number, values)):
         raise NotBindable(f"{name!r} has a number that its column may round")

@@ -86,15 +86,13 @@ def attempt_of(command: CommandRecord, number: int, age_ns: int = 0) -> Attempt:
 
 def in_parts(rows: list[OutcomeRow]) -> Iterator[list[OutcomeRow]]:
     """Split rows into groups of bounded size. Always yields at least one group."""
-    part: list[OutcomeRow] = []
-    size = 0
-    for row in rows:
-        size += len(row.result) + len(row.error)
-        if part and size > OUTCOME_BYTES_MAX:
-            yield part
-            part, size = [], len(row.result) + len(row.error)
-        part.append(row)
-    yield part
+    start = size = 0
+    for position, (_, _, _, result, error, _) in enumerate(rows):
+        size += len(result) + len(error)
+        if size > OUTCOME_BYTES_MAX and position > start:
+            yield rows[start:position]
+            start, size = position, len(result) + len(error)
+    yield rows[start:]
 
 
 def checked(resource: str, outcomes: object, count: int) -> list[AttemptOutcome]:
@@ -106,11 +104,12 @@ def checked(resource: str, outcomes: object, count: int) -> list[AttemptOutcome]
         raise TypeError(f"resource {resource!r} returned {outcomes!r:.200} for {count} attempts")
     fitting: list[AttemptOutcome] = []
     for outcome in outcomes:
-        if not (fitting and outcome is fitting[-1]) and not _fits(outcome):
-            raise TypeError(f"resource {resource!r} returned {outcome!r:.200} for an attempt")
-        if len(outcome.result) > RESULT_BYTES_MAX:
-            _LOG.warning("result_too_large", resource=resource, bytes=len(outcome.result))
-            outcome = outcome._replace(result=b"null")
+        if not fitting or outcome is not fitting[-1]:  # The successes of a batch are often one object.
+            if not _fits(outcome):
+                raise TypeError(f"resource {resource!r} returned {outcome!r:.200} for an attempt")
+            if len(outcome.result) > RESULT_BYTES_MAX:
+                _LOG.warning("result_too_large", resource=resource, bytes=len(outcome.result))
+                outcome = outcome._replace(result=b"null")
         fitting.append(outcome)
     return fitting
 

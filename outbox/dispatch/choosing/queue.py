@@ -114,10 +114,9 @@ class DispatchQueue:
             self._enter_lane(name)
 
     def _enter(self, command: CommandRecord, item: CommandRecord | str) -> None:
-        due_ns = due_of(command)
-        if due_ns:
+        if command.next_try_ns or command.not_before_ns:
             self._waited += 1
-            waiting = (due_ns, command.lane_position, self._waited, item)
+            waiting = (due_of(command), command.lane_position, self._waited, item)
             if command.not_before_ns > self._cleared_ns:
                 heapq.heappush(self._scheduled, (command.not_before_ns, waiting))
             else:
@@ -275,7 +274,7 @@ class DispatchQueue:
                 if (other := line_of(head)) and other != line:
                     self.side_lines.setdefault(other, OrderedDict())[item] = None
                     continue
-            if not isinstance(item, str):
+            if isinstance(item, CommandRecord):
                 if self._may_start(item):
                     batch.append(item)
                     room -= len(item.payload)
@@ -326,7 +325,8 @@ class DispatchQueue:
         return "" if head is None or head is command else f"{head.operation_id!r} ({head.state})"
 
     def _may_start(self, command: CommandRecord) -> bool:
-        return due_of(command) <= self._now_ns and command.not_before_ns <= self._cleared_ns and self.startable(command)
+        is_due = command.next_try_ns <= self._now_ns and command.not_before_ns <= self._cleared_ns
+        return is_due and self.startable(command)
 
     def awaits_clearance(self, command: CommandRecord) -> bool:
         return self._cleared_ns < command.not_before_ns <= self._now_ns
