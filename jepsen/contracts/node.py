@@ -9,8 +9,9 @@ import sys
 import threading
 import traceback
 import warnings
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import Future
+from dataclasses import replace
 from enum import StrEnum
 from typing import Any, NamedTuple, cast
 
@@ -20,8 +21,11 @@ from ...base.errors import DuplicateGeneration, FencepostError, Outcome, StaleLe
 from ...base.token import FencingToken
 from ...outbox.resource import Attempt, AttemptStatus, Found, Guarantee, Resource, is_queryable
 from ...resources.python.adapter import Handler, PythonEffect, PythonResource
+from ...resources.python.around import AroundHook
+from ...runtime.embedding.definitions import python_effect
+from ...runtime.embedding.effects import Effect
 from .steps import Ended, Stepper
-from .world import ClaimedEffect, NodeHandle, NotShown
+from .world import CLUSTER, ClaimedEffect, NodeHandle, NotShown
 
 RESOURCE = "contract"
 
@@ -102,6 +106,10 @@ class Node:
         """Whether claims reach the external system."""
         self.not_shown: NotShown | None = None
         """The ``NotShown`` error that the user's ``World`` raised instead of creating this node, if any."""
+        self.typed: Effect[Any, Any] | None = None
+        """The effect of an ``Outbox`` that this node runs, if it was given one."""
+        self.cluster_id = CLUSTER
+        """The cluster that runs such an effect."""
         self._make = make
         self._effect = effect
         self._guarantee = guarantee
@@ -171,7 +179,7 @@ class Node:
 
     async def _open(self) -> None:
         try:
-            handle = self._make()
+            handle, around = self._as_defined(self._make())
         except NotShown as error:
             self.not_shown = error
             return
@@ -191,10 +199,27 @@ class Node:
                 allow_duplicates=True,
                 horizon_ns=0,
                 claim=claimed.claim if claimed is not None and forwards else "",
+                around=around,
                 log=_SILENCE,
             )
         self._resource = resource
         await resource.open()
+
+    def _as_defined(self, handle: NodeHandle) -> tuple[NodeHandle, Sequence[AroundHook]]:
+        """Replace an effect of an ``Outbox`` by what its node would run. Also returns the hooks around a handler."""
+        effect = handle.effect if isinstance(handle, ClaimedEffect) else handle
+        if not isinstance(effect, Effect):
+            return handle, ()
+        if (outbox := effect._outbox) is None or not effect.is_handler:
+            raise NotShown(f"{effect} has no handler; let node() return its resource")
+        self.typed, self._effect = effect, effect.name
+        if effect.resource in outbox._connects:
+            return outbox._attached[effect.resource].make(self.cluster_id), ()
+        handler = python_effect(effect, threads=True)
+        if isinstance(handle, ClaimedEffect):
+            return replace(handle, effect=handler), outbox._around
+        claim = outbox._claims.get(effect.resource)
+        return ClaimedEffect(handler, claim, self.cluster_id) if claim else handler, outbox._around
 
     async def _close(self) -> None:
         if self._resource is not None:

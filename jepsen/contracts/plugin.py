@@ -1,4 +1,4 @@
-"""The pytest plugin: the ``effect_contract`` fixture and marker.
+"""The pytest plugin: the ``outbox_runner`` fixture, and the ``effect_contract`` fixture and marker.
 
 pytest loads it in every run, so the rest of fencepost is imported lazily.
 """
@@ -6,11 +6,13 @@ pytest loads it in every run, so the rest of fencepost is imported lazily.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 if TYPE_CHECKING:
+    from ..embedded.outbox_runner import OutboxRunner
     from .report import CellReport, Report
 
 _NAME = "effect_contract"
@@ -41,6 +43,15 @@ def effect_contract(request: pytest.FixtureRequest) -> Callable[..., Report]:
         return report
 
     return run_and_check
+
+
+@pytest.fixture
+def outbox_runner() -> Iterator[Callable[..., OutboxRunner]]:
+    """Make a ``fencepost.testing.OutboxRunner``, which is closed after the test."""
+    from ..embedded.outbox_runner import OutboxRunner
+
+    with ExitStack() as runners:
+        yield lambda outbox, **options: runners.enter_context(OutboxRunner(outbox, **options))
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

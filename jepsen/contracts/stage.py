@@ -11,9 +11,11 @@ from dataclasses import dataclass
 from typing import Any
 
 from ...base import values
+from ...base.errors import ConfigurationError
 from ...base.token import FencingToken
 from ...outbox.resource import Attempt, Guarantee
 from ...outbox.state.codec import Command, digest
+from ...runtime.embedding.effects import Effect
 from .node import RESOURCE, Node, Reply, Status
 from .steps import Files, Stepper
 from .world import NodeHandle, World
@@ -98,6 +100,7 @@ class Stage:
         self.world = world
         self._setting = setting
         self._after = after
+        self._typed: Effect[Any, Any] | None = None
 
     def node(self, make: Callable[[], NodeHandle] | None = None) -> Node:
         """Open a new node."""
@@ -109,11 +112,14 @@ class Stage:
             self._setting.bound_s,
         )
         self._after.callback(node.close)
+        if make == self.world.foreign:
+            node.cluster_id = "foreign"
         reply = node.open()
         if node.not_shown is not None:
             raise node.not_shown
         if reply.status is not Status.DONE:
             raise Broken(f"a node's handle could not be opened: {reply}")
+        self._typed = node.typed
         return node
 
     def effects(self) -> list[str]:
@@ -128,9 +134,17 @@ class Stage:
         self, operation: str, index: int = 1, *, number: int = 1, lane: str = "", payload: Any = None
     ) -> Attempt:
         given = self.world.payload if payload is None else payload
-        data = given if isinstance(given, bytes) else values.encode(given)
-        command = Command(operation, RESOURCE, self.world.effect, lane, data)
-        return Attempt(operation, index, 1, self.world.effect, lane, data, digest(command), number)
+        data = given if isinstance(given, bytes) else values.encode(values.plain(given))
+        effect = self.world.effect
+        if self._typed is not None:
+            effect = self._typed.name
+            try:
+                self._typed._payloads.decode(data)
+            except ValueError as error:
+                step = "set the world's payload, other_payload and refused_payload to values of the effect's type"
+                raise ConfigurationError(f"{given!r} does not fit {self._typed}: {error}", next_step=step) from None
+        command = Command(operation, RESOURCE, effect, lane, data)
+        return Attempt(operation, index, 1, effect, lane, data, digest(command), number)
 
     def run(self, node: Node, term: int, operation: str, index: int = 1, *, holder: str = "", **rest: Any) -> Reply:
         attempt = self.attempt(operation, index, **rest)

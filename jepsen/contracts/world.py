@@ -11,19 +11,22 @@ from typing import Any
 
 from ...outbox.resource import Resource
 from ...resources.python.adapter import ClaimHook, Handler, PythonEffect
+from ...runtime.embedding.effects import Effect
+
+CLUSTER = "cluster"
 
 
 @dataclass(frozen=True, slots=True)
 class ClaimedEffect:
     """A handler with the claim hook of its resource, on a node of cluster ``cluster_id``."""
 
-    effect: PythonEffect | Handler
+    effect: Effect[Any, Any] | PythonEffect | Handler
     claim: ClaimHook
-    cluster_id: str = "cluster"
+    cluster_id: str = CLUSTER
 
 
-NodeHandle = Resource | ClaimedEffect | PythonEffect | Handler
-"""A resource, a plain handler, a ``PythonEffect`` (which can have a query), or a handler with a claim hook."""
+NodeHandle = Resource | Effect[Any, Any] | ClaimedEffect | PythonEffect | Handler
+"""A resource, an effect of an ``Outbox``, a handler with a claim hook, a ``PythonEffect``, or a plain handler."""
 
 
 class NotShown(Exception):
@@ -38,7 +41,7 @@ class World(ABC):
     """
 
     payload: Any = b'{"cents":1}'
-    """A valid payload: bytes or a JSON-serializable value."""
+    """A valid payload: bytes, a JSON-serializable value, or a value of the effect's payload type."""
     other_payload: Any = b'{"cents":2}'
     """A different valid payload."""
     refused_payload: Any = None
@@ -52,7 +55,7 @@ class World(ABC):
 
     @abstractmethod
     def node(self) -> NodeHandle:
-        """Return a new node's handler or resource. Nodes must share nothing except the external system.
+        """Return a new node's effect, handler or resource. Nodes must share nothing except the external system.
 
         A resource or async handler runs on its own thread and event loop. A synchronous handler runs on worker threads,
         as in a real node.

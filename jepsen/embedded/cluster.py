@@ -25,6 +25,7 @@ from ...runtime.extensions import Platform
 from ...transport.address import parse_address
 from ...transport.client.api import Client
 from ..cluster.local import free_peer_addresses
+from .claims import DISPOSABLE, free_source, in_use, take_ledger
 from .network import HOST, Network, NodeResolver
 from .simulator import running_simulator
 
@@ -48,6 +49,9 @@ class Cluster(Generic[M]):
 
     Other keywords are fields of :class:`NodeSettings`; the election timeout defaults to 0.3 seconds. Alternatively,
     ``config`` is TOML, such as resource definitions, to add to a configuration file ``NAME.toml`` for each node.
+
+    Test after test can use one database: when the cluster closes, it gives up the sources and the ledgers of
+    ``Outbox.database`` that it found unclaimed.
 
     If a node has failed, for example because ``apply`` raised, leaving the block raises its error.
     """
@@ -103,6 +107,8 @@ class Cluster(Generic[M]):
         self._simulator = running_simulator()
         if self._simulator is not None and (http or config is not None or "tls" in settings):
             raise ConfigurationError("the simulator has no HTTP, TLS or configuration files; use real ports for them")
+        self._claims: contextlib.AsyncExitStack | None = None
+        """Gives up this cluster's claims on the test's databases."""
         self._network = Network()
         self._peers: dict[str, str] = {}
         self._http_addresses: dict[str, str] = {}
@@ -129,6 +135,26 @@ class Cluster(Generic[M]):
         await self.stop(*self.nodes, hand_over=False)
         await self._network.close()
         self._network.partition(None)
+        claims, self._claims = self._claims, None
+        if claims is not None:
+            await claims.aclose()
+
+    async def _take_databases(self, node: Node[Any, Any], outbox: Outbox) -> None:
+        """Prepare the databases that earlier tests have used. Raises :class:`ConfigurationError`."""
+        claims = self._claims = contextlib.AsyncExitStack()
+        is_new = not any((self.folder / name).exists() for name in self.names)
+        for name, source in {**node._configuration.sources, **outbox._source_settings()}.items():
+            if not (owner := await free_source(source)):
+                claims.push_async_callback(free_source, source, self.cluster_id)
+            elif is_new and owner[0] == self.cluster_id and owner[1:] > (1, 1):
+                # After enough failovers, this cluster would take the table from its namesake.
+                raise in_use(f"source {name!r}", owner[0])
+        for name in outbox._connects:
+            make = outbox._attached[name].make
+            if not (cluster := await take_ledger(make, self.cluster_id)):
+                claims.push_async_callback(take_ledger, make, DISPOSABLE, self.cluster_id)
+            elif is_new:
+                raise in_use(f"resource {name!r}", cluster)
 
     # -- addresses ----------------------------------------------------------------------------------
 
@@ -203,6 +229,8 @@ class Cluster(Generic[M]):
                 self.outboxes[name] = self._outbox()
             options: dict[str, Any] = self._options
             node = Node(settings, machine, outbox=self.outboxes.get(name), **options)
+            if self._claims is None and self._simulator is None:
+                await self._take_databases(node, self.outboxes.get(name) or Outbox())
             platform = Platform() if self._simulator is None else self._simulator.platform(self.folder / name)
             node._platform = replace(platform, resolver=NodeResolver(self._network, name))
             self._network.down.discard(name)

@@ -54,6 +54,11 @@ class InDoubtResolver:
     def can_ask(self) -> bool:
         return self._resource is not None and not self._authority.revoked and self._is_active()
 
+    @property
+    def idle(self) -> bool:
+        """Whether no query is running or waiting."""
+        return self._asked is None and not self._to_ask
+
     def consider(self, commands: Iterable[CommandRecord]) -> None:
         """Queue a query for each command that is in doubt. Also call this when a pause has ended."""
         if self._resource is not None:

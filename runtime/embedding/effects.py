@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import datetime, timedelta
-from typing import Any, Generic, Never, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, Never, Protocol, TypeVar, overload
 from uuid import UUID
 
 import msgspec
@@ -18,6 +18,9 @@ from ...outbox.handlers import EffectContext, Retryable
 from ...outbox.state.on_end import OnEnd
 from ...resources.common.on_end import parse_states
 from ..sources.enqueue import enqueue, enqueue_async
+
+if TYPE_CHECKING:
+    from .outbox import Outbox
 
 P = TypeVar("P")
 R = TypeVar("R")
@@ -54,6 +57,7 @@ class Effect(Generic[P, R]):
         self.on_end = None if on_end is None else _checked_on_end(name, on_end)
         self._function = function
         self._query = query
+        self._outbox: Outbox | None = None
         try:
             self._payloads = typed_decoder(payload)
             self._results = typed_decoder(result)

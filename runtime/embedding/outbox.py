@@ -438,7 +438,7 @@ class Outbox:
         if effect.resource in self._connects:
             others = [each._function for each in effects.values()]
             check_handler(effect.resource, effect._function, others, has_query=effect._query is not None)
-        effects[effect.name] = effect
+        effects[effect.name], effect._outbox = effect, self
 
     def _check_open(self) -> None:
         if self._submitter is not None:

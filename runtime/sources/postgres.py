@@ -192,6 +192,9 @@ class PostgresTable:
     async def owner(self) -> Owner | None:
         return next(starmap(Owner, await self._connection.fetch(READ_OWNER)), None)
 
+    async def clear(self, table: str) -> None:
+        await self._connection.fetch(f"DELETE FROM {table}")
+
     async def claim(self, owner: Owner, effects: Collection[str]) -> None:
         self._owner = owner
         while True:

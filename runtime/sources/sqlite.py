@@ -170,6 +170,9 @@ class SqliteTable:
         found = await self._transact(lambda each: each.execute(READ_OWNER).fetchone(), write=False)
         return Owner(*found) if found else None
 
+    async def clear(self, table: str) -> None:
+        await self._transact(lambda each: each.execute(f"DELETE FROM {table}").close(), write=True)
+
     async def claim(self, owner: Owner, effects: Collection[str]) -> None:
         def work(database: sqlite3.Connection) -> None:
             if not database.execute("PRAGMA table_info(fencepost_outbox)").fetchall():

@@ -199,6 +199,9 @@ class Table(Protocol):
     async def owner(self) -> Owner | None:
         """The leader that claimed the table last, if any."""
 
+    async def clear(self, table: str) -> None:
+        """Delete all rows of ``fencepost_outbox`` or ``fencepost_source``, in a test's database."""
+
     async def claim(self, owner: Owner, effects: Collection[str]) -> None:
         """Raise the fence, and clear the errors of rows that were refused because one of ``effects`` was unknown."""
 

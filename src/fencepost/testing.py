@@ -1,5 +1,6 @@
 """Tools for testing your own code against fencepost. See docs/testing.md.
 
+:class:`OutboxRunner` runs an application's commands in its tests, and moves its clock.
 :func:`effect_contract` checks a handler's declared guarantee under faults; pytest has a fixture and a marker of that
 name too. :class:`Cluster` runs several nodes in the test's process, on real ports or under :func:`simulate`.
 :func:`check_state_machine` tests a state machine's determinism and snapshots. :func:`effect_context` and
@@ -13,7 +14,9 @@ from .jepsen.contracts.run import effect_contract
 from .jepsen.contracts.world import ClaimedEffect, NotShown, World
 from .jepsen.embedded.cluster import Cluster
 from .jepsen.embedded.contexts import effect_context
+from .jepsen.embedded.draining import Stuck
 from .jepsen.embedded.machine_check import StateMachineFaulty, check_state_machine
+from .jepsen.embedded.outbox_runner import OutboxRunner
 from .jepsen.embedded.simulator import simulate
 from .runtime.sources.enqueue import enqueued, enqueued_async
 
@@ -23,8 +26,10 @@ __all__ = [
     "Cluster",
     "ContractViolated",
     "NotShown",
+    "OutboxRunner",
     "Report",
     "StateMachineFaulty",
+    "Stuck",
     "Verdict",
     "World",
     "check_state_machine",
