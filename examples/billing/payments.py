@@ -4,6 +4,7 @@ import os
 from collections.abc import Iterator
 
 import stripe
+from stripe.params import PaymentIntentCreateParams
 
 from fencepost import Permanent, Retryable
 
@@ -26,3 +27,10 @@ def outcomes(context: object) -> Iterator[None]:
         raise Permanent(str(error)) from error
     except (stripe.RateLimitError, stripe.AuthenticationError, stripe.PermissionError) as error:
         raise Retryable(str(error)) from error
+
+
+def pay(order: str, card: str, cents: int, *, key: str) -> str:
+    """Charge a saved card, and return the charge's id."""
+    intent = PaymentIntentCreateParams(amount=cents, currency="eur", payment_method=card, metadata={"order": order})
+    intent["confirm"] = intent["off_session"] = True
+    return str(client.v1.payment_intents.create(intent, {"idempotency_key": key}).latest_charge)

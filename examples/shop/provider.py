@@ -82,8 +82,10 @@ class Handler(BaseHTTPRequestHandler):
         self.respond(200, [each for each in made if order in ("", str(each.get("order")))])
 
     def do_POST(self):
-        body = self.rfile.read(int(self.headers["Content-Length"])).decode()
-        request = json.loads(body) if self.path == "/charges" else dict(parse_qsl(body))
+        length = int(self.headers["Content-Length"])
+        if len(body := self.rfile.read(length)) < length:
+            raise ConnectionError("the request is incomplete")
+        request = json.loads(body) if self.path == "/charges" else dict(parse_qsl(body.decode()))
         key, card = self.headers["Idempotency-Key"], request.get("card", request.get("payment_method"))
         with lock:
             refused, replayed = refusal(key, card, request), key in responses

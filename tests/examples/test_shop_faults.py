@@ -8,8 +8,8 @@ import itertools
 import json
 import os
 import signal
-from collections import Counter, deque
-from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from collections import Counter
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 
 import pytest
@@ -23,7 +23,7 @@ from ..end_to_end.support import steady
 from ..servers.postgres import PostgresServer
 from ..servers.program import running as server
 from ..waiting import eventually_async
-from .programs import copied, running
+from .programs import balancer, copied, running
 from .shop import Shop
 
 pytestmark = [pytest.mark.endure, pytest.mark.servers]
@@ -65,31 +65,6 @@ def order_form(number):
     card = {1: "declined", 2: "declined", 3: "error-before", 4: "error-after"}.get(number % 50, "good")
     form = {"email": f"customer{number}@example.org", "cents": 100 + number, "card": card}
     return {**form, "pay_tomorrow": "on"} if number % 50 == 5 else form
-
-
-@asynccontextmanager
-async def balancer(address, ports):
-    """Gives each connection to the next worker that accepts it."""
-    order = deque(ports)
-
-    async def copy(reader, writer):
-        with closing(writer), suppress(OSError):
-            while data := await reader.read(65536):
-                writer.write(data)
-
-    async def serve(reader, writer):
-        order.rotate()
-        with closing(writer):
-            for port in list(order):
-                with suppress(OSError):
-                    from_worker, to_worker = await asyncio.open_connection("127.0.0.1", port)
-                    await asyncio.gather(copy(reader, to_worker), copy(from_worker, writer))
-                    return
-
-    async with asyncio.TaskGroup() as connections:
-        listener = await asyncio.start_server(lambda *pair: connections.create_task(serve(*pair)), *address.split(":"))
-        with closing(listener):
-            yield
 
 
 async def until(look, what):

@@ -52,5 +52,5 @@ def copy_sources(target: Path) -> Path:
 def example_files(name: str) -> list[tuple[Path, str]]:
     """The source files of ``examples/NAME`` by relative path, without the data that a run has left there."""
     folder = ROOT / "examples" / name
-    paths = sorted(path for path in folder.rglob("*") if path.suffix in (".py", ".toml", ".html"))
+    paths = sorted(path for path in folder.rglob("*") if path.suffix in (".py", ".toml", ".html", ".mako", ".ini"))
     return [(path.relative_to(folder), path.read_text(encoding="utf-8")) for path in paths]

@@ -1,0 +1,20 @@
+import asyncio
+
+from alembic import context
+from sqlalchemy import Connection
+
+from billing import Base, engine
+
+
+def migrate(connection: Connection) -> None:
+    context.configure(connection, target_metadata=Base.metadata)
+    context.run_migrations()
+
+
+async def main() -> None:
+    async with engine.begin() as connection:
+        await connection.run_sync(migrate)
+    await engine.dispose()
+
+
+asyncio.run(main())
