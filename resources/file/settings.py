@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
 from ...base.settings import PATH, setting
 from ...outbox.resource import Guarantee, Resource
-from ..common.ledger.records import Ledger
 from ..common.shared_settings import BoundedLedgerSettings
 from .adapter import FileResource
-from .audit import read_ledger
 from .effect import FileEffect, Step
 
 
@@ -29,6 +26,3 @@ class Settings(BoundedLedgerSettings):
 
     def compile(self, name: str, effect: FileEffect) -> list[Step]:
         return [Step(self.name, name, words) for words in effect.steps]
-
-    async def read_ledger(self, environment: Mapping[str, str]) -> Ledger:
-        return await asyncio.to_thread(read_ledger, self.path, self.name)

@@ -310,10 +310,3 @@ class FileStore:
         for name in ("refusals", "refusals.before"):
             with contextlib.suppress(FileNotFoundError):
                 self._calls.unlink(self._at(name))
-
-    def refusals(self) -> list[list[object]]:
-        try:
-            rows = map(json.loads, self._calls.read(self._at("refusals")).splitlines())
-            return [[*rest, time] for time, *rest in rows]
-        except FileNotFoundError:
-            return []

@@ -9,12 +9,10 @@ from typing import Any
 from ...base.settings import DURATION, SQL, choice, count, format_duration, setting
 from ...outbox.resource import Guarantee, Resource
 from ..common.errors import misconfigured
-from ..common.ledger.records import Ledger
 from ..common.server_url import is_malformed
 from ..common.shared_settings import ServerSettings, less_than_a_batch
 from ..common.tls import TlsSettings
 from .adapter import PostgresResource
-from .audit import read_ledger
 from .connection import PostgresBounds
 from .effect import PostgresEffect, Statement
 from .tables import Dedupe
@@ -93,6 +91,3 @@ class Settings(TlsSettings, ServerSettings):
 
     def compile(self, name: str, effect: PostgresEffect) -> object:
         return Statement(self.name, name, effect.sql)
-
-    async def read_ledger(self, environment: Mapping[str, str]) -> Ledger:
-        return await read_ledger(self.address(environment), self)

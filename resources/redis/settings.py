@@ -8,11 +8,9 @@ from dataclasses import dataclass
 from ...base.settings import BOOL, DURATION, PAUSE, count, setting
 from ...base.units import SECOND
 from ...outbox.resource import Guarantee, Resource
-from ..common.ledger.records import Ledger
 from ..common.shared_settings import ServerSettings
 from ..common.tls import ClientTls, TlsSettings
 from .adapter import RedisResource
-from .audit import read_ledger
 from .effect import RedisEffect, Template
 
 
@@ -46,9 +44,6 @@ class Settings(ServerSettings, TlsSettings):
 
     def compile(self, name: str, effect: RedisEffect) -> object:
         return Template(self.name, name, effect.commands)
-
-    async def read_ledger(self, environment: Mapping[str, str]) -> Ledger:
-        return await read_ledger(self.address(environment), self.name, self.tls(environment))
 
     def tls(self, environment: Mapping[str, str]) -> ClientTls:
         return self.client_tls(self.name, encrypted=self.address(environment).startswith(("rediss:", "valkeys:")))

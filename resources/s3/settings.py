@@ -9,12 +9,10 @@ from ...base.settings import DURATION, NAME, TEXT, setting, size
 from ...base.units import SECOND
 from ...outbox.resource import Guarantee, Resource
 from ..common.http.client import uses_tls
-from ..common.ledger.records import Ledger
 from ..common.secret_files import SecretFile
 from ..common.shared_settings import VARIABLE, BoundedLedgerSettings, http_url
 from ..common.tls import TlsSettings
 from .adapter import S3Resource
-from .audit import read_ledger
 from .effect import S3Effect, Step
 from .object import S3Place
 from .signature import Credentials
@@ -60,9 +58,6 @@ class Settings(BoundedLedgerSettings, TlsSettings):
 
     def compile(self, name: str, effect: S3Effect) -> list[Step]:
         return [Step(self.name, name, words) for words in effect.steps]
-
-    async def read_ledger(self, environment: Mapping[str, str]) -> Ledger:
-        return await read_ledger(*self.access(environment), self.name)
 
     def access(self, environment: Mapping[str, str]) -> tuple[S3Place, Credentials]:
         tls = self.client_tls(self.name, encrypted=not self.endpoint or uses_tls(self.endpoint))

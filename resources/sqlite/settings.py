@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import sqlite3
 from collections.abc import Iterator, Mapping
 from contextlib import closing
@@ -13,8 +12,6 @@ from ...base.errors import ConfigurationError
 from ...base.settings import BOOL, DURATION, PATH, SQL, count, setting
 from ...base.units import SECOND
 from ...outbox.resource import Guarantee, Resource
-from ..common.ledger.audit import read_ledger
-from ..common.ledger.records import Ledger
 from ..common.registration import Finding, ResourceSettings
 from .adapter import SqliteResource
 from .effect import SqliteEffect, Statement, TableMissing
@@ -61,6 +58,3 @@ class Settings(ResourceSettings):
                         yield Finding(key, f"not checked, because no schema is declared ({error})", warning=True)
                     else:
                         yield Finding(key, str(error))
-
-    async def read_ledger(self, environment: Mapping[str, str]) -> Ledger:
-        return await asyncio.to_thread(read_ledger, self.path)

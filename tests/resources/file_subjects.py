@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+from fencepost.jepsen.rigs.ledgers import file as file_audit
 from fencepost.resources.common.ledger.records import Ledger
-from fencepost.resources.file import audit as file_audit
 from fencepost.resources.file.adapter import FileResource
 from fencepost.resources.file.effect import FileEffect
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from fencepost.jepsen.rigs.ledgers import s3 as s3_audit
 from fencepost.resources.common.ledger.records import Ledger
-from fencepost.resources.s3 import audit as s3_audit
 from fencepost.resources.s3.adapter import S3Resource
 from fencepost.resources.s3.effect import S3Effect
 from fencepost.resources.s3.object import S3Place

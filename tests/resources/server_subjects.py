@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
+from fencepost.jepsen.rigs.ledgers import postgres as postgres_audit
+from fencepost.jepsen.rigs.ledgers import redis as redis_audit
 from fencepost.resources.common.ledger.records import Ledger
-from fencepost.resources.postgres import audit as postgres_audit
 from fencepost.resources.postgres.adapter import PostgresResource
 from fencepost.resources.postgres.effect import PostgresEffect
 from fencepost.resources.postgres.tables import Dedupe
-from fencepost.resources.redis import audit as redis_audit
 from fencepost.resources.redis.adapter import RedisResource
 from fencepost.resources.redis.effect import RedisEffect
 

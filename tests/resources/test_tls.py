@@ -16,6 +16,7 @@ from ..servers.raw import raw_server
 from ..servers.redis import RedisServer
 from ..transport.certificates import Pki
 from .closing import closing
+from .ledgers import ledger_of
 from .subjects import token
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers]
@@ -46,7 +47,7 @@ async def test_s3_connects_with_a_private_ca_and_a_client_certificate(files):
     keys = {"AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b"}
     async with strict_server(files, answer=b"HTTP/1.1 404 None\r\nContent-Length: 0\r\n\r\n") as server:
         settings = S3Settings(name="r", bucket="b", endpoint=server.url, **settings_of(files))
-        assert (await settings.read_ledger(keys)).fences == []
+        assert (await ledger_of(settings, keys)).fences == []
     assert len(server.requests) == 1
 
 
@@ -61,7 +62,7 @@ async def test_redis_connects_with_a_private_ca_and_a_client_certificate(files, 
             await claim(RedisSettings(name="r", url=server.url, **settings_of(files)))
         settings = RedisSettings(name="r", url=f"valkeys://127.0.0.1:{port}", **settings_of(files))
         await claim(settings)
-        assert [each.holder for each in (await settings.read_ledger({})).fences] == ["n1"]
+        assert [each.holder for each in (await ledger_of(settings, {})).fences] == ["n1"]
     finally:
         server.end()
 

@@ -13,6 +13,7 @@ from fencepost.runtime.config import NodeConfiguration
 from fencepost.transport.client.api import Client
 
 from ..in_process import running
+from ..resources.ledgers import ledger_of
 from ..waiting import eventually_async
 
 
@@ -27,8 +28,7 @@ async def submit_all(configuration: NodeConfiguration) -> dict[str, Any]:
             assert answer.state == "succeeded"
 
         settings = configuration.resources["ledger"]
-        if "read_ledger" in vars(type(settings)):
-            ledger = await settings.read_ledger(os.environ)
+        if (ledger := await ledger_of(settings, os.environ)) is not None:
             assert (len(ledger.operations), check_ledger(ledger)) == (100, [])
 
         async def active() -> dict[str, Any] | None:

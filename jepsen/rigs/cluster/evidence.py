@@ -18,12 +18,12 @@ from ....outbox.state.codec import Command
 from ....raft.core.entry import Entry
 from ....resources.common.ledger.audit import read_ledger
 from ....resources.common.ledger.records import Ledger
-from ....resources.postgres import audit as postgres_audit
 from ....storage.directory.identity import read_identity
 from ....storage.disk import RealDisk
 from ....storage.reader import read_log
 from ...cluster.local import LocalCluster
 from ...cluster.logs import committed_entries
+from ..ledgers import postgres as postgres_audit
 from .keyed_api import read_calls
 from .workload import DATABASE, FILE
 

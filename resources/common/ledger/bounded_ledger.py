@@ -17,7 +17,7 @@ from ....outbox.resource import Answered, Attempt, AttemptOutcome
 from ..outcomes import Known
 from .decisions import Decisions, Position
 from .query import answer
-from .records import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence, check_fence, check_release
+from .records import StoredFence, check_fence, check_release
 
 CLAIMS_KEPT = 100
 REFUSALS_KEPT = 100
@@ -197,58 +197,6 @@ class BoundedLedger:
         # Lanes whose last command is at or below the floor need no entry, because the floor applies to every lane.
         self._lanes = {lane: place for lane, place in self._lanes.items() if place > self._floor}
 
-    # -- reading -------------------------------------------------------------------------------------
-
-    def read(self) -> Ledger:
-        """The ledger in the form that :func:`.audit.check_ledger` takes."""
-        stored = self._stored
-        fence = self.fence
-        return Ledger(
-            fences=[] if fence is None else [fence],
-            claims=[
-                ClaimRecord(
-                    place, self._resource, _token(each), each.holder, each.accepted_before, int(each.claimed_ns)
-                )
-                for place, each in enumerate(stored.claims, stored.claims_forgotten + 1)
-            ],
-            operations=sorted(self._accepted(each) for each in self._known.values()),
-            refusals=read_refusals(self._resource, stored.refusals),
-        )
-
-    def _accepted(self, record: Record) -> AcceptedOperation:
-        return AcceptedOperation(
-            record.accepted,
-            self._resource,
-            record.operation_id,
-            record.effect,
-            record.lane,
-            int(record.index),
-            _token(record),
-            record.holder,
-            record.attempt,
-            record.digest,
-            record.result,
-            int(record.applied_ns),
-        )
-
-
-def read_refusals(resource: str, rows: Sequence[Sequence[Any]]) -> list[Refusal]:
-    """Convert rows that :meth:`BoundedLedger.refuse` returned to :class:`Refusal` objects."""
-    return [
-        Refusal(
-            sequence,
-            resource,
-            int(row.refused_ns),
-            _token(row),
-            row.holder,
-            FencingToken(int(row.stored_incarnation), int(row.stored_term)),
-            row.stored_holder,
-            row.operations,
-            row.reason,
-        )
-        for sequence, row in enumerate(map(_Refusal._make, rows), 1)
-    ]
-
 
 def _position(stored: tuple[str, str]) -> Position:
     return (int(stored[0]), int(stored[1]))
@@ -256,7 +204,3 @@ def _position(stored: tuple[str, str]) -> Position:
 
 def _position_of(record: Record) -> Position:
     return (int(record.incarnation), int(record.index))
-
-
-def _token(record: Record | _Claim | _Refusal) -> FencingToken:
-    return FencingToken(int(record.incarnation), int(record.term))

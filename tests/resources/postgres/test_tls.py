@@ -13,6 +13,7 @@ from fencepost.runtime.sources.settings import PostgresSource
 
 from ...servers.postgres import PostgresServer, postgres, postgres_server
 from ...servers.program import running
+from ..ledgers import ledger_of
 from ..subjects import attempt, token
 
 __all__ = ["postgres", "postgres_server"]
@@ -61,7 +62,7 @@ async def is_encrypted(server, query, ca_file=None, **files):
         [outcome] = await resource.execute(token(1), "n1", [attempt("a")])
     finally:
         await resource.close()
-    assert len((await settings.read_ledger({})).operations) == 1
+    assert len((await ledger_of(settings, {})).operations) == 1
     return outcome.result == b'{"ssl":true}'
 
 

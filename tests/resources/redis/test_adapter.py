@@ -19,6 +19,7 @@ from ...servers.program import running
 from ...servers.redis import RedisServer, redis, redis_server
 from ..adapters import make_adapter
 from ..closing import closing
+from ..ledgers import ledger_of
 from ..server_subjects import RedisSubject
 from ..subjects import attempt, attempt_of, token
 from .adapter_helpers import SUCCEEDED, own_server
@@ -199,7 +200,7 @@ async def test_a_valkey_url_is_a_redis_url(redis):
     environment = {"URL": redis.url.replace("redis://", "valkey://")}
     async with closing(settings.make("cluster", environment)) as resource:
         await resource.claim(token(1), "n1")
-    assert [each.holder for each in (await settings.read_ledger(environment)).fences] == ["n1"]
+    assert [each.holder for each in (await ledger_of(settings, environment)).fences] == ["n1"]
 
 
 async def test_a_replica_cannot_be_claimed(own_server: RedisServer) -> None:

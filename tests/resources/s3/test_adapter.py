@@ -26,6 +26,7 @@ from ...servers.s3 import S3Server, s3, s3_server
 from ...servers.scripted import scripted
 from ..adapters import make_adapter
 from ..closing import closing
+from ..ledgers import ledger_of
 from ..s3_subjects import KEYS, S3Subject
 from ..subjects import attempt, attempt_of, token
 
@@ -204,7 +205,7 @@ async def test_an_aws_session_token_is_sent_only_with_its_own_access_key(scripte
     scripted.answer = empty_store
     names = {"access_key_env": "KEY", "secret_key_env": "KEY", "session_token_env": variable}
     settings = Settings(name="ledger", bucket="bucket", endpoint=scripted.url, **names)
-    await settings.read_ledger({"KEY": key, "AWS_ACCESS_KEY_ID": "amazon", "AWS_SESSION_TOKEN": "session"})
+    await ledger_of(settings, {"KEY": key, "AWS_ACCESS_KEY_ID": "amazon", "AWS_SESSION_TOKEN": "session"})
     assert [each.headers["X-Amz-Security-Token"] for each in scripted.requests] == [sent]
 
 

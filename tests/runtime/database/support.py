@@ -9,10 +9,10 @@ import pytest
 
 from fencepost import EffectContext, Outbox
 from fencepost.base.token import FencingToken
+from fencepost.jepsen.rigs.ledgers import postgres as audit
 from fencepost.outbox.resource import Attempt
 from fencepost.outbox.state.codec import digest_fields
 from fencepost.resources.common.ledger.audit import read_ledger
-from fencepost.resources.postgres import audit
 
 from ...servers.postgres import run_aside
 

@@ -1,13 +1,13 @@
-"""Reads the ledger of PostgreSQL resources, for :func:`.audit.check_ledger`."""
+"""Reads the ledger of PostgreSQL resources."""
 
 from __future__ import annotations
 
-from ...base.errors import CheckFailed
-from ..common.ledger.audit import QUERIES, ledger_of
-from ..common.ledger.records import Ledger
-from ..common.tls import TlsFiles
-from .connector import Connector, NoHost
-from .url import UnusableUrl
+from ....base.errors import CheckFailed
+from ....resources.common.ledger.audit import QUERIES, ledger_of
+from ....resources.common.ledger.records import Ledger
+from ....resources.common.tls import TlsFiles
+from ....resources.postgres.connector import Connector, NoHost
+from ....resources.postgres.url import UnusableUrl
 
 
 async def read_ledger(url: str, tls: TlsFiles | None = None) -> Ledger:

@@ -1,14 +1,14 @@
-"""Reads the ledger of a Redis resource, for :func:`.audit.check_ledger`."""
+"""Reads the ledger of a Redis resource."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from ...base.errors import CheckFailed
-from ..common.ledger.records import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence
-from ..common.tls import ClientTls
-from .connection import pool_of
-from .script import KEYS, key_prefix, token_of, unpack
+from ....base.errors import CheckFailed
+from ....resources.common.ledger.records import AcceptedOperation, ClaimRecord, Ledger, Refusal, StoredFence
+from ....resources.common.tls import ClientTls
+from ....resources.redis.connection import pool_of
+from ....resources.redis.script import KEYS, key_prefix, token_of, unpack
 
 
 async def read_ledger(url: str, resource: str, tls: ClientTls | None = None) -> Ledger:
