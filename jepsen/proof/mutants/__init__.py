@@ -16,7 +16,7 @@ from . import (
     storage,
     transport,
 )
-from .mutant import Mutant, Trial
+from .mutant import Mutant
 
 MUTANTS: dict[str, Mutant] = {
     mutant.name: mutant
@@ -38,4 +38,4 @@ MUTANTS: dict[str, Mutant] = {
 }
 """All mutants, by name."""
 
-__all__ = ["MUTANTS", "Mutant", "Trial"]
+__all__ = ["MUTANTS", "Mutant"]

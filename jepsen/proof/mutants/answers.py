@@ -13,8 +13,7 @@ from ....outbox.state.uncertainty import IncarnationStart
 from ....runtime.embedding import envelope
 from ....runtime.embedding.machine import EmbeddedMachine
 from ....transport.client.uncertainty import after_unknown
-from ..schedule import HORIZON_S, Focus
-from .mutant import Mutant, mutants_of
+from .mutant import mutants_of
 
 _mutant = mutants_of("answers")
 
@@ -24,66 +23,55 @@ _LIST_FOR_ORDERED_SET = (
 )
 
 
-def _focus(kinds: str, resources: str = "ledger", **settings: float) -> Focus:
-    usual = {"heartbeat_ms": 330, "election_timeout_ms": 1000, "think_ms": 3000, "skew_s": 0, "level": 3}
-    return Focus(kinds, {"resources": resources, "wishes": 0, "rate": 0, **usual, **settings})
-
-
-FOCUSED: dict[Mutant, Focus] = {
+MUTANTS = (
     _mutant(
         "a redriven command is queued twice",
         DispatchQueue.__init__,
         "= OrderedDict()",
         f"= {_LIST_FOR_ORDERED_SET}",
-    ): _focus("operator.backlog", "naked", failing=0),
+    ),
     _mutant(
         "a restored naked command is executed again",
         uncertainty.incarnation_start,
         "if incarnation == 1:",
         "if True:",
-    ): _focus("cluster.restore", "naked"),
+    ),
     _mutant(
         "a restored command that misses its deadline is called dead",
         IncarnationStart.inherited,
         "command.state not in _MARKABLE",
         "command.state not in _MARKABLE or command.deadline_ns",
-    ): _focus("cluster.restore cluster.force"),
+    ),
     _mutant(
         "a restored keyed command is sent past its horizon",
         policy.began_ns,
         "row.note == UNRECORDED",
         "False",
-    ): _focus("cluster.restore cluster.force", "keyed", horizon_s=HORIZON_S),
+    ),
     _mutant(
         "a cancel relies on the most recent activations",
         earlier_levels.was_fenced,
         "if state.level >= 3:",
         "if False:",
-    ): _focus("operator.many-claims", "ledger wide", queryable=0),
+    ),
     _mutant(
         "a lagging node answers that a command is dead",
         ClientService._submit,
         " and record.state is not _DEAD",
         "",
-    ): _focus("operator.lagging-node"),
-    _mutant("a refusal hides an earlier unknown outcome", after_unknown, "unknown is None", "True"): _focus(
-        "clients.late-retry", retention_s=2
     ),
+    _mutant("a refusal hides an earlier unknown outcome", after_unknown, "unknown is None", "True"),
     _mutant(
         "subscribers get repeated and refused proposals",
         EmbeddedMachine.was_applied,
         "if not envelope.operation_id or envelope.retention is None:",
         "if True:",
-    ): _focus("clients.subscribers"),
-    _mutant("proposals are not checked before the log", ClientService._propose, "body = check(body)", "pass"): _focus(
-        "clients.garbage"
     ),
+    _mutant("proposals are not checked before the log", ClientService._propose, "body = check(body)", "pass"),
     _mutant(
         "a proposal of an unknown format in the log stops the node",
         envelope.decode_envelope,
         "if data[:4] != _HEAD:",
         "if data[:4] != _HEAD:\n        assert data[:3] != _HEAD[:3]",
-    ): Focus(hard_state="long-old-suffix"),
-}
-"""Each mutant, with the conditions that expose it."""
-MUTANTS = list(FOCUSED)
+    ),
+)

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
-
 from ....outbox.dispatch import policy
 from ....outbox.dispatch.authority import Authority
 from ....outbox.dispatch.choosing.queue import DispatchQueue
@@ -17,11 +14,9 @@ from ....outbox.service.answers import ClientAnswers
 from ....raft.node.cluster_time import ClusterTime
 from ....raft.node.loop import RaftLoop
 from ....raft.node.waiters.proposals import Waiters
-from .mutant import Mutant
+from .mutant import mutants_of
 
-
-def _mutant(name: str, function: Callable[..., Any], line: str, fault: str) -> Mutant:
-    return Mutant(name, "effects", function, line, fault)
+_mutant = mutants_of("effects")
 
 
 _WITHOUT_SECOND_RATE_CHECK = ((RateLimit.may_send, "return False", "pass"),)

@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
-
 from ....outbox.state import bookkeeping, capture, lifecycle, operator_requests
 from ....outbox.state import snapshot as outbox_snapshot
 from ....outbox.state.archive import Archive
 from ....outbox.state.state import OutboxState
-from .mutant import Mutant
+from .mutant import mutants_of
 
-
-def _mutant(name: str, function: Callable[..., Any], line: str, fault: str) -> Mutant:
-    return Mutant(name, "outbox", function, line, fault)
+_mutant = mutants_of("outbox")
 
 
 MUTANTS = (

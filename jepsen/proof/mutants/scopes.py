@@ -9,74 +9,62 @@ from ....leases.state.machine import CoordinationMachine
 from ....runtime.guards.tokens import check_scope
 from ....transport.client.lease import Lease
 from ....transport.client.session import Session
-from ..schedule import Focus
-from .mutant import Mutant, mutants_of
+from .mutant import mutants_of
 
 _mutant = mutants_of("scopes")
 
 
-def _focus(kinds: str, **settings: int) -> Focus:
-    usual = {"holders": 3, "heartbeat_ms": 330, "election_timeout_ms": 1000, "think_ms": 5000}
-    return Focus(kinds, {"resources": "ledger", **usual, **settings})
-
-
-FOCUSED: dict[Mutant, Focus] = {
-    _mutant("a scope's token is the term", machine._holding, "{entry.index}", "{entry.term}"): _focus("holder.drift"),
+MUTANTS = (
+    _mutant("a scope's token is the term", machine._holding, "{entry.index}", "{entry.term}"),
     _mutant(
         "a scope's token ignores a restore",
         LeaseKeeper.__init__,
         "self.loop = loop",
         "self.loop, incarnation = loop, 1",
-    ): _focus("holder.restore"),
-    _mutant("the last in line gets the scope", CoordinationMachine._remove, "iter(queue)", "reversed(queue)"): _focus(
-        "holder.drift"
     ),
+    _mutant("the last in line gets the scope", CoordinationMachine._remove, "iter(queue)", "reversed(queue)"),
     _mutant(
         "a resignation does not wait for the holder",
         CoordinationMachine.apply,
         "return Changed(resigned=lease)",
         "return self._remove(lease, change, entry)",
-    ): _focus("holder.resign"),
+    ),
     _mutant(
         "a delayed checkpoint replaces a newer one",
         CoordinationMachine.apply,
         "change.sequence > lease.checkpoint_sequence",
         "True",
-    ): _focus("holder.requests-repeated"),
+    ),
     _mutant(
         "a new leader gives leases half their time",
         LeaseKeeper._take_over,
         "(lease, now)",
         "(lease, now - lease.ttl_ms * MILLISECOND // 2)",
-    ): _focus("holder.kill membership.transfer"),
-    _mutant("inherited leases never expire", LeaseKeeper._take_over, "(lease, now)", "(lease, 1 << 60)"): _focus(
-        "holder.kill membership.transfer"
     ),
+    _mutant("inherited leases never expire", LeaseKeeper._take_over, "(lease, now)", "(lease, 1 << 60)"),
     _mutant(
         "a lease is renewed after its expiry was proposed",
         LeaseKeeper.renew,
         "self._deadlines.get(key)",
         "self._deadlines.get(key) or now",
-    ): _focus("holder.pause holder.requests-repeated", sync_spread_us=300_000, stall_bound_ms=1000),
+    ),
     _mutant(
         "a renewal is confirmed without a majority",
         Quorum.confirm,
         "self._reads.read(confirmed, reply)",
         "reply(confirmed(), None)",
-    ): _focus("holder.leader-replaced holder.pause", pre_vote=1, lease_reads=0),
+    ),
     _mutant(
         "a holder counts from the reply",
         Session._keep_alive,
         "(leases, reply, sent_ns)",
         "(leases, reply, self.now_ns())",
-    ): _focus("holder.replies-late"),
+    ),
     _mutant(
         "a holder relies on being told of its loss",
         Lease.state,
         "if not self.lost and now_ns >= self.deadline_ns:",
         "if not self.lost:\n        return LeaseState.HELD\n    if False:",
-    ): _focus("holder.pause"),
-    _mutant("a guard compares only incarnations", check_scope, "int(row[2])", "0"): _focus("holder.pause"),
-}
-"""Each mutant, with the conditions that expose it."""
-MUTANTS = list(FOCUSED)
+    ),
+    _mutant("a guard compares only incarnations", check_scope, "int(row[2])", "0"),
+)

@@ -4,9 +4,8 @@ search for such a mutant tries first.
 
 from __future__ import annotations
 
-from ...proof.mutants import answers, features, follow_ups, scopes
 from ...proof.plan import Parameters
-from ...proof.schedule import Focus
+from ...proof.schedule import HORIZON_S, Focus
 
 _LOST_ANSWERS = Focus("resource.answers-lost", {"resources": "naked", "think_ms": 100, "wishes": 0})
 _KILLED = Focus("process.kill-in-effect", {"resources": "naked", "think_ms": 100})
@@ -19,11 +18,28 @@ _FAILING_LANES = Focus("clients.burst", {"failing": 0.3})
 _SLOW_DISKS = {"sync_spread_us": 400_000, "heartbeat_ms": 100, "election_timeout_ms": 1500, "stall_bound_ms": 1000}
 _SLOW_LINKS = {"delay_spread_us": 60_000}
 _RATED: Parameters = {"resources": "naked", "rate": 10, "skew_s": 0, "failing": 0, "wishes": 0, "delay_spread_us": 700}
+_ON_END: Parameters = {"on_end": 1, "level": 3, "failing": 0.3, "wishes": 1, "resources": "keyed naked"}
+_ENDINGS = Focus("operator.backlog", _ON_END)
+_RESTORES = Focus("cluster.restore operator.backlog", _ON_END)
+_RESTARTS = Focus("operator.backlog process.kill", {**_ON_END, "snapshot_entries": 8})
+
+
+def _holders(kinds: str, **settings: int) -> Focus:
+    usual = {"holders": 3, "heartbeat_ms": 330, "election_timeout_ms": 1000, "think_ms": 5000}
+    return Focus(kinds, {"resources": "ledger", **usual, **settings})
+
+
+def _answers(kinds: str, resources: str = "ledger", **settings: float) -> Focus:
+    usual = {"heartbeat_ms": 330, "election_timeout_ms": 1000, "think_ms": 3000, "skew_s": 0, "level": 3}
+    return Focus(kinds, {"resources": resources, "wishes": 0, "rate": 0, **usual, **settings})
+
+
+def _features(kinds: str, faults: int = 2, **settings: int) -> Focus:
+    usual = {"think_ms": 3000, "skew_s": 0, "failing": 0, "rate": 0, "wishes": 0, "delay_spread_us": 700}
+    return Focus(kinds, {"resources": "ledger", "on_dead": "continue", **usual, **settings}, faults=faults)
+
 
 RARE = {
-    **{
-        mutant.name: focus for part in (scopes, answers, follow_ups, features) for mutant, focus in part.FOCUSED.items()
-    },
     "votes in a joint configuration are counted among the new voters only": Focus(
         "network.partition", {"delay_spread_us": 700, "sync_spread_us": 100_000}, "joint-committed", nodes=5
     ),
@@ -89,4 +105,56 @@ RARE = {
     ),
     "a resource does not deduplicate": _REPEATS,
     "a resource forgets what it has accepted": _REPEATS,
+    # Leases and scopes
+    "a scope's token is the term": _holders("holder.drift"),
+    "a scope's token ignores a restore": _holders("holder.restore"),
+    "the last in line gets the scope": _holders("holder.drift"),
+    "a resignation does not wait for the holder": _holders("holder.resign"),
+    "a delayed checkpoint replaces a newer one": _holders("holder.requests-repeated"),
+    "a new leader gives leases half their time": _holders("holder.kill membership.transfer"),
+    "inherited leases never expire": _holders("holder.kill membership.transfer"),
+    "a lease is renewed after its expiry was proposed": _holders(
+        "holder.pause holder.requests-repeated", sync_spread_us=300_000, stall_bound_ms=1000
+    ),
+    "a renewal is confirmed without a majority": _holders(
+        "holder.leader-replaced holder.pause", pre_vote=1, lease_reads=0
+    ),
+    "a holder counts from the reply": _holders("holder.replies-late"),
+    "a holder relies on being told of its loss": _holders("holder.pause"),
+    "a guard compares only incarnations": _holders("holder.pause"),
+    # Operators' requests, restores and unusual clients
+    "a redriven command is queued twice": _answers("operator.backlog", "naked", failing=0),
+    "a restored naked command is executed again": _answers("cluster.restore", "naked"),
+    "a restored command that misses its deadline is called dead": _answers("cluster.restore cluster.force"),
+    "a restored keyed command is sent past its horizon": _answers(
+        "cluster.restore cluster.force", "keyed", horizon_s=HORIZON_S
+    ),
+    "a cancel relies on the most recent activations": _answers("operator.many-claims", "ledger wide", queryable=0),
+    "a lagging node answers that a command is dead": _answers("operator.lagging-node"),
+    "a refusal hides an earlier unknown outcome": _answers("clients.late-retry", retention_s=2),
+    "subscribers get repeated and refused proposals": _answers("clients.subscribers"),
+    "proposals are not checked before the log": _answers("clients.garbage"),
+    "a proposal of an unknown format in the log stops the node": Focus(hard_state="long-old-suffix"),
+    # Follow-ups
+    "on_end is not recorded": _ENDINGS,
+    "follow-ups get no index": _ENDINGS,
+    "an entry that ends many commands creates one follow-up": _ENDINGS,
+    "a dead letter that stays dead ends again": _RESTORES,
+    "all endings of a command have one id": _ENDINGS,
+    "the last ending has no lane": _ENDINGS,
+    "the newest follow-up goes first": _ENDINGS,
+    "waiting follow-ups are not in a snapshot": _RESTARTS,
+    # Features that meet
+    "a command is executed to find out whether it can be cancelled": _features(
+        "operator.pause membership.transfer", 6, level=3, queryable=0
+    ),
+    "a client sends a command before the earlier ones of its lane are committed": _features(
+        "clients.pipeline", max_pending=4
+    ),
+    "a row overtakes one that met a backlog limit": _features("clients.rows", max_pending=4),
+    "one lane's Retry-After holds its effect": _features("resource.partly-broken"),
+    "scheduled rows that find no room keep out due ones": _features("clients.rows", max_pending=8),
+    "a scheduled command does not wait for the read of cancellations": _features("clients.rows", 4),
+    "cancellations wait behind other rows": _features("clients.rows", 4),
+    "a cancellation is deleted without its command's row": _features("clients.rows", 4),
 }

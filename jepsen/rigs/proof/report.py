@@ -7,15 +7,29 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 from statistics import median
-from typing import Any
+from typing import Any, NamedTuple
 
 from ....base.units import SECOND
 from ...proof.faults import KINDS
 from ...proof.initial_states import INITIAL_STATES
-from ...proof.mutants import MUTANTS, Trial
+from ...proof.mutants import MUTANTS
 from ...proof.run import Result
 from ...proof.tally import OBSERVED
 from .coverage import Coverage
+
+
+class Trial(NamedTuple):
+    """The result of trying to catch one mutant with a series of seeds."""
+
+    mutant: str
+    seeds: int
+    """The number of seeds that were run, including the one that caught the mutant."""
+    about: str
+    """The property that the last seed violated; empty if the mutant was not caught."""
+
+    @property
+    def caught(self) -> bool:
+        return bool(self.about)
 
 
 @dataclass(slots=True)

@@ -11,15 +11,15 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
-from ...proof.mutants import MUTANTS, Mutant, Trial
-from ...proof.mutants.mutant import Check
+from ...proof.mutants import MUTANTS, Mutant
 from ...proof.plan import Plan
 from ...proof.replay import replay_command, run_plan, shrink
 from ...proof.run import Result
 from ...proof.schedule import DIRECTED, NO_FOCUS, SHORT, USUAL, Scale, directed_seeds, plan_of
 from ...proof.shrink import Failure
+from .histories import SEEN_BY, Check
 from .rare import RARE
-from .report import Report
+from .report import Report, Trial
 
 SEEDS_MIN = 1000
 HOURS_PER_SEED = 0.1
@@ -50,8 +50,8 @@ def hunt(task: Task) -> Trial:
     the conditions listed there.
     """
     mutant = MUTANTS[task.mutant]
-    if mutant.sees is not None:
-        return Trial(task.mutant, 1, _seen(mutant, mutant.sees))
+    if mutant.name in SEEN_BY:
+        return Trial(task.mutant, 1, _seen(mutant, SEEN_BY[mutant.name]))
     focus = RARE.get(mutant.hides[1] if mutant.hides else mutant.name, NO_FOCUS)
     for tried in range(TRIAL_SEEDS_MAX):
         plan = plan_of(task.seed + tried, task.scale, focus=focus if tried < TRIAL_SEEDS_MAX // 2 else NO_FOCUS)
@@ -167,8 +167,8 @@ class Prover:
 
     def _hunts(self, trial: int) -> Iterator[Task]:
         first_seed = self._first_seed + (trial + 1) * TRIAL_SEEDS_APART
-        for name, mutant in MUTANTS.items():
-            if trial == 0 or mutant.sees is None:
+        for name in MUTANTS:
+            if trial == 0 or name not in SEEN_BY:
                 yield Task(first_seed, SHORT, name)
 
     # -- results ------------------------------------------------------------------------------------

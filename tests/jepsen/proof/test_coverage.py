@@ -7,12 +7,11 @@ from collections import Counter
 from fencepost.base.units import SECOND
 from fencepost.jepsen.proof.faults import KINDS
 from fencepost.jepsen.proof.initial_states import INITIAL_STATES
-from fencepost.jepsen.proof.mutants import Trial
 from fencepost.jepsen.proof.run import Result
 from fencepost.jepsen.proof.shrink import Failure
 from fencepost.jepsen.proof.tally import OBSERVED
 from fencepost.jepsen.rigs.proof.coverage import Coverage
-from fencepost.jepsen.rigs.proof.report import Report
+from fencepost.jepsen.rigs.proof.report import Report, Trial
 
 EVERYTHING = dict.fromkeys((*KINDS, *OBSERVED), 1)
 

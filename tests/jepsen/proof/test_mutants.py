@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from fencepost.jepsen.proof.mutants import MUTANTS, Mutant
-from fencepost.jepsen.proof.mutants.mutant import Constant, Target
 from fencepost.jepsen.proof.planting import NotPlanted, planted
 from fencepost.jepsen.proof.schedule import SHORT, plan_of
+from fencepost.jepsen.rigs.proof.histories import SEEN_BY
 from fencepost.jepsen.rigs.proof.rare import RARE
 from fencepost.jepsen.rigs.proof.runner import Task, hunt
 from fencepost.raft.core import quorum
@@ -32,16 +32,12 @@ def test_every_area_has_mutants() -> None:
     assert {mutant.area for mutant in MUTANTS.values()} == AREAS
 
 
-def current(target: Target) -> object:
-    return getattr(*target) if isinstance(target, Constant) else target.__code__
-
-
 def test_each_mutant_finds_its_source_line_replaces_it_and_restores_it() -> None:
     for mutant in MUTANTS.values():
-        before = current(mutant.target)
+        before = mutant.target.__code__
         with mutant.plant():
-            assert current(mutant.target) is not before, mutant.name
-        assert current(mutant.target) is before, mutant.name
+            assert mutant.target.__code__ is not before, mutant.name
+        assert mutant.target.__code__ is before, mutant.name
 
 
 CHECKED = [mutant for mutant in MUTANTS.values() if mutant.area == "checkers"]
@@ -49,10 +45,9 @@ CHECKED = [mutant for mutant in MUTANTS.values() if mutant.area == "checkers"]
 
 @pytest.mark.parametrize("mutant", CHECKED, ids=lambda mutant: mutant.name)
 def test_checker_mutant_is_caught(mutant: Mutant) -> None:
-    assert mutant.sees is not None
-    mutant.sees()
+    SEEN_BY[mutant.name]()
     with mutant.plant(), pytest.raises(AssertionError):
-        mutant.sees()
+        SEEN_BY[mutant.name]()
 
 
 @pytest.mark.slow
