@@ -1,4 +1,4 @@
-"""Runs the whole shop until Ctrl-C. Set DATABASE_URL to use PostgreSQL instead of SQLite."""
+"""Runs the shop and the mock provider until Ctrl-C. Set DATABASE_URL to use PostgreSQL instead of SQLite."""
 
 import os
 import signal
@@ -7,25 +7,15 @@ import sys
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-SHOP, WORKER, NODE, CLIENT = "127.0.0.1:7400", "127.0.0.1:7401", "127.0.0.1:7001", "127.0.0.1:7101"
-FENCEPOST = ("-m", "fencepost")
+SHOP = "127.0.0.1:7400"
 
 
 def main(running: ExitStack) -> None:
-    def start(*arguments: str) -> None:
-        process = running.enter_context(subprocess.Popen([sys.executable, *arguments]))
-        running.callback(process.terminate)
-
     if subprocess.call([sys.executable, "manage.py", "migrate"]):
         sys.exit(1)
-    definitions = "resources.postgres.toml" if os.environ.get("DATABASE_URL") else "resources.toml"
-    start("provider.py")
-    start(*FENCEPOST, "worker", "shop.effects:outbox", "--listen", WORKER)
-    start(*FENCEPOST, "dev", definitions, "--address", NODE)
-    # The shop cannot take orders before the node has created the outbox table.
-    if subprocess.call([sys.executable, *FENCEPOST, "wait", "--for", "ready", "--endpoints", CLIENT]):
-        sys.exit(1)
-    start("manage.py", "runserver", SHOP, "--noreload")
+    for arguments in (["provider.py"], ["manage.py", "runserver", SHOP, "--noreload"]):
+        process = running.enter_context(subprocess.Popen([sys.executable, *arguments]))
+        running.callback(process.terminate)
     os.wait()
     sys.exit("A part of the shop has stopped; see its message above.")
 

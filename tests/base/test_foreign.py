@@ -12,7 +12,7 @@ from fencepost import Command, CommandInvalid, ConfigurationError, Ending, Retry
 from fencepost.base.values import InvalidValue, encode, parse
 from fencepost.transport.client.command import converted
 
-from ..runtime.embedding.test_effects import ENDED, taking
+from ..runtime.embedding.effects import ENDED, taking
 
 pydantic = pytest.importorskip("pydantic")
 pytestmark = pytest.mark.slow

@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 class Shop:
     def __init__(self, folder):
         self.folder = folder
-        self.web, self.worker, _, self.client = self._addresses("run.py")
+        [self.web] = self._addresses("run.py")
         [self.provider] = self._addresses("provider.py")
 
     def _addresses(self, name):

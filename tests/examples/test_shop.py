@@ -1,7 +1,5 @@
 """examples/shop, started with its one command. docs/application.md walks through it on SQLite."""
 
-import tomllib
-
 import pytest
 
 from ..project.documents import blocks
@@ -12,20 +10,9 @@ from .programs import copied, running
 from .shop import Shop
 
 
-def test_the_sqlite_and_postgres_definitions_differ_only_in_the_database():
-    def without_database(name):
-        tables = tomllib.loads((ROOT / "examples" / "shop" / name).read_text())
-        for table in (tables["sources"]["shop"], tables["resources"]["shop"]):
-            for key in ("kind", "path", "foreign_keys", "url_env"):
-                table.pop(key, None)
-        return tables
-
-    assert without_database("resources.toml") == without_database("resources.postgres.toml")
-
-
 def test_the_manual_quotes_the_examples_code_correctly():
     sources = "".join(text for _, text in example_files("shop"))
-    excerpts = [each for each in blocks(ROOT / "docs" / "application.md", ROOT) if each.language in ("python", "toml")]
+    excerpts = [each for each in blocks(ROOT / "docs" / "application.md", ROOT) if each.language == "python"]
     assert excerpts
     assert [each.line for each in excerpts if each.text not in sources] == []
 

@@ -40,6 +40,7 @@ import ctypes, os, pathlib, signal
 from django.db import transaction
 from django.db.models.signals import post_save
 from shop.effects import outbox
+from shop.models import Receipt
 
 def claim(fault):
     try:
@@ -56,7 +57,7 @@ def receipt_saved(**_):
     if claim("die"):
         transaction.on_commit(lambda: signal.raise_signal(signal.SIGKILL))
 
-post_save.connect(receipt_saved)
+post_save.connect(receipt_saved, Receipt)
 """
 
 
@@ -118,7 +119,7 @@ class Run:
             if command.state == "in-doubt":
                 async with self.nobody_frozen:
                     charges = await asyncio.to_thread(self.shop.charges, number)
-                    finding, result = ("done", json.dumps({"body": charges[0]})) if charges else ("failed", "")
+                    finding, result = ("done", json.dumps(charges[0]["id"])) if charges else ("failed", "")
                     await client.ask(ResolveCommand(id=command.id, finding=finding, result=result, note="looked it up"))
                 self.done[f"resolved as {finding}"] += 1
             elif number % 20 == 0 or (command.state == "committed" and await self.is_for_tomorrow(client, command)):
@@ -199,20 +200,20 @@ class Run:
 async def test_orders_are_charged_settled_and_receipted_once(tmp_path, monkeypatch):
     shop = Shop(copied("shop", tmp_path))
     (shop.folder / "faulty.py").write_text(WORKER)
-    definitions = (shop.folder / "resources.postgres.toml").read_text()
+    service = f"127.0.0.1:{free_port()}"
     async with AsyncExitStack() as stack:
         database = stack.enter_context(server(PostgresServer))
         database.restart(max_connections="100", autovacuum="on")
         monkeypatch.setenv("DATABASE_URL", database.url)
         monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "shop.settings")
         processes = stack.enter_context(running(shop.folder))
+        definitions = processes.run("-m", "fencepost", "definitions", "faulty:outbox", "--service", f"http://{service}")
         cluster = LocalCluster(tmp_path / "cluster", **steady(definitions))
         run = Run(shop, processes, cluster, database)
-        await stack.enter_async_context(balancer(shop.worker, run.workers.values()))
+        await stack.enter_async_context(balancer(service, run.workers.values()))
         await stack.enter_async_context(cluster)
 
         processes.run("manage.py", "migrate")
-        processes.run("-m", "fencepost", "source", "init", "shop", "--config", str(cluster.folder / "n1.toml"))
         processes.start("provider", "provider.py")
         processes.start("web", "-m", "gunicorn", "--bind", shop.web, "--threads", "4", APPLICATION)
         cluster.start()

@@ -17,7 +17,7 @@ def test_package_holds_only_public_modules_and_relative_links() -> None:
     links = {path.name: os.readlink(path) for path in PACKAGE.iterdir() if path.is_symlink()}
     assert links == {name: f"../../{name}" for name in FOLDERS}
     files = {path.name for path in PACKAGE.iterdir() if not path.is_symlink()} - {"__pycache__"}
-    assert files == {*PUBLIC_MODULES, "py.typed"}
+    assert files == {*PUBLIC_MODULES, "py.typed", "django"}
 
 
 @pytest.mark.parametrize("folder", FOLDERS)

@@ -14,6 +14,8 @@ FOLDERS = ("base", "raft", "outbox", "leases", "api", "storage", "transport", "r
 PUBLIC_MODULES = ("__init__.py", "_names.py", "testing.py", "plugin.py", "guards.py", "__main__.py")
 """The public modules, which are real files in src/fencepost."""
 
+DJANGO_APPLICATION = PACKAGE / "django"
+
 RIGS = ROOT / "jepsen" / "rigs"
 """The only source that the wheel leaves out."""
 
@@ -35,6 +37,7 @@ def package_files() -> set[str]:
     """What a wheel must hold, as paths below site-packages."""
     found = {f"fencepost/{path.relative_to(ROOT).as_posix()}" for path in module_files() if RIGS not in path.parents}
     found |= {f"fencepost/{path.relative_to(ROOT)}" for path in (ROOT / "runtime/http/page").glob("*.*")}
+    found |= {f"fencepost/{path.relative_to(PACKAGE)}" for path in DJANGO_APPLICATION.rglob("*.py")}
     return found | {f"fencepost/{name}" for name in (*PUBLIC_MODULES, "py.typed", "cli/explanations.toml")}
 
 

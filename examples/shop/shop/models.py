@@ -11,6 +11,5 @@ class Order(models.Model):
 
 
 class Receipt(models.Model):
-    operation_id = models.CharField(max_length=200, unique=True)
     order = models.ForeignKey(Order, models.PROTECT, related_name="receipts")
     text = models.TextField()

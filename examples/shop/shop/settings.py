@@ -4,15 +4,18 @@ import os
 import sys
 from pathlib import Path
 
+BASE_DIR = Path(__file__).resolve().parents[1]
 DEBUG = True
 SECRET_KEY = "for development only"
-INSTALLED_APPS = ["shop"]
+INSTALLED_APPS = ["fencepost.django", "shop"]
 ROOT_URLCONF = "shop.views"
+WSGI_APPLICATION = "shop.wsgi.application"
 TEMPLATES = [{"BACKEND": "django.template.backends.django.DjangoTemplates", "APP_DIRS": True}]
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 TIME_ZONE = "UTC"
 
-if url := os.environ.get("DATABASE_URL"):
+url = os.environ.setdefault("DATABASE_URL", f"sqlite:///{BASE_DIR}/shop.db")
+if not url.startswith("sqlite:///"):
     from psycopg.conninfo import conninfo_to_dict
 
     options = conninfo_to_dict(url)
@@ -20,11 +23,7 @@ if url := os.environ.get("DATABASE_URL"):
 else:
     # The node writes to the same file, so a transaction must take the write lock when it begins.
     options = {"transaction_mode": "IMMEDIATE"}
-    database = {
-        "ENGINE": "django.db.backends.sqlite3",
-        "NAME": Path(__file__).parents[1] / "shop.db",
-        "OPTIONS": options,
-    }
+    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": url.removeprefix("sqlite:///"), "OPTIONS": options}
 
 # The worker's threads keep their connections. The development server has a new thread for each request, and cannot.
 max_age_s = 0 if "runserver" in sys.argv else 60

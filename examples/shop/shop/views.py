@@ -5,10 +5,11 @@ from django.db import connection, transaction
 from django.http import JsonResponse
 from django.shortcuts import get_object_or_404, redirect, render
 from django.urls import path
-from django.utils import timezone
+from django.views.decorators.http import require_POST
 
-from fencepost import enqueue
+from fencepost import enqueue_cancel
 
+from .effects import Charge, charge
 from .models import Order
 
 
@@ -22,15 +23,15 @@ class OrderForm(forms.Form):
 @transaction.atomic
 def place_order(email, cents, card, pay_tomorrow):
     order = Order.objects.create(email=email, cents=cents)
-    enqueue(
-        connection,
-        "payments",
-        "charge",
-        {"order": order.pk, "cents": cents, "card": card},
-        id=f"charge-{order.pk}",
-        not_before=timezone.now() + timedelta(days=1) if pay_tomorrow else None,
-    )
-    return order
+    due = timedelta(days=1) if pay_tomorrow else None
+    charge.enqueue(connection, Charge(order.pk, cents, card), id=f"charge-{order.pk}", not_before=due)
+
+
+@require_POST
+@transaction.atomic
+def cancel_order(request, number):
+    enqueue_cancel(connection, f"charge-{get_object_or_404(Order, pk=number).pk}")
+    return redirect("/")
 
 
 def index(request):
@@ -47,4 +48,8 @@ def show_order(request, number):
     return JsonResponse({"state": order.state, "receipts": [receipt.text for receipt in order.receipts.all()]})
 
 
-urlpatterns = [path("", index), path("orders/<int:number>", show_order)]
+urlpatterns = [
+    path("", index),
+    path("orders/<int:number>", show_order),
+    path("orders/<int:number>/cancel", cancel_order),
+]

@@ -7,19 +7,19 @@ import sqlite3
 from collections.abc import Hashable
 from contextlib import closing
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 import pytest
 
-from fencepost import CommandInvalid, ConfigurationError, Ending, Outbox, Retryable
+from fencepost import CommandInvalid, ConfigurationError, Ending, Retryable
 from fencepost.runtime.sources.sqlite import SCHEMA
 from fencepost.testing import enqueued
 
+from .effects import ENDED, effect, taking
+
 if TYPE_CHECKING:
     from fencepost import EffectContext
-
-ENDED = {"command_id": "a", "resource": "shop", "effect": "charge", "state": "succeeded"}
 
 
 @dataclass
@@ -40,22 +40,6 @@ class Shipment:
 class Tree:
     children: list[Tree]
     parcel: Parcel | None = None
-
-
-def effect(function, resource="shop", **options):
-    outbox = Outbox()
-    outbox.handlers(resource, guarantee="keyed")
-    return outbox.effect(resource=resource, **options)(function)
-
-
-def taking(payload, result=Any, **options):
-    """An effect with these annotations that returns its payload."""
-
-    def echo(context, value):
-        return value
-
-    echo.__annotations__ = {"value": payload, "return": result}
-    return effect(echo, **options)
 
 
 async def test_name_and_types_are_read_through_a_decorator_from_another_module():

@@ -19,7 +19,7 @@ from fencepost.testing import enqueued, enqueued_async
 
 from ...cli.running import run
 from ...waiting import eventually_async
-from ..embedding.test_effects import taking
+from ..embedding.effects import taking
 from ..guards import drivers
 from .support import only_postgres, only_sqlite
 

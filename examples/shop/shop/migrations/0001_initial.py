@@ -20,7 +20,6 @@ class Migration(migrations.Migration):
             name="Receipt",
             fields=[
                 ("id", models.BigAutoField(auto_created=True, primary_key=True, serialize=False, verbose_name="ID")),
-                ("operation_id", models.CharField(max_length=200, unique=True)),
                 ("text", models.TextField()),
                 (
                     "order",
