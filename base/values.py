@@ -330,10 +330,8 @@ def _field_names(struct: Any, by_name: bool) -> Iterator[tuple[str | int, str]]:
 def _other(source: Any) -> Any:
     if is_model(type(source)):
         return dump_model(source, plain)
-    if is_lazy_text(source):
-        source = str(source)
-    if isinstance(source, str):
-        return str.__str__(source)  # str() may return the subclass again, as it does for Django's safe strings.
+    if isinstance(source, str) or is_lazy_text(source):
+        return str.__str__(str(source))  # str() may return the subclass again, as it does for Django's safe strings.
     for base in (int, float, Decimal):
         if isinstance(source, base):
             return base(source)

@@ -12,8 +12,9 @@ from msgspec.inspect import CustomType, Field, Type, type_info
 
 from ...base.errors import ConfigurationError
 from ...base.foreign import is_model, model_problem
+from ...base.values import ExactNumber
 
-_JSON_TYPES = (dict, list, str, int, float, bool, bytes, type(None))
+_JSON_TYPES = (dict, list, str, int, float, bool, bytes, ExactNumber, type(None))
 
 
 def payload_type_of(function: Callable[..., Any], effect: str, scope: Mapping[str, Any]) -> Any:
@@ -79,4 +80,6 @@ def _problem(cls: type) -> str:
     with suppress(TypeError):  # A protocol may not support the check.
         if any(isinstance(each(), cls) for each in _JSON_TYPES):
             return ""
-    return f"{cls.__qualname__} is not a dataclass, Pydantic model, msgspec struct, typed dict or simple type"
+    return (
+        f"{cls.__qualname__} is not a dataclass, Pydantic model, msgspec struct, typed dict or simple type"
+    )

@@ -61,7 +61,7 @@ class Effect(Generic[P, R]):
         try:
             self._payloads = typed_decoder(payload)
             self._results = typed_decoder(result)
-        except (TypeError, ValueError) as error:
+        except (TypeError, ValueError, NameError) as error:
             raise ConfigurationError(f"effect {name!r}: its types cannot be represented in JSON: {error}") from error
         self.__doc__ = function.__doc__ if function is not None else None
 

@@ -1,5 +1,6 @@
 """Pydantic's models and frameworks' texts as payloads and results."""
 
+from contextlib import ExitStack
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -8,11 +9,13 @@ from uuid import UUID
 
 import pytest
 
-from fencepost import Command, CommandInvalid, ConfigurationError, Ending, Retryable
+from fencepost import Command, CommandInvalid, ConfigurationError, Ending, Node, Outbox, Retryable
 from fencepost.base.values import InvalidValue, encode, parse
+from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.transport.client.command import converted
 
 from ..runtime.embedding.effects import ENDED, taking
+from ..waiting import eventually_async
 
 pydantic = pytest.importorskip("pydantic")
 pytestmark = pytest.mark.slow
@@ -67,6 +70,26 @@ def test_a_model_reaches_the_handler_and_comes_back(type_, value, stored):
     assert echo.decode_result(encode(echo.handler()(None, stored))) == value
 
 
+async def test_a_node_carries_models_to_a_handler_and_its_follow_up(tmp_path):
+    outbox, endings = Outbox(), []
+    outbox.handlers("shop", guarantee="keyed")
+
+    @outbox.effect(resource="shop")
+    def settle(context, ending: Ending[Charge, Box[Decimal]]) -> None:
+        endings.append((ending.request, ending.result))
+
+    @outbox.effect(resource="shop", on_end=settle)
+    async def charge(context, wanted: Charge) -> Box[Decimal]:
+        return boxed(Decimal, wanted.amount)
+
+    with ExitStack() as ports:
+        [address] = free_peer_addresses(["n1"], reserved=ports).values()
+        async with Node.single(tmp_path, outbox=outbox, address=address, http=False):
+            result = await (await outbox.submit(charge, CHARGE)).result()
+            await eventually_async(lambda: endings)
+    assert (result.content, endings) == (Decimal("0.10"), [(CHARGE, result)])
+
+
 def test_a_payload_that_its_model_rejects_is_retried():
     with pytest.raises(Retryable, match="amount"):
         taking(Charge).handler()(None, STORED | {"amount": "much"})
@@ -98,10 +121,10 @@ def test_a_model_that_cannot_be_read_back_is_refused_where_it_is_declared():
 
 
 def test_the_texts_of_django_are_texts():
-    from django.utils.functional import lazystr
+    from django.utils.functional import SimpleLazyObject, lazystr
     from django.utils.safestring import mark_safe
 
     for text in (lazystr("<p>"), mark_safe("<p>"), mark_safe(lazystr("<p>"))):
         payload = {"id": UUID(int=1), "text": text, text: boxed(Any, text)}
         assert parse(encode(payload)) == {"id": str(UUID(int=1)), "text": "<p>", "<p>": {"in": "<p>"}}
-        assert taking(str).encode(text) == b'"<p>"'
+        assert taking(str).encode(text) == encode(SimpleLazyObject(lambda text=text: str(text))) == b'"<p>"'
