@@ -80,6 +80,4 @@ def _problem(cls: type) -> str:
     with suppress(TypeError):  # A protocol may not support the check.
         if any(isinstance(each(), cls) for each in _JSON_TYPES):
             return ""
-    return (
-        f"{cls.__qualname__} is not a dataclass, Pydantic model, msgspec struct, typed dict or simple type"
-    )
+    return f"{cls.__qualname__} is not a dataclass, Pydantic model, msgspec struct, typed dict or simple type"

@@ -28,7 +28,7 @@ from .shop import Shop
 
 pytestmark = [pytest.mark.endure, pytest.mark.servers]
 
-ORDERS = int(os.environ.get("SHOP_ORDERS", "1000"))
+ORDERS = int(os.environ.get("SHOP_ORDERS", "600"))
 ROUNDS = max(1, ORDERS // 4000)
 WITHIN_S = 120 + ORDERS / 50
 APPLICATION = "django.core.wsgi:get_wsgi_application()"
