@@ -316,7 +316,8 @@ class ResourceSession:
             if isinstance(error, StaleLeader):
                 # The resource's fence is higher than the token of a newly elected leader. Either terms went backwards
                 # through a restore without a new incarnation, or another cluster uses the resource.
-                _LOG.error("generation_regression", **self._log_fields, error=text_of(error))
+                step = "fencepost explain STALE_LEADER"
+                _LOG.error("generation_regression", **self._log_fields, error=text_of(error), next_step=step)
             self._trouble(error)
             return
         self.last_error = ""

@@ -144,7 +144,11 @@ class SingleNode:
 
     async def _begin(self) -> None:
         self._task = asyncio.current_task()
-        await self._take_over()
+        try:
+            await self._take_over()
+        except FencepostError as error:
+            error.add_note(error.next_step)  # The user sees only the server's traceback.
+            raise
         self._task = asyncio.create_task(self._supervise(), name="fencepost-single")
 
     async def _end(self) -> None:
@@ -192,6 +196,8 @@ class SingleNode:
                 if isinstance(error.__cause__, OSError):
                     error.next_step = "give each application on this machine an address of its own, like 127.0.0.1:7005"
                 raise
+            if len(node.status.voters) == 1:  # No other node can lead, so there is nothing to wait for.
+                node._started.server.loop.campaign()
 
 
 def _refuse_preloading() -> None:
@@ -199,6 +205,6 @@ def _refuse_preloading() -> None:
     frames = [frame for frame, _ in traceback.walk_stack(sys._getframe())]
     if any(each.f_globals.get("__name__") == "gunicorn.arbiter" and each.f_code.co_name == "setup" for each in frames):
         raise ConfigurationError(
-            f"process {os.getpid()} is gunicorn's master, which loads the application because of --preload",
-            next_step="call Node.single(...).start() in the hook post_worker_init of gunicorn.conf.py instead",
+            f"process {os.getpid()} is gunicorn's master, which loads the application because of --preload; "
+            "call Node.single(...).start() in the hook post_worker_init of gunicorn.conf.py instead"
         )

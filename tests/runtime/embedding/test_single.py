@@ -103,7 +103,7 @@ async def test_two_applications_cannot_share_an_address(tmp_path, addresses):
     async with Shop(tmp_path, addresses[0]).single():
         with pytest.raises(ConfigurationError) as raised:
             Shop(tmp_path / "other", addresses[0]).single().start()
-        assert "an address of its own" in raised.value.next_step
+        assert "an address of its own" in raised.value.__notes__[0]
         with Shop(tmp_path / "other", addresses[1]).single() as other:
             assert other.node is not None
 
