@@ -167,8 +167,8 @@ class SingleNode:
                     await self._take_over()
                     self.error = None
             except Exception as error:  # Whatever the cause, the application would go on without its effects.
-                self.error = as_error(error)
-                _LOG.error("node_failed", error=self.error.message, next_step=self.error.next_step)
+                failure = self.error = as_error(error)
+                _LOG.error("node_failed", code=failure.code, error=failure.message, next_step=failure.next_step)
                 await asyncio.wait([stopping], timeout=AFTER_FAILURE_S)
 
     async def _run(self, node: Node[Any, Any], stopping: asyncio.Task[Any]) -> None:

@@ -14,6 +14,7 @@ from fencepost.runtime.cluster_files import client_address, node_tables
 from fencepost.runtime.embedding import single as single_module
 from fencepost.runtime.sources.settings import PostgresSource
 
+from ...servers.postgres import postgres, postgres_server  # noqa: F401 - fixtures
 from ...waiting import eventually, eventually_async
 
 
@@ -26,10 +27,10 @@ def addresses():
 class Shop:
     """An application, as one of its processes has it."""
 
-    def __init__(self, folder, address, **options):
+    def __init__(self, folder, address, url="", **options):
         self.folder, self.address, self.calls = folder, address, []
         self.outbox = Outbox(**options)
-        self.outbox.source("app", url=f"sqlite+aiosqlite:///{folder}/shop.db")
+        self.outbox.source("app", url=url or f"sqlite+aiosqlite:///{folder}/shop.db")
         self.outbox.handlers("payments", guarantee="keyed")
 
         @self.outbox.effect(resource="payments")
@@ -126,6 +127,17 @@ async def test_reload_of_the_nodes_file_keeps_the_outboxs_source(tmp_path, addre
     async with Node(tmp_path / "n1.toml", outbox=Shop(tmp_path, "").outbox), Client([client]) as admin:
         assert (await admin.reload(client)).removed == []
         assert (await admin.status()).sources["app"].kind == "sqlite"
+
+
+@pytest.mark.endure
+@pytest.mark.servers
+async def test_postgres_source_is_relayed_and_refuses_another_directory(tmp_path, addresses, postgres):  # noqa: F811
+    shop = Shop(tmp_path, addresses[0], url="postgresql+asyncpg://" + postgres.url.partition("://")[2])
+    async with shop.single():
+        postgres.query("INSERT INTO fencepost_outbox(resource, effect, payload) VALUES ('payments', 'charge', '7')")
+        await eventually_async(lambda: shop.calls)
+    with pytest.raises(ConfigurationError, match="belongs to cluster"):
+        await shop.single("empty").__aenter__()
 
 
 def resolved(url):
