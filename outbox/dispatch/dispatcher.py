@@ -186,7 +186,7 @@ class Dispatcher:
         others = self._managed.executing - self._executing
         due_ns, concurrency, started = 0, self._concurrency(), list[Batch]()
         while (queue.has_ready or queue.side_lines) and self._running + others < concurrency:
-            if not started and not self._authority.valid():  # It is checked again before each call.
+            if not self._authority.valid():
                 break
             limit = self.rate.allowance(min(self._batch_max, self._resource.batch_limit), cluster_now)
             commands = self.breakers.take(queue, limit, concurrency, cluster_now) if limit else []
