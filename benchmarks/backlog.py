@@ -20,7 +20,7 @@ from pathlib import Path
 from statistics import mean
 
 from fencepost import Command, FencepostError, Wait
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 
 from .outbox import SQLITE, Workload, check, measure
 from .rounds import alternate, machine

@@ -49,7 +49,8 @@ from benchmarks.load import processor_s
 from benchmarks.rounds import alternate, machine
 from benchmarks.worker_systems import Program
 from fencepost import Command
-from fencepost.jepsen.cluster.local import LocalCluster, node_command
+from fencepost.jepsen.cluster.local import node_command
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.jepsen.rigs.servers import find_program
 from fencepost.runtime.certificates import Authority, replace_files
 from fencepost.runtime.cluster_files import write_new

@@ -21,7 +21,7 @@ from benchmarks import etcd
 from benchmarks.compare import LEDGER, VALUE_BYTES, count_rows
 from benchmarks.rounds import alternate, machine
 from fencepost import Command
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 
 WARM_UP = 200
 

@@ -20,7 +20,7 @@ from functools import partial
 from pathlib import Path
 from statistics import median
 
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 
 from .outbox import SQLITE, Workload, check, measure
 from .rounds import alternate, machine

@@ -21,7 +21,7 @@ from benchmarks.compare import LEDGER, count_rows
 from benchmarks.rounds import alternate, machine
 from fencepost.base.errors import FencepostError
 from fencepost.base.fsync import fdatasync
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.state.codec import PAYLOAD_BYTES_MAX, Command
 from fencepost.runtime.operation_ids import new_operation_id
 

@@ -33,7 +33,7 @@ from typing import Any, NamedTuple
 
 from benchmarks.rounds import alternate, machine
 from fencepost.base.errors import ConfigurationError
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.jepsen.rigs.servers import PostgresServer
 
 VALUE_BYTES = 200

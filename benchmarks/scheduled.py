@@ -24,7 +24,7 @@ from typing import Any
 import psycopg
 
 from fencepost.base.errors import NotFound
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.jepsen.rigs.servers import PostgresServer
 from fencepost.runtime.sources import postgres, sqlite
 

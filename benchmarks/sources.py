@@ -30,7 +30,8 @@ import asyncpg
 import uvloop
 from asyncpg import Connection
 
-from fencepost.jepsen.cluster.local import LocalCluster, until
+from fencepost.jepsen.cluster.local import until
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.jepsen.rigs.servers import PostgresServer
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.codec import Command

@@ -19,7 +19,8 @@ import aiohttp
 
 from benchmarks.worker_handlers import POLL_S, Order
 from fencepost import Command
-from fencepost.jepsen.cluster.local import LocalCluster, free_port, node_command, until
+from fencepost.jepsen.cluster.local import free_port, node_command, until
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.jepsen.rigs.servers import PostgresServer, Server
 
 HANDLERS = "benchmarks.worker_handlers"

@@ -15,7 +15,7 @@ from rich.table import Table
 from ...api.commands import CommandDetail, GetCommand
 from ...api.status import GetStatus, Status
 from ...base.errors import FencepostError
-from ...jepsen.cluster.local import QUESTION_TIMEOUT_S, LocalCluster, until
+from ...jepsen.cluster.local import QUESTION_TIMEOUT_S, NodeProcesses, until
 from ...jepsen.cluster.network import LocalNetwork
 from ...raft.reports import Consistency
 from ...resources.common.ledger.audit import read_ledger
@@ -35,7 +35,7 @@ class Stage:
         self.folder = folder
         self.narrator = narrator
         self.seed = seed
-        self.cluster = LocalCluster(
+        self.cluster = NodeProcesses(
             folder, nodes=[f"n{number + 1}" for number in range(nodes)], definitions=DEFINITIONS, command=command
         )
         self._network = LocalNetwork(folder, self.cluster.peers)

@@ -10,7 +10,7 @@ import threading
 from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager, closing, suppress
 
-from ...jepsen.cluster.local import LocalCluster, free_peer_addresses
+from ...jepsen.cluster.local import NodeProcesses, free_peer_addresses
 from .narrator import Narrator
 
 PAUSE_S = 4.0
@@ -28,7 +28,7 @@ class Viewer:
         self._visited = asyncio.Event()
 
     @asynccontextmanager
-    async def serving(self, cluster: LocalCluster) -> AsyncIterator[None]:
+    async def serving(self, cluster: NodeProcesses) -> AsyncIterator[None]:
         """Run the proxy. Enter this before the nodes start, because it adds an HTTP address to their configuration."""
         with ExitStack() as stack:
             self._addresses = free_peer_addresses(cluster.nodes, reserved=stack)

@@ -19,22 +19,12 @@ import sys
 import time
 import uuid
 import weakref
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
-from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any, Self, TypeVar
 
 from ...base.errors import CheckFailed, ConfigurationError, FencepostError
-from ...raft.core.level import SUPPORTED_LEVEL
-from ...runtime.cluster_files import (
-    ADMIN,
-    CLIENT_PORT_OFFSET,
-    TLS_FOLDER,
-    client_address,
-    node_tables,
-    tls_table,
-    write_cluster,
-)
+from ...runtime.cluster_files import CLIENT_PORT_OFFSET, client_address, write_cluster
 from ...transport.client.api import Client
 from ...transport.tls.credentials import Credentials
 
@@ -146,13 +136,14 @@ async def until(look: Callable[[], Awaitable[T | None]], *, within_s: float, wha
         await asyncio.sleep(POLL_S)
 
 
-class LocalCluster:
-    """A set of node processes. Leaving the ``async with`` block kills any that still run.
+class NodeProcesses:
+    """The processes of a new cluster. Leaving the ``async with`` block kills any that still run.
 
     ``definitions`` is TOML appended to every node's file, such as resources or ``[raft]``; its paths are relative to
-    ``folder``. ``command`` starts the nodes (see :func:`node_command`), and ``commands`` overrides it for individual
-    nodes. With ``initial_level=1`` the files omit that key, so that older versions can read them.
+    ``folder``. ``command`` starts the nodes (see :func:`node_command`). ``options`` go to :func:`write_cluster`.
     """
+
+    credentials: Credentials | None = None
 
     def __init__(
         self,
@@ -162,10 +153,7 @@ class LocalCluster:
         definitions: str = "",
         cluster_id: str = "",
         command: Sequence[str] | None = None,
-        commands: Mapping[str, Sequence[str]] | None = None,
-        environment: Mapping[str, str] | None = None,
-        tls: bool = False,
-        initial_level: int = SUPPORTED_LEVEL,
+        **options: Any,
     ) -> None:
         self.folder = folder
         self.nodes = tuple(nodes)
@@ -176,65 +164,22 @@ class LocalCluster:
         self.endpoints = {node: client_address(peer) for node, peer in self.peers.items()}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         """The most recent process of each started node, whether or not it still runs."""
-        self.commands = {node: tuple((commands or {}).get(node) or command or node_command()) for node in self.nodes}
-        self._definitions = definitions
+        self.commands = dict.fromkeys(self.nodes, tuple(command or node_command()))
         # The nodes must not inherit this process's FENCEPOST_ settings.
         inherited = {key: value for key, value in os.environ.items() if not key.startswith("FENCEPOST_")}
-        self.environment = {**inherited, "PYTHONPATH": _source(), **(environment or {})}
-        write_cluster(
-            folder,
-            self.peers,
-            cluster_id=self.cluster_id,
-            definitions="\n" + definitions,
-            tls=tls,
-            initial_level=initial_level,
-        )
-        self.credentials = self.credentials_of(ADMIN) if tls else None
+        self.environment = {**inherited, "PYTHONPATH": _source()}
+        write_cluster(folder, self.peers, cluster_id=self.cluster_id, definitions="\n" + definitions, **options)
         self._questions = self._status_client()
 
     def _status_client(self) -> Client:
         return Client(list(self.endpoints.values()), timeout_s=QUESTION_TIMEOUT_S, credentials=self.credentials)
 
-    async def use(self, credentials: Credentials) -> None:
-        """Connect with these credentials from now on."""
-        await self._questions.close()
-        self.credentials = credentials
-        self._questions = self._status_client()
-
-    def credentials_of(self, name: str) -> Credentials:
-        folder = self.folder / TLS_FOLDER
-        return Credentials(ca=folder / "ca.crt", cert=folder / f"{name}.crt", key=folder / f"{name}.key")
-
-    def issue(self, name: str, *roles: str) -> Credentials:
-        """Issue or replace the certificate for ``name``. The cluster must have been created with ``tls``."""
-        from ...runtime.certificates import Authority, replace_files
-
-        replace_files(Authority.open(self.folder / TLS_FOLDER).issue(name, roles, ["127.0.0.1"]))
-        return self.credentials_of(name)
-
-    async def __aenter__(self) -> LocalCluster:
+    async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         self.kill_all()
         await self._questions.close()
-
-    def prepare(self, node: str, *, incarnation: int = 1) -> str:
-        """Write the configuration of a new node that will wait to be added, and return its peer address."""
-        peer = free_peer_addresses([node], reserved=self._reserved)[node]
-        own = node_tables(
-            self.cluster_id, node, peer, client_address(peer), self.peers, join=True, incarnation=incarnation
-        )
-        if self.credentials is not None:
-            self.issue(node, "peer")
-            own += tls_table(node)
-        (self.folder / f"{node}.toml").write_text(f"{own}\n{self._definitions}", encoding="utf-8")
-        self.nodes = (*self.nodes, node)
-        self.peers[node], self.endpoints[node] = peer, client_address(peer)
-        self.commands[node] = next(iter(self.commands.values()))
-        return peer
 
     # -- processes ----------------------------------------------------------------------------------
 
@@ -254,6 +199,9 @@ class LocalCluster:
                     # A separate process group keeps a terminal's Ctrl-C from reaching the nodes.
                     process_group=0,
                 )
+
+    def log_path(self, node: str) -> Path:
+        return self.folder / f"{node}.log"
 
     def last_line(self, node: str) -> str:
         """The last line of the node's log, or an empty string."""
@@ -307,7 +255,7 @@ class LocalCluster:
     # -- questions ----------------------------------------------------------------------------------
 
     def client(self, *, timeout_s: float = 30.0, credentials: Credentials | None = None) -> Client:
-        """A new client for the whole cluster. With ``tls``, it uses the administrator's credentials by default."""
+        """A new client for the whole cluster, by default with the cluster's own ``credentials``."""
         credentials = credentials or self.credentials
         return Client(
             list(self.endpoints.values()), cluster_id=self.cluster_id, timeout_s=timeout_s, credentials=credentials
@@ -353,11 +301,6 @@ class LocalCluster:
 
         return await self._wait(look, within_s, "a leader with every resource active")
 
-    async def all_ready(self, *, within_s: float = 30.0) -> Status:
-        """Like :meth:`ready`, but also wait until every node, not just a majority, is up and has caught up."""
-        await self.caught_up((await self.ready(within_s=within_s))["commit_index"], within_s=within_s)
-        return await self.ready(within_s=within_s)
-
     async def caught_up(self, index: int, *nodes: str, within_s: float = 30.0) -> None:
         """Wait until these nodes, or all, have applied everything up to ``index``."""
 
@@ -380,21 +323,9 @@ class LocalCluster:
             process = self.processes.get(node)
             code = None if process is None else process.poll()
             stands = "never started" if process is None else "runs" if code is None else f"ended with {code}"
-            log = self.log_path(node).read_text(errors="replace").splitlines() if process is not None else []
-            lines.append(f"{node} {stands}; last line of {self.log_path(node)}: {log[-1] if log else '(empty)'}")
+            last = "" if process is None else self.last_line(node)
+            lines.append(f"{node} {stands}; last line of {self.log_path(node)}: {last or '(empty)'}")
         return lines
-
-    # -- logs ---------------------------------------------------------------------------------------
-
-    def log_path(self, node: str) -> Path:
-        return self.folder / f"{node}.log"
-
-    def data_path(self, node: str) -> Path:
-        """The node's data directory, in the layout that ``cluster init`` creates."""
-        return self.folder / node
-
-    def log_lines(self, node: str) -> list[dict[str, Any]]:
-        return read_log_lines(self.log_path(node))
 
 
 def read_log_lines(path: Path) -> list[dict[str, Any]]:

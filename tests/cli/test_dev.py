@@ -11,7 +11,8 @@ from urllib.request import urlopen
 
 import pytest
 
-from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses, node_command
+from fencepost.jepsen.cluster.local import free_peer_addresses, node_command
+from fencepost.jepsen.rigs.nodes import LocalCluster
 
 from ..ledger import sqlite_ledger
 from ..waiting import eventually

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from fencepost import SyncClient
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 
 from ..waiting import eventually
 from .main_helpers import examples_of

@@ -6,7 +6,8 @@ import pytest
 
 from fencepost import Command
 from fencepost.base.errors import Busy
-from fencepost.jepsen.cluster.local import LocalCluster, node_command
+from fencepost.jepsen.cluster.local import node_command
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.requests import Wait
 
 from ..end_to_end.operator_shell import HANDLER, shell

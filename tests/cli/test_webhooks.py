@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from tests.waiting import eventually_async
 
 from .running import PROGRAM, environment

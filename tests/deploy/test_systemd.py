@@ -5,7 +5,7 @@ import uuid
 
 import pytest
 
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.runtime.systemd import Notifier
 
 from .files import UNIT, tool

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 
 from .support import FAST, LEDGER
 

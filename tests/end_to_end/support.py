@@ -14,8 +14,9 @@ from typing import Any, NamedTuple
 from fencepost.base.errors import FencepostError
 from fencepost.cli.demo.evidence import replay
 from fencepost.jepsen.cluster.audit import audit as audit_resource
-from fencepost.jepsen.cluster.local import LocalCluster, node_command
+from fencepost.jepsen.cluster.local import node_command
 from fencepost.jepsen.cluster.logs import committed_entries
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.requests import Answer, Wait
 from fencepost.outbox.state.codec import Command
 from fencepost.outbox.state.command_state import CommandState

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.codec import Command
 

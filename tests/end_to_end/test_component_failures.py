@@ -11,7 +11,8 @@ from collections.abc import Callable
 import pytest
 
 from fencepost.base.errors import FencepostError
-from fencepost.jepsen.cluster.local import LocalCluster, Status, node_command
+from fencepost.jepsen.cluster.local import Status, node_command
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.state.codec import Command
 
 from ..waiting import eventually_async

@@ -11,7 +11,7 @@ import pytest
 
 from fencepost.base.errors import FencepostError
 from fencepost.base.token import FencingToken
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.resources.common.ledger.audit import read_ledger
 
 from ..waiting import eventually_async

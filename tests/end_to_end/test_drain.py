@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import pytest
 
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 
 from .election_logs import elections, missed
 from .support import Load, audit, endless, endpoints, fencepost, steady

@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from fencepost.base.errors import FencepostError
-from fencepost.jepsen.cluster.local import LocalCluster, node_command
+from fencepost.jepsen.cluster.local import node_command
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.resources.common.ledger.audit import read_ledger
 
 from ..waiting import eventually_async

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.storage.reader import read_log
 
 from ..waiting import eventually_async

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from fencepost.base.errors import FencepostError, Outcome
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.codec import Command
 from fencepost.transport.client.api import Client

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from fencepost.base.errors import FencepostError
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.transport.client.api import Client
 
 from ..waiting import eventually_async

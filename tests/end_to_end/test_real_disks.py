@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 from fencepost.base.errors import FencepostError, Outcome, StorageError
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.state.codec import Command
 from fencepost.raft.core.entry import Entry
 from fencepost.raft.core.events import Persist

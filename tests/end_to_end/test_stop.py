@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from fencepost.base.errors import FencepostError
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.state.command_state import CommandState
 
 from ..waiting import eventually_async

@@ -16,7 +16,8 @@ import pytest
 
 from fencepost import FencepostError
 from fencepost.api.commands import CancelCommand, ListCommands, ResolveCommand
-from fencepost.jepsen.cluster.local import LocalCluster, free_port
+from fencepost.jepsen.cluster.local import free_port
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.jepsen.rigs.servers import reachable
 
 from ..end_to_end.support import steady

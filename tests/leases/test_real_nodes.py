@@ -20,7 +20,8 @@ from fencepost import (
     SyncClient,
     TransportError,
 )
-from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses
+from fencepost.jepsen.cluster.local import free_peer_addresses
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.raft.core.level import LevelTooLow
 from fencepost.runtime.http.metrics import scrape
 from tests.project.run_benchmark import run

@@ -9,9 +9,9 @@ from functools import partial
 import asyncpg
 import pytest
 
-from fencepost.jepsen.cluster.local import LocalCluster
 from fencepost.jepsen.rigs.cluster.api_server import ApiServer
 from fencepost.jepsen.rigs.cluster.keyed_api import read_calls
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.jepsen.rigs.servers import PostgresServer
 
 from ..servers.program import require, shared_folder

@@ -8,7 +8,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from fencepost.base.errors import ConfigurationError, ResourceUnavailable, WrongCluster
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.resource import FenceMode
 from fencepost.outbox.state.codec import Command
 from fencepost.resources.common.ledger.audit import check_ledger

@@ -5,7 +5,8 @@ import ssl
 import pytest
 
 from fencepost import Command, ConfigurationError, ResourceUnavailable
-from fencepost.jepsen.cluster.local import LocalCluster, free_port, node_command
+from fencepost.jepsen.cluster.local import free_port, node_command
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.jepsen.rigs.servers import Server
 from fencepost.resources.nats.settings import Settings as NatsSettings
 from fencepost.resources.redis.settings import Settings as RedisSettings

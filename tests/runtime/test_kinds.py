@@ -12,7 +12,7 @@ import pytest
 
 from fencepost import Command, ConfigurationError
 from fencepost.base.settings import settings_of
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.resources.registry import built_in_kinds, find_kind
 from fencepost.runtime.config import definitions_digest
 from fencepost.runtime.definitions import check_definitions, make_resources

@@ -21,9 +21,9 @@ from ....resources.common.ledger.records import Ledger
 from ....storage.directory.identity import read_identity
 from ....storage.disk import RealDisk
 from ....storage.reader import read_log
-from ...cluster.local import LocalCluster
 from ...cluster.logs import committed_entries
 from ..ledgers import postgres as postgres_audit
+from ..nodes import LocalCluster
 from .keyed_api import read_calls
 from .workload import DATABASE, FILE
 

@@ -15,8 +15,9 @@ from typing import Any
 from ....base.errors import CheckFailed, FencepostError
 from ....base.token import FencingToken
 from ....transport.client.api import Client
-from ...cluster.local import LocalCluster, until
+from ...cluster.local import until
 from ...cluster.network import LocalNetwork
+from ..nodes import LocalCluster
 from ..servers import Server
 from .evidence import FenceSample, database_fence, file_fence
 from .host import DESCRIPTORS, Host

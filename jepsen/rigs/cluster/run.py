@@ -14,8 +14,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from ....raft.core.entry import EntryKind
-from ...cluster.local import LocalCluster, node_command
+from ...cluster.local import node_command
 from ...cluster.network import LocalNetwork
+from ..nodes import LocalCluster
 from ..servers import PostgresServer
 from .api_server import ApiServer
 from .evidence import Evidence, gather

@@ -6,7 +6,7 @@ import os
 import pytest
 
 from fencepost import Command, ConfigurationError, ResourceUnavailable, Wait
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.dispatch.policy import ActivationPolicy
 from fencepost.resources.common.activation_command import ActivationCommand
 from fencepost.runtime.config import definitions_digest

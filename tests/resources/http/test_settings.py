@@ -10,7 +10,7 @@ from urllib.parse import unquote
 import pytest
 
 from fencepost import Command, ConfigurationError, Wait
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.resource import AttemptWithMetadata
 from fencepost.resources.common.http import pool as http_pool
 from fencepost.runtime.config_file import load

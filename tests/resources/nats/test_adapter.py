@@ -12,7 +12,8 @@ from urllib.parse import unquote
 import pytest
 
 from fencepost import AttemptStatus, Command, ConfigurationError, Outcome, ResourceUnavailable
-from fencepost.jepsen.cluster.local import LocalCluster, node_command
+from fencepost.jepsen.cluster.local import node_command
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.resource import AttemptWithMetadata
 from fencepost.resources.nats.settings import EffectSettings, Settings
 

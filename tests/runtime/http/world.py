@@ -10,7 +10,8 @@ from contextlib import asynccontextmanager, closing
 import httpx
 
 from fencepost.base.principal import make_token, token_hash
-from fencepost.jepsen.cluster.local import LocalCluster, free_peer_addresses
+from fencepost.jepsen.cluster.local import free_peer_addresses
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.runtime.config_file import load
 
 from ...in_process import CALM_RAFT, running

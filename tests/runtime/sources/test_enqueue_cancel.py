@@ -20,7 +20,7 @@ from fencepost import (
     enqueue_cancel_async,
 )
 from fencepost.api.commands import CancelCommand, GetCommand
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.dispatch.proposing import propose
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.command_state import CommandState

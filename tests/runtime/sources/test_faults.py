@@ -12,8 +12,9 @@ from urllib.request import urlopen
 
 import pytest
 
-from fencepost.jepsen.cluster.local import LocalCluster, free_port, node_command
+from fencepost.jepsen.cluster.local import free_port, node_command
 from fencepost.jepsen.rigs.cluster.preludes import DELETES_BEFORE_COMMIT, SKIPS_LOWER_IDS
+from fencepost.jepsen.rigs.nodes import LocalCluster
 
 from ...waiting import eventually_async
 from .support import only_postgres, only_sqlite

@@ -14,7 +14,8 @@ from types import SimpleNamespace
 import pytest
 
 from fencepost import Command, Wait
-from fencepost.jepsen.cluster.local import LocalCluster, node_command
+from fencepost.jepsen.cluster.local import node_command
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.jepsen.rigs.servers import find_program
 from fencepost.outbox.resource import AttemptStatus, Found
 from fencepost.resources.service import adapter

@@ -11,7 +11,7 @@ from contextlib import AsyncExitStack, suppress
 import pytest
 
 from fencepost import Command, OutcomeUnknown, Wait
-from fencepost.jepsen.cluster.local import LocalCluster
+from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.runtime.worker import server as worker_server
 from fencepost.transport.http.messages import HttpAnswer
 
