@@ -9,6 +9,7 @@ import asyncio
 import errno
 from collections.abc import Callable, Coroutine
 from contextvars import Context
+from functools import partial
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -23,6 +24,7 @@ from ..sim.clock import SimClock
 from ..sim.files.disk import SimDisk
 from ..sim.files.disk_workers import LogWriter, SimRunner
 from ..sim.loop import SimLoop
+from ..sim.net.sockets import Socket
 
 T = TypeVar("T")
 
@@ -123,13 +125,13 @@ class Simulator(SimLoop):
         await asyncio.sleep(self.between(*_LATENCY_NS) / SECOND)  # The handshake takes simulated time.
         if port not in self._servers:
             raise ConnectionRefusedError(errno.ECONNREFUSED, f"nothing listens on {host}:{port}")
-        # Each end has its own random stream, so that delays do not depend on the order in which connections are closed.
-        near = _Socket(self, Random(self._chance.random()), make(), (host, 0), (host, port))
-        far = _Socket(self, Random(self._chance.random()), self._servers[port].make(), (host, port), (host, 0))
-        near.other, far.other = far, near
-        far.protocol.connection_made(far)
-        near.protocol.connection_made(near)
-        return near, near.protocol
+        near = Socket(self, self._latencies(), make(), sockname=(host, 0), peername=(host, port))
+        far = Socket(self, self._latencies(), self._servers[port].make(), sockname=(host, port), peername=(host, 0))
+        return near.connect(far)
+
+    def _latencies(self) -> Callable[[], int]:
+        """Each end has its own random stream, so that delays do not depend on the order in which connections close."""
+        return partial(Random(self._chance.random()).randint, *_LATENCY_NS)
 
 
 class _LogWriter(LogWriter):
@@ -148,48 +150,3 @@ class _Server:
     def close(self) -> None:
         if self._servers.get(self._port) is self:
             del self._servers[self._port]
-
-
-class _Socket(asyncio.Transport):
-    """One end of a connection. Data and the final close arrive in order, after a random delay."""
-
-    other: _Socket
-
-    def __init__(
-        self, loop: SimLoop, chance: Random, protocol: asyncio.Protocol, own: tuple[str, int], remote: tuple[str, int]
-    ) -> None:
-        super().__init__({"sockname": own, "peername": remote})
-        self.protocol = protocol
-        self._loop, self._chance = loop, chance
-        self._closing = False
-        self._arrives_ns = 0
-
-    def _send(self, deliver: Callable[..., None], *arguments: object) -> None:
-        now_ns = self._loop.agenda.now_ns
-        self._arrives_ns = max(self._arrives_ns, now_ns + self._chance.randint(*_LATENCY_NS))
-        self._loop.call_after_ns(self._arrives_ns - now_ns, deliver, *arguments)
-
-    def write(self, data: Any) -> None:
-        if not self._closing and data:
-            self._send(self.other._receive, bytes(data))
-
-    def _receive(self, data: bytes) -> None:
-        if not self._closing:
-            self.protocol.data_received(data)
-
-    def close(self) -> None:
-        if not self._closing:
-            self._closing = True
-            self._loop.call_soon(self.protocol.connection_lost, None)
-            self._send(self.other.close)
-
-    abort = close
-
-    def is_closing(self) -> bool:
-        return self._closing
-
-    def get_write_buffer_size(self) -> int:
-        return 0
-
-    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """Nothing is buffered, so a writer is never paused."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ....base.units import MILLISECOND
@@ -20,51 +21,14 @@ from ....transport.client.search import SWEEP_S
 from ....transport.listener import ClientConnection, ClientListener
 from ..clock import SimClock
 from ..loop import SimLoop
-from ..node import CLUSTER_ID, SimNode, client_address, node_at
+from ..net.sockets import Socket
+from ..node import CLUSTER_ID, client_address, node_at
 from ..streams import stream
 
 if TYPE_CHECKING:
     from ..world import World
 
 LATENCY_MAX_NS = 5 * MILLISECOND
-
-
-class Socket(asyncio.Transport):
-    """One end of a connection. What it has sent still arrives, in order, after it was closed."""
-
-    other: Socket
-
-    def __init__(self, client: PipeliningClient, node: SimNode, loop: SimLoop, protocol: asyncio.Protocol) -> None:
-        super().__init__()
-        self._client, self._node, self.loop, self.protocol = client, node, loop, protocol
-        self._closed = False
-        self._arrives_ns = 0
-
-    def _send(self, callback: Callable[..., None], *arguments: Any) -> None:
-        now_ns = self.loop.agenda.now_ns
-        self._arrives_ns = max(self._arrives_ns, now_ns + self._client.between(0, LATENCY_MAX_NS))
-        if not self._node.process.silent:
-            self.other.loop.call_after_ns(self._arrives_ns - now_ns, callback, *arguments)
-
-    def write(self, data: bytes | bytearray | memoryview) -> None:
-        self._send(self.other.protocol.data_received, data)
-
-    def close(self) -> None:
-        if not self._closed:
-            self._closed = True
-            self.loop.call_soon(self.protocol.connection_lost, None)
-            self._send(self.other.close)
-
-    abort = close
-
-    def is_closing(self) -> bool:
-        return self._closed
-
-    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        pass
-
-    def get_write_buffer_size(self) -> int:
-        return 0
 
 
 class PipeliningClient(SimLoop):
@@ -109,12 +73,9 @@ class PipeliningClient(SimLoop):
             raise ConnectionRefusedError
         listener = ClientListener(client_address(node.name), node.service, node.identity)
         listener.entered = lambda connection: None  # type: ignore[method-assign]  # The port needs no limits or timers.
-        asyncio._set_running_loop(node.process.loop)
-        theirs = Socket(self, node, node.process.loop, ClientConnection(listener))
+        latency_ns, process = partial(self.between, 0, LATENCY_MAX_NS), node.process
+        asyncio._set_running_loop(process.loop)
+        theirs = Socket(process.loop, latency_ns, ClientConnection(listener), lambda: process.silent)
         asyncio._set_running_loop(self)
-        ours = Socket(self, node, self, make())
-        ours.other, theirs.other = theirs, ours
-        node.process.at_death(theirs.close)
-        for end in (theirs, ours):
-            end.protocol.connection_made(end)
-        return ours, ours.protocol
+        process.at_death(theirs.close)
+        return Socket(self, latency_ns, make(), lambda: process.silent).connect(theirs)
