@@ -16,9 +16,10 @@ from ..outbox.service.command_log import Lines
 from ..outbox.state.codec import Retention
 from ..raft.core.options import Options
 from ..raft.node.loop import RaftLoop
-from ..raft.node.system import SystemClock, SystemRandomness
+from ..raft.node.system import SystemClock
 from ..storage.directory.identity import DataDirectory
 from ..transport.address import dialable
+from ..transport.backoff import SystemRandomness
 from ..transport.client.api import Client
 from ..transport.listener import ClientListener
 from ..transport.peers.network import PeerTransport

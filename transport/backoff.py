@@ -12,6 +12,7 @@ class SystemRandomness:
     """The production implementation of :class:`Randomness`."""
 
     def __init__(self, seed: int | None = None) -> None:
+        # Randomness is needed only for jitter, and on every message, so a fast generator is used.
         self._random = random.Random(seed)
 
     def between(self, low: int, high: int) -> int:

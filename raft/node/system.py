@@ -1,8 +1,7 @@
-"""The system clock and random source. All other code takes them as arguments."""
+"""The system clock. All other code takes it as an argument."""
 
 from __future__ import annotations
 
-import random
 import time
 
 _BOOT_TIME = getattr(time, "CLOCK_BOOTTIME", None)
@@ -16,14 +15,3 @@ class SystemClock:
 
     def time_ns(self) -> int:
         return time.time_ns()
-
-
-class SystemRandomness:
-    """``ports.Randomness`` seeded by the operating system."""
-
-    def __init__(self) -> None:
-        # Randomness is needed only for timeout jitter, and on every message, so a fast generator is used.
-        self._random = random.Random()
-
-    def between(self, low: int, high: int) -> int:
-        return self._random.randint(low, high)
