@@ -88,7 +88,6 @@ def judge_folder(folder: Path, acks: Acks | None) -> Judgement:
     with logging_to(lambda level, event: None), small_preallocation():
         explorer = Explorer()
         explorer.recover(image_of(folder), known, "the recovery")
-        explored = explorer.explored()
         with TemporaryDirectory(prefix="fencepost-") as scratch:
             copy = Path(scratch) / "copy"
             if folder.exists():
@@ -96,8 +95,8 @@ def judge_folder(folder: Path, acks: Acks | None) -> Judgement:
             else:
                 # The crash came before anything was created.
                 copy.mkdir()
-            problems = [*explored.problems, *_recover(copy, known)]
-    return Judgement(0 if acks is None else acks.acknowledged, explored.judged, problems)
+            problems = [*explorer.problems, *_recover(copy, known)]
+    return Judgement(0 if acks is None else acks.acknowledged, len(explorer.judged), problems)
 
 
 def _known(acks: Acks) -> Known:

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import pytest
 
-from fencepost.jepsen.crashes.explore import Explored, Explorer
 from fencepost.jepsen.crashes.plan import make_plan
 from fencepost.storage.log import segments
 from fencepost.storage.log.spare import Spare
+
+from .workload_explorer import Explored, WorkloadExplorer
 
 STEPS = 25
 KINDS = {"kill", "power", "torn", "drop", "name", "mixed"}
@@ -25,7 +26,7 @@ def told(explored: Explored) -> str:
 @pytest.mark.scenario("S09", "S14")
 @pytest.mark.endure
 def test_sampled_crash_states_keep_all_acknowledged_data() -> None:
-    explorer = Explorer(every=3, again_every=30, problems_max=1)
+    explorer = WorkloadExplorer(every=3, again_every=30, problems_max=1)
     for seed in (1, 2):
         explorer.live(seed, STEPS)
         assert explorer.explored().problems == []
@@ -41,7 +42,7 @@ def test_all_crash_states_of_many_workloads_keep_all_acknowledged_data(
     first: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Each run checks at least 12,000 crash states, from a few workloads and from the recoveries that follow."""
-    explorer = Explorer()
+    explorer = WorkloadExplorer()
     seed = first
     while explorer.explored().states < 12_000:
         explorer.live(seed, STEPS)
@@ -77,7 +78,7 @@ def test_workloads_use_both_zeroed_and_recycled_spare_segments(monkeypatch: pyte
         return genuine(spare, header)
 
     monkeypatch.setattr(Spare, "become", become)
-    explorer = Explorer(every=1_000_000, again_every=0)
+    explorer = WorkloadExplorer(every=1_000_000, again_every=0)
     for seed in (1, 2, 3):
         explorer.live(seed, STEPS)
     assert set(became) == {True, False}
