@@ -13,7 +13,6 @@ from ...outbox.requests import Wait
 from ...outbox.resource import Guarantee
 from ..invariants import final_scan
 from ..sim.streams import stream
-from ..sim.users.jobs import Kind
 from ..sim.users.load import Load, LoadSettings
 from ..sim.violation import Violation
 from .disaster import Disaster
@@ -50,12 +49,6 @@ class Result(NamedTuple):
     """A hash of all events. Equal digests mean identical runs."""
     faults: Counter[str]
     hard_state: str
-    zombie: bool
-    membership_partition: bool
-    histories: int
-    operations: int
-    alive_ns: int
-    """Time from healing to full recovery."""
 
 
 class Run:
@@ -86,8 +79,6 @@ class Run:
             ),
         )
         self.liveness = Liveness(self.world, self.stage, self.load, plan.nodes)
-        self.histories = 0
-        self.operations = 0
 
     def run(self) -> Result:
         """Run the plan. A violation is returned in the result; only a bug in the test harness raises an exception."""
@@ -122,7 +113,7 @@ class Run:
         for fault in [fault for fault in plan.faults if fault.kind == "resource.partly-broken"][:1]:
             KINDS[fault.kind].inject(stage, fault.parameters)
         self.liveness.check_stability(plan.quiet_ns)
-        self._final_scan()
+        final_scan(world)
         if stage.contenders.restore_after_ns:
             stage.contenders.restore()
 
@@ -164,15 +155,6 @@ class Run:
         if KINDS[kind].inject(stage, parameters):
             stage.happened[kind] += 1
 
-    def _final_scan(self) -> None:
-        """Run the final checks, and count the histories that they covered."""
-        final_scan(self.world)
-        jobs = self.stage.properties.jobs
-        keys = {job.parameters.get("key") for job in jobs if job.kind is Kind.READ}
-        fenced = [each for each in self.world.resources.values() if each.spec.guarantee is Guarantee.FENCED]
-        self.histories = len(keys) + 1 + len(fenced)
-        self.operations = len(jobs) + sum(len(resource.calls) for resource in fenced)
-
     def result(self, failure: Failure | None, processor_s: float) -> Result:
         world, plan, tally = self.world, self.plan, self.stage.tally
         return Result(
@@ -185,11 +167,6 @@ class Run:
             world.trace.digest(),
             self.stage.happened + tally.happened,
             plan.hard_state,
-            tally.zombie,
-            tally.membership_partition,
-            self.histories,
-            self.operations,
-            self.liveness.alive_ns,
         )
 
 

@@ -98,11 +98,6 @@ DIRECTED_SEEDS = range(900_000_000, 900_000_000 + 20 * len(DIRECTED))
 """Seeds reserved for coverage. Each of them always produces one particular kind of fault or initial state."""
 
 
-def directed_seeds(name: str) -> range:
-    """The seeds that aim at this kind of fault or starting state."""
-    return DIRECTED_SEEDS[list(DIRECTED).index(name) :: len(DIRECTED)]
-
-
 def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus: Focus = NO_FOCUS) -> Plan:
     """The plan for a seed. ``nodes`` overrides the number of nodes without changing anything else."""
     if seed in DIRECTED_SEEDS and focus is NO_FOCUS:

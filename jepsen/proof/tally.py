@@ -1,6 +1,4 @@
-"""Counts what a run has covered: notable events, late calls from deposed leaders, and membership changes during a
-partition.
-"""
+"""Counts what a run has covered: notable events, and membership changes during a partition."""
 
 from __future__ import annotations
 
@@ -8,7 +6,6 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-from ...base.token import FencingToken
 from ...raft.core.entry import Entry, Snapshot
 from ...raft.core.events import Accepted, Actions, ChangeConfiguration, EntriesRead, Event, Persist, Role
 from ...raft.core.invariants import Summary
@@ -16,21 +13,6 @@ from ...raft.core.messages import AppendEntries
 from ..invariants.ledger import Ledger
 from ..invariants.observed import ObservedNode
 from ..invariants.property import Property
-from ..sim.resource import OutsideResource, ResourceCall
-
-OBSERVED = (
-    "observed.snapshot",
-    "observed.compaction",
-    "observed.install",
-    "observed.joint",
-    "observed.read-back",
-    "observed.stale-holder",
-    "observed.upgrade",
-)
-"""Events that faults cause indirectly. The coverage report counts them and requires each to occur, as it does for
-faults. A "read-back" is an entry that a leader reads from disk for a follower. A "stale holder" is a former holder of a
-scope whose write was refused.
-"""
 
 
 class Tally(Property):
@@ -42,11 +24,9 @@ class Tally(Property):
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
         self.happened: Counter[str] = Counter()
-        self.zombie = False
         self.membership_partition = False
         self.at_joint: list[Callable[[], object]] = []
         """Callbacks for when a leader next appends a joint configuration."""
-        self._claimed: dict[str, FencingToken] = {}
 
     def special(self, node: ObservedNode, before: Summary, event: Event, actions: Actions) -> None:
         if actions.take_snapshot is not None:
@@ -79,12 +59,3 @@ class Tally(Property):
         members = frozenset(node.raft.configuration.members)
         links = self.ledger.world.network.links.values()
         return any(link.blocked and {link.source, link.to} <= members for link in links)
-
-    def called(self, call: ResourceCall, resource: OutsideResource) -> None:
-        if call.read_only:
-            return
-        newest = self._claimed.get(call.resource)
-        if newest is not None and call.token < newest:
-            self.zombie = True
-        elif call.kind == "claim" and call.decision == "accepted":
-            self._claimed[call.resource] = call.token

@@ -9,6 +9,19 @@ from typing import Any
 
 ZOMBIE_SHARE_MIN = 0.3
 MEMBERSHIP_PARTITION_SHARE_MIN = 0.2
+OBSERVED = (
+    "observed.snapshot",
+    "observed.compaction",
+    "observed.install",
+    "observed.joint",
+    "observed.read-back",
+    "observed.stale-holder",
+    "observed.upgrade",
+)
+"""Events that faults cause indirectly. The coverage report counts them and requires each to occur, as it does for
+faults. A "read-back" is an entry that a leader reads from disk for a follower. A "stale holder" is a former holder of a
+scope whose write was refused.
+"""
 
 
 @dataclass(slots=True)

@@ -14,8 +14,8 @@ from ...proof.faults import KINDS
 from ...proof.initial_states import INITIAL_STATES
 from ...proof.mutants import MUTANTS
 from ...proof.run import Result
-from ...proof.tally import OBSERVED
-from .coverage import Coverage
+from .coverage import OBSERVED, Coverage
+from .measures import Measured
 
 
 class Trial(NamedTuple):
@@ -60,20 +60,21 @@ class Report:
     trials: dict[str, list[Trial]] = field(default_factory=dict)
     """The trials of each mutant."""
 
-    def add(self, result: Result) -> None:
-        """Add the result of a run without a mutant."""
+    def add(self, measured: Measured) -> None:
+        """Add a run without a mutant."""
+        result = measured.result
         self.coverage.add(
             result.faults,
             result.hard_state,
-            zombie=result.zombie,
-            membership_partition=result.membership_partition,
+            zombie=measured.zombie,
+            membership_partition=measured.membership_partition,
         )
         self.speeds.setdefault(result.nodes, Speed()).add(result)
         self.virtual_ns += result.virtual_ns
         self.events += result.events
-        self.histories += result.histories
-        self.operations += result.operations
-        self.slowest_alive_ns = max(self.slowest_alive_ns, result.alive_ns)
+        self.histories += measured.histories
+        self.operations += measured.operations
+        self.slowest_alive_ns = max(self.slowest_alive_ns, measured.alive_ns)
 
     def violated(self, seed: int, about: str, command: str, small: str) -> None:
         self.violations.append({"seed": seed, "about": about, "replay": command, "small": small})

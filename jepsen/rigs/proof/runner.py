@@ -14,10 +14,10 @@ from typing import NamedTuple
 from ...proof.mutants import MUTANTS, Mutant
 from ...proof.plan import Plan
 from ...proof.replay import replay_command, run_plan, shrink
-from ...proof.run import Result
-from ...proof.schedule import DIRECTED, NO_FOCUS, SHORT, USUAL, Scale, directed_seeds, plan_of
+from ...proof.schedule import DIRECTED, DIRECTED_SEEDS, NO_FOCUS, SHORT, USUAL, Scale, plan_of
 from ...proof.shrink import Failure
 from .histories import SEEN_BY, Check
+from .measures import Measured, measure
 from .rare import RARE
 from .report import Report, Trial
 
@@ -41,8 +41,8 @@ class Task(NamedTuple):
     mutant: str = ""
 
 
-def work(task: Task) -> Result | Trial:
-    return hunt(task) if task.mutant else run_plan(plan_of(task.seed, task.scale))[0]
+def work(task: Task) -> Measured | Trial:
+    return hunt(task) if task.mutant else measure(*run_plan(plan_of(task.seed, task.scale)))
 
 
 def hunt(task: Task) -> Trial:
@@ -93,8 +93,13 @@ def _seen(mutant: Mutant, sees: Check) -> str:
     return ""
 
 
+def directed_seeds(name: str) -> range:
+    """The seeds that aim at this kind of fault or starting state."""
+    return DIRECTED_SEEDS[list(DIRECTED).index(name) :: len(DIRECTED)]
+
+
 @contextmanager
-def workers(count: int) -> Iterator[Callable[[Iterator[Task]], Iterator[Result | Trial]]]:
+def workers(count: int) -> Iterator[Callable[[Iterator[Task]], Iterator[Measured | Trial]]]:
     """A pool that yields results as they finish. With ``count`` 1, tasks run in this process."""
     if count == 1:
         yield lambda tasks: map(work, tasks)
@@ -173,13 +178,13 @@ class Prover:
 
     # -- results ------------------------------------------------------------------------------------
 
-    def _take(self, done: Result | Trial) -> None:
+    def _take(self, done: Measured | Trial) -> None:
         if isinstance(done, Trial):
             self.report.add_trial(done)
         else:
             self.report.add(done)
-            if done.failure is not None:
-                self._violated(done.seed, done.failure)
+            if done.result.failure is not None:
+                self._violated(done.result.seed, done.result.failure)
         if time.time() - self._told_at > 30:
             self._told_at = time.time()
             self._out(

@@ -9,8 +9,8 @@ from fencepost.jepsen.proof.faults import KINDS
 from fencepost.jepsen.proof.initial_states import INITIAL_STATES
 from fencepost.jepsen.proof.run import Result
 from fencepost.jepsen.proof.shrink import Failure
-from fencepost.jepsen.proof.tally import OBSERVED
-from fencepost.jepsen.rigs.proof.coverage import Coverage
+from fencepost.jepsen.rigs.proof.coverage import OBSERVED, Coverage
+from fencepost.jepsen.rigs.proof.measures import Measured
 from fencepost.jepsen.rigs.proof.report import Report, Trial
 
 EVERYTHING = dict.fromkeys((*KINDS, *OBSERVED), 1)
@@ -47,10 +47,9 @@ def test_too_few_runs_with_late_calls_or_partitions_are_reported() -> None:
     assert len(coverage.missing(KINDS, INITIAL_STATES)) == 2
 
 
-def result(seed: int = 1, *, nodes: int = 3, failure: Failure | None = None) -> Result:
-    return Result(
-        seed, nodes, failure, 500 * SECOND, 0.25, 1000, "", Counter(EVERYTHING), "", True, True, 4, 100, 2 * SECOND
-    )
+def result(seed: int = 1, *, nodes: int = 3, failure: Failure | None = None) -> Measured:
+    ended = Result(seed, nodes, failure, 500 * SECOND, 0.25, 1000, "", Counter(EVERYTHING), "")
+    return Measured(ended, True, True, 4, 100, 2 * SECOND)
 
 
 def test_campaign_passes_only_with_enough_seeds_simulated_hours_and_caught_mutants() -> None:

@@ -15,6 +15,7 @@ from fencepost.jepsen.proof.initial_states import INITIAL_STATES
 from fencepost.jepsen.proof.plan import Fault, Plan, from_json
 from fencepost.jepsen.proof.replay import replay_command, run_plan, shrink
 from fencepost.jepsen.proof.schedule import DISASTERS, SHORT, Focus, Scale, plan_of
+from fencepost.jepsen.rigs.proof.measures import measure
 
 pytestmark = pytest.mark.slow
 
@@ -45,10 +46,11 @@ def test_seed_gives_same_run_under_any_hash_seed() -> None:
 
 @pytest.mark.parametrize("seed", range(1, 4))
 def test_first_seeds_pass(seed: int) -> None:
-    result, _ = run_plan(plan_of(seed, SHORT))
+    result, run = run_plan(plan_of(seed, SHORT))
     assert result.failure is None, result.failure and result.failure.text
-    assert result.histories
-    assert result.operations
+    measured = measure(result, run)
+    assert measured.histories
+    assert measured.operations
 
 
 @pytest.mark.endure
