@@ -192,6 +192,20 @@ KINDS: dict[str, tuple[str, str]] = {
     "Warning": ("any command, stderr", "`message`"),
 }
 
+LIMIT_NOTES = {
+    "Backlogs": """\
+Two sets of limits apply to a resource's unfinished commands.
+
+`max_pending` and `max_pending_size` apply to every new command, and are set for each resource. Scheduled commands have
+a separate allowance of the same size. Repeats, redrives and follow-ups are never refused, but a command is refused
+while the resource of its follow-up is full. Resources that the leader does not define share one set of default limits.
+
+A source stops earlier, because its rows can wait in their table. Its limits are fixed. Commands that were submitted
+directly count towards them, but are not refused by them.
+""",
+}
+"""Text that precedes a table of :data:`LIMITS`."""
+
 LIMITS = {
     "Commands": [
         ("outbox.state.codec:PAYLOAD_BYTES_MAX", "Payload", "COMMAND_INVALID"),
@@ -213,6 +227,26 @@ LIMITS = {
         ("outbox.state.bookkeeping:HISTORY_ROWS_MAX", "History rows kept per command", ""),
         ("outbox.dispatch.policy:RetryPolicy.lost_max", "Attempts lost with their leader", "In doubt"),
     ],
+    "Backlogs": [
+        ("outbox.state.backlog_limits:Limits.commands", "Default `max_pending`", "BUSY; rows wait"),
+        ("outbox.state.backlog_limits:Limits.payload_bytes", "Default `max_pending_size`", "BUSY; rows wait"),
+        ("outbox.dispatch.limits:WARNING_SHARE", "Share of either without a warning", "`backlog_near_limit`"),
+        ("outbox.service.admission:UNDEFINED_NAMES_MAX", "Undefined resources with unfinished commands", "BUSY"),
+        ("runtime.sources.window:RESOURCE_COMMANDS_MAX", "Sources: due commands per resource", "Due rows wait"),
+        ("runtime.sources.window:LANE_COMMANDS_MAX", "Sources: due commands per lane", "Due rows wait"),
+        (
+            "runtime.sources.window:LANE_COMMANDS_FIRST",
+            "Sources: due commands per lane, once the resource has half of its number",
+            "Due rows wait; the limit grows as the lane finishes commands",
+        ),
+        ("outbox.state.backlog:COMMAND_BYTES", "Sources: payload that counts as one more command", ""),
+        (
+            "runtime.sources.window:SCHEDULED_SHARE",
+            "Sources: share of the allowance for scheduled commands",
+            "Scheduled rows wait",
+        ),
+        ("runtime.sources.window:LOOKAHEAD_S", "Sources: how early a waiting scheduled row may be taken", ""),
+    ],
     "Scopes": [
         ("leases.state.protocol:NAME_BYTES_MAX", "Name of a scope or holder", "COMMAND_INVALID"),
         ("leases.state.protocol:TTL_MIN_S", "Shortest TTL", "COMMAND_INVALID"),
@@ -228,7 +262,6 @@ LIMITS = {
         ("api.scopes:PAGE_MAX", "Scopes per page", "COMMAND_INVALID"),
     ],
     "The leader": [
-        ("outbox.service.admission:UNDEFINED_NAMES_MAX", "Undefined resources with unfinished commands", "BUSY"),
         ("raft.core.options:Options.uncommitted_bytes_max", "Uncommitted entries", "BUSY"),
         ("raft.core.options:Options.append_bytes_max", "Size of an append message", "A larger entry is sent alone"),
         ("raft.core.log:ENTRIES_PER_MESSAGE_MAX", "Entries per append message", "Split"),
@@ -294,11 +327,6 @@ LIMITS = {
         ("runtime.sources.table:BATCH_BYTES", "Payloads per batch", ""),
         ("runtime.sources.table:TEXT_BYTES_MAX", "A payload's text before it is normalised", "COMMAND_INVALID"),
         ("runtime.sources.table:REFUSED_SHOWN", "Refused rows listed", "Only counted"),
-        ("runtime.sources.window:LANE_COMMANDS_MAX", "Unfinished commands per lane", "Rows wait"),
-        ("runtime.sources.window:LANE_COMMANDS_FIRST", "A lane's first limit in a half-full resource", "Rows wait"),
-        ("runtime.sources.window:RESOURCE_COMMANDS_MAX", "Unfinished commands per resource", "Rows wait"),
-        ("outbox.state.backlog:COMMAND_BYTES", "Payload that counts as one more command", ""),
-        ("runtime.sources.window:LOOKAHEAD_S", "How early a waiting scheduled row may be taken", ""),
         ("runtime.sources.cancellations:WAIT_S", "A scheduled command's wait for a source", "Starts, by default"),
         ("runtime.sources.postgres:STATEMENT_TIMEOUT_S", "One PostgreSQL statement", "Retried"),
     ],
@@ -310,13 +338,13 @@ LIMITS = {
         ("runtime.embedding.node:TIMEOUT_S", "Default timeout of a request", ""),
         ("runtime.embedding.node:START_WAIT_S", "Default wait for a directory, port or secret", "The start fails"),
         ("runtime.embedding.definitions:HANDLER_TIMEOUT_S", "Default timeout of a handler", "Outcome unknown"),
-        ("runtime.embedding.envelope:Retention.ids", "Default `Retention.ids`", "Oldest ids forgotten"),
+        ("runtime.embedding.envelope:Retention.ids", "Default `ProposalRetention.ids`", "Oldest ids forgotten"),
         (
             "runtime.embedding.envelope:Retention.result_bytes",
-            "Default `Retention.result_bytes`",
+            "Default `ProposalRetention.result_bytes`",
             "Oldest ids forgotten",
         ),
-        ("runtime.embedding.envelope:Retention.seconds", "Default `Retention.seconds`", "Oldest ids forgotten"),
+        ("runtime.embedding.envelope:Retention.seconds", "Default `ProposalRetention.seconds`", "Oldest ids forgotten"),
         ("runtime.embedding.machine:RESULT_BYTES_MAX", "Result of `apply`", "RESULT_LOST"),
     ],
     "Clients and the command line": [

@@ -328,6 +328,8 @@ def _limits() -> Iterator[str]:
     yield "For limits that a configuration file can change, see [configuration](configuration.md).\n"
     for title, rows in facts.LIMITS.items():
         yield f"## {title}\n"
+        if title in facts.LIMIT_NOTES:
+            yield facts.LIMIT_NOTES[title]
         yield from _table(("Limit", "Value", "Beyond it"), ((what, limit_text(at), then) for at, what, then in rows))
 
 

@@ -24,7 +24,7 @@ from .config_helpers import GOOD, LEDGER, problems, read
 KINDS = built_in_kinds()
 PAGES = ROOT / "docs" / "resources"
 TUTORIAL = {block.file: block.text for block in blocks(PAGES / "add-a-resource.md", ROOT)}
-SPOOL, LETTERS = TUTORIAL["spool/fencepost_spool.py"], TUTORIAL["resources.toml"].partition("[resources.office]")[0]
+SPOOL, LETTERS = TUTORIAL["spool/fencepost_spool.py"], TUTORIAL["resources.toml"]
 
 
 def test_definitions_digests_equal_those_of_the_previous_version(tmp_path):
