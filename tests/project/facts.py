@@ -59,6 +59,8 @@ KINDS: dict[str, tuple[str, str]] = {
         "joint), `last_election`, `outbox` (null, or operations, forgotten, retention_ns, retention_count, "
         "done_watermark, forgotten_ids_ns, cluster_time_ns), `blocked_lanes`, `sources`, `clock`, `warnings`",
     ),
+    "Definitions": ("`definitions`", "`toml`, `left_out`"),
+    "DefinitionsCheck": ("`definitions --check`", "`file`, `ok`"),
     "SourceInit": ("`source init`", "`source`, `executed`, `sql`"),
     "Certificates": ("`cert issue`, `renew`, `show`", "`certificates` (file, name, roles, hosts, serial, expires_s)"),
     "Scope": (
