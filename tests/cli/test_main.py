@@ -63,7 +63,7 @@ SPECIFIED = {
     "jepsen check", "jepsen replay", "jepsen run",
     "cluster recover", "log tail", "log get", "log verify", "snapshot save", "snapshot inspect", "snapshot restore",
     "cert issue", "cert renew", "cert show", "cert revoke", "token create", "token list", "token revoke",
-    "cluster upgrade", "source init", "dev",
+    "cluster upgrade", "source init", "dev", "definitions",
     "debug storage-workload", "debug storage-recover",
     "command retry", "resource pause", "resource resume", "check health", "node reload",
     "explain", "completion", "resource release",
@@ -201,6 +201,11 @@ def test_help_opens_with_two_examples_that_work(
     if path == ("worker",):
         monkeypatch.setattr("fencepost.runtime.worker.serving.load_outbox", lambda target: target)
         monkeypatch.setattr("fencepost.runtime.worker.serving.run_worker", lambda outbox, *_: run_node(outbox))
+    if path == ("definitions",):
+        outbox = fencepost.Outbox()
+        outbox.handlers("shop", guarantee="keyed")
+        outbox.effect("charge", resource="shop", payload=dict)(lambda context, order: None)
+        monkeypatch.setattr("fencepost.runtime.worker.serving.load_outbox", lambda target, **_: outbox)
     examples = examples_of(path)
     assert len(examples) == 2
     for number, example in enumerate(examples):
@@ -463,4 +468,4 @@ def test_a_closed_output_pipe_causes_no_error_message(tmp_path: Path) -> None:
 
 def test_running_without_a_command_shows_the_help() -> None:
     result: Any = run()
-    assert "Commands:" in result.stdout + result.stderr
+    assert "Develop an application:" in result.stdout + result.stderr
