@@ -77,10 +77,13 @@ class ClientAnswers(LoopObserver):
         """Connections closed in this turn, whose waiters are still to be removed."""
         self._gone: WeakSet[Connection] = WeakSet()
         """All closed connections. Their submissions may still commit, and must then leave no waiter."""
+        self._last_open: Connection | None = None
+        """The connection that was last found not to be in ``_gone``, which is slow to search."""
 
     def closed(self, connection: Connection) -> None:
         self._answers.pop(connection, None)
         self._gone.add(connection)
+        self._last_open = None
         if self._done_waiters:
             self._closed.add(connection)
             self._turn_or_flush()
@@ -195,7 +198,8 @@ class ClientAnswers(LoopObserver):
         elif self._loop.raft.role is not _LEADER:
             # A follower may be partitioned and never learn the outcome.
             self.queue(connection, _unknown_answer(request_id, command, replayed, "but this node is not the leader"))
-        elif connection not in self._gone:
+        elif connection is self._last_open or connection not in self._gone:
+            self._last_open = connection
             self._done_waiters.setdefault(command.index, []).append((connection, request_id, replayed))
             if wait == DONE_WITH_NOTICE:
                 self.queue(connection, _answer_about(request_id, command, replayed, COMMIT_NOTICE, "", ""))

@@ -57,7 +57,7 @@ class Backlog:
         for command in commands:
             lane, size = command.lane, len(command.payload)
             payload_bytes += size
-            if load := lanes.get(lane, 0) + sign * (1 + size // COMMAND_BYTES):
+            if load := lanes.get(lane, 0) + (sign if size < COMMAND_BYTES else sign * load_of(size)):
                 lanes[lane] = load
             elif sign:
                 del lanes[lane]

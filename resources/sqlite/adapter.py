@@ -317,6 +317,7 @@ class SqliteResource(LedgerAdapter):
         return {operation_id: Known(digest, result) for operation_id, digest, result in rows}
 
     def _record(self, connection: sqlite3.Connection, token: FencingToken, holder: str, batch: Decisions) -> None:
-        tables.WRITE_OPERATIONS.execute(connection, operation_rows(batch), self.name, *token, holder, self._time_ns())
+        rows = operation_rows(batch, bytearray)  # For bytes, sqlite3 first searches for an adapter, which is slow.
+        tables.WRITE_OPERATIONS.execute(connection, rows, self.name, *token, holder, self._time_ns())
         if moved := [(self.name, lane, token.incarnation, index) for lane, index in batch.moved.items()]:
             connection.executemany(tables.WRITE_LANE, moved)

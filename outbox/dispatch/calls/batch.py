@@ -100,7 +100,7 @@ def checked(resource: str, outcomes: object, count: int) -> list[AttemptOutcome]
 
     Raises :class:`TypeError`. An oversized result is dropped, but the effect still counts as done.
     """
-    if not isinstance(outcomes, list | tuple) or len(outcomes) != count:
+    if not isinstance(outcomes, (list, tuple)) or len(outcomes) != count:
         raise TypeError(f"resource {resource!r} returned {outcomes!r:.200} for {count} attempts")
     fitting: list[AttemptOutcome] = []
     for outcome in outcomes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from ....base.errors import (
@@ -128,10 +128,13 @@ def fence_in(resource: str, row: Any) -> tuple[StoredFence | None, int]:
     return (None, 0) if row is None else (StoredFence(resource, row[0], FencingToken(row[1], row[2]), row[3]), row[4])
 
 
-def operation_rows(batch: Decisions) -> list[tuple[Any, ...]]:
-    """One partial ledger row for each applied command. Columns that are equal for the whole batch are left out."""
+def operation_rows(batch: Decisions, binary: Callable[[bytes], object] = bytes) -> list[tuple[Any, ...]]:
+    """One partial ledger row for each applied command. Columns that are equal for the whole batch are left out.
+
+    ``binary`` converts the digest and the result for the driver.
+    """
     return [
-        (each.operation_id, each.digest, each.effect, each.lane, each.index, each.number, result)
+        (each.operation_id, binary(each.digest), each.effect, each.lane, each.index, each.number, binary(result))
         for each, result in batch.applied
     ]
 
