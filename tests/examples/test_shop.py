@@ -1,4 +1,4 @@
-"""examples/shop, started with its one command. docs/application.md walks through it on SQLite."""
+"""examples/shop, started with its one command. docs/tutorial.md walks through it on SQLite."""
 
 import pytest
 
@@ -12,7 +12,7 @@ from .shop import Shop
 
 def test_the_manual_quotes_the_examples_code_correctly():
     sources = "".join(text for _, text in example_files("shop"))
-    excerpts = [each for each in blocks(ROOT / "docs" / "application.md", ROOT) if each.language == "python"]
+    excerpts = [each for each in blocks(ROOT / "docs" / "tutorial.md", ROOT) if each.language == "python"]
     assert excerpts
     assert [each.line for each in excerpts if each.text not in sources] == []
 
