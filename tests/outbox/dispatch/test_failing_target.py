@@ -98,7 +98,9 @@ def test_rejected_commands_cause_no_resource_backoff_but_appear_in_the_health_re
         assert world.health()["state"] == "failing"
 
 
-def test_retry_after_response_to_several_commands_also_delays_the_effects_other_commands():
+def test_retry_after_response_to_several_commands_also_delays_the_effects_other_commands(monkeypatch):
+    # Otherwise the dispatcher would hear all eight responses before it starts another call.
+    monkeypatch.setattr("fencepost.outbox.dispatch.gathering.WAIT_MAX_NS", 0)
     with Provider() as world:
         world.fault = lambda name: Retryable("HTTP 429", after_s=8)
         world.order(100)
