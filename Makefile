@@ -7,7 +7,7 @@
 #   make fix       format the code and regenerate docs/reference
 #   make prove     simulated clusters under faults: 1,000 seeds and every planted fault; build/prove.json
 #   make endure    the long tests, with real processes, servers and disks
-#   make outbox    100,000 commands and source transactions, 20,000 orders, 20 releases, under faults; build/outbox.json
+#   make outbox    100,000 commands and transactions, the examples and 20 releases, under faults; build/outbox.json
 #   make soak      like prove, with new seeds for an hour
 #   make bench     against the raw disk, etcd, pgqueuer and DBOS; waits for a quiet machine
 #   make mutate    generated faults in the modules that this branch changed; lists those that no test catches

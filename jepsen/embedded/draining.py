@@ -56,16 +56,18 @@ class Drain:
         self._node.check()
         self._busy, self._stuck, self.next_due_ns = [], [], None
         server, last_index = self._server, self._server.raft.log.last_index
-        if server.effects.acting is None or server.loop.applier.last_applied < last_index or server.machine.follow_ups:
-            self._busy.append("the node has not applied its log")
-        elif any(each.activation != "active" and not each.last_error for each in server.effects.status().values()):
+        resources = server.effects.status().values()
+        if server.effects.acting is None or any(not (r.activation == "active" or r.last_error) for r in resources):
             self._busy.append("the node is claiming its resources")
-        else:
-            await self._look_at_commands()
+            return False
+        is_applied = server.loop.applier.last_applied == last_index and not server.machine.follow_ups
+        await self._look_at_commands()
         if not self._busy:
             for name, table in tables.items():
                 await self._look_at_rows(name, table)
-        return not self._busy and server.raft.log.last_index == last_index
+        if not self._busy and not (is_applied and server.raft.log.last_index == last_index):
+            self._busy.append("the log is still growing")
+        return not self._busy
 
     async def _look_at_commands(self) -> None:
         effects, lanes, waiting = self._server.effects, set(), []
