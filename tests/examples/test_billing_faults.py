@@ -45,6 +45,10 @@ async def until(look, what):
     return await eventually_async(look, within_s=WITHIN_S, what=what, interval_s=max(0.25, SUBSCRIBERS / 10000))
 
 
+async def at(moment):
+    await asyncio.sleep(moment - time.time())
+
+
 class Run:
     def __init__(self, processes, cluster, database, workers):
         self.processes, self.cluster, self.database, self.workers = processes, cluster, database, workers
@@ -64,7 +68,7 @@ class Run:
 
     async def cancel(self, web, subscription, lead_s):
         subscriber = self.subscribers[subscription]
-        await asyncio.sleep(subscriber.asked_at + PERIOD_S - lead_s - time.time())
+        await at(subscriber.asked_at + PERIOD_S - lead_s)
         async with web.delete(f"/subscriptions/{subscription}"):
             subscriber.cancelled_at = time.time()
 
@@ -78,7 +82,7 @@ class Run:
         start = time.time()
         for number in self.numbers:
             # Spread the subscriptions over a period, so that there is work during every fault.
-            await asyncio.sleep(start + PERIOD_S * 0.8 * number / SUBSCRIBERS - time.time())
+            await at(start + PERIOD_S * 0.8 * number / SUBSCRIBERS)
             subscription = await self.subscribe(web, number)
             if number % 20 in LEAD_S:
                 tasks.create_task(self.cancel(web, subscription, LEAD_S[number % 20]))
@@ -126,7 +130,7 @@ class Run:
         plan = [self.kill_worker, self.freeze_worker, self.freeze_leader, self.redeploy_workers] * ROUNDS
         start = time.time()
         for number, fault in enumerate(plan):
-            await asyncio.sleep(start + 1.6 * PERIOD_S * (number + 0.3) / len(plan) - time.time())
+            await at(start + 1.6 * PERIOD_S * (number + 0.3) / len(plan))
             await fault()
             self.done[fault.__name__] += 1
 
