@@ -1,6 +1,6 @@
 """Delivers one source's cancellations to the log during one term of leadership. Runs on the node's loop.
 
-A cancellation is a row of the outbox table (docs/sources.md#cancel). The relay handles it in two steps:
+A cancellation is a row of the outbox table (docs/scheduling.md#cancel). The relay handles it in two steps:
 
 1. It *delivers* the cancellation as soon as it reads it. The command is cancelled if it is in the log, or else when it
    arrives there. A scheduled command waits for this step: it starts only after a read that began when it was due.

@@ -1,4 +1,4 @@
-"""The table of docs/resources/python.md: the stripe package's exceptions, with the mock provider on loopback."""
+"""The table of docs/handlers.md: the stripe package's exceptions, with the mock provider on loopback."""
 
 import asyncio
 import threading

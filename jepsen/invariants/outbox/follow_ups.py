@@ -1,4 +1,4 @@
-"""Each time a command ends in a way that calls for a follow-up, exactly one is created (docs/follow-ups.md).
+"""Each time a command ends in a way that calls for a follow-up, exactly one is created (docs/lifecycle.md).
 
 The expected follow-ups are derived from the simulated resources' own definitions. So the check also catches a leader
 that fails to write those definitions to the log. The properties in ``effects`` check follow-ups like any other command.
