@@ -46,7 +46,7 @@ from aiohttp import web
 
 from benchmarks import effects_workers as workers
 from benchmarks.load import processor_s
-from benchmarks.rounds import alternate, machine
+from benchmarks.rounds import alternate, machine, spread
 from benchmarks.worker_systems import Program
 from fencepost import Command
 from fencepost.jepsen.cluster.local import node_command
@@ -281,7 +281,7 @@ def main() -> None:
     parser.add_argument("--at-once", type=int, help="only the rows with this many calls at once")
     arguments = parser.parse_args()
     print(machine())
-    print("kind    at once  delay ms   bare/s  fencepost/s  ratio  CPU of the nodes, us a command")
+    print("kind    at once  delay ms   bare/s  fencepost/s  ratio (range)        CPU of the nodes, us a command")
     rates = {}
     for row in ROWS:
         if row.kind not in (arguments.only or row.kind).split(",") or arguments.at_once not in (None, row.at_once):
@@ -290,9 +290,10 @@ def main() -> None:
         contenders = {bare: partial(measure, row, arguments.seconds, bare=bare) for bare in sides}
         results = uvloop.run(alternate(contenders, arguments.rounds))
         ours, used_us = map(statistics.median, zip(*results[False], strict=True))
-        bare = limit(row) if row.workers else statistics.median(rate for rate, _ in results[True])
+        bare = [limit(row)] * arguments.rounds if row.workers else [rate for rate, _ in results[True]]
+        ratios = [rate / theirs for (rate, _), theirs in zip(results[False], bare, strict=True)]
         rates[row.kind] = ours
-        figures = f"{bare:>8,.0f} {ours:>12,.0f} {ours / bare:>6.2f} {used_us:>6,.0f}"
+        figures = f"{statistics.median(bare):>8,.0f} {ours:>12,.0f}  {spread(ratios, '.2f')} {used_us:>6,.0f}"
         print(f"{row.kind:<7} {row.at_once:>7} {row.delay_ms:>9} {figures}", flush=True)
     if "block1" in rates and "block2" in rates:
         print(f"two workers: {rates['block2'] / rates['block1']:.2f} times one")

@@ -8,8 +8,9 @@ import platform
 import sys
 import sysconfig
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
+from statistics import median
 from typing import TypeVar
 
 K = TypeVar("K")
@@ -29,6 +30,11 @@ def machine() -> str:
         build = "its build flags do not show profile-guided optimisation"
     python = f"{platform.python_implementation()} {platform.python_version()} in {sys.base_prefix}"
     return f"{os.cpu_count()} cores, {platform.platform()}, {python} ({build})"
+
+
+def spread(values: Sequence[float], form: str) -> str:
+    """The median of the rounds, and their range."""
+    return f"{median(values):{form}} ({min(values):{form}} to {max(values):{form}})" if values else "-"
 
 
 async def alternate(contenders: Mapping[K, Callable[[], Awaitable[T]]], rounds: int) -> dict[K, list[T]]:

@@ -39,7 +39,7 @@ from typing import NamedTuple
 import uvloop
 
 from benchmarks.load import processor_s
-from benchmarks.rounds import alternate, machine
+from benchmarks.rounds import alternate, machine, spread
 from benchmarks.worker_systems import SYSTEMS, Running, has_only_loopback, why_not_restate
 
 WARM_UP_CALLERS = 64
@@ -97,9 +97,6 @@ async def measure(name: str, loads: list[int], seconds: float) -> dict[int, Figu
 
 
 def report(results: dict[str, list[dict[int, Figures]]], loads: list[int]) -> None:
-    def spread(values: list[float], form: str) -> str:
-        return f"{median(values):{form}} ({min(values):{form}} to {max(values):{form}})" if values else "-"
-
     row = "{:<11} {:>11} {:>25} {:>20} {:>8}  {}".format
     print(row("system", "outstanding", "commands/s", "x Restate", "p50 ms", "CPU us: servers, worker, client"))
     restates = [rounds for name, rounds in results.items() if name.startswith("restate")]
