@@ -68,9 +68,9 @@ class Execution:
             except Exception as error:
                 if not _explains_a_rollback(error):
                     with suppress(Exception):  # A transaction that has failed refuses to read.
-                        self.rolled_back = not await opened.run(LedgerSteps.record, attempt)
+                        self.rolled_back = await opened.run(LedgerSteps.has_ended, attempt)
                 raise
-            self.rolled_back = not await opened.run(LedgerSteps.record, attempt)
+            self.rolled_back = await opened.run(LedgerSteps.has_ended, attempt)
             await opened.run(LedgerSteps.finish, leader, attempt, result)
             # This method and settle() each set their flag before they read the other's. So settle() either knows of the
             # commit, or has prevented it.

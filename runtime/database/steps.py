@@ -4,6 +4,9 @@ Those kinds lock the fence for a whole batch. Handlers run side by side, and a w
 PostgreSQL an attempt locks only its command or lane while the handler runs. It checks the token again just before it
 commits, under a shared lock on the fence row, which a claim must lock exclusively. So a claim waits only for commits,
 and no transaction of a lower token commits after it. On SQLite, the write lock orders all transactions.
+
+An attempt that calls its handler reads no records or lanes on PostgreSQL, and learns what it needs from its writes. At
+SERIALIZABLE, a read would lock a whole page of an index, and of all handlers that run at once only one could commit.
 """
 
 from __future__ import annotations
@@ -15,10 +18,9 @@ from typing import Any
 
 from ...base.errors import ConfigurationError, FenceError
 from ...outbox.resource import Attempt, AttemptOutcome, StoredFence
-from ...resources.common.ledger.decisions import Decisions
 from ...resources.common.ledger.pruning import PruneResult, Row, choose_pruned
 from ...resources.common.ledger.records import check_fence, check_kept, check_release
-from ...resources.common.outcomes import Known, doubt
+from ...resources.common.outcomes import Known, doubt, replay, superseded, waits
 from ...resources.common.sql.ledger import check_format, fence_in, refusal_row
 from ...resources.postgres import guard_tables
 from ...resources.postgres import tables as postgres
@@ -42,15 +44,17 @@ _NO_LONG_WAITS = (
     (str(_BOUNDS.idle_ns // 1_000_000), str(_BOUNDS.lock_ns // 1_000_000)),
 )
 """For whatever locks the fence: the server ends a frozen holder's transaction before a claim gives up waiting."""
-_FOR_HANDLER = f"""{_SETTINGS}, {guard_tables.PASS} AS pass,
+_FOR_HANDLER = f"""{_SETTINGS}, {guard_tables.PASS} AS fenced,
     (SELECT set_config('statement_timeout', ?, true) WHERE current_setting('statement_timeout') = '0')"""
 _NO_COMMIT = f"DECLARE fencepost CURSOR WITH HOLD FOR SELECT current_setting('{MUST_NOT_COMMIT}')"
 """PostgreSQL executes the query of such a cursor at the commit. It fails, so no commit succeeds while it is open."""
 
 _READ_RECORD = "SELECT {} AS digest, {} AS result FROM fencepost_operations WHERE operation_id = ? AND resource = ?"
 _READ_LANE = "SELECT incarnation, log_index FROM fencepost_lanes WHERE resource = ? AND lane = ?"
-_WRITE_RECORD = f"{sqlite.INSERT_OPERATIONS} (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
-_WRITE_RESULT = "UPDATE fencepost_operations SET result = ? WHERE operation_id = ? AND resource = ?"
+_TOUCH_LANE = """INSERT INTO fencepost_lanes (resource, lane, incarnation, log_index) VALUES (?, ?, 0, 0)
+    ON CONFLICT (resource, lane) DO UPDATE SET log_index = fencepost_lanes.log_index RETURNING incarnation, log_index"""
+_WRITE_RECORD = f"{sqlite.INSERT_OPERATIONS} ({', '.join('?' * 12)}) ON CONFLICT (operation_id, resource) DO "
+_DELETE_RECORD = "DELETE FROM fencepost_operations WHERE operation_id = ? AND resource = ?"
 
 
 class LedgerSteps:
@@ -141,33 +145,33 @@ class LedgerSteps:
 
     def look_up(self, leader: Leader, attempt: Attempt) -> Steps[Known | None]:
         """Wait for any open transaction of the command, check the token, and return the command's record."""
-        yield from self._lock(f"lane {attempt.lane}" if attempt.lane else f"id {attempt.operation_id}")
-        yield from self._check(leader)
-        return (yield from self.record(attempt))
+        yield from self._take_turn(leader, attempt)
+        return (yield from self._record(attempt))
 
     # -- an attempt ------------------------------------------------------------------------------------
 
     def begin(self, leader: Leader, attempt: Attempt, timeout_s: float) -> Steps[AttemptOutcome | None]:
         """Return the attempt's outcome if the ledger decides it. Otherwise write its record, still without a result.
 
-        Above READ COMMITTED, the reads may miss what was committed while they waited for the lock. Writing the record
-        or the lane's position then fails, and the attempt is repeated.
+        Above READ COMMITTED, the transaction does not see what was committed while it waited for the lock. Writing the
+        record or the lane's position then fails, and the attempt is repeated.
         """
         if not self._sqlite:
             # The server ends the transaction of a frozen process soon after its attempt has timed out.
             limit_ms = str(min(int(max(timeout_s, 0) * 1000) + 1000, 2**31 - 1))
             yield _FOR_HANDLER, (limit_ms, limit_ms)
-        decisions = Decisions([attempt], leader.token.incarnation)
-        if known := (yield from self.look_up(leader, attempt)):
-            if known.result == UNFINISHED:
-                return ENDED
-            decisions.known[attempt.operation_id] = known
-        if attempt.lane and (rows := (yield self._sql(_READ_LANE, self._name, attempt.lane))):
-            decisions.reached[attempt.lane] = rows[0]
-        if not decisions.is_due(0):
-            return decisions.outcomes[0]
-        command = (attempt.operation_id, attempt.digest, attempt.effect, attempt.lane, attempt.index, attempt.number)
-        yield self._sql(_WRITE_RECORD, self._name, *leader.token, leader.holder, time.time_ns(), *command, UNFINISHED)
+        yield from self._take_turn(leader, attempt)
+        written = yield self._write(leader, attempt, UNFINISHED, "NOTHING" if self._sqlite else "NOTHING RETURNING 1")
+        if self._sqlite:  # RETURNING would need SQLite 3.35.
+            written = yield "SELECT 1 WHERE changes()", ()
+        if not written:
+            if (known := (yield from self._record(attempt))) is None:
+                return waits("its record is being deleted")
+            return ENDED if known.result == UNFINISHED else replay(attempt, known)
+        read_lane = self._sql(_READ_LANE if self._sqlite else _TOUCH_LANE, self._name, attempt.lane)
+        if attempt.lane and (rows := (yield read_lane)) and rows[0] >= (leader.token.incarnation, attempt.index):
+            yield self._sql(_DELETE_RECORD, attempt.operation_id, self._name)
+            return superseded(attempt, rows[0][1])
         return None
 
     def before_handler(self) -> Steps[None]:
@@ -176,9 +180,15 @@ class LedgerSteps:
             yield guard.ENTER, (self._name,)
         yield "SAVEPOINT fencepost" if self._sqlite else _NO_COMMIT, ()
 
+    def has_ended(self, attempt: Attempt) -> Steps[bool]:
+        """Whether the handler's own SQL has rolled the transaction back."""
+        if self._sqlite:
+            return not (yield from self._record(attempt))
+        return not (yield "SELECT 1 FROM pg_cursors WHERE name = 'fencepost'", ())
+
     def finish(self, leader: Leader, attempt: Attempt, result: bytes) -> Steps[None]:
         yield "RELEASE fencepost" if self._sqlite else "CLOSE fencepost", ()
-        yield self._sql(_WRITE_RESULT, result, attempt.operation_id, self._name)
+        yield self._write(leader, attempt, result, "UPDATE SET result = excluded.result")
         if attempt.lane:
             yield self._sql(sqlite.WRITE_LANE, self._name, attempt.lane, leader.token.incarnation, attempt.index)
         if self._sqlite:
@@ -187,13 +197,22 @@ class LedgerSteps:
             yield _NO_LONG_WAITS
             yield from self._check(leader, " FOR SHARE")
 
-    def record(self, attempt: Attempt) -> Steps[Known | None]:
+    def _write(self, leader: Leader, attempt: Attempt, result: bytes, if_exists: str) -> tuple[str, Sequence[Any]]:
+        command = (attempt.operation_id, attempt.digest, attempt.effect, attempt.lane, attempt.index, attempt.number)
+        values = (self._name, *leader.token, leader.holder, time.time_ns(), *command, result)
+        return self._sql(_WRITE_RECORD + if_exists, *values)
+
+    def _record(self, attempt: Attempt) -> Steps[Known | None]:
         in_hex = "hex({})" if self._sqlite else "encode({}, 'hex')"
         sql = _READ_RECORD.format(*map(in_hex.format, Known._fields))
         rows = yield self._sql(sql, attempt.operation_id, self._name)
         return Known(*map(bytes.fromhex, rows[0])) if rows else None
 
     # -- the fence -------------------------------------------------------------------------------------
+
+    def _take_turn(self, leader: Leader, attempt: Attempt) -> Steps[None]:
+        yield from self._lock(f"lane {attempt.lane}" if attempt.lane else f"id {attempt.operation_id}")
+        yield from self._check(leader)
 
     def _lock(self, key: str) -> Steps[None]:
         """Lock a command or lane of this resource until the transaction ends, or with no key, its claims."""

@@ -91,6 +91,11 @@ class Transaction:
         elif _is_django(connection):
             from django.db.transaction import atomic
 
+            if not (connection.in_atomic_block or connection.get_autocommit()):
+                # Without autocommit, atomic() only makes a savepoint, and leaves the commit to the application.
+                connection.commit()
+                stack.callback(connection.set_autocommit, False)
+                connection.set_autocommit(True)
             stack.enter_context(atomic(using=connection.alias, durable=True))
         else:
             raise ConfigurationError(
@@ -127,6 +132,8 @@ class Transaction:
         finally:
             if self.connection.in_transaction:
                 self.connection.execute("ROLLBACK")
+            if getattr(self.connection, "autocommit", None) is False:
+                self.connection.execute("BEGIN")  # Such a connection relies on always being in a transaction.
 
 
 @asynccontextmanager
@@ -140,16 +147,16 @@ async def transaction(resource: str, connect: Callable[[], Any], *, awaits: bool
 
     async with AsyncExitStack() as stack:
         made = connect()
-        if awaits != (inspect.isawaitable(made) or hasattr(made, "__aenter__")):
+        lends = hasattr(made, "__aenter__" if awaits else "__enter__")
+        if not lends and awaits != (inspect.isawaitable(made) or hasattr(made, "__aenter__")):
             if inspect.iscoroutine(made) or (awaits and hasattr(made, "close")):
                 made.close()
             raise ConfigurationError(
                 "its handlers are async, but connect is not" if awaits else "connect is async, but no handler is",
                 next_step="use async handlers with an asyncio driver, and plain functions with a blocking driver",
             )
-        lends = hasattr(made, "__enter__") or hasattr(made, "__aenter__")
         if lends and not hasattr(made, "close"):  # It is a pool's context manager, or the like.
-            connection = await _enter(stack, made)
+            connection = await stack.enter_async_context(made) if awaits else stack.enter_context(made)
         elif hasattr(connection := await _resolved(made), "close") and not _is_django(connection):
             # Django's connections are renewed around every call, as for any handler.
             stack.push_async_callback(lambda: _resolved(connection.close()))

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import closing, nullcontext
+from contextlib import closing, nullcontext, suppress
 from typing import Any, NamedTuple, TypeVar
 
 from ...base.foreign import is_instance
@@ -85,6 +85,8 @@ def _open(target: Any) -> tuple[Database, Callable[[str, Sequence[Any]], Sequenc
             return cursor.fetchall() if cursor.description else []
 
     if is_instance(target, "sqlalchemy", "Connection") and target.dialect.name in ("postgresql", "sqlite"):
+        if not target.in_transaction():
+            target.begin()  # The first statement would do so too. An application's listener may send the BEGIN.
         driver, execute = target.connection.dbapi_connection, on_sqlalchemy
     elif getattr(target, "vendor", "") in ("sqlite", "postgresql"):  # Django
         target.ensure_connection()
@@ -94,10 +96,10 @@ def _open(target: Any) -> tuple[Database, Callable[[str, Sequence[Any]], Sequenc
     else:
         raise _unsupported(target, "the _async form for an asyncio driver")
     if is_instance(driver, "sqlalchemy", "AsyncAdapt_aiosqlite_connection"):
-        driver = driver.driver_connection
+        driver = driver.driver_connection._conn  # aiosqlite does not show the autocommit of its sqlite3 connection.
     with _synchronised(driver):
         pass
-    sqlite = isinstance(driver, sqlite3.Connection) or is_instance(driver, "aiosqlite", "Connection")
+    sqlite = isinstance(driver, sqlite3.Connection)
     return Database(sqlite, sqlite_autocommits(driver) if sqlite else _autocommits(driver)), execute
 
 
@@ -119,7 +121,9 @@ def _prepared(cursor: Any, sql: str) -> str:
 
 def sqlite_autocommits(connection: sqlite3.Connection) -> bool:
     """Whether the next write would commit by itself."""
-    automatic = connection.isolation_level is None or getattr(connection, "autocommit", None) is True
+    automatic = connection.isolation_level is None
+    with suppress(AttributeError, sqlite3.ProgrammingError):  # It is new in Python 3.12, and may be tied to a thread.
+        automatic |= connection.autocommit is True  # type: ignore[attr-defined]
     return automatic and not connection.in_transaction
 
 

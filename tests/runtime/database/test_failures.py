@@ -4,8 +4,9 @@ import asyncio
 import os
 import signal
 import sqlite3
+import sys
 import threading
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 
 import pytest
 
@@ -25,6 +26,7 @@ from ...waiting import eventually_async
 from .support import NEW, OLD, attempt, execute, outcome_of, pay, using
 
 on_postgres = using("postgres:session+asyncpg")
+with_autocommit = pytest.mark.skipif(sys.version_info < (3, 12), reason="sqlite3 has autocommit since Python 3.12")
 
 
 class Gate:
@@ -76,6 +78,18 @@ async def test_of_two_attempts_at_once_one_is_applied_at_any_isolation_level(ban
     one, two, found = await asyncio.gather(*tasks)
     assert (one.result, two.result, two.replayed) == (b'{"attempt":1}', b'{"attempt":1}', True)
     assert (found.found, bank.payments()) == (Found.APPLIED, ["a"])
+
+
+@on_postgres
+async def test_the_ledger_makes_no_conflict_between_serializable_handlers(bank):
+    await bank.connected(bank.driver, isolation_level="SERIALIZABLE")
+    gate = Gate()
+    commands = [attempt(each, index, lane=each) for index, each in enumerate("abcd", 1)]
+    resource = await bank.resource(gate.script)
+    tasks = await gate.holding(resource, *commands)
+    gate.opened.set()
+    assert [(each.status, each.error) for each in await asyncio.gather(*tasks)] == [(AttemptStatus.SUCCEEDED, "")] * 4
+    assert check_ledger(bank.ledger()) == []
 
 
 @using("postgres:psycopg")
@@ -306,6 +320,56 @@ async def test_an_engine_in_autocommit_is_refused(bank):
     await bank.connected(bank.driver, isolation_level="AUTOCOMMIT")
     with pytest.raises(ConfigurationError, match="commits every statement"):
         await bank.resource()
+
+
+@using("sqlite:django", "postgres:django")
+async def test_django_commits_although_its_autocommit_is_off(bank):
+    from django.db import connections
+
+    def script(context, payload, connection):
+        yield from pay(context, payload, connection)
+        if payload == 2:
+            raise Permanent("declined")
+
+    await bank.resource()
+    connections.settings["bank"]["AUTOCOMMIT"] = False
+    resource = await bank.resource(script)
+    outcomes = [await outcome_of(resource, each) for each in (attempt("a"), attempt("b", payload=b"2"))]
+    assert [each.status for each in outcomes] == [AttemptStatus.SUCCEEDED, AttemptStatus.FAILED]
+    assert (bank.payments(), [each.operation_id for each in bank.ledger().operations]) == (["a"], ["a"])
+
+
+@with_autocommit
+@using("sqlite:session", "sqlite:session+aiosqlite")
+async def test_an_engine_whose_sqlite3_is_in_autocommit_is_refused(bank):
+    await bank.connected(bank.driver, connect_args={"autocommit": True})
+    with pytest.raises(ConfigurationError, match="commits every statement"):
+        await bank.resource()
+
+
+async def test_a_lender_may_serve_both_blocking_and_async_code(bank):
+    kept = bank.stack.enter_context(closing(sqlite3.connect(bank.path, check_same_thread=False)))
+    bank.connect = lambda: nullcontext(kept)
+    assert (await outcome_of(await bank.resource(), attempt("a"))).status is AttemptStatus.SUCCEEDED
+
+
+@with_autocommit
+@pytest.mark.parametrize("autocommit", [False, True])
+async def test_a_lent_sqlite3_connection_keeps_its_kind_of_transactions(bank, autocommit):
+    kept = bank.stack.enter_context(closing(sqlite3.connect(bank.path, autocommit=autocommit, check_same_thread=False)))
+    bank.connect = lambda: nullcontext(kept)
+    assert (await outcome_of(await bank.resource(), attempt("a"))).status is AttemptStatus.SUCCEEDED
+    assert (bank.payments(), kept.in_transaction) == (["a"], not autocommit)
+
+
+@using("postgres:psycopg2")
+@pytest.mark.parametrize("factory", ["NamedTupleCursor", "RealDictCursor"])
+async def test_a_connection_may_make_rows_from_the_names_of_their_columns(bank, factory):
+    await bank.connected(bank.driver, cursor_factory=getattr(pytest.importorskip("psycopg2.extras"), factory))
+    resource = await bank.resource()
+    outcomes = [await outcome_of(resource, attempt("a", lane="l")) for _ in range(2)]
+    assert [(each.error, each.replayed) for each in outcomes] == [("", False), ("", True)]
+    assert "LANE_SUPERSEDED" in (await outcome_of(resource, attempt("b", lane="l"))).error
 
 
 @pytest.mark.parametrize(

@@ -104,6 +104,19 @@ async def test_enqueue_async_writes_a_row_and_refuses_an_autocommit_connection(s
 
 
 @only_sqlite
+def test_enqueue_may_be_the_first_statement_if_sqlalchemy_begins_in_place_of_sqlite3(shop):
+    from sqlalchemy import NullPool, create_engine, event
+
+    engine = create_engine(f"sqlite:///{shop.path}", poolclass=NullPool, connect_args={"isolation_level": None})
+    event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
+    with engine.connect() as connection:
+        enqueue(connection, "cards", "charge", Charge(TEXT), **EVERYTHING)
+        assert enqueued(shop.connection) == []
+        connection.commit()
+    check_everything(enqueued(shop.connection))
+
+
+@only_sqlite
 async def test_enqueue_async_takes_sqlalchemy_with_aiosqlite(shop):
     with pytest.raises(ConfigurationError, match="autocommit"):
         async with drivers.with_async_sqlalchemy(str(shop.path), autocommit=True) as session:
