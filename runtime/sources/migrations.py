@@ -36,9 +36,12 @@ def add_tables(target: object) -> None:
         if not (checkfirst and all(map(inspect(connection).has_table, TABLES))):
             create(connection, connection.dialect.name)
 
-    def before_drop(_: object, connection: Any, **__: object) -> None:
-        for table in TABLES:
-            connection.exec_driver_sql(f"DROP TABLE IF EXISTS {table}")
+    def after_drop(metadata: Any, connection: Any, **_: object) -> None:
+        # drop_all(tables=...) has the same event, and must not take the commands with it.
+        has_table = inspect(connection).has_table
+        if not any(has_table(each.name, connection.schema_for_object(each)) for each in metadata.tables.values()):
+            for table in TABLES:
+                connection.exec_driver_sql(f"DROP TABLE IF EXISTS {table}")
 
     given: Any = target
     if not is_instance(given, "sqlalchemy", "MetaData"):
@@ -46,7 +49,7 @@ def add_tables(target: object) -> None:
     elif not given.info.get("fencepost"):
         given.info["fencepost"] = True
         event.listen(given, "after_create", after_create)
-        event.listen(given, "before_drop", before_drop)
+        event.listen(given, "after_drop", after_drop)
         if find_spec("alembic"):
             _extend_alembic()
 

@@ -77,6 +77,17 @@ async def test_create_all_makes_a_working_source(shop, initialised, engine, meta
     assert objects(shop) == []
 
 
+def test_dropping_some_tables_keeps_the_commands(shop, initialised, engine, metadata):
+    from sqlalchemy import Column, Integer, Table
+
+    scratch = Table("scratch", metadata, Column("id", Integer))
+    metadata.create_all(engine)
+    with engine.begin() as connection:
+        enqueue(connection, "cards", "charge", 1, id="a")
+    metadata.drop_all(engine, tables=[scratch])
+    assert shop.execute("SELECT operation_id FROM fencepost_outbox").fetchall() == [("a",)]
+
+
 def test_alembic_creates_the_tables_and_never_drops_one(shop, initialised, engine, metadata, tmp_path):
     from alembic import command
     from alembic.config import Config
