@@ -189,6 +189,7 @@ async def service(folder: Path, row: Row) -> AsyncIterator[Target]:
         *node_command(),
         "worker",
         f"benchmarks.effects_workers:{'blocking' if blocks else 'waiting'}",
+        "--uvloop",
         "--listen",
     ]
     async with AsyncExitStack() as stack:

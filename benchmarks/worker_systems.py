@@ -61,7 +61,7 @@ def _pid(server: Server) -> int:
 @asynccontextmanager
 async def fencepost(folder: Path, batch_limit: int) -> AsyncIterator[Running]:
     os.environ["BENCH_SECRET"] = os.environ["FENCEPOST_WORKER_SECRET"] = os.urandom(16).hex()
-    serve = [*node_command(), "worker", f"{HANDLERS}:outbox", "--listen"]
+    serve = [*node_command(), "worker", f"{HANDLERS}:outbox", "--uvloop", "--listen"]
     async with Program(folder, "worker", lambda port: [*serve, f"127.0.0.1:{port}"]) as worker:
         definitions = f"""
             [resources.shop]

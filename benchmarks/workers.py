@@ -5,7 +5,7 @@
 A Python client submits a command under an idempotency id, and waits for its result. An async handler in one worker
 process returns that result at once. Every system syncs its writes, and is given its cheapest form of a single effect.
 
-single      three fencepost nodes and `fencepost worker`, with a signed call for each command
+single      three fencepost nodes and `fencepost worker --uvloop`, with a signed call for each command
 batches     the same with batch_limit = 32
 restate-4   three Restate nodes with replication 2, and a service handler without ctx.run, served by Granian
 restate-24  the same with Restate's default of 24 partitions instead of 4

@@ -386,11 +386,11 @@ def _terminated_by_signal() -> Iterator[None]:
         yield
 
 
-def run_async(make: Callable[[], Coroutine[Any, Any, T]], *, server: bool = False) -> T:
+def run_async(make: Callable[[], Coroutine[Any, Any, T]], *, on_uvloop: bool = False) -> T:
     """Run a coroutine. The first SIGINT or SIGTERM cancels the coroutine, which can then report its progress, and
-    :class:`Signalled` is raised. A second signal exits immediately. A ``server`` runs on uvloop if it is installed."""
+    :class:`Signalled` is raised. A second signal exits immediately. ``on_uvloop`` is ignored without uvloop."""
     loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None
-    if server:
+    if on_uvloop:
         with suppress(ImportError):
             import uvloop
 

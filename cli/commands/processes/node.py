@@ -97,7 +97,7 @@ def serve(session: Session, configuration: NodeConfiguration, run_node: Callable
 
     try:
         with exporting_spans():
-            return run_async(run, server=True)
+            return run_async(run, on_uvloop=True)
     finally:
         for end in ends:
             end.cancel()

@@ -113,6 +113,35 @@ async def test_commands_survive_the_redeployment_and_the_crash_of_a_worker(tmp_p
     assert (tmp_path / "charges").read_text().split() == ["a", "k"]
 
 
+NOT_FOR_UVLOOP = """
+import asyncio
+import fencepost
+
+outbox = fencepost.Outbox()
+outbox.handlers("shop", guarantee="keyed")
+
+@outbox.effect("charge", resource="shop", payload=dict)
+async def charge(context, order):
+    child = await asyncio.create_subprocess_shell("echo paid >/dev/stdout", stdout=asyncio.subprocess.PIPE)
+    return (await child.communicate())[0].decode()
+
+@outbox.effect("loop", resource="shop", payload=dict)
+async def loop(context, order):
+    return type(asyncio.get_running_loop()).__module__
+"""
+
+
+@pytest.mark.parametrize(
+    ("options", "effect", "result"), [([], "charge", b'"paid\\n"'), (["--uvloop"], "loop", b'"uvloop"')]
+)
+async def test_handlers_run_on_asyncios_own_loop_unless_uvloop_is_asked_for(tmp_path, options, effect, result) -> None:
+    (tmp_path / "effects.py").write_text(NOT_FOR_UVLOOP)
+    worker = WorkerProcess(tmp_path, lambda port: [*worker_command(f"127.0.0.1:{port}"), *options])
+    async with worker, leader(worker.url, effects={effect: ServiceEffect()}, secrets=[SECRET]) as resource:
+        await resource.claim(token(1), "n1")
+        assert (await execute(resource, {}, effect=effect)).result == result
+
+
 BATCHING = """
 import time
 import fencepost
