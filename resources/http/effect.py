@@ -59,15 +59,16 @@ class RequestTemplate:
         self.method = definition.method
         content_type, body = definition.content_type, "" if definition.body is None else definition.body or "{payload}"
         self.content_header = {"Content-Type": content_type} if body else {}
+        form, charset = is_form(content_type), charset_of(content_type)
         # If the body is just the payload, it is sent byte for byte and not converted to another character set.
-        self._charset = "" if body in ("", "{payload}") else charset_of(content_type)
+        self._charset = "" if body in ("", "{payload}") else charset
         try:
             if self.method not in METHODS:
                 raise ValueError(f"method {self.method!r} is not one of {', '.join(METHODS)}")
             self._path = _PathTemplate(definition.path)
             self.query = _PathTemplate(definition.query) if definition.query else None
-            self._body = FormTemplate(body) if is_form(content_type) else Template(body, document(content_type))
-            self._is_payload = body == "{payload}" and not is_form(content_type)
+            self._body = FormTemplate(body, charset) if form else Template(body, document(content_type))
+            self._is_payload = body == "{payload}" and not form
             self._headers = [(name, Template(value)) for name, value in definition.headers]
         except ValueError as error:
             raise unusable(resource, effect, "request is", error) from error

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 from ...base.values import InvalidValue, NotJson, encode, parse
 from ..common.templates.escaping import document
@@ -22,8 +24,8 @@ def is_form(content_type: str) -> bool:
 class FormTemplate(Template):
     """Leaves out a form field whose value is null, and encodes an object that stands where form fields belong."""
 
-    def __init__(self, text: str) -> None:
-        super().__init__(text, _syntax)
+    def __init__(self, text: str, charset: str) -> None:
+        super().__init__(text, partial(_syntax, charset))
         self._is_payload = text == "{payload}"
 
     def bytes(self, values: Values) -> bytes:
@@ -37,14 +39,26 @@ def _is_utf8(data: bytes) -> bool:
     return data.decode(errors="replace").encode() == data
 
 
-def _syntax(slot: Slot) -> Escape:
+def _recoded(escaped: str, charset: str) -> str:
+    """Convert percent-encoded text from UTF-8. A server reads the escapes in the character set of the content type."""
+    try:
+        return re.sub(r"(%[89A-F].)+", lambda found: quote(unquote(found[0]), encoding=charset or "utf-8"), escaped)
+    except UnicodeEncodeError as error:
+        raise ValueError(f"has {error.object[error.start]!r}, which cannot be written in {charset}") from None
+    except LookupError:
+        return escaped
+
+
+def _syntax(charset: str, slot: Slot) -> Escape:
     escape = document(FORM)(slot) or (lambda text, _: text)
     # The template's text around the slot, within its form field.
     before, after = slot.before.rpartition("&")[2], slot.after.partition("&")[0]
     _, equals, value_start = before.partition("=")
+    # In a form field that holds JSON, or a body that is JSON, null keeps its meaning.
+    in_json = (value_start if equals else before).lstrip()[:1] + after.rstrip()[-1:] in ("{}", "[]")
 
     def form_fields(text: str, value: Any) -> str:
-        if slot.name == "payload":
+        if slot.name == "payload" and not slot.as_json:
             try:
                 value = parse(text)
             except NotJson:
@@ -54,18 +68,15 @@ def _syntax(slot: Slot) -> Escape:
             if not isinstance(value, dict | None):
                 raise ValueError("is JSON but not an object, so it cannot be sent as a form")
         if isinstance(value, dict | None):
-            return "&".join(_fields("", value)) or _OMITTED
+            return _recoded("&".join(_fields("", value)), charset) or _OMITTED
         return escape(text, value)
 
     def form_value(text: str, value: Any) -> str:
-        if value is not None:
-            return escape(text, value)
+        if value is not None or in_json:
+            return _recoded(escape(text, value), charset)
         return _OMITTED if equals and not (value_start or after) else ""
 
-    if not (before or after):
-        return form_fields
-    # In a form field that holds JSON, null keeps its meaning.
-    return escape if value_start.lstrip()[:1] + after.rstrip()[-1:] in ("{}", "[]") else form_value
+    return form_value if before or after else form_fields
 
 
 def _fields(name: str, value: Any) -> Iterator[str]:

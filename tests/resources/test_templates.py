@@ -161,10 +161,22 @@ def test_quoting_a_list_of_values_warns():
         ("a={v}", {"v": [1]}, "a=%5B1%5D"),
         ("payload={payload}", b'{"a":1}', "payload=%7B%22a%22%3A1%7D"),
         ("{payload:raw}", b'{"a":1}', '{"a":1}'),
+        ("{payload:json}", b'{"a":1}', '{"a":1}'),
+        ('{{"a": {v}}}', {"v": None}, '{"a": null}'),
     ],
 )
 def test_a_form_gets_form_fields(body, payload, sent):
     assert bind(payload, body=body, kind=f"{FORM}; charset=UTF-8").body == sent.encode("latin-1")
+
+
+@pytest.mark.parametrize("body", ["", "v={v}", "{payload}&"])
+def test_a_form_is_written_in_the_character_set_that_it_declares(body):
+    kind = f"{FORM}; charset=windows-1252"
+    assert parse_qs(bind({"v": "é %E9 €"}, body=body, kind=kind).body.decode(), encoding="cp1252") == {"v": ["é %E9 €"]}
+    assert bind({"v": "é"}, body=body, kind=f"{FORM}; charset=nonsense").body.startswith(b"v=%C3%A9")
+    assert bind(b"v=%C3%A9", body=body.replace("v={v}", ""), kind=kind).body.startswith(b"v=%C3%A9")
+    with pytest.raises(NotBindable, match="cannot be written in windows-1252"):
+        bind({"v": "東"}, body=body, kind=kind)
 
 
 @pytest.mark.parametrize("payload", [b"[1]", b'"a=1"', b"1"])

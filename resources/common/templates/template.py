@@ -70,6 +70,7 @@ class Slot(NamedTuple):
     name: str
     before: str
     after: str
+    as_json: bool
 
 
 Escape = Callable[[str, Any], str]
@@ -104,8 +105,8 @@ class Template:
             if form not in ("", "json", "raw") or conversion or not (name.isidentifier() or _NAME.fullmatch(name)):
                 shown = name + (f":{form}" if form else "")
                 raise ValueError(f"{{{shown}}} is not a field name (double a brace to make it literal)")
-            slot = Slot(name, outline[:offset], outline[offset + 1 :])
-            self._parts.append(_Field(name, form == "json", syntax(slot) if syntax and form != "raw" else None))
+            slot = Slot(name, outline[:offset], outline[offset + 1 :], form == "json")
+            self._parts.append(_Field(name, slot.as_json, syntax(slot) if syntax and form != "raw" else None))
             offset += 1
 
     def bytes(self, values: Values) -> bytes:
