@@ -96,7 +96,9 @@ def _postgres(token: ScopeToken, database: Database) -> Steps[None]:
         raise Unsupported("cannot use this driver for SQLite")
     if not (yield scripts.POSTGRES_INSTALLED, ()):
         yield scripts.POSTGRES, ()
-    yield "SELECT fencepost_scopes.guard(?, ?, ?)", token_fields(token)
+    text = "convert_from(decode(?, 'hex'), 'UTF8')"  # The connection's encoding may lack a character of the scope.
+    fields = [each.encode().hex() for each in token_fields(token)]
+    yield f"SELECT fencepost_scopes.guard({text}, {text}, {text})", fields
 
 
 def _redis_commands(pipeline: Any, token: ScopeToken) -> Iterator[tuple[Any, ...]]:

@@ -190,6 +190,13 @@ def test_postgres_successor_waits_for_concurrent_holder_transactions(url, postgr
 
 
 @endure
+def test_a_scope_may_have_characters_that_the_connections_encoding_lacks(url):
+    commit(url, token(2, "東京"))
+    with pytest.raises(StaleLeader):
+        commit(f"{url}?client_encoding=LATIN1", token(1, "東京"))
+
+
+@endure
 def test_the_postgres_guard_installs_itself_in_a_schema_that_an_administrator_made(url, postgres):
     with login_role(postgres, "holder") as own:
         postgres.query("CREATE SCHEMA fencepost_scopes AUTHORIZATION holder; GRANT INSERT ON t TO holder")
