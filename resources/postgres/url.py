@@ -43,6 +43,9 @@ _SUPPORTED = {
     **dict.fromkeys(("application_name", "fallback_application_name", "prepared_statement_cache_size"), _ANY),
 }
 """The libpq parameters that this module knows, each with a pattern for the values that it supports."""
+_OF_DJANGO = ("conn_max_age", "conn_health_checks", "atomic_requests", "autocommit", "disable_server_side_cursors")
+"""What the URL parsers for Django turn into its own settings."""
+_RENAMED = {"database": "dbname", "currentSchema": "search_path"}
 _UNSUPPORTED = re.compile(r"require_auth|requirepeer|scram_\w+_key|oauth_\w+")
 _AUTHENTICATE_THE_SERVER = ("channel_binding", "gssencmode", "require_auth")
 _SSL_SWITCH = {"true": "require", "1": "require", "false": "disable", "0": "prefer"}
@@ -92,7 +95,9 @@ def parse(url: str) -> dict[str, str]:
             raise UnusableUrl("has a parameter without a value; write & in a value as %26")
         # A plus sign is ambiguous: libpq reads it literally, but libraries that build URLs write it for a space.
         value = unquote(value) if name in _SUPPORTED and not by_sqlalchemy else unquote_plus(value)
-        name = "dbname" if name == "database" else unquote(name)
+        name = _RENAMED.get(name) or unquote(name)
+        if name.lower() in _OF_DJANGO:
+            continue
         if name in ("ssl", "requiressl"):
             name, value = "sslmode", _SSL_SWITCH.get(value.lower(), value)
         query[name] = f"{query[name]},{value}" if by_sqlalchemy and name == "host" and name in query else value

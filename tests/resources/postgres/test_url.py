@@ -103,6 +103,11 @@ def test_client_parameters_and_server_settings_take_effect(pg, postgres, scheme)
     assert tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == 77
 
 
+def test_the_options_in_a_url_for_django_are_not_taken_for_server_settings():
+    query = "conn_max_age=600&CONN_HEALTH_CHECKS=true&atomic_requests=1&currentSchema=shop"
+    assert server_settings(parse(f"postgres://h/d?{query}")) == {"search_path": "shop"}
+
+
 @pytest.fixture
 def silent():
     """The address of a host that neither refuses nor answers."""
