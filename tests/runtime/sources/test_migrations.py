@@ -17,7 +17,7 @@ from ...waiting import eventually_async
 pytestmark = pytest.mark.slow
 
 POSTGRES_OBJECTS = """SELECT indexdef FROM pg_indexes WHERE tablename ~ '^fencepost_'
-    UNION ALL SELECT pg_get_triggerdef(oid) FROM pg_trigger
+    UNION ALL SELECT pg_get_triggerdef(oid) FROM pg_trigger WHERE tgname ~ '^fencepost_'
     UNION ALL SELECT concat_ws(' ', column_name, data_type, column_default) FROM information_schema.columns
         WHERE table_name ~ '^fencepost_'"""
 ENV = """from alembic import context
