@@ -125,16 +125,16 @@ def _check_reused(node: str, paths: Mapping[str, Path], host: str) -> None:
 
 def _tls_keys(name: str, **keys: object) -> str:
     files = {"ca": f"{TLS_FOLDER}/ca.crt", "cert": f"{TLS_FOLDER}/{name}.crt", "key": f"{TLS_FOLDER}/{name}.key"}
-    return "".join(f"{key} = {json.dumps(value)}\n" for key, value in (files | keys).items())
+    return "".join(f"{key} = {_toml(value)}\n" for key, value in (files | keys).items())
 
 
-def _text(value: str) -> str:
-    """A TOML basic string: JSON's escapes are a subset of TOML's."""
-    return json.dumps(value)
+def _toml(value: object) -> str:
+    """A text, number or boolean as TOML. JSON writes them alike, unless it escapes a character as a surrogate pair."""
+    return json.dumps(value, ensure_ascii=False)
 
 
 def _key(name: str) -> str:
-    return _text(name) if "." in name else name
+    return _toml(name) if "." in name else name
 
 
 def node_tables(
@@ -158,7 +158,7 @@ def node_tables(
     ``addresses`` are peer addresses by node id, and ``shared`` is the path of a file of shared definitions.
     ``settings`` are further keys of ``[node]``.
     """
-    peers = "".join(f"{_key(each)} = {_text(at)}\n" for each, at in addresses.items() if each != node)
+    peers = "".join(f"{_key(each)} = {_toml(at)}\n" for each, at in addresses.items() if each != node)
     waits = "join = true    # begin without members, and wait to be added\n" if join else ""
     if not bootstrap:
         waits += "bootstrap = false    # never found a cluster in an empty directory\n"
@@ -168,15 +168,15 @@ def node_tables(
         waits += f"initial_level = {initial_level}\n"
     keys: dict[str, object] = {"id": node, "data_dir": node, "peer": peer, "client": client}
     keys |= {key: value for key, value in {"http": http, "insecure": insecure, "definitions": shared}.items() if value}
-    own = "".join(f"{key} = {json.dumps(value)}\n" for key, value in {**keys, **(settings or {})}.items())
-    return f"[cluster]\nid = {_text(cluster)}\n{waits}\n[node]\n{own}\n[peers]\n{peers}"
+    own = "".join(f"{key} = {_toml(value)}\n" for key, value in {**keys, **(settings or {})}.items())
+    return f"[cluster]\nid = {_toml(cluster)}\n{waits}\n[node]\n{own}\n[peers]\n{peers}"
 
 
 def _client_file(cluster: str, addresses: dict[str, str]) -> str:
-    endpoints = ", ".join(_text(client_address(address)) for address in addresses.values())
+    endpoints = ", ".join(_toml(client_address(address)) for address in addresses.values())
     return (
         "# Read by fencepost commands run in this folder; elsewhere: --context, or FENCEPOST_CONTEXT.\n"
-        f"[client]\nendpoints = [{endpoints}]\ncluster_id = {_text(cluster)}\n"
+        f"[client]\nendpoints = [{endpoints}]\ncluster_id = {_toml(cluster)}\n"
     )
 
 

@@ -88,6 +88,10 @@ class Reloader:
 
     def status(self) -> ConfigurationStatus:
         problems = [*self._findings.errors, *self._secret_errors.values()]
+        running = self._node.configuration
+        # A shell empties the file if the command that should write it fails. No health is left that could show this.
+        if running.node.definitions and not (running.resources or running.sources or self._extensions.resources):
+            problems.append(f"{running.node.definitions} defines nothing, so nothing is relayed or executed")
         return ConfigurationStatus(problems, self._needs_restart, self._error)
 
     def readiness(self) -> dict[str, Check]:

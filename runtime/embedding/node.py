@@ -124,6 +124,8 @@ class Node(Generic[C, R]):
         self._use: MachineUse | None = None
         self._platform = Platform()
         self._runtime: Runtime = own_thread
+        self._before_start: Callable[[RunningNode], None] = lambda running: None
+        """May refuse the start, once the log is read and before anything is written to it."""
         self._start_wait_s = seconds(start_wait_s)
         self._patience = Patience()
         self._starting = asyncio.Lock()
@@ -165,6 +167,7 @@ class Node(Generic[C, R]):
             async with self._starting:
                 make = partial(RunningNode, configuration, extensions, timeout_s=TIMEOUT_S)
                 running = self._running_node = await patience.retry(make, secrets_of=configuration)
+                self._before_start(running)
                 if outbox is not None:
                     outbox._bind(running.submissions)
                 await running.start(patience)

@@ -15,18 +15,19 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
-from ...base.errors import ConfigurationError, DirectoryLocked, FencepostError
+from ...base.errors import ConfigurationError, DirectoryEmpty, DirectoryLocked, FencepostError
 from ...base.forks import PerProcess
 from ...base.logs import get_logger
 from ...base.loop_thread import LoopThread
 from ...base.settings import parse_address
-from ...storage.directory.formatting import Identity
+from ...storage.directory.formatting import IDENTITY, Identity
 from ...storage.directory.identity import ensure_identity
 from ..cluster_files import HTTP_PORT_OFFSET, client_address
-from ..sources.ownership import check_owner
+from ..sources.ownership import check_owner, overtaken
 from ..sources.settings import create_table
+from ..sources.table import Owner
 from .outbox import Outbox
-from .running_node import as_error
+from .running_node import RunningNode, as_error
 from .runtimes import Runtime, runtime_on
 from .settings import NodeSettings
 
@@ -47,7 +48,7 @@ class SingleNode:
     """What :meth:`Node.single` returns. Use it once, with ``async with``, ``with``, or :meth:`start` and :meth:`stop`.
 
     Entering returns when this process runs the node, or has found that another one does. It raises if the node cannot
-    start. A later failure is logged as ``node_failed`` and kept in ``error``, and the node is started again.
+    start. A later failure is logged as ``node failed`` and kept in ``error``, and the node is started again.
     """
 
     def __init__(
@@ -72,6 +73,8 @@ class SingleNode:
         self._settings = partial(NodeSettings, data_dir=self._data_dir, peer=address, client=client, http=page)
         self._new = Identity(f"c-{uuid.uuid4().hex[:12]}", 1, "n1", uuid.uuid4().hex, ("n1",))
         """The identity that an empty directory gets."""
+        self._founded = False
+        """Whether the directory has held a cluster while this process ran."""
         self._make = make
         self._outbox = outbox
         self._create_tables = create
@@ -145,6 +148,9 @@ class SingleNode:
     async def _begin(self) -> None:
         self._task = asyncio.current_task()
         try:
+            # A release that overlaps the previous one stands by at first. It must fail now, while that one still runs.
+            for source in self._outbox._source_settings().values():
+                source.connector(os.environ)
             await self._take_over()
         except FencepostError as error:
             error.add_note(error.next_step)  # The user sees only the server's traceback.
@@ -168,7 +174,7 @@ class SingleNode:
                     self.error = None
             except Exception as error:  # Whatever the cause, the application would go on without its effects.
                 failure = self.error = as_error(error)
-                _LOG.error("node_failed", code=failure.code, error=failure.message, next_step=failure.next_step)
+                _LOG.error("node failed", code=failure.code, error=failure.message, next_step=failure.next_step)
                 await asyncio.wait([stopping], timeout=AFTER_FAILURE_S)
 
     async def _run(self, node: Node[Any, Any], stopping: asyncio.Task[Any]) -> None:
@@ -181,15 +187,25 @@ class SingleNode:
 
     async def _take_over(self) -> None:
         """Start the node, unless another process has its directory."""
+        if os.path.exists(self._data_dir / IDENTITY):  # noqa: ASYNC240 - like the rest of the start
+            self._founded = True
+        elif self._founded:  # A new cluster would look healthy, without the commands of the old one.
+            raise DirectoryEmpty(
+                f"{self._data_dir} was deleted or moved while the application ran",
+                next_step="put it back, or restore a backup into it with fencepost snapshot restore",
+            )
         with suppress(DirectoryLocked):
+            owners = {}
             with ensure_identity(self._data_dir, self._new) as identity:
-                for source in self._outbox._source_settings().values():
+                for name, source in self._outbox._source_settings().items():
                     if self._create_tables:
                         await create_table(source)
-                    await check_owner(source, identity, self._data_dir)
+                    owners[name] = await check_owner(source, identity, self._data_dir)
+            self._founded = True
             settings = self._settings(cluster_id=identity.cluster_id, node_id=identity.node_id)
             node = self._make(settings, outbox=self._outbox, start_wait_s=0)
             node._runtime = self._runtime or node._runtime
+            node._before_start = partial(self._refuse_older_copy, owners)
             try:
                 self.node = await node.__aenter__()
             except ConfigurationError as error:
@@ -198,6 +214,17 @@ class SingleNode:
                 raise
             if len(node.status.voters) == 1:  # No other node can lead, so there is nothing to wait for.
                 node._started.server.loop.campaign()
+
+    def _refuse_older_copy(self, owners: dict[str, Owner | None], running: RunningNode) -> None:
+        """A lone voter begins every term itself, so a later one in a fence proves that its directory is out of date.
+
+        If it started, its elections would soon pass the fence, and it would repeat what the newer copy has executed.
+        """
+        raft = running.server.loop.raft
+        own = running.server.directory.incarnation, raft.current_term
+        for name, owner in owners.items():
+            if owner and (owner.incarnation, owner.term) > own and len(raft.configuration.voters) == 1:
+                raise overtaken(name, owner, self._data_dir, "a newer copy of this data directory")
 
 
 def _refuse_preloading() -> None:

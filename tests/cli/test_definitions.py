@@ -140,6 +140,14 @@ def test_unusable_file_is_not_printed(line, flags, message):
     assert "hunter2" not in result.stderr
 
 
+def test_nodes_find_a_file_whose_name_has_any_character():
+    Path("🛒.toml").write_text(write().stdout)
+    assert (
+        run("cluster", "init", "--nodes", "n1=127.0.0.1:7001", "--out", ".", "--definitions", "🛒.toml").exit_code == 0
+    )
+    assert "payments" in load(Path("n1.toml")).resources
+
+
 def test_source_init_and_check_config_read_the_shared_file():
     text = write().stdout
     assert run("source", "init", "app", "--config", "resources.toml", DATABASE_URL="sqlite:///a.db").exit_code == 0

@@ -14,10 +14,11 @@ import pytest
 from fencepost.api.method import to_wire
 from fencepost.api.status import GetStatus, Status
 from fencepost.base.errors import NoEndpoint
-from fencepost.cli.commands.health.cluster_view import leader_of
+from fencepost.cli.commands.health.cluster_view import leader_of, without_guesses
 from fencepost.cli.commands.health.status import show, summarise
 from fencepost.cli.commands.health.status_notes import member_lines, warnings
 from fencepost.cli.output import Renderer
+from fencepost.transport.client.settings import ClientSettings
 
 from .nodes import LEDGER, THREE, TOKEN, Cluster, unused_address
 from .running import error_of, run, run_json, run_one_poll, start
@@ -40,6 +41,17 @@ def test_status_shows_every_node_as_a_table_and_as_json(trio: Cluster) -> None:
     assert body["leader"]["confirmed"] is True
     assert [row["node"] for row in body["nodes"]] == ["n1", "n2", "n3"]
     assert body["warnings"] == []
+
+
+def test_default_endpoint_without_a_node_is_left_out_only_if_every_member_answers(trio: Cluster) -> None:
+    def shown(*nodes: str, **sources: str) -> int:
+        answers = {
+            node: GetStatus().parse_reply(trio.client.call("status", {}, endpoint=trio.addresses[node]))
+            for node in nodes
+        }
+        return len(without_guesses({**answers, "unused": NoEndpoint("refused")}, ClientSettings(sources=sources)))
+
+    assert (shown(*THREE), shown(*THREE, endpoints="flag --endpoints"), shown("n1", "n2")) == (3, 4, 3)
 
 
 def test_tsv_and_jsonl_have_one_row_per_node(trio: Cluster) -> None:

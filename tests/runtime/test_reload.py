@@ -122,6 +122,13 @@ async def test_a_changed_resource_finishes_its_running_calls_while_other_resourc
     assert during.definitions_digest == result.definitions_digest != before.definitions_digest
 
 
+async def test_status_names_a_shared_file_that_was_emptied(alone):
+    await alone.start(python("pay"))
+    assert (await alone.status()).configuration.problems == []
+    await alone.reload("")
+    assert "shared.toml defines nothing" in (await alone.status()).configuration.problems[0]
+
+
 async def test_commands_wait_for_their_resource_to_be_added_again(alone):
     await alone.start(python("pay", more='before_activation = ["true"]'))
     assert (await alone.reload(python("mail"), dry_run=True)).removed == ["resources.pay"]

@@ -17,7 +17,7 @@ from ...output import token_text
 from ..cluster.member import SILENT_S, is_responsive, members_of
 from ..completers import member_names, resource_names
 from . import health_notes
-from .cluster_view import STATUS_TIMEOUT_S, require_answer, require_leader, statuses
+from .cluster_view import STATUS_TIMEOUT_S, require_answer, require_leader, statuses, without_guesses
 
 LAG_ENTRIES_MAX = 10_000
 
@@ -51,7 +51,7 @@ def live(session: Session) -> None:
     answers = session.run(lambda client: client.ask_all(GetStatus()), timeout_s=STATUS_TIMEOUT_S)
     require_answer(answers)
     rows = []
-    for endpoint, answer in answers.items():
+    for endpoint, answer in without_guesses(answers, session.settings).items():
         if isinstance(answer, FencepostError):
             rows.append(_row(endpoint, False, answer.message.removeprefix(f"{endpoint} ")))
         else:
@@ -66,7 +66,7 @@ def live(session: Session) -> None:
     "cannot fail the check. Exit code 8 if not ready, 4 if there is no leader.",
 )
 def ready(session: Session) -> None:
-    answers = session.run(statuses, timeout_s=STATUS_TIMEOUT_S)
+    answers = without_guesses(session.run(statuses, timeout_s=STATUS_TIMEOUT_S), session.settings)
     checks = require_leader(answers).readiness(answers)
     rows = [
         _row(name.replace(".", " ", 1), check.ok, check.detail)

@@ -10,6 +10,7 @@ from ....api.method import R
 from ....api.status import Check, GetStatus, Status, resource_check
 from ....base.errors import Busy, FencepostError, NoEndpoint, NoLeader, TlsFailed
 from ....transport.client.api import Client
+from ....transport.client.settings import ClientSettings
 
 STATUS_TIMEOUT_S = 2.0
 """The time limit for asking all nodes for their status, so that a frozen node does not use up ``--timeout``."""
@@ -58,6 +59,15 @@ def _checks_of_old_node(status: Status) -> dict[str, Check]:
 async def statuses(client: Client, timeout_s: float | None = None) -> Answers:
     """The status or error of each endpoint, by address, followed by the statuses of other members that answer."""
     return await client.ask_all(GetStatus(), timeout_s=timeout_s, discover=True)
+
+
+def without_guesses(answers: Answers, settings: ClientSettings) -> Answers:
+    """The default endpoints are only guesses. If every member has answered, leave out those that have not."""
+    nodes = reached(answers)
+    members = {member for each in nodes for member in members_in(each)}
+    if "endpoints" in settings.sources or not members or not members <= {each.node_id for each in nodes}:
+        return answers
+    return {endpoint: each for endpoint, each in answers.items() if isinstance(each, Status) or _refusal(each)}
 
 
 def reached(answers: Mapping[str, R | FencepostError]) -> list[R]:

@@ -27,6 +27,7 @@ from .cluster_view import (
     reached,
     require_leader,
     statuses,
+    without_guesses,
 )
 
 _COLUMNS = (
@@ -54,7 +55,7 @@ _COLUMNS = (
 async def status(session: Session, watch: bool, interval: int) -> None:
     async with session.client(timeout_s=STATUS_TIMEOUT_S) as client:
         while True:
-            answers = await statuses(client)
+            answers = without_guesses(await statuses(client), session.settings)
             if watch:
                 session.render.clear()
             show(session.render, answers, [f"this client: {each}" for each in session.credentials().expiry_warnings()])

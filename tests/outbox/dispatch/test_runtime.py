@@ -156,3 +156,21 @@ async def test_final_callback_runs_on_effects_loop_after_all_work() -> None:
     await endings.wait(1)
     assert [what for what, _ in seen] == ["ended", "last"]
     assert seen[0][1] is seen[1][1] is not asyncio.get_running_loop()
+
+
+async def test_close_waits_for_work_that_its_loop_has_not_started_yet() -> None:
+    runtime = ThreadRuntime(asyncio.get_running_loop())
+    endings, release = Endings(), threading.Event()
+
+    async def cleans_up() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            for _ in range(10):
+                await asyncio.sleep(0)
+
+    runtime._loop.call_soon_threadsafe(release.wait, 20)
+    runtime.run(cleans_up, endings.done)
+    asyncio.get_running_loop().call_soon(release.set)
+    await runtime.close()
+    await endings.wait(1)

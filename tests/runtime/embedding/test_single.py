@@ -1,6 +1,7 @@
 """``Node.single`` and ``outbox.source``."""
 
 import asyncio
+import shutil
 import sqlite3
 import threading
 from contextlib import ExitStack, closing
@@ -9,11 +10,13 @@ import pytest
 from structlog.testing import capture_logs
 
 from fencepost import Client, ConfigurationError, EffectContext, Node, Outbox, StorageError
+from fencepost.base.errors import DirectoryEmpty
 from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.runtime.cluster_files import client_address, node_tables
 from fencepost.runtime.embedding import single as single_module
 from fencepost.runtime.sources.settings import PostgresSource
 
+from ...cli.running import run
 from ...servers.postgres import postgres, postgres_server  # noqa: F401 - fixtures
 from ...waiting import eventually, eventually_async
 
@@ -93,7 +96,7 @@ async def test_failed_node_is_reported_and_unlocks_its_directory(tmp_path, addre
             await eventually_async(lambda: failing.error)
             async with Shop(tmp_path, addresses[0]).single() as other:
                 assert (failing.node is None, other.node is None) == (True, False)
-    assert {"event": "node_failed", "error": "broken"}.items() <= [e for e in logs if e["log_level"] == "error"][
+    assert {"event": "node failed", "error": "broken"}.items() <= [e for e in logs if e["log_level"] == "error"][
         -1
     ].items()
 
@@ -118,6 +121,54 @@ async def test_new_directory_is_refused_for_the_database_of_an_old_one(tmp_path,
     with pytest.raises(ConfigurationError, match="source 'app' belongs to cluster 'c-"):
         await shop.single("empty").__aenter__()
     assert not (tmp_path / "empty" / "identity").exists()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("stands_by", [False, True])
+async def test_lost_directory_is_not_replaced_by_an_empty_one(tmp_path, addresses, monkeypatch, stands_by):
+    monkeypatch.setattr(single_module, "AFTER_FAILURE_S", 0.01)
+    first, second = Shop(tmp_path, addresses[0]), Shop(tmp_path, addresses[0])
+    with ExitStack() as stack:
+        stack.callback((single := first.single().start()).stop)
+        if stands_by:
+            stack.callback((single := second.single().start()).stop)
+        (tmp_path / "data").rename(tmp_path / "moved")
+        if not stands_by:
+            fail = single.node._started.server.loop.fail
+            single.node._owner_loop._loop.call_soon_threadsafe(fail, StorageError("deleted"))
+        await eventually_async(lambda: isinstance(single.error, DirectoryEmpty) or (tmp_path / "data").exists())
+        assert not (tmp_path / "data").exists()
+        (tmp_path / "moved").rename(tmp_path / "data")
+        first.order(1)
+        await eventually_async(lambda: first.calls + second.calls and single.error is None)
+
+
+@pytest.mark.slow
+def test_older_copy_of_the_directory_is_refused_until_it_is_recovered(tmp_path, addresses):
+    shop = Shop(tmp_path, addresses[0])
+
+    def execute(number, data):
+        with shop.single(data):
+            shop.order(number)
+            eventually(lambda: len(shop.calls) == number, within_s=30, what="the call")
+
+    execute(1, "data")
+    shutil.copytree(tmp_path / "data", tmp_path / "copy")
+    execute(2, "data")
+    for _ in range(2):  # A refused start must not raise the term.
+        with pytest.raises(ConfigurationError, match="a newer copy") as raised, shop.single("copy"):
+            pass
+    assert run(*raised.value.next_step.partition("  fencepost ")[2].split(), "--yes").exit_code == 0
+    execute(3, "copy")
+
+
+@pytest.mark.slow
+def test_process_that_could_never_take_over_fails_on_entering(tmp_path, addresses, monkeypatch):
+    monkeypatch.delenv("SHOP_URL", raising=False)
+    release = Shop(tmp_path, addresses[0])
+    release.outbox.source("new", url_env="SHOP_URL")
+    with Shop(tmp_path, addresses[0]).single(), pytest.raises(ConfigurationError, match="SHOP_URL is not set"):
+        release.single().start().stop()
 
 
 @pytest.mark.slow
