@@ -86,18 +86,17 @@ class ThreadRuntime:
         task.add_done_callback(self._tasks.discard)
 
     async def close(self) -> None:
-        def cancel() -> None:
+        async def cancel() -> None:
+            # Only the effects loop knows all tasks: it may not have started the latest ones when this is submitted.
             for task in self._tasks:
                 task.cancel()
+            if self._tasks:
+                await asyncio.wait(self._tasks)
 
         if not self._closed:  # Use the flag, because the thread could end right after a check that it is alive.
             self._closed = True
-            self._loop.call_soon_threadsafe(cancel)
-            deadline = asyncio.get_running_loop().time() + CLOSE_TIMEOUT_S
-            while self._tasks and asyncio.get_running_loop().time() < deadline:  # noqa: ASYNC110 - another loop's
-                await asyncio.sleep(0.01)
-            if self._last is not None:
-                ending = self._thread.submit(self._last())
+            for step in filter(None, (cancel, self._last)):
+                ending = self._thread.submit(step())
                 with suppress(TimeoutError):  # A handler is blocking the loop. The thread is a daemon.
                     async with asyncio.timeout(CLOSE_TIMEOUT_S):
                         await asyncio.wrap_future(ending)
