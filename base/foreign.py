@@ -36,12 +36,45 @@ def model_problem(type_: Any, seen: set[type]) -> str:
     inner = list(get_args(type_))
     if is_model(type_) and type_ not in seen:
         seen.add(type_)
+        if type_.model_config.get("table"):
+            return f"{type_.__name__} is a table, whose fields SQLModel reads without converting them; pass its key"
         for name, field in type_.model_fields.items():
             read_as = getattr(field.validation_alias, "choices", [field.validation_alias])
             if field.serialization_alias not in (None, name, *read_as):
                 return f"{type_.__name__}.{name} is written as {field.serialization_alias!r}, but not read as that"
             inner.append(field.annotation)
     return next(filter(None, (model_problem(each, seen) for each in inner)), "")
+
+
+def check_models_kept(sent: Any, read: Any, path: str = "$", *, in_model: bool = False) -> None:
+    """Raise ValueError if a model in ``sent`` differs in ``read``, which was read back from its JSON.
+
+    A union may choose another member, a validator may change a value again, and a serialiser may leave one out. A value
+    may only change its type, as a date does in a field of type ``Any``.
+    """
+    if sent == read:
+        return
+    members: list[tuple[Any, Any, Any]]
+    if is_model(type(sent)) and is_model(type(read)):
+        in_model, changed = True, False
+        ours, theirs = (type(each).__name__.partition("[")[0] for each in (sent, read))
+        if ours != theirs:
+            raise ValueError(f"{path} would arrive as a {theirs}, not a {ours}")
+        members = [(name, getattr(sent, name), getattr(read, name, None)) for name in sorted(sent.model_fields_set)]
+    elif isinstance(sent, dict) and isinstance(read, dict):
+        changed, members = len(sent) != len(read), [(key, sent[key], read[key]) for key in sent if key in read]
+    elif isinstance(sent, list | tuple) and isinstance(read, list | tuple):
+        changed, members = len(sent) != len(read), list(zip(range(len(sent)), sent, read, strict=False))
+    else:
+        names = getattr(read, "__dataclass_fields__", None) or getattr(read, "__struct_fields__", ())
+        members = [(name, getattr(sent, name, None), getattr(read, name, None)) for name in names]
+        # Compare texts too, because a time in the hour that a clock repeats equals no time of another zone.
+        has_text = not names and type(sent) is type(read) and repr(sent) != object.__repr__(sent)
+        changed = read is None or (has_text and str(sent) != str(read))
+    if in_model and changed:
+        raise ValueError(f"{path} would arrive with another value; look at its validators, serialisers and exclude")
+    for name, member, arrived in members:
+        check_models_kept(member, arrived, f"{path}.{name}", in_model=in_model)
 
 
 _SECRET = "a secret would be stored as asterisks; let the handler look it up, or pass it as a plain string"

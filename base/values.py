@@ -340,7 +340,13 @@ def _other(source: Any) -> Any:
 
 def _model(type_: Any, value: Any) -> Any:
     """Make a Pydantic model. It is given JSON text, because a strict model takes a date as a string only from JSON."""
-    return type_.model_validate_json(dumps(value), by_alias=True, by_name=True) if is_model(type_) else value
+    if not is_model(type_):
+        return value
+    try:
+        text = json.dumps(value)
+    except TypeError:  # It has an ExactNumber, which Pydantic would read from JSON as a float.
+        return type_.model_validate(value, strict=False, by_alias=True, by_name=True)
+    return type_.model_validate_json(text, by_alias=True, by_name=True)
 
 
 def _number(text: str) -> float | ExactNumber:

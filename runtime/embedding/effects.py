@@ -11,7 +11,7 @@ from uuid import UUID
 import msgspec
 
 from ...base.errors import CommandInvalid, ConfigurationError
-from ...base.foreign import is_lazy_text
+from ...base.foreign import check_models_kept, is_lazy_text
 from ...base.values import dumps, encode, plain, typed, typed_decoder
 from ...outbox.dispatch.policy import RetryPolicy
 from ...outbox.handlers import EffectContext, Retryable
@@ -114,7 +114,7 @@ class Effect(Generic[P, R]):
             if isinstance(self.payload, type) and self.payload is not Any and not _is_typed_dict(self.payload):
                 _check_instance(self.payload, payload)
             data = encode(plain(payload))
-            self._payloads.decode(data)
+            check_models_kept(payload, self._payloads.decode(data))
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             raise CommandInvalid(
                 f"payload of effect {self.name!r} does not fit {_name_of(self.payload)}: {error}",

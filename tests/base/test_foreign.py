@@ -2,10 +2,12 @@
 
 from contextlib import ExitStack
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
-from typing import Any, Generic, TypeVar
+from pathlib import Path
+from typing import Annotated, Any, Generic, TypeVar
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -111,6 +113,67 @@ def test_a_value_that_pydantic_would_lose_is_refused(model, why):
         encode(model)
 
 
+class Pay(pydantic.BaseModel):
+    cents: int
+    rehearsal: bool = pydantic.Field(False, exclude=True)
+    copies: list[str] = pydantic.Field([], exclude=True)
+    voucher: str | None = pydantic.Field(None, exclude=True)
+
+
+class Refund(pydantic.BaseModel):
+    cents: int
+
+
+class PayInYen(Pay):
+    currency: str = "jpy"
+
+
+@dataclass
+class Run:
+    payments: dict[str, list[Pay]]
+
+
+Cents = Annotated[int, pydantic.AfterValidator(lambda euros: euros * 100)]
+Masked = Annotated[str, pydantic.PlainSerializer(lambda number: "*" + number[-2:])]
+
+
+@pytest.mark.parametrize(
+    ("type_", "value", "why"),
+    [
+        (Box[Pay | Refund], boxed(Pay | Refund, Refund(cents=1)), r"\$.content would arrive as a Pay, not a Refund"),
+        (Pay | None, Refund(cents=1), "as a Pay, not a Refund"),
+        (Run, Run({"a": [PayInYen(cents=1)]}), r"\$.payments.a.0 would arrive as a Pay, not a PayInYen"),
+        (Box[Cents], boxed(Cents, 5), r"\$.content would arrive with another value"),
+        (Box[list[Masked]], boxed(list[Masked], ["4242"]), r"\$.content.0 would arrive with another value"),
+        (Pay, Pay(cents=1, rehearsal=True), "rehearsal"),
+        (Pay, Pay(cents=1, copies=["ada"]), "copies"),
+        (Pay, Pay(cents=1, voucher="half"), "voucher"),
+    ],
+)
+def test_a_model_that_would_arrive_changed_is_refused(type_, value, why):
+    with pytest.raises(CommandInvalid, match=why):
+        taking(type_).encode(value)
+
+
+def test_what_json_always_changes_is_no_reason_to_refuse_a_model():
+    class Loose(pydantic.BaseModel):
+        anything: Any
+        when: datetime
+        box: Box
+        unvalidated: Cents = 5
+
+    anything = {1: (Path("/"), timedelta(hours=1), Decimal(1), {2, 1}), "pay": Pay(cents=1), "none": None}
+    ambiguous = datetime(2031, 10, 26, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))  # It equals no time of another zone.
+    value = Loose(anything=anything, when=ambiguous, box=boxed(int, 1))
+    assert taking(Loose).encode(value) == encode(value)
+
+
+def test_a_model_gets_every_digit_of_a_number():
+    digits = "12345678901234567.123456789012345678"
+    stored = parse(encode(STORED).replace(b'"0.10"', digits.encode()))
+    assert taking(Charge)._typed(stored) == CHARGE.model_copy(update={"amount": Decimal(digits)})
+
+
 def test_a_model_that_cannot_be_read_back_is_refused_where_it_is_declared():
     class OneWay(pydantic.BaseModel):
         user_id: int = pydantic.Field(0, serialization_alias="userId")
@@ -118,6 +181,14 @@ def test_a_model_that_cannot_be_read_back_is_refused_where_it_is_declared():
     for type_, why in ((Box[list[OneWay]], "OneWay.user_id"), (Box[pydantic.SecretStr | None], "secret")):
         with pytest.raises(ConfigurationError, match=why):
             taking(type_)
+
+
+def test_a_table_of_sqlmodel_is_refused_because_its_amounts_and_dates_would_arrive_as_strings():
+    class Order(pydantic.BaseModel):
+        model_config = pydantic.ConfigDict(table=True)  # SQLModel thus marks a class that it does not validate.
+
+    with pytest.raises(ConfigurationError, match="Order is a table"):
+        taking(Box[Order])
 
 
 def test_the_texts_of_django_are_texts():
