@@ -108,6 +108,7 @@ class HandlerRunner:
         """Import every function. Raises :class:`ConfigurationError`, naming resource and effect."""
         for effect, each in self.effects.items():
             self._handlers[effect] = self._function(f", effect {effect!r}: handler", each.handler)
+            check_callable(self._handlers[effect])
             if each.query:
                 self._queries[effect] = self._function(f", effect {effect!r}: query", each.query)
         if self._named_claim:
@@ -333,6 +334,12 @@ def load_handler(handler: str) -> Handler:
         raise ValueError(f"{module_name} has no function {function_name}")
     handler_found: Handler = found
     return handler_found
+
+
+def check_callable(handler: Callable[..., Any]) -> None:
+    """Raise :class:`ConfigurationError` for a generator, whose command would succeed although none of its code ran."""
+    if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
+        raise ConfigurationError(f"the handler {handler!r} is a generator", next_step="use return instead of yield")
 
 
 def _described(error: Exception) -> str:

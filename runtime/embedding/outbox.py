@@ -26,7 +26,7 @@ from ...outbox.state.on_end import OnEnd
 from ...outbox.status import Health, Paused
 from ...resources.python.adapter import HORIZON_NS, ClaimHook, PythonResource
 from ...resources.python.around import AroundHook
-from ...resources.python.runner import HandlerRunner
+from ...resources.python.runner import HandlerRunner, check_callable
 from ...resources.sqlite.effect import SqliteEffect
 from ...resources.sqlite.settings import Settings as SqliteSettings
 from ...transport.client.command import id_text
@@ -327,6 +327,9 @@ class Outbox:
 
         def define(function: Callable[..., Any]) -> Effect[Any, Any]:
             scope = sys._getframe(1).f_locals
+            if isinstance(function, Effect) and payload is _INFERRED:  # Two decorators give one function two names.
+                function = function._function or function
+            check_callable(function)
             own_name = getattr(function, "__name__", "") if name is None else name
             if name is None and not own_name.isidentifier():
                 raise ConfigurationError(f"{function!r} has no name to give its effect", next_step="pass name=")

@@ -13,6 +13,7 @@ import msgspec
 import pytest
 
 from fencepost import CommandInvalid, ConfigurationError, Ending, Retryable
+from fencepost.resources.python.runner import HandlerRunner, PythonEffect
 from fencepost.runtime.sources.sqlite import SCHEMA
 from fencepost.testing import enqueued
 
@@ -52,6 +53,29 @@ async def test_name_and_types_are_read_through_a_decorator_from_another_module()
     assert await made(None, Order(1), 2) == Order(3)
     assert await effect(charge.__wrapped__).handler()(None, {"number": 1}, 2) == {"number": 3}
     assert effect(charge, name="older").name == "older"
+
+
+async def test_a_function_can_have_its_old_name_beside_its_new_one():
+    async def charge(context, order: Order) -> Order:
+        return Order(order.number + 1)
+
+    older = effect(effect(charge), name="older")
+    assert (older.payload, older.result) == (Order, Order)
+    assert await older.handler()(None, {"number": 1}) == {"number": 2}
+
+
+def test_a_generator_is_refused_because_calling_it_does_nothing():
+    def plain(context, order: Order):
+        yield
+
+    async def awaiting(context, order: Order):
+        yield
+
+    for function in (plain, awaiting):
+        with pytest.raises(ConfigurationError, match="is a generator"):
+            effect(function)
+        with pytest.raises(ConfigurationError, match="is a generator"):
+            HandlerRunner("shop", {"charge": PythonEffect(function)}, concurrency=1).load()
 
 
 def test_a_payload_without_annotation_is_json():
