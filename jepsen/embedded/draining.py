@@ -73,6 +73,10 @@ class Drain:
         effects, lanes, waiting = self._server.effects, set(), []
         for command in [each for pending in self._server.machine.pending.values() for each in pending.values()]:
             if command.lane and (command.resource, command.lane) in lanes:
+                if command.deadline_ns > effects.now_ns():
+                    self._note_due(command.deadline_ns)
+                elif command.deadline_ns and command.state is CommandState.COMMITTED:
+                    self._busy.append(command)  # It is about to become a dead letter.
                 continue
             lanes.add((command.resource, command.lane))
             attempts = command.attempt - self._attempts_before.setdefault(command.index, command.attempt)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import time
 import uuid
 from collections.abc import Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any, Self, TypeVar
 
@@ -28,8 +30,8 @@ class OutboxRunner:
     """Runs ``outbox`` for one test, on the databases that it names. Use it in a ``with`` block, or call :meth:`close`.
 
     Commands run only during :meth:`drain` and :meth:`advance`, on a node whose async handlers share the caller's event
-    loop. Retries do not wait for their backoff. A command is stuck once it has failed ``attempts`` times in one drain,
-    or if the drain takes longer than ``timeout_s``.
+    loop. Nothing waits for a backoff or a rate limit. A command is stuck once it has failed ``attempts`` times in one
+    drain, or if the drain takes longer than ``timeout_s``.
 
     It creates the sources' tables. Raises :class:`ConfigurationError` if a real cluster has used one of them.
     """
@@ -88,6 +90,8 @@ class OutboxRunner:
 
     async def advance_async(self, to: timedelta | datetime) -> list[CommandSummary]:
         """:meth:`advance` for async tests."""
+        if not inspect.isbuiltin(time.monotonic):  # The event loop's timers might never fire.
+            raise ConfigurationError("time.monotonic is patched, as by freezegun; use advance() or time_machine")
         now_ns = time.time_ns()
         if (end_ns := moment_ns(to, now_ns)) < now_ns:
             raise ConfigurationError(f"cannot advance to {to}: the clock only moves forward")
@@ -107,13 +111,15 @@ class OutboxRunner:
                 self._sources.clear()
                 raise in_use(f"resource {name!r}", owner)
             del self._untaken[name]
-        runtime, self._outbox._runtime = self._outbox._runtime, runtime_on("node")
+        runtime, defined = self._outbox._runtime, self._outbox._attached
+        unlimited = {name: replace(it, dispatch=replace(it.dispatch, interval_ns=0)) for name, it in defined.items()}
+        self._outbox._runtime, self._outbox._attached = runtime_on("node"), unlimited
         try:
             await self._cluster.start()
             drain = Drain(self._cluster.nodes["n1"]._running, self._attempts, self._reported)
             await drain.run(self._timeout_s)
         finally:
-            self._outbox._runtime = runtime
+            self._outbox._runtime, self._outbox._attached = runtime, defined
             await self._cluster.stop("n1", hand_over=False)
         return drain
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import sqlite3
+import time
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -122,6 +123,32 @@ def test_a_command_that_needs_an_operator_is_reported_after_its_follow_up(app, o
     with pytest.raises(Stuck, match=rf"'letter' \(post.send\) is {state} .*closed"):
         runner.drain()
     assert app.settled == [(7, state)]
+
+
+def test_a_rate_limit_does_not_hold_up_a_drain(app, outbox_runner):
+    app.outbox.handlers("post", guarantee="keyed", rate="1/h")
+    send = app.outbox.effect("send", resource="post")(lambda context, number: number)
+    runner, defined = outbox_runner(app.outbox, timeout_s=10), dict(app.outbox._attached)
+    for number in range(3):
+        app.write(send.enqueue, number)
+    assert [each.state for each in runner.drain()] == ["succeeded"] * 3
+    assert app.outbox._attached == defined
+
+
+def test_advancing_stops_at_the_deadline_of_a_command_that_waits_in_its_lane(app, outbox_runner):
+    runner = outbox_runner(app.outbox)
+    app.pay(1, lane="ada", not_before=3 * MONTH)
+    app.pay(5, lane="ada", deadline=MONTH)
+    with pytest.raises(Stuck, match=r"'pay-5' \(bank.pay\) is dead .*deadline"):
+        runner.advance(2 * MONTH)
+    assert app.settled == [(5, "dead")]
+
+
+def test_a_patched_monotonic_clock_is_refused_because_it_may_stop_every_timer(app, outbox_runner, monkeypatch):
+    runner = outbox_runner(app.outbox)
+    monkeypatch.setattr(time, "monotonic", partial(time.monotonic))
+    with pytest.raises(ConfigurationError, match="freezegun"):
+        runner.drain()
 
 
 def test_a_refused_row_is_named(app, outbox_runner):
