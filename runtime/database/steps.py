@@ -49,6 +49,8 @@ _FOR_HANDLER = f"""{_SETTINGS}, {guard_tables.PASS} AS fenced,
 _NO_COMMIT = f"DECLARE fencepost CURSOR WITH HOLD FOR SELECT current_setting('{MUST_NOT_COMMIT}')"
 """PostgreSQL executes the query of such a cursor at the commit. It fails, so no commit succeeds while it is open."""
 
+_FIND_TABLES = "SELECT 1 FROM pg_catalog.pg_tables WHERE schemaname = 'fencepost' AND tablename = 'format'"
+"""Unlike ``to_regclass``, it does not make the session remember an absence while another one creates the tables."""
 _READ_RECORD = "SELECT {} AS digest, {} AS result FROM fencepost_operations WHERE operation_id = ? AND resource = ?"
 _READ_LANE = "SELECT incarnation, log_index FROM fencepost_lanes WHERE resource = ? AND lane = ?"
 _TOUCH_LANE = """INSERT INTO fencepost_lanes (resource, lane, incarnation, log_index) VALUES (?, ?, 0, 0)
@@ -86,7 +88,7 @@ class LedgerSteps:
         if self._sqlite:
             for statement in (*sqlite.SCHEMA, *guard.SCHEMA):
                 yield statement, ()
-        else:
+        elif not (yield _FIND_TABLES, ()):
             yield f"SELECT pg_advisory_xact_lock({postgres.SCHEMA_LOCK})", ()
             if not (yield f"SELECT 1 WHERE ({postgres.HAS_TABLES})", ()):
                 # The script travels as a value, because drivers differ on several statements and on percent signs.
@@ -105,11 +107,13 @@ class LedgerSteps:
 
     def claim(self, leader: Leader, attempts: Sequence[Attempt] = ()) -> Steps[StoredFence | FenceError | None]:
         """Raise the fence, and return the previous one. A refusal is returned too, so that its record can commit."""
-        yield from self._lock("")  # The first claim finds no row to lock.
+        if self._sqlite:
+            yield from self._lock("")
         stored = yield from self.fence()
         try:
-            # Lock the row only to raise it, because the commits of the current term hold it nearly all the time.
+            # Lock only to raise the fence. Every worker claims, and the current term's commits hold the row.
             if check_fence(self._name, stored, *leader):
+                yield from self._lock("")  # The first claim finds no row to lock.
                 stored = yield from self.fence(" FOR UPDATE")
             if check_fence(self._name, stored, *leader):
                 yield from self._raise_fence(leader)

@@ -8,6 +8,7 @@ import sys
 import threading
 from contextlib import closing, contextmanager, nullcontext, suppress
 
+import asyncpg
 import pytest
 
 from fencepost import ConfigurationError, EffectContext, Outbox, Permanent, ResourceUnavailable, StaleLeader
@@ -16,6 +17,7 @@ from fencepost.outbox.resource import AttemptStatus, FenceMode, Found
 from fencepost.resources.common.ledger.audit import check_ledger
 from fencepost.resources.postgres.adapter import PostgresResource
 from fencepost.resources.postgres.effect import PostgresEffect
+from fencepost.resources.postgres.tables import LOCK_FIRST_FENCE, SCHEMA_LOCK
 from fencepost.resources.sqlite.adapter import SqliteResource
 from fencepost.resources.sqlite.effect import SqliteEffect
 
@@ -90,6 +92,18 @@ async def test_the_ledger_makes_no_conflict_between_serializable_handlers(bank):
     gate.opened.set()
     assert [(each.status, each.error) for each in await asyncio.gather(*tasks)] == [(AttemptStatus.SUCCEEDED, "")] * 4
     assert check_ledger(bank.ledger()) == []
+
+
+@on_postgres
+async def test_a_worker_joins_the_current_term_without_the_locks_for_installing_and_claiming(bank):
+    """All of a worker's attempts do this at once after an error, and would then time out behind one another."""
+    await bank.resource()
+    other = await asyncpg.connect(bank.url)
+    bank.stack.push_async_callback(other.close)
+    await other.execute(f"BEGIN; SELECT pg_advisory_xact_lock({SCHEMA_LOCK})")
+    await other.execute(LOCK_FIRST_FENCE, "db")
+    outcome = await outcome_of(await bank.resource(), attempt("a"))
+    assert (outcome.status, bank.payments()) == (AttemptStatus.SUCCEEDED, ["a"])
 
 
 @using("postgres:psycopg")
