@@ -32,12 +32,13 @@ class Outcome(StrEnum):
 class FencepostError(Exception):
     """Base class of fencepost's errors.
 
-    ``code`` is stable. ``tried`` lists each attempt and its result. ``next_step`` suggests a command or a fix.
+    ``code`` is stable. ``tried`` lists each attempt and its result.
     """
 
     code: ClassVar[str] = "INTERNAL"
     outcome: Outcome = Outcome.UNKNOWN
     exit_code: int = 1
+    _next_step = ""
 
     def __init__(
         self,
@@ -53,6 +54,16 @@ class FencepostError(Exception):
         self.next_step = next_step
         if outcome is not None:
             self.outcome = outcome
+
+    @property
+    def next_step(self) -> str:
+        """A command or a fix to try. It is also a note of the exception, so that a traceback shows it."""
+        return self._next_step
+
+    @next_step.setter
+    def next_step(self, step: str) -> None:
+        others = [note for note in getattr(self, "__notes__", ()) if note != self._next_step]
+        self._next_step, self.__notes__ = step, [*others, step] if step else others
 
     def as_dict(self) -> dict[str, Any]:
         """The error as JSON: ``{"code", "message", "outcome", "tried", "next"}``."""

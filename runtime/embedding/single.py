@@ -147,14 +147,10 @@ class SingleNode:
 
     async def _begin(self) -> None:
         self._task = asyncio.current_task()
-        try:
-            # A release that overlaps the previous one stands by at first. It must fail now, while that one still runs.
-            for source in self._outbox._source_settings().values():
-                source.connector(os.environ)
-            await self._take_over()
-        except FencepostError as error:
-            error.add_note(error.next_step)  # The user sees only the server's traceback.
-            raise
+        # A release that overlaps the previous one stands by at first. It must fail now, while that one still runs.
+        for source in self._outbox._source_settings().values():
+            source.connector(os.environ)
+        await self._take_over()
         self._task = asyncio.create_task(self._supervise(), name="fencepost-single")
 
     async def _end(self) -> None:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from ...base.errors import NotFound
 from ...outbox.dispatch.health import HealthTracker
 from ...outbox.status import Health, HealthState
 from .relay import Progress
 from .table import Survey
 
 REFUSED_REMEDY = "in fencepost_outbox, correct each refused row and set its error to NULL, or delete it"
+UNDEFINED_REMEDY = "correct the row if the name is wrong; for a new effect, define it and run:  fencepost node reload"
 HOLDING_REMEDY = "find out why they do not finish:  fencepost command list --state committed"
 
 
@@ -49,5 +51,6 @@ def _trouble(survey: Survey | None, holding: str) -> tuple[str, str] | None:
     if holding and (not survey or survey.backlog > survey.scheduled + survey.refused):
         return f"due rows wait in the table, because {holding}", HOLDING_REMEDY
     for row_id, *_, error in survey.refused_rows if survey else ():
-        return f"row {row_id} was refused: {error}".encode("utf-8", "backslashreplace").decode(), REFUSED_REMEDY
+        remedy = UNDEFINED_REMEDY if error.startswith(f"{NotFound.code}:") else REFUSED_REMEDY
+        return f"row {row_id} was refused: {error}".encode("utf-8", "backslashreplace").decode(), remedy
     return None

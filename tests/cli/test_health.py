@@ -91,3 +91,22 @@ def test_status_warns_of_a_backlog_near_its_limit(tmp_path: Path) -> None:
         assert "backlog" not in warnings_after(range(1))
         assert re.search(r"ledger is at 90% of its limit \(9 commands.* will be refused", warnings_after(range(1, 9)))
         assert re.search(r"ledger is at 100% of its limit .* are refused", warnings_after(range(9, 10)))
+
+
+def test_commands_that_wait_for_an_operator_are_named_although_the_resource_is_healthy(tmp_path: Path) -> None:
+    with Cluster(tmp_path, definitions=LEDGER) as cluster:
+        to = ("--endpoints", cluster.endpoints)
+        assert "dead" not in run("status", *to).stdout
+        assert cluster.client.submit(Command("late", "ledger", "credit", "", {}, 0, 1)).state == "dead"
+        shown = run("status", *to).stdout
+        assert "health: ledger ok" in shown
+        assert "resource ledger: 1 dead:  fencepost command list --state dead --resource ledger" in shown
+        result = run("check", "health", *to)
+        assert (result.exit_code, "resource ledger: 1 dead" in result.stdout) == (0, True)
+        assert run("command", "list", "--state", "in-doubt", "-o", "jsonl", *to).stdout == ""
+
+
+def test_status_names_commands_in_doubt(cluster: Cluster) -> None:
+    cluster.add("in-doubt", "u1")
+    shown = run("status", "--endpoints", cluster.endpoints).stdout
+    assert re.search(r"resource \w+: \d+ in doubt:  fencepost command list --state in-doubt", shown)

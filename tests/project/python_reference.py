@@ -38,6 +38,8 @@ def _definitions(body: list[ast.stmt]) -> dict[str, Definition]:
         if isinstance(node, ast.ClassDef | Function):
             if not any(ast.unparse(each).endswith((".setter", "overload")) for each in node.decorator_list):
                 found[node.name] = Definition(node.name, node, ast.get_docstring(node) or "")
+        elif isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING":
+            found |= _definitions(node.orelse)
         elif isinstance(node, ast.Assign | ast.AnnAssign):
             target = ast.unparse(node.target if isinstance(node, ast.AnnAssign) else node.targets[0])
             text = getattr(following.value, "value", "") if isinstance(following, ast.Expr) else ""

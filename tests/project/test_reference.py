@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from dataclasses import fields
+
 import pytest
 
+from fencepost import Ending
 from fencepost.cli.root import fencepost as root
 from fencepost.transport.wire.codec import Ping
 
@@ -13,6 +16,11 @@ from . import facts, python_reference, reference, state_diagram
 def test_the_pages_are_up_to_date() -> None:
     written = {page.name: page.read_text(encoding="utf-8") for page in reference.FOLDER.iterdir()}
     assert written == reference.pages(), "run: python -m tests.project.reference"
+
+
+def test_fields_that_a_type_checker_sees_differently_are_listed() -> None:
+    section = reference.pages()["python.md"].partition("### Ending\n")[2].partition("###")[0]
+    assert [field.name for field in fields(Ending) if f"- `{field.name}: " not in section] == []
 
 
 def test_the_state_diagram_is_up_to_date() -> None:

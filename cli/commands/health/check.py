@@ -30,10 +30,11 @@ def _row(name: str, ok: bool, found: str, **more: Any) -> Row:
     return {"name": name, "ok": ok, "found": found, **more}
 
 
-def _show(session: Session, check: str, rows: Sequence[Row], failed: str, next_step: str) -> None:
+def _show(session: Session, check: str, rows: Sequence[Row], failed: str, next_step: str, *footer: str) -> None:
     """Print the results of the checks. If any check failed, raise CheckFailed with the names of the failed checks."""
     bad = [row["name"] for row in rows if not row["ok"]]
-    session.render.show("Check", {"check": check, "ok": not bad, "items": list(rows)}, _COLUMNS, rows="items")
+    body = {"check": check, "ok": not bad, "items": list(rows)}
+    session.render.show("Check", body, _COLUMNS, rows="items", footer=footer)
     if bad:
         raise CheckFailed(f"{failed}: {', '.join(bad)}", next_step=next_step)
 
@@ -80,12 +81,14 @@ def ready(session: Session) -> None:
     examples=("fencepost check health", "fencepost check health ledger --allow degraded --allow paused"),
     short_help="Whether resources and sources are healthy.",
     help="Check the health of the named resources and sources, or of all. Exit code 8 if one is not ok, 4 if there "
-    "is no leader. A stale reading counts as its last state.",
+    "is no leader. A stale reading counts as its last state. Commands that are in doubt or dead are shown, but fail "
+    "the check only if they hold up others.",
 )
 @click.argument("names", metavar="[NAME]...", nargs=-1, shell_complete=resource_names)
 @click.option("--allow", multiple=True, type=click.Choice(["degraded", "paused"]), help="Let this state pass too.")
 def health(session: Session, names: Sequence[str], allow: Sequence[str]) -> None:
-    readings, passing = health_notes.of_all(session.ask(GetStatus())), (HealthState.OK, *allow)
+    status = session.ask(GetStatus())
+    readings, passing = health_notes.of_all(status), (HealthState.OK, *allow)
     if unknown := sorted(set(names) - {each.name for each in readings}):
         raise NotFound(f"the leader has no resource or source {unknown[0]!r}", next_step="fencepost status")
     rows = [
@@ -93,7 +96,7 @@ def health(session: Session, names: Sequence[str], allow: Sequence[str]) -> None
         for each in readings
         if not names or each.name in names
     ]
-    _show(session, "health", rows, "not healthy", "fencepost status")
+    _show(session, "health", rows, "not healthy", "fencepost status", *health_notes.decision_lines(status))
 
 
 # -- lag and quorum ----------------------------------------------------------------------------------

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from typing import NamedTuple
 
@@ -73,7 +74,17 @@ def trouble_lines(readings: list[Reading], render: Renderer) -> Iterator[str]:
             yield from (f"  {line}" for line in each.details(render))
 
 
+def decision_lines(status: Status) -> Iterator[str]:
+    """Count the commands that wait for an operator. Health does not, unless they hold up others."""
+    for name, each in sorted(status.resources.items()):
+        for state, count in (("in-doubt", each.in_doubt), ("dead", each.dead)):
+            if count:
+                listing = f"fencepost command list --state {state} --resource {shlex.quote(name)}"
+                yield f"resource {name}: {count:,} {state.replace('-', ' ')}:  {listing}"
+
+
 def status_lines(status: Status, render: Renderer) -> Iterator[str]:
     if readings := of_all(status):
         yield "health: " + ", ".join(f"{each.name} {each.label}" for each in readings)
     yield from trouble_lines(readings, render)
+    yield from decision_lines(status)

@@ -105,7 +105,7 @@ function* backlogFindings({ best, resources, sources }) {
     if (each.dead) yield [name, " has ", list("dead", plural(each.dead, "dead letter")), "."];
     for (const lane of each.blocked_lanes?.lanes.slice(0, 3) ?? []) {
       const reason = BLOCKED_BECAUSE[lane.reason] ?? lane.reason;
-      const waiting = ` has ${count(lane.waiting)} waiting: `;
+      const waiting = lane.waiting ? ` has ${count(lane.waiting)} waiting: ` : ": ";
       yield [name, " lane ", code(lane.lane), waiting, commandLink(lane.id), ` ${reason}.`];
     }
     if (each.blocked_lanes?.count > 3) yield [name, ` has ${count(each.blocked_lanes.count)} blocked lanes in all.`];

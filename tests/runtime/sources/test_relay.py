@@ -150,7 +150,7 @@ async def test_refused_rows_are_retried_once_their_effect_is_defined(shop):
     shop.execute("CREATE TABLE books(id text)")
     shop.insert("{}", resource="books", operation_id="early")
     async with shop.node():
-        await shop.status(refused=1)
+        assert "fencepost node reload" in (await shop.status(refused=1))["health"]["remedy"]
     async with shop.node(BOOKS.format(keys=shop.keys)):
         await eventually_async(lambda: shop.execute("SELECT id FROM books").fetchall() == [("early",)])
 
