@@ -111,7 +111,8 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
     safety_ns = _around(shape, scale.safety_ns)
     settings: dict[str, Any] = _settings(stream(seed, "settings")) | {"holders": holders}
     if focus is not NO_FOCUS:
-        settings |= {"max_pending": 0, **focus.settings}  # A limit would thin out the commands that a focus relies on.
+        # A limit, or smaller batches, would thin out the commands that a focus relies on.
+        settings |= {"max_pending": 0, "one_per_lane": 0, **focus.settings}
     on_end = settings.get("on_end", focus is NO_FOCUS and seed % ON_END_EVERY == 3)
     settings["on_end"] = int(on_end and not hard_state and settings["level"] >= 3)
     quiet_ns = _around(shape, scale.quiet_heartbeats * settings["heartbeat_ms"] * MILLISECOND)
@@ -208,4 +209,5 @@ def _settings(random: Random) -> dict[str, Any]:
         "horizon_s": random.choice((0, HORIZON_S, HORIZON_S)),
         "rate": random.choice((0, 10)),
         "max_pending": random.choice((0, 0, 8, 24)),
+        "one_per_lane": random.choice((0, 0, 0, 1)),
     }

@@ -62,6 +62,7 @@ def specs(
     horizon_ns: int = 0,
     rate: int = 0,
     max_pending: int = 0,
+    one_per_lane: bool = False,
 ) -> list[ResourceSpec]:
     effects = dict.fromkeys(("credit", "settle", "refund"), failing(share))
     known = {
@@ -81,6 +82,8 @@ def specs(
         name: spec._replace(dispatch=dispatch, queryable=queryable and spec.guarantee is Guarantee.FENCED)
         for name, spec in known.items()
     }
+    for name in ("ledger", "wide", "keyed"):
+        known[name] = known[name]._replace(one_per_lane=one_per_lane)
     if horizon_ns:
         limited = replace(dispatch, horizon_ns=horizon_ns)
         known["keyed"] = known["keyed"]._replace(dispatch=limited, key_lifetime_ns=horizon_ns + KEY_MARGIN_NS)
@@ -126,6 +129,7 @@ def world_of(plan: Plan) -> World:
             int(settings.get("horizon_s", 0)) * SECOND,
             int(settings.get("rate", 0)),
             int(settings.get("max_pending", 0)),
+            bool(settings.get("one_per_lane", 0)),
         ),
         source=bool(settings.get("source", 0)),
         application=Application,

@@ -52,6 +52,7 @@ class ResourceClient:
         self.guarantee = spec.guarantee
         self.batch_limit = spec.batch_limit
         self.concurrency = spec.concurrency
+        self.one_per_lane = spec.one_per_lane
         self.effects = frozenset(spec.effects)
         self.under_way = 0
         """The number of ``execute`` calls in flight."""
@@ -83,8 +84,9 @@ class ResourceClient:
         for hook in tuple(self._outside.hooks.on_effect):
             hook(self._node, self.name, token)
         try:
-            outcomes: list[AttemptOutcome] = await self._call("execute", token, holder, attempts)
-            return outcomes
+            step = -1 if self.one_per_lane else 1
+            outcomes: list[AttemptOutcome] = await self._call("execute", token, holder, attempts[::step])
+            return outcomes[::step]
         except ResourceUnavailable as error:
             if self.guarantee is Guarantee.FENCED:
                 raise

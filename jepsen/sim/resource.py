@@ -51,6 +51,8 @@ class ResourceSpec(NamedTuple):
     """
     key_lifetime_ns: int = 0
     """How long a keyed resource remembers an operation id; 0 for ever."""
+    one_per_lane: bool = False
+    """Whether the attempts of a batch run side by side, as in a worker. They then take effect from last to first."""
 
 
 def payload_digest(payload: bytes) -> bytes:

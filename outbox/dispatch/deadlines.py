@@ -37,6 +37,11 @@ class Deadlines:
         self._node_loop = node_loop
         self._deadlines: list[tuple[int, int]] = []
         """Heap of (deadline, index)."""
+        self._uncleared: list[tuple[int, int, int]] = []
+        """Heap of (not-before time, deadline, index), for overdue commands that a source may have cancelled in time.
+
+        A dead letter would ignore that cancellation, and a redrive would then execute it.
+        """
         self._overdue: dict[int, CommandRecord] = {}
         """Commands past their deadline whose attempt is running or whose expiry is not yet applied."""
         self._retention: Retention | None = None
@@ -75,19 +80,30 @@ class Deadlines:
             if window_ns == SUSPENDED:
                 _LOG.warning("retention_suspended", next_step="synchronise the clocks (NTP)")
 
-    def pump(self, cluster_time_ns: int, blocked: Collection[str] = ()) -> int:
+    @property
+    def uncleared_ns(self) -> int:
+        """The earliest not-before time of a command whose expiry waits for the sources to be read, or 0."""
+        return self._uncleared[0][0] if self._uncleared else 0
+
+    def pump(self, cluster_time_ns: int, cleared_ns: int, blocked: Collection[str] = ()) -> int:
         """Propose what is due, except at ``blocked`` resources. Returns the cluster time at which more is due, or 0."""
         if self._proposed:
             return 0  # An entry is in flight. This method is called again when that entry is applied.
         # Take only as many commands as fit in one entry, because a hundred thousand commands may share a deadline.
         for _ in range(EXPIRED_AT_ONCE):
+            if 0 < self.uncleared_ns <= cleared_ns:
+                heapq.heappush(self._deadlines, heapq.heappop(self._uncleared)[1:])
             if not self._deadlines or self._deadlines[0][0] > cluster_time_ns:
                 break
-            _, index = heapq.heappop(self._deadlines)
+            deadline_ns, index = heapq.heappop(self._deadlines)
             command = self._machine.by_index.get(index)
-            if command is not None:
+            if command is not None and command.not_before_ns > cleared_ns:
+                heapq.heappush(self._uncleared, (command.not_before_ns, deadline_ns, index))
+            elif command is not None:
                 self._overdue[index] = command
         next_ns = self._deadlines[0][0] if self._deadlines else 0
+        if 0 < self.uncleared_ns <= cleared_ns:
+            next_ns = cluster_time_ns
         if self._overdue:
             self._expire(blocked)
         forgetting_ns = self._machine.next_forgetting_ns()

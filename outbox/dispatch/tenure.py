@@ -282,8 +282,8 @@ class Tenure:
             self._follow_ups.enqueue()
         if self.recovered and self._sessions:  # A node without resources does not propose a retention.
             self._deadlines.settle(self._context.retention)
-        now_ns = self._context.node_loop.cluster_time_ns()
-        earliest = self._deadlines.pump(now_ns, self._follow_ups.blocked) if self.recovered else 0
+        now_ns, cleared_ns = self._context.node_loop.cluster_time_ns(), self._context.cleared_ns
+        earliest = self._deadlines.pump(now_ns, cleared_ns, self._follow_ups.blocked) if self.recovered else 0
         for session in self._sessions.values():
             wake_ns = session.pump(now_ns)
             if wake_ns and (not earliest or wake_ns < earliest):
@@ -294,7 +294,8 @@ class Tenure:
 
     def has_come_due(self, since_ns: int) -> bool:
         """Whether a command waits for the sources to be read, and its not-before time is after ``since_ns``."""
-        return any(each.dispatcher.queue.uncleared_ns > since_ns for each in self._sessions.values())
+        queues = (each.dispatcher.queue.uncleared_ns for each in self._sessions.values())
+        return max((self._deadlines.uncleared_ns, *queues)) > since_ns
 
     def _claimed(self) -> None:
         if all(each.state in (ActivationState.RECONCILING, ActivationState.ACTIVE) for each in self._sessions.values()):

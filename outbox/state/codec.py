@@ -162,6 +162,8 @@ class Cancel(NamedTuple):
     token: FencingToken
     absent: bool
     note: str
+    also_in_doubt: bool = False
+    """Whether a command in doubt records the request, and so is never retried. Needs feature level 4."""
 
 
 class Redrive(NamedTuple):
@@ -335,6 +337,8 @@ def encode(entry: OutboxEntry) -> bytes:
         return SUBMIT_HEAD + _ENCODER.encode(entry)
     if type(entry) is Enqueue and not entry.follow_up_id:
         return _HEADS[ENQUEUE] + _ENCODER.encode(())
+    if type(entry) is Cancel and not entry.also_in_doubt:
+        return _HEADS[CANCEL] + _ENCODER.encode(entry[:4])
     return _HEADS[_KIND_OF[type(entry)]] + _ENCODER.encode(entry)
 
 

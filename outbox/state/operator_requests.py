@@ -27,10 +27,12 @@ def apply_cancel(state: OutboxState, entry: Entry, cancel: Cancel) -> list[Comma
     command = state.commands.get(cancel.operation_id)
     if command is None or not is_current(state, entry, command.resource, cancel.token):
         return []
+    if command.state is _IN_DOUBT and not cancel.also_in_doubt:
+        return []
     trigger = _cancel_trigger(state, entry, command, cancel)
     after = TRANSITIONS[trigger].get(command.state)
     if after is None or (trigger is Trigger.CANCEL_LATER and command.cancel_ns):
-        return []  # The command is finished or in doubt, or its cancellation was already requested.
+        return []  # The command is finished, or its cancellation was already requested.
     begin_change(state, command)
     command.next_try_ns = command.next_try_ns if trigger is Trigger.CANCEL_LATER else 0
     command.cancel_ns = entry.time_ns
@@ -51,6 +53,8 @@ def _cancel_trigger(state: OutboxState, entry: Entry, command: CommandRecord, ca
     """Choose the transition for a cancel. None of them leaves the command waiting for another attempt."""
     if state.level < 4:
         return earlier_levels.cancel_trigger(state, entry, command, cancel)
+    if command.state is _IN_DOUBT:
+        return Trigger.CANCEL_LATER
     if command.state is CommandState.DISPATCHED:
         # Nobody will report on an earlier leader's attempt, and this leader may lack the resource to take it over.
         return Trigger.CANCEL_LATER if command.token == cancel.token else Trigger.CANCEL_UNSURE

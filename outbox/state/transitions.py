@@ -79,7 +79,7 @@ class Trigger(StrEnum):
     """Like UNCERTAIN, but the resource would not recognise a repeat."""
     CANCEL = "cancel"
     CANCEL_LATER = "cancel-later"
-    """Cancel as soon as the running attempt is known not to have been applied."""
+    """Cancel as soon as the attempt that is running or in doubt is known not to have been applied."""
     CANCEL_UNSURE = "cancel-unsure"
     """Cancellation was requested, but an attempt may have been applied."""
     DROP = "drop"
@@ -122,7 +122,7 @@ TRANSITIONS: dict[Trigger, dict[CommandState, CommandState]] = {
     Trigger.UNCERTAIN: {_COMMITTED: _COMMITTED, _RETRY_WAIT: _RETRY_WAIT, _DEAD: _DEAD},
     Trigger.UNCERTAIN_NAKED: {_COMMITTED: _IN_DOUBT, _RETRY_WAIT: _IN_DOUBT, _DEAD: _DEAD},
     Trigger.CANCEL: {_COMMITTED: _CANCELLED, _RETRY_WAIT: _CANCELLED},
-    Trigger.CANCEL_LATER: {_COMMITTED: _COMMITTED, _DISPATCHED: _DISPATCHED, _RETRY_WAIT: _RETRY_WAIT},
+    Trigger.CANCEL_LATER: {each: each for each in (_COMMITTED, _DISPATCHED, _RETRY_WAIT, _IN_DOUBT)},
     Trigger.CANCEL_UNSURE: {_COMMITTED: _IN_DOUBT, _DISPATCHED: _IN_DOUBT, _RETRY_WAIT: _IN_DOUBT},
     Trigger.DROP: {_DISPATCHED: _CANCELLED, _IN_DOUBT: _CANCELLED},
     Trigger.EXPIRE: {_COMMITTED: _DEAD, _RETRY_WAIT: _DEAD},

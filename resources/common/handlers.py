@@ -79,7 +79,7 @@ class HandlerAdapter(LocalFenceAdapter):
         if self._fence is None:
             return UNKNOWN
         lookup = await self._call_query(self._fence.token, self._fence.holder, attempt)
-        return Answered(lookup.found, lookup.result)
+        return lookup.answered(self.name)
 
     def _is_past_horizon(self, attempt: Attempt) -> bool:
         return 0 < self._horizon_ns < attempt.age_ns

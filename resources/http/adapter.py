@@ -232,8 +232,7 @@ class HttpResource(LocalFenceAdapter):
     # -- the query -------------------------------------------------------------------------------------
 
     async def query(self, attempt: Attempt) -> Answered:
-        lookup = await self._ask(attempt)
-        return Answered(lookup.found, lookup.result)
+        return (await self._ask(attempt)).answered(self.name)
 
     async def _ask(self, attempt: Attempt) -> Lookup:
         template = self._templates.get(attempt.effect)

@@ -268,7 +268,9 @@ class ServiceResource(HandlerAdapter):
                 # An older worker does not know the action. If there is another cause, the single calls report it.
                 self.batch_limit = 1
                 return []
-            if reply.outcome != "done" or len(reply.outcomes) != len(commands):
+            if reply.outcome in ("failed", "retry"):
+                reply.outcomes = [reply] * len(commands)
+            elif reply.outcome != "done" or len(reply.outcomes) != len(commands):
                 self.batch_limit = 1
                 raise NoAnswer(reply.error or f"{len(reply.outcomes)} outcomes for {len(commands)} commands")
         except _TooLarge:

@@ -38,6 +38,7 @@ WAIT_S = 5
 SWEPT_AT_ONCE = 5000
 PROPOSED_AT_ONCE = 256
 NEVER_NS = TIME_NS_MAX - 1
+CANCEL_IN_DOUBT_LEVEL = 4
 
 
 class Cancellations:
@@ -128,7 +129,9 @@ class Cancellations:
         return [command, Cancel(command.operation_id, self._tenure.token, False, self.notes[command.operation_id])]
 
     async def honoured(self, names: Iterable[str]) -> set[str]:
-        """The ids that need their cancellation no longer. A command in doubt does: it may be retried."""
+        """The ids that need their cancellation no longer. Below feature level 4, a command in doubt needs it."""
+        if not self._tenure.authority.valid():
+            return set()  # A newer leader may have a command that this node does not know.
         found = ((name, self._machine.by_id.get(name)) for name in names)
         return {name for name, command in found if not command or command.cancel_ns or command.state in TERMINAL}
 
@@ -138,19 +141,23 @@ class Cancellations:
             self.notes.pop(name, None)
 
     async def _cancel(self, names: Sequence[str]) -> None:
+        # Go from the last command of a lane to the first, so that cancelling one does not let the next one start.
+        positions = {name: each.lane_position for name in names if (each := self._machine.by_id.get(name))}
+        names = sorted(positions, key=positions.__getitem__, reverse=True)
         for first in range(0, len(names), PROPOSED_AT_ONCE):
             await self._commit(self._cancels(names[first : first + PROPOSED_AT_ONCE]))
 
     def _cancels(self, names: Iterable[str]) -> list[Cancel]:
         """The entries that cancel these commands. Until they are applied, no attempt of the commands starts."""
-        cancels = []
+        cancels, also_in_doubt = [], self._machine.level >= CANCEL_IN_DOUBT_LEVEL
+        unaffected = TERMINAL if also_in_doubt else AT_REST
         for name in dict.fromkeys(names):
             command = self._machine.by_id.get(name)
-            if command and name in self.notes and command.state not in AT_REST and not command.cancel_ns:
+            if command and name in self.notes and command.state not in unaffected and not command.cancel_ns:
                 with suppress(LevelTooLow):  # The command cannot start either, and a later sweep tries again.
                     self._tenure.check_may_end(command.resource)
                     self._tenure.hold(command)
-                    cancels.append(Cancel(name, self._tenure.token, False, self.notes[name]))
+                    cancels.append(Cancel(name, self._tenure.token, False, self.notes[name], also_in_doubt))
         return cancels
 
     async def _commit(self, entries: Sequence[OutboxEntry]) -> None:

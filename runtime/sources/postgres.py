@@ -111,7 +111,7 @@ _CANCELLATIONS = f"""WITH state AS MATERIALIZED (
     SELECT pg_current_snapshot() AS now, $1::text::pg_snapshot AS before, {_FINGERPRINT} AS fingerprint
 ), start AS ({_start("$2", _LAST)})
 SELECT now::text, fingerprint,
-    (SELECT array_agg(({{}}, {{}})) FROM fencepost_outbox WHERE id >= (TABLE start) AND {CANCELS}) FROM state"""
+    (SELECT array_agg((id, {{}}, {{}})) FROM fencepost_outbox WHERE id >= (TABLE start) AND {CANCELS}) FROM state"""
 
 # The read is a single statement, so that all its results come from one database snapshot. Its fingerprint also changes
 # when a refused row is repaired.

@@ -84,6 +84,10 @@ class Relay:
         self._stranded = False
         self._search_all = True
         """Whether the whole table has to be searched for cancellations, because reads omit the rows with an error."""
+        self._delivered: set[int] = set()
+        """The row ids of the cancellations that were read. A sweep deletes no others: one that commits during the sweep
+        may come with a row that the scan has already passed.
+        """
         self._sweep_at = 0.0
 
     async def run(self) -> None:
@@ -176,11 +180,12 @@ class Relay:
 
     async def _deliver(self, rows: list[Row], more: bool, read_ns: int) -> None:
         """Deliver every cancellation that had committed when ``rows`` were read, before any of them is submitted."""
-        found: list[Sequence[Any]] = [(row.operation_id, None) for row in rows if row.is_cancellation]
+        found: list[Sequence[Any]] = [(row.id, row.operation_id, None) for row in rows if row.is_cancellation]
         # A read that has reached the end of the table has seen all new cancellations. Any other may have missed some.
         if more or self._search_all:
             again, self._search_all = self._search_all, False
             found += await self._table.cancellations(again=again)
+        self._delivered.update(row_id for row_id, *_ in found)
         if found or self._cancellations.awaited_since is not None:
             await self._on_node(self._cancellations.deliver, notes_of(self._name, found), read_ns)
         else:
@@ -198,7 +203,7 @@ class Relay:
             if not rows:
                 break
             after = rows[-1].id
-            requests += [row for row in rows if row.is_cancellation and row.operation_id in cancellations.notes]
+            requests += [row for row in rows if row.is_cancellation and row.id in self._delivered]
             commands, done = dict[Row, Command](), list[Row]()
             for row in [row for row in rows if not row.is_cancellation]:
                 with suppress(CommandInvalid):
@@ -218,6 +223,7 @@ class Relay:
     async def _delete(self, rows: list[Row]) -> set[str]:
         """Returns the operation ids of the rows that could not be deleted."""
         deleted = await self._table.settle(rows, []) if rows else set()
+        self._delivered -= deleted
         self._stranded |= any(row.lane for row in rows)  # Reads may have passed rows that were waiting for these.
         return {row.operation_id for row in rows if row.id not in deleted}
 

@@ -48,9 +48,9 @@ def marked(note: str) -> str:
 
 
 def notes_of(source: str, cancellations: Iterable[Sequence[Any]]) -> dict[str, str]:
-    """The notes for these (operation id, error) pairs. An invalid id is left out, so that its row is refused."""
+    """The notes for these (row id, operation id, error). An invalid id is left out, so that its row is refused."""
     notes = {}
-    for operation_id, error in cancellations:
+    for _, operation_id, error in cancellations:
         with suppress(CommandInvalid):
             check_command(Command(operation_id, "-", "-", "", b""))
             notes[operation_id] = f"cancelled through source {source!r}"

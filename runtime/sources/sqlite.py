@@ -98,7 +98,7 @@ _READ = f"FROM fencepost_outbox o WHERE id > :after AND {_READY} ORDER BY id LIM
 _FINGERPRINT = "SELECT edits, schema_version FROM fencepost_source, pragma_schema_version"
 _RETRY_UNDEFINED = f"""UPDATE fencepost_outbox SET error = NULL
     WHERE error IS NOT NULL AND {UNDEFINED} AND resource || char(10) || effect IN (SELECT value FROM json_each(?))"""
-_CANCELLATIONS = f"SELECT operation_id, error FROM fencepost_outbox WHERE id > ? AND {CANCELS}"
+_CANCELLATIONS = f"SELECT id, operation_id, error FROM fencepost_outbox WHERE id > ? AND {CANCELS}"
 _ROWS_OF = "FROM fencepost_outbox WHERE id > ? AND operation_id IN (SELECT value FROM json_each(?)) ORDER BY id"
 _LAST_ID = "SELECT coalesce(max(id), 0) FROM fencepost_outbox"
 _READ_REFUSED = read_refused("{}")

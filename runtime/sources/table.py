@@ -213,7 +213,7 @@ class Table(Protocol):
         """
 
     async def cancellations(self, *, again: bool) -> Sequence[Sequence[Any]]:
-        """The operation id and the error of every cancellation, wherever it is in the table.
+        """The row id, the operation id and the error of every cancellation, wherever it is in the table.
 
         Unless ``again`` is true, this may omit those that it has returned before, and so needs no scan.
         """

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from ...base.errors import FenceError, FencepostError
+from ...base.errors import FenceError, FencepostError, ResourceUnavailable
 from ...base.forks import reset_signals_in_children
 from ...base.logs import get_logger
 from ...outbox.dispatch.calls.batch import storable
@@ -141,7 +141,10 @@ class CallHandler:
             return Reply(outcome="missing")
         (job,) = self._jobs(runner, call, [call.command])
         if call.action == "query":
-            lookup = await runner.query(leader, job.attempt, job.timeout_s)
+            try:
+                lookup = await runner.query(leader, job.attempt, job.timeout_s)
+            except ResourceUnavailable as error:
+                return Reply(outcome="not_attempted", error=error.message)
             return Reply(outcome=_FINDINGS[lookup.found], result=msgspec.Raw(lookup.result or b"null"))
         (verdict,) = await execute_all(runner, leader, [job])
         return Reply(**msgspec.structs.asdict(verdict))

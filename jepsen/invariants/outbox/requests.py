@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from ....base.token import FencingToken
-from ....outbox.state.codec import CANCEL
+from ....outbox.state.codec import CANCEL, EXPIRY
 from ....raft.core.entry import Entry
 from ...sim.resource import OutsideResource, ResourceCall
 from ..ledger import Ledger, is_outbox
@@ -91,12 +91,20 @@ class CancelHolds(Property):
 
 
 class TimelyCancelWins(Property):
-    """A command is never sent to its resource if its cancellation committed with its row, or before it was due.
+    """A command is never sent to its resource if its cancellation committed with its row, or before it was due. Nor
+    does its deadline make it a dead letter, which a redrive would send.
 
     A restore can lose a cancellation that was delivered after the backup.
     """
 
     name = "timely cancellation wins"
+
+    def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None:
+        database = self.ledger.world.database
+        for entry, changed in zip(entries, results, strict=True):
+            for command in changed if is_outbox(entry, EXPIRY) else ():
+                if database and database.cancelled.get(command.operation_id) and self.ledger.incarnation == 1:
+                    raise self.broken(f"{command.operation_id!r} was cancelled in time, and expired at {entry.index}")
 
     def called(self, call: ResourceCall, resource: OutsideResource) -> None:
         database = self.ledger.world.database

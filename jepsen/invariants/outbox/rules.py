@@ -357,7 +357,7 @@ def _after_cancel(replay: Replay, entry: Entry, made: Cancel, operation: Command
     if was.state is CommandState.DISPATCHED:
         return doubtful if level >= 4 and was.token != made.token else unwanted
     if was.state not in _FREE:
-        return was
+        return unwanted if made.also_in_doubt and was.state is CommandState.IN_DOUBT else was
     if level >= 4 and made.absent:
         return cancelled._replace(maybe_applied=False)
     fenced = _is_fenced(replay, operation)

@@ -40,7 +40,8 @@ def _stream(
             _submit(stage, send, resource, "credit", "", times=(now_ns + random.choice((20, 80)) * SECOND, 0))
         for _ in range(random.randint(1, 6)):
             soon_ns = now_ns and now_ns + random.randint(50, 2000) * MILLISECOND
-            times = random.choice(((soon_ns, 0), (0, soon_ns), *[(0, 0)] * 8))
+            briefly = (soon_ns, soon_ns and soon_ns + 5 * MILLISECOND)
+            times = random.choice(((soon_ns, 0), (0, soon_ns), briefly, *[(0, 0)] * 7))
             _submit(stage, send, resource, "credit", random.choice(lanes), times=times)
 
     burst(scheduled)

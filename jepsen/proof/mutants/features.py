@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from ....outbox.dispatch.choosing.breaker import Breakers
+from ....outbox.dispatch.choosing.queue import DispatchQueue
+from ....outbox.dispatch.deadlines import Deadlines
 from ....outbox.dispatch.dispatcher import Dispatcher
 from ....outbox.service.admission import Admission
 from ....runtime.sources.relay import Relay
@@ -54,4 +56,6 @@ MUTANTS = (
         "cancellations wait behind other rows", Relay._deliver, "if more or self._search_all:", "if self._search_all:"
     ),
     _mutant("a cancellation is deleted without its command's row", Relay.sweep, "done + entered", "done"),
+    _mutant("a cancelled command expires", Deadlines.pump, "not_before_ns > cleared_ns", "index < 0"),
+    _mutant("two commands of a lane run side by side", DispatchQueue.take, " or self._one_per_lane", ""),
 )

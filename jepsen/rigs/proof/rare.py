@@ -34,7 +34,7 @@ def _answers(kinds: str, resources: str = "ledger", **settings: float) -> Focus:
     return Focus(kinds, {"resources": resources, "wishes": 0, "rate": 0, **usual, **settings})
 
 
-def _features(kinds: str, faults: int = 2, **settings: int) -> Focus:
+def _features(kinds: str, faults: int = 2, **settings: int | str) -> Focus:
     usual = {"think_ms": 3000, "skew_s": 0, "failing": 0, "rate": 0, "wishes": 0, "delay_spread_us": 700}
     return Focus(kinds, {"resources": "ledger", "on_dead": "continue", **usual, **settings}, faults=faults)
 
@@ -157,4 +157,6 @@ RARE = {
     "a scheduled command does not wait for the read of cancellations": _features("clients.rows", 4),
     "cancellations wait behind other rows": _features("clients.rows", 4),
     "a cancellation is deleted without its command's row": _features("clients.rows", 4),
+    "a cancelled command expires": _features("clients.rows", 4),
+    "two commands of a lane run side by side": _features("clients.rows", one_per_lane=1, resources="keyed"),
 }

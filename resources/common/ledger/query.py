@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from ....base.token import FencingToken
 from ....outbox.resource import Answered, Attempt, AttemptOutcome, Found
+from ..errors import unavailable
 from ..outcomes import Known, doubt, replayed, waits
 from .records import StoredFence, check_fence, check_kept
 
@@ -57,6 +58,12 @@ class Lookup(NamedTuple):
     result: bytes = b""
     error: str = ""
     transient: bool = False
+
+    def answered(self, resource: str) -> Answered:
+        """The answer for the leader. A transient failure is raised, since the leader accepts UNKNOWN as final."""
+        if self.transient:
+            raise unavailable(resource, self.error or "the query cannot be answered yet")
+        return Answered(self.found, self.result)
 
 
 def past_horizon(attempt: Attempt, lookup: Lookup) -> AttemptOutcome | None:

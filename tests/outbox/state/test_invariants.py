@@ -115,7 +115,7 @@ def test_transition_table_has_exactly_the_expected_transitions() -> None:
         ("committed", "committed"), ("retry-wait", "retry-wait"), ("dispatched", "dispatched"),
         ("committed", "in-doubt"), ("retry-wait", "in-doubt"), ("committed", "dead"), ("retry-wait", "dead"),
         ("in-doubt", "dead"), ("in-doubt", "retry-wait"), ("dead", "committed"), ("dead", "failed"),
-        ("dead", "succeeded"), ("dead", "dead"), ("failed", "committed"),
+        ("dead", "succeeded"), ("dead", "dead"), ("failed", "committed"), ("in-doubt", "in-doubt"),
     } == ARROWS  # fmt: skip
     assert set(TRANSITIONS) == set(Trigger)
 

@@ -175,6 +175,21 @@ def test_cancel_of_a_possibly_applied_command_ends_in_doubt(verdict: AttemptVerd
     assert command.state is CommandState.CANCELLED
 
 
+@pytest.mark.parametrize(("also_in_doubt", "state"), [(False, "retry-wait"), (True, "cancelled")])
+def test_command_in_doubt_records_a_cancel_only_if_the_entry_says_so(also_in_doubt: bool, state: str) -> None:
+    script = leading()
+    script.machine.level = 4
+    command = script.submit("a")
+    script.dispatch((command, 1))
+    script.outcome(command, 1, AttemptVerdict.UNANSWERED, error="no answer", next_try_ns=1)
+    script.dispatch((command, 2))
+    script.outcome(command, 2, AttemptVerdict.IN_DOUBT, error="no answer")
+    script.write(Cancel("a", script.token, True, "", also_in_doubt))
+    assert command.state == "in-doubt"
+    script.write(Resolve("a", Finding.ABSENT, 2, script.token, b"", ""))
+    assert command.state == state
+
+
 def test_keyed_command_cancelled_while_running_goes_in_doubt_instead_of_being_retried_by_the_next_leader() -> None:
     script = leading(guarantee="keyed")
     command = script.submit("a")

@@ -105,7 +105,9 @@ class Walk:
         if kind < 0.07 and name in self.machine.commands:
             return Retry(name, self.machine.commands[name].attempt, "now")
         if kind < 0.35:
-            return Cancel(name, token, chance.random() < 0.2, "no longer wanted")
+            return Cancel(
+                name, token, chance.random() < 0.2, "no longer wanted", self.machine.level >= 4 and kind < 0.2
+            )
         if kind < 0.55:
             return Redrive(name, "")
         if kind < 0.6:

@@ -334,6 +334,9 @@ async def test_a_later_leader_may_query_an_operation_in_doubt(http_api: HttpApi,
     assert await resource.query(attempt_of({}, "b")) == Answered(Found.NOT_APPLIED)
     assert not resource.absence_is_final, "it may still be on its way to the API"
     http_api.says(500, {})
+    with pytest.raises(ResourceUnavailable, match="500"):
+        await resource.query(attempt_of({}, "a"))
+    http_api.says(403, {})
     assert await resource.query(attempt_of({}, "a")) == Answered(Found.UNKNOWN)
     assert await (await open_http(CREDIT)).query(attempt_of({}, "a")) == Answered(Found.UNKNOWN)
 

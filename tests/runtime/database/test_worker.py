@@ -80,5 +80,7 @@ async def test_commands_wait_while_a_worker_cannot_reach_its_database(bank):
     assert "unable to open database file" in outcome.error
     with pytest.raises(ResourceUnavailable, match="unable to open"):
         await leader.claim(OLD, "n1")
+    with pytest.raises(ResourceUnavailable, match="unable to open"):  # The leader repeats only a query that fails.
+        await leader.query(attempt("a"))
     bank.path = path
     assert (await outcome_of(leader, attempt("a"))).status is AttemptStatus.SUCCEEDED

@@ -21,11 +21,13 @@ from fencepost import (
 )
 from fencepost.api.commands import CancelCommand, GetCommand
 from fencepost.jepsen.rigs.nodes import LocalCluster
+from fencepost.outbox.dispatch.authority import Authority
 from fencepost.outbox.dispatch.proposing import propose
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.command_state import CommandState
 from fencepost.runtime.sources import cancellations, coordinator
 from fencepost.runtime.sources.sqlite import SCHEMA
+from fencepost.runtime.sources.submitter import BatchSubmitter, Outcome
 from fencepost.runtime.sources.table import Owner
 from fencepost.testing import enqueued
 from fencepost.transport.client.command import Command
@@ -145,7 +147,7 @@ async def test_scheduled_commands_wait_for_an_unavailable_source_and_say_so(shop
 
         async def degraded():
             health = (await shop.client.call("status", {}))["resources"]["cards"]["health"]
-            return health if health["state"] == "degraded" else None
+            return health if health and health["state"] == "degraded" else None
 
         why = "scheduled commands wait until source 'other' is read for cancellations"
         assert (await eventually_async(degraded))["last_error"] == why
@@ -153,6 +155,78 @@ async def test_scheduled_commands_wait_for_an_unavailable_source_and_say_so(shop
         create("cancelled")
         await eventually_async(lambda: shop.charged == [3, 2])
         assert await states(shop, "cancelled") == ["cancelled"]
+
+
+@only_sqlite
+async def test_timely_cancellation_also_wins_against_the_deadline(shop):
+    """As a dead letter, the command would ignore its cancellation, and a redrive would execute it."""
+    other, create = other_source(shop, WAITS)
+    async with shop.node(other):
+        soon = datetime.now(UTC) + timedelta(seconds=0.2)
+        for name, not_before in (("cancelled", PAST), ("kept", PAST), ("unscheduled", None)):
+            command = Command(name, "undefined", "charge", "", 1, not_before=not_before, deadline=soon)
+            await shop.client.submit(command, wait=Wait.COMMITTED)
+        await reaches(shop, "unscheduled", "dead")
+        create("cancelled")
+        await reaches(shop, "kept", "dead")
+        await reaches(shop, "cancelled", "cancelled")
+
+
+@only_sqlite
+async def test_cancelling_the_head_of_a_lane_does_not_start_the_cancelled_command_behind_it(shop):
+    async with shop.node():
+        with transaction(shop) as connection:
+            for number in range(300):
+                enqueue(connection, "cards", "charge", 1, id=f"head-{number}", lane=str(number), not_before=MONTH)
+                enqueue(connection, "cards", "charge", 2, id=f"next-{number}", lane=str(number))
+        await emptied(shop)
+        with transaction(shop) as connection:
+            for name in ("head", "next"):
+                for number in range(300):
+                    enqueue_cancel(connection, f"{name}-{number}")
+        await emptied(shop)
+        assert (shop.charged, await states(shop, "next-0", "next-299")) == ([], ["cancelled"] * 2)
+
+
+@only_postgres
+async def test_sweep_keeps_a_cancellation_whose_row_it_has_not_seen(shop, monkeypatch):
+    late = shop.connect()
+    late.execute("BEGIN")
+    enqueue(late, "cards", "charge", 1, id="a")
+    with transaction(shop) as connection:
+        enqueue_cancel(connection, "a")
+    enqueue_cancel(late, "a")
+    enter = cancellations.Cancellations.enter
+
+    async def commit_between_two_scans(*arguments):
+        late.commit()
+        return await enter(*arguments)
+
+    monkeypatch.setattr(cancellations.Cancellations, "enter", commit_between_two_scans)
+    async with shop.node():
+        await emptied(shop)
+        assert (await states(shop, "a"), shop.charged) == (["cancelled"], [])
+
+
+@only_sqlite
+async def test_leader_without_its_lease_keeps_a_cancellation_whose_command_it_does_not_know(shop, monkeypatch):
+    sweeps, swept = [], cancellations.Cancellations.swept
+    monkeypatch.setattr(cancellations.Cancellations, "swept", lambda *each: sweeps.append(1) or swept(*each))
+    async with shop.node():
+        await shop.status(state="active")
+        with monkeypatch.context() as patch:
+            patch.setattr(Authority, "valid", lambda _: False)
+            patch.setattr(BatchSubmitter, "submit", nothing_to_submit)
+            with transaction(shop) as connection:
+                enqueue_cancel(connection, "a")
+            await eventually_async(lambda: sweeps)
+            assert shop.errors() == [None]
+        await emptied(shop)
+
+
+async def nothing_to_submit(submitter, batch, more):
+    """The lease ends only after the batch."""
+    return Outcome([], [])
 
 
 @only_sqlite
@@ -236,9 +310,8 @@ async def test_command_is_cancelled_while_it_waits_for_a_retry(shop):
         await reaches(shop, "a", "cancelled")
 
 
-@only_sqlite
-async def test_command_in_doubt_is_not_retried_once_its_query_finds_nothing(shop):
-    calls, may_answer = [], asyncio.Event()
+def mail(calls, may_answer):
+    """Defines an effect that goes in doubt, and whose query finds nothing."""
 
     def define(outbox):
         async def find(context, payload):
@@ -253,6 +326,36 @@ async def test_command_in_doubt_is_not_retried_once_its_query_finds_nothing(shop
             calls.append(payload)
             raise TimeoutError
 
+    return define
+
+
+@only_sqlite
+async def test_cancelled_command_in_doubt_is_not_retried_by_a_leader_that_cannot_read_the_source(shop):
+    calls, may_answer = [], asyncio.Event()
+    may_answer.set()
+    async with shop.node(define=mail(calls, may_answer)):
+        shop.insert(1, operation_id="a", resource="mail", effect="send")
+        await emptied(shop)
+        await reaches(shop, "a", CommandState.IN_DOUBT)
+        with transaction(shop) as connection:
+            enqueue_cancel(connection, "a")
+            enqueue(connection, "cards", "charge", 2)
+        await eventually_async(lambda: shop.charged == [2])
+
+    async def ended():
+        return len(calls) > 1 or await states(shop, "a") == ["cancelled"]
+
+    with transaction(shop):  # The write lock keeps the next leader from claiming the table.
+        async with shop.node(define=mail(calls, may_answer)):
+            await eventually_async(ended)
+    assert calls == [1]
+
+
+@only_sqlite
+async def test_cancellation_stays_in_the_table_if_the_log_cannot_record_it_for_a_command_in_doubt(shop, monkeypatch):
+    monkeypatch.setattr(cancellations, "CANCEL_IN_DOUBT_LEVEL", 99)
+    calls, may_answer = [], asyncio.Event()
+    define = mail(calls, may_answer)
     async with shop.node(define=define):
         shop.insert(1, operation_id="a", resource="mail", effect="send")
         await emptied(shop)
@@ -335,7 +438,7 @@ async def test_search_for_cancellations_returns_each_once_also_if_it_commits_lat
         await table.claim(Owner("c", 1, 1), ())
 
         async def found(again=False):
-            return sorted(name for name, _ in await table.cancellations(again=again))
+            return sorted(name for _, name, _ in await table.cancellations(again=again))
 
         late = shop.connect()
         late.execute("BEGIN")

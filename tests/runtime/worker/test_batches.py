@@ -134,6 +134,16 @@ async def test_older_worker_behind_the_same_balancer_gets_single_calls(status, o
         assert resource.batch_limit == 32
 
 
+@pytest.mark.parametrize(("outcome", "expected"), [("retry", "RETRY RETRY"), ("failed", "FAILED FAILED")])
+async def test_outcome_of_the_whole_reply_holds_for_every_command(outcome, expected):
+    def refuse(call, request):
+        if call["action"] == "execute_batch":
+            return JSONResponse({"call": request.headers["fencepost-call"], "outcome": outcome})
+
+    async with balanced(outbox_of(obey), refuse) as (resource, sizes):
+        assert (await statuses(resource, batch(1, 2)), sizes, resource.batch_limit) == (expected, [2], 32)
+
+
 async def test_worker_that_describes_no_batches_gets_none():
     def older(call, request):
         if call["action"] == "describe":
