@@ -1,6 +1,7 @@
 """examples/billing on PostgreSQL, with three nodes and two workers that are killed, frozen and redeployed.
 
-The full run: ``BILLING_SUBSCRIBERS=25000 pytest -m endure -s tests/examples/test_billing_faults.py``.
+The full run: ``BILLING_SUBSCRIBERS=25000 pytest -m endure -s tests/examples/test_billing_faults.py``. It takes about
+twenty minutes on two cores.
 """
 
 import asyncio
@@ -32,7 +33,7 @@ pytestmark = [pytest.mark.endure, pytest.mark.servers]
 
 SUBSCRIBERS = int(os.environ.get("BILLING_SUBSCRIBERS", "200"))
 ROUNDS = max(1, SUBSCRIBERS // 5000)
-PERIOD_S = float(os.environ.get("BILLING_PERIOD_S", max(8, SUBSCRIBERS / 100)))
+PERIOD_S = float(os.environ.get("BILLING_PERIOD_S", max(8, SUBSCRIBERS / 75)))
 """The run takes 1.8 periods. On a machine that cannot keep up it takes longer, and further renewals add to its work."""
 WITHIN_S = 180 + SUBSCRIBERS / 15
 CARDS = {1: "declined", 2: "lost", 3: "busy"}
