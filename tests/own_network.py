@@ -20,8 +20,11 @@ def in_own_network(request):
         return True
     if not shutil.which("unshare") or subprocess.run([*_UNSHARE, "true"], capture_output=True, check=False).returncode:
         pytest.skip("cannot create a network namespace")
+    # With the default folder, pytest would delete the files of earlier runs at its end, racing with others that do so.
+    folder = request.getfixturevalue("tmp_path_factory").mktemp("net")
+    options = ["-p", "no:cacheprovider", f"--basetemp={folder}", "-m", ""]
     ran = subprocess.run(
-        [*_UNSHARE, sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-m", "", request.node.nodeid],
+        [*_UNSHARE, sys.executable, "-m", "pytest", *options, request.node.nodeid],
         cwd=request.config.rootpath,
         env={**os.environ, _INSIDE: str(os.getpid())},
         capture_output=True,

@@ -5,6 +5,7 @@ The long runs interrupt a node at many steps, and the short ones at a few.
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Callable
 from pathlib import Path
 
@@ -35,6 +36,19 @@ __all__ = [
 FEW = 2
 MANY = 40
 STEPS = [FEW, pytest.param(MANY, marks=pytest.mark.endure)]
+
+# A node that is crashed between two lines abandons the socket or coroutine that the first line made, as a killed
+# process does. Whether such a line is among the sampled steps changes with every edit of the client.
+abandons_objects = pytest.mark.filterwarnings(
+    "ignore:unclosed (<socket|transport):ResourceWarning", "ignore:coroutine .* was never awaited:RuntimeWarning"
+)
+
+
+@pytest.fixture(autouse=True)
+def collect_abandoned_objects():
+    """Collect them while the test's filters apply."""
+    yield
+    gc.collect()
 
 
 def shown_to_be_fenced(make: Callable[[], World], steps_max: int) -> Report:
@@ -69,12 +83,14 @@ def test_redis_resource_keeps_its_declared_guarantee(redis: RedisServer) -> None
 
 @pytest.mark.servers
 @pytest.mark.endure
+@abandons_objects
 def test_s3_resource_keeps_its_declared_guarantee(s3: S3Server) -> None:
     shown_to_be_fenced(lambda: S3World(s3), 12)
 
 
 @pytest.mark.servers
 @pytest.mark.endure
+@abandons_objects
 def test_http_resource_keeps_its_declared_guarantee(http_api: HttpApi) -> None:
     report = effect_contract(lambda: HttpWorld(http_api), "keyed", queryable=True, steps_max=MANY)
     report.check(complete=True)
