@@ -13,6 +13,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import Future
 from dataclasses import replace
 from enum import StrEnum
+from functools import partial
 from typing import Any, NamedTuple, cast
 
 import structlog
@@ -122,8 +123,9 @@ class Node:
     def open(self) -> Reply:
         return self._start(self._open, threads_too=True).wait(self._bound_s)
 
-    def claim(self, token: FencingToken, holder: str) -> Reply:
-        return self._start(lambda: self._used().claim(token, holder)).wait(self._bound_s)
+    def claim(self, token: FencingToken, holder: str, *, threads_too: bool = False) -> Reply:
+        """Pass ``threads_too`` before freezing an attempt, which may reuse a thread that the claim starts."""
+        return self._start(lambda: self._used().claim(token, holder), threads_too=threads_too).wait(self._bound_s)
 
     def execute(self, token: FencingToken, holder: str, attempt: Attempt) -> Reply:
         return self.start(token, holder, attempt).wait(self._bound_s)
@@ -152,7 +154,7 @@ class Node:
     def _live(self) -> None:
         sys.settrace(self.stepper.trace)
         with asyncio.Runner() as runner:
-            runner.get_loop().set_exception_handler(_log_unless_injected)
+            runner.get_loop().set_exception_handler(partial(_log_unless_injected, self.stepper))
             while (job := self._jobs.get()) is not None:
                 job(runner)
 
@@ -242,11 +244,11 @@ class Node:
         return Reply(_FOUND[answer.found], answer.result)
 
 
-def _log_unless_injected(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """Log an event loop's error unless it is an injected crash. Such a crash can hit one of the loop's callbacks, and
-    is not a bug in the code under test.
+def _log_unless_injected(stepper: Stepper, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Log an event loop's error unless it comes from an injected crash. Such a crash can hit one of the loop's
+    callbacks, or abandon a future that fails later. Neither is a bug in the code under test.
     """
-    if not isinstance(context.get("exception"), Ended):
+    if not isinstance(context.get("exception"), Ended) and not (stepper.crashed and "future" in context):
         loop.default_exception_handler(context)
 
 

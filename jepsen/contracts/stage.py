@@ -156,7 +156,8 @@ class Stage:
         return require_done(reply, f"{operation} under token {token(term)}")
 
     def claim(self, node: Node, term: int, holder: str = "") -> None:
-        require_done(node.claim(token(term), holder or f"n{term}"), f"the claim of token {token(term)}")
+        reply = node.claim(token(term), holder or f"n{term}", threads_too=True)
+        require_done(reply, f"the claim of token {token(term)}")
 
 
 def require_done(reply: Reply, what: str) -> Reply:

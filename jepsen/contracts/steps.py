@@ -70,6 +70,7 @@ class Stepper:
         self._stop_before = 0
         self.stopped = False
         self._error: type[BaseException] | None = None
+        self.crashed = False
         self.steps = 0
         self.place = ""
         """Where the node is frozen, as ``file:line``."""
@@ -121,4 +122,5 @@ class Stepper:
             # All threads of the node freeze, each before its next step.
             self._go.wait()
             if self._error is not None:
+                self.crashed = True
                 raise self._error

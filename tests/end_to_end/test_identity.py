@@ -107,7 +107,7 @@ async def test_node_of_another_cluster_at_a_peer_address_is_refused(
         )  # fmt: skip
         assert refused.code != 0
         assert "nothing was committed" in refused.stderr
-        await theirs.stop()
+        theirs.kill(*theirs.nodes)  # A leader that is stopped gracefully may still hand over, and so begin a term.
         await ours.stop()
     for node in theirs.nodes:
         terms = {entry.term for entry in read_log(theirs.data_path(node)).entries}
