@@ -291,9 +291,12 @@ class RootGroup(FencepostGroup):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         width = max(map(len, self.lazy))
-        for heading, names in self._tasks.items():
-            found = [(name, command) for name in names if (command := self.get_command(ctx, name))]
-            with formatter.section(heading):
+        # The headings stand inside click's usual section, from which scripts read the names.
+        with formatter.section("Commands"):
+            for heading, names in self._tasks.items():
+                formatter.write_paragraph()
+                formatter.write_text(heading.upper())
+                found = [(name, command) for name in names if (command := self.get_command(ctx, name))]
                 formatter.write_dl([(name.ljust(width), command.get_short_help_str(60)) for name, command in found])
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:

@@ -73,8 +73,9 @@ SPECIFIED = {
 
 def test_the_help_groups_all_commands_by_task_with_the_maintainers_tools_last() -> None:
     text = run("--help").stdout
-    listed = text[text.index("Develop an application:") : text.index("Options:")].splitlines()
-    names = [line.split()[0] for line in listed if line.startswith("  ")]
+    listed = text[text.index("Commands:") : text.index("Options:")].splitlines()
+    names = [line.split()[0] for line in listed if line.startswith("  ") and not line.isupper()]
+    assert listed[2] == "  DEVELOP AN APPLICATION"
     assert sorted(names) == sorted(root.lazy), "each once, on one line"
     assert (names[0], names[-2:]) == ("demo", ["jepsen", "debug"])
 

@@ -201,13 +201,13 @@ _COLUMNS = ("Key", "Type", "Default", "Meaning")
 
 
 def _by_kind(sections: dict[str, type]) -> Iterator[str]:
-    """List each setting once: first those that kinds share, then each kind's own."""
+    """List each setting once: first those that kinds share, then each kind's own. A few kinds are always named."""
     users: dict[tuple[str, ...], list[str]] = {}
     for kind, section in sections.items():
         for row in _rows(section):
             users.setdefault(row, []).append(kind)
     shared = [
-        (*row, "all" if len(names) == len(sections) else ", ".join(names))
+        (*row, "all" if len(names) == len(sections) > 3 else ", ".join(names))
         for row, names in users.items()
         if len(names) > 1
     ]
