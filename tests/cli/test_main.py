@@ -469,4 +469,4 @@ def test_a_closed_output_pipe_causes_no_error_message(tmp_path: Path) -> None:
 
 def test_running_without_a_command_shows_the_help() -> None:
     result: Any = run()
-    assert "Develop an application:" in result.stdout + result.stderr
+    assert "DEVELOP AN APPLICATION" in result.stdout + result.stderr
