@@ -39,6 +39,7 @@ class Release(NamedTuple):
 RELEASES = {
     "0.1.0": Release("b2a21c8", 1, "cli.local_cluster", "STORAGE_FORMAT_UNKNOWN"),
     "0.2.0": Release("47e5f8b", 2, "jepsen.cluster.local", "LEVEL_UNSUPPORTED"),
+    "0.3.0": Release("cb89fef9", 3, "jepsen.cluster.local", "LEVEL_UNSUPPORTED"),
 }
 SNAPSHOTS = "[snapshots]\nentries = 200\nretained = 20\n"
 CLIENT = """
@@ -171,7 +172,7 @@ async def refuses_tls(cluster):
 @pytest.mark.requirement(107, 109, 133)
 @pytest.mark.parametrize("version", RELEASES)
 async def test_rolling_upgrade_can_be_reverted_until_the_level_is_raised(make_cluster, tmp_path, version):
-    """When upgrading from 0.2.0, the client also uses TLS and an access token, and holds one lease throughout."""
+    """From 0.2.0 on, the client also uses TLS and an access token, and holds one lease throughout."""
     release = RELEASES[version]
     installed = await asyncio.to_thread(install, release.commit, tmp_path)
     new = node_command()

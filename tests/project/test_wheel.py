@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from fencepost import __version__
+
 from .tree import FOLDERS, ROOT, package_files
 from .wheel_fixtures import USER_MODULES, run
 from .wheel_fixtures import owner as owner
@@ -30,13 +32,13 @@ RUN_AGAINST_WHEEL = (
 
 def test_the_wheel_holds_the_modules_of_the_folders_and_nothing_else(wheel: Path) -> None:
     names = {name for name in zipfile.ZipFile(wheel).namelist() if not name.endswith("/")}
-    information = {name for name in names if name.split("/")[0] == "fencepost-0.4.0.dev0.dist-info"}
+    information = {name for name in names if name.split("/")[0] == f"fencepost-{__version__}.dist-info"}
     assert information
     assert names - information == package_files()
 
 
 def test_pytest_finds_its_plugin_in_the_wheel(wheel: Path) -> None:
-    declared = zipfile.ZipFile(wheel).read("fencepost-0.4.0.dev0.dist-info/entry_points.txt").decode()
+    declared = zipfile.ZipFile(wheel).read(f"fencepost-{__version__}.dist-info/entry_points.txt").decode()
     assert "[pytest11]\nfencepost = fencepost.jepsen.contracts.plugin" in declared
 
 
@@ -83,7 +85,7 @@ def test_import_fencepost_loads_no_command_line_http_metrics_or_tui_library(owne
 
 
 def test_the_fencepost_executable_is_installed(owner: Path, tmp_path: Path) -> None:
-    assert "0.4.0.dev0" in run(owner.parent / "fencepost", "--version", cwd=tmp_path)
+    assert __version__ in run(owner.parent / "fencepost", "--version", cwd=tmp_path)
 
 
 def test_a_selection_of_tests_passes_against_the_wheel(owner: Path, tmp_path: Path) -> None:
@@ -101,4 +103,4 @@ def test_wheel_installs_with_its_declared_dependencies(wheel: Path, tmp_path: Pa
     python = tmp_path / "venv" / "bin" / "python"
     run(python, "-m", "pip", "install", "--quiet", wheel, cwd=tmp_path)
     run(python, "-m", "pip", "check", cwd=tmp_path)
-    assert "0.4.0.dev0" in run(python.parent / "fencepost", "--version", cwd=tmp_path)
+    assert __version__ in run(python.parent / "fencepost", "--version", cwd=tmp_path)
