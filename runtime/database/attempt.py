@@ -48,7 +48,7 @@ class Execution:
         self.entered = True
         try:
             await self._apply(context, payload)
-        except Exception:
+        except Exception:  # Only noted, because settle() decides by the ledger and not by the kind of error.
             self.raised = not self.abandoned
             raise
 

@@ -110,7 +110,7 @@ class SingleNode:
             self.stop()
             raise
         # The functions of ``atexit`` run too late: thread pools, which handlers and closing need, have ended by then.
-        threading._register_atexit(self.stop)  # type: ignore[attr-defined]
+        threading._register_atexit(self.stop)  # type: ignore[attr-defined]  # It is private, so typeshed omits it.
         return self
 
     def stop(self) -> None:

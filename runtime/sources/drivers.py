@@ -123,7 +123,7 @@ def sqlite_autocommits(connection: sqlite3.Connection) -> bool:
     """Whether the next write would commit by itself."""
     automatic = connection.isolation_level is None
     with suppress(AttributeError, sqlite3.ProgrammingError):  # It is new in Python 3.12, and may be tied to a thread.
-        automatic |= connection.autocommit is True  # type: ignore[attr-defined]
+        automatic |= connection.autocommit is True  # type: ignore[attr-defined]  # mypy checks for Python 3.11.
     return automatic and not connection.in_transaction
 
 
