@@ -84,7 +84,7 @@ def test_no_code_branches_on_resource_kind():
         for path in (ROOT / folder).rglob("*.py")
         # These two files branch on the database of a guard or a source, which is not a resource kind.
         if path not in (ROOT / "cli/commands/scopes/scope.py", ROOT / "runtime/sources/settings.py")
-        and path != ROOT / "runtime/embedding/outbox.py"  # ``Outbox.sqlite`` adds a resource of that kind.
+        and path != ROOT / "runtime/embedding/resources.py"  # ``Outbox.sqlite`` adds a resource of that kind.
         for node in filter(asks_for_a_kind, ast.walk(ast.parse(path.read_text())))
     ]
 
