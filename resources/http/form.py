@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 from urllib.parse import quote, unquote
 
-from ...base.values import InvalidValue, NotJson, encode, parse
+from ...base.values import InvalidValue, encode, parse
 from ..common.templates.escaping import document
 from ..common.templates.template import Escape, Slot, Template, Values
 
@@ -60,15 +60,13 @@ def _syntax(charset: str, slot: Slot) -> Escape:
     def form_fields(text: str, value: Any) -> str:
         if slot.name == "payload" and not slot.as_json:
             try:
-                value = parse(text)
-            except NotJson:
+                decoded = parse(text)
+            except InvalidValue:
                 return escape(text, value)
-            except InvalidValue as error:
-                raise ValueError(f"is invalid: {error}") from None
-            if not isinstance(value, dict | None):
-                raise ValueError("is JSON but not an object, so it cannot be sent as a form")
-        if isinstance(value, dict | None):
-            return _recoded("&".join(_fields("", value)), charset) or _OMITTED
+        else:
+            decoded = value
+        if isinstance(decoded, dict | None):
+            return _recoded("&".join(_fields("", decoded)), charset) or _OMITTED
         return escape(text, value)
 
     def form_value(text: str, value: Any) -> str:

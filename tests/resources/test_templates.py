@@ -180,6 +180,5 @@ def test_a_form_is_written_in_the_character_set_that_it_declares(body):
 
 
 @pytest.mark.parametrize("payload", [b"[1]", b'"a=1"', b"1"])
-def test_json_other_than_an_object_is_not_sent_as_a_form(payload):
-    with pytest.raises(NotBindable, match="not an object"):
-        bind(payload, kind=FORM)
+def test_json_other_than_an_object_is_sent_unchanged_as_a_form(payload):
+    assert bind(payload, kind=FORM).body == payload
