@@ -82,7 +82,7 @@ class Command(Struct, kw_only=True, omit_defaults=True):
     payload_base64: str | None = None
     """The payload in base64, which is sent instead of ``payload`` if the payload is not JSON."""
     timeout_s: Seconds | None = None
-    """The timeout that the cluster sets for the effect. It replaces the handler's own."""
+    """The timeout that the cluster sets for the effect. It replaces the worker's default."""
     digest: bytes = b""
     """Identifies the command's content in a ledger. It is sent only to workers that keep one."""
 

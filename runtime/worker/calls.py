@@ -13,6 +13,7 @@ from ...base.forks import reset_signals_in_children
 from ...base.logs import get_logger
 from ...outbox.dispatch.calls.batch import storable
 from ...outbox.resource import Found, Guarantee
+from ...resources.common.handlers import TIMEOUT_NS
 from ...resources.python.runner import HandlerRunner, Leader
 from ...resources.service import protocol
 from ...resources.service.protocol import Command, EffectDescription, Reply, Verdict, WorkerCall, WorkerClock
@@ -131,7 +132,7 @@ class CallHandler:
             return await _of_ledger(runner, leader, call)
         if call.action == "execute_batch":
             known = [each for each in call.commands if each.effect in runner.effects]
-            verdicts = iter(await execute_all(runner, leader, self._jobs(runner, call, known)))
+            verdicts = iter(await execute_all(runner, leader, self._jobs(call, known)))
             missing = Verdict(outcome="missing")
             outcomes = [next(verdicts) if each.effect in runner.effects else missing for each in call.commands]
             return Reply(outcome="done", outcomes=outcomes)
@@ -139,7 +140,7 @@ class CallHandler:
             raise _Refused(400, "it has no command")
         if call.command.effect not in runner.effects:
             return Reply(outcome="missing")
-        (job,) = self._jobs(runner, call, [call.command])
+        (job,) = self._jobs(call, [call.command])
         if call.action == "query":
             try:
                 lookup = await runner.query(leader, job.attempt, job.timeout_s)
@@ -149,13 +150,16 @@ class CallHandler:
         (verdict,) = await execute_all(runner, leader, [job])
         return Reply(**msgspec.structs.asdict(verdict))
 
-    def _jobs(self, runner: HandlerRunner, call: WorkerCall, commands: list[Command]) -> list[Job]:
+    def _jobs(self, call: WorkerCall, commands: list[Command]) -> list[Job]:
         began = time.monotonic()
         if call.deadline is not None:
             # The call may have waited in a server's queue, or while this process was frozen.
             left_s = call.deadline + call.clock_offsets.get(self._clock_name, 0) - time.time()
             began -= max(call.timeout_s - left_s, 0)
-        timeouts = (each.timeout_s or runner.effects[each.effect].timeout_ns / 1e9 for each in commands)
+        # The cluster's timeout replaces the default, but can only shorten one that the handler has set for itself.
+        own, default_s = self._outbox._effects.get(call.resource, {}), TIMEOUT_NS / 1e9
+        limits = ((each.timeout_s, own[each.effect].timeout_s) for each in commands)
+        timeouts = (min(filter(None, each), default=default_s) for each in limits)
         try:
             return [
                 Job(each.as_attempt(), min(timeout_s, call.timeout_s), began)

@@ -139,8 +139,8 @@ def test_offsets_are_bounded_and_those_of_machines_that_are_gone_are_dropped():
     assert (known.offsets, known.warning) == ({}, "")
 
 
-@pytest.mark.parametrize(("own", "configured_s", "allowed_s"), [(None, 300, 300), (100, 300, 300), (300, 100, 100)])
-async def test_timeout_of_the_cluster_replaces_that_of_the_handler(own, configured_s, allowed_s):
+@pytest.mark.parametrize(("own", "configured_s", "allowed_s"), [(None, 300, 300), (100, 300, 100), (300, 100, 100)])
+async def test_timeout_of_the_cluster_replaces_the_default_and_shortens_the_handlers_own(own, configured_s, allowed_s):
     outbox = outbox_of(lambda context, _: context.deadline - time.monotonic(), timeout_s=own)
     async with service(outbox, effects={"credit": ServiceEffect(configured_s * 10**9)}) as resource:
         await resource.claim(token(1), "n1")
