@@ -5,7 +5,7 @@ synced one by one, and a partial last line is dropped.
 
 A line is a fact about the cluster and incarnation that it names, and only there is it believed. A line of another
 cluster is ignored. A line of another incarnation, or one that an earlier release wrote without these names, is checked
-with the cluster.
+with the cluster. The latter stands unless the cluster can refute it, because those releases believed every line.
 """
 
 from __future__ import annotations
@@ -116,6 +116,8 @@ class Journal:
             return None
         found = await self._look_up(command.operation_id)
         if found is None and self._has_forgotten:
+            if self._fates.get(_Owner(), {}).get(key) == fate:
+                return fate
             raise Unconfirmed(
                 f"the resume file says {fate}, but this cluster has never had the command, or has forgotten it; "
                 "check the resource, because a run without --resume-file submits it as a new command"

@@ -262,6 +262,13 @@ def test_a_command_that_may_have_been_forgotten_is_not_submitted_again(cluster, 
     assert (code, counts(body), body["submitted"], body["stopped"]) == (5, {"done": 1, "unknown": 1}, 0, None)
 
 
+def test_a_line_of_an_earlier_release_stands_if_its_command_may_have_been_forgotten(cluster, tmp_path):
+    arguments = resume_file_from_elsewhere(cluster, tmp_path, {"cluster": "", "incarnation": 0})
+    cluster.tap.rewrite["status"] = lambda body: body | {"outbox": body["outbox"] | {"forgotten": 1}}
+    code, body = bulk(cluster, *arguments)
+    assert (code, counts(body), body["submitted"]) == (0, {"done": 2}, 0)
+
+
 def test_a_dry_run_checks_every_line_and_submits_nothing(cluster, tmp_path):
     source = write(tmp_path / "rows", [{"id": "d1"}, "{", {"id": "d1"}, {"id": "d1", "v": 2}, {"id": "d2"}])
     words = ("submit", "ledger", "credti", "--bulk", source, "--dry-run", "--resume-file", str(tmp_path / "journal"))
