@@ -59,7 +59,7 @@ class Cancellations:
         self.read_ns = 0
         """Every cancellation that committed before this cluster time has been delivered."""
         self.awaited_since: int | None = None
-        """The monotonic time since which a due command has been waiting for the next read, if one is."""
+        """The monotonic time since which the next read has been awaited, for a due command or after a failure."""
 
     async def deliver(self, notes: Mapping[str, str], read_ns: int) -> None:
         """Cancel these commands. ``read_ns`` is the cluster time before the read that found the cancellations."""

@@ -119,7 +119,9 @@ class SourceCoordinator(LoopObserver):
         cleared_ns, late = TIME_NS_MAX, ""
         for name, each in self._cancellations.items():
             read_ns = each.read_ns  # The relay's thread may change it meanwhile.
-            if each.awaited_since is None and tenure.has_come_due(read_ns):
+            # The wait counts from the source's failure, so that a long outage delays no command that comes due later.
+            failing = self.relay(name).progress.state == "unavailable" and not self.sources[name].wait_for_cancellations
+            if each.awaited_since is None and (failing or tenure.has_come_due(read_ns)):
                 each.awaited_since = now
                 self.runtime.run(self.relay(name).wake, _ended)
             waited_ns = 0 if each.awaited_since is None else now - each.awaited_since

@@ -238,6 +238,17 @@ async def test_by_default_an_unavailable_source_delays_scheduled_commands_only_b
 
 
 @only_sqlite
+async def test_by_default_the_wait_for_a_source_counts_from_its_failure(shop, monkeypatch):
+    monkeypatch.setattr(coordinator, "WAIT_S", 3600)
+    async with shop.node(other_source(shop)[0]) as node:
+        known = node._started.server.sources._cancellations
+        await eventually_async(lambda: "other" in known and known["other"].awaited_since is not None)
+        known["other"].awaited_since -= 3600 * 10**9  # An hour passes before any command is due.
+        await shop.client.submit(Command("a", "cards", "charge", "", 1, not_before=PAST))
+        await eventually_async(lambda: shop.charged == [1])
+
+
+@only_sqlite
 async def test_removing_an_unavailable_source_releases_scheduled_commands(shop):
     async with shop.node(other_source(shop, WAITS)[0]) as node:
         shop.insert(1, operation_id="a", not_before=PAST.isoformat())
