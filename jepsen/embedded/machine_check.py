@@ -60,11 +60,13 @@ def check_state_machine(
     commands: Codec[Any] | None = None,
     results: Codec[Any] | None = None,
     other_processes: bool = True,
+    other_zones: bool = False,
 ) -> None:
     """Apply the ``examples`` in order to machines from ``make``, and raise :class:`StateMachineFaulty` if they differ.
 
-    The commands are applied twice in this process, and in two others that have other hash seeds and time zones and a
-    later date. Snapshots are restored into new and used machines, which must then continue like the original.
+    The commands are applied twice in this process, and in two others that have other hash seeds, a later date and,
+    with ``other_zones``, other time zones. Snapshots are restored into new and used machines, which must then continue
+    like the original.
 
     Results, digests and all of the machine's attributes are compared. If some attributes may differ, such as a cache,
     pass ``state``, which returns what must not. ``commands`` and ``results`` are codecs, as for :class:`Node`. The
@@ -83,7 +85,8 @@ def check_state_machine(
     _check_snapshots(script, expected)
     for hash_seed in _OTHER_ZONES if other_processes else ():
         where = "in a process with another hash seed and date"
-        _compare(expected, _trace_elsewhere(script, hash_seed), f"not deterministic: {where}")
+        zone = {"TZ": _OTHER_ZONES[hash_seed]} if other_zones else {}
+        _compare(expected, _trace_elsewhere(script, hash_seed, zone), f"not deterministic: {where}")
 
 
 _Trace = dict[int, Flat]
@@ -196,7 +199,7 @@ def _results_only(values: Flat) -> Flat:
     return {path: value for path, value in values.items() if path.startswith("result")}
 
 
-def _trace_elsewhere(script: _Script, hash_seed: int) -> _Trace:
+def _trace_elsewhere(script: _Script, hash_seed: int, zone: dict[str, str]) -> _Trace:
     remedy = (
         'define it at module level, call the check under `if __name__ == "__main__"`, or pass other_processes=False'
     )
@@ -212,7 +215,7 @@ def _trace_elsewhere(script: _Script, hash_seed: int) -> _Trace:
     with tempfile.TemporaryDirectory() as folder:
         exchange = Path(folder) / "exchange"
         exchange.write_bytes(pickle.dumps(preparation) + pickled)
-        environment = {**os.environ, "PYTHONHASHSEED": str(hash_seed), "TZ": _OTHER_ZONES[hash_seed], _IN_CHILD: "1"}
+        environment = {**os.environ, "PYTHONHASHSEED": str(hash_seed), **zone, _IN_CHILD: "1"}
         ran = subprocess.run(
             [sys.executable, "-c", _CHILD, exchange], env=environment, capture_output=True, check=False
         )

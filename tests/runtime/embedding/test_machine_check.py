@@ -132,7 +132,6 @@ def test_correct_machine_passes_in_other_processes():
             marks=pytest.mark.endure,
         ),
         pytest.param(ReadsTheDatetime, "not deterministic: in a process with another", marks=pytest.mark.endure),
-        pytest.param(UsesTheLocalZone, "not deterministic: in a process with another", marks=pytest.mark.endure),
         (SnapshotsText, r"SnapshotsText\.snapshot\(\) gave no chunks of bytes"),
         (LeavesAChunkUnread, "more chunks .* than its machine reads"),
         (DigestsAsText, r"state_digest\(\) does not return bytes"),
@@ -145,6 +144,13 @@ def test_correct_machine_passes_in_other_processes():
 def test_faulty_machine_is_found(machine, message):
     with pytest.raises(StateMachineFaulty, match=message):
         check_state_machine(machine, NAMES)
+
+
+@pytest.mark.endure
+def test_the_local_time_zone_is_a_fault_only_on_request():
+    check_state_machine(UsesTheLocalZone, NAMES)
+    with pytest.raises(StateMachineFaulty, match="not deterministic: in a process with another"):
+        check_state_machine(UsesTheLocalZone, NAMES, other_zones=True)
 
 
 @dataclass(slots=True)
