@@ -43,12 +43,11 @@ PATH = click.Path(path_type=Path)
 
 start_wait = click.option(
     "--start-wait",
-    "start_wait_ns",
-    default="10s",
-    show_default=True,
+    "start_wait_s",
     metavar="DURATION",
-    type=parse_duration,
-    help="How long to wait for a directory or port that is still taken, and for a secret or certificate.",
+    type=lambda text: parse_duration(text) / 1e9,
+    help="How long to wait for a directory or port that is still taken, and for a secret or certificate, instead of "
+    "10s. With this option, a port or certificate that stays unavailable gives exit code 1.",
 )
 
 _ARGUMENTS = "fencepost.arguments"

@@ -30,7 +30,7 @@ async def run_node(
     configuration: NodeConfiguration,
     *,
     companion: Callable[[], Coroutine[Any, Any, None]] | None = None,
-    start_wait_s: float = 0.0,
+    start_wait_s: float | None = 0.0,
 ) -> int:
     """Run one node until SIGTERM or SIGINT, or until it fails. SIGHUP reloads it. Returns the exit code.
 

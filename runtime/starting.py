@@ -2,8 +2,9 @@
 
 The process that is being replaced may still hold the directory and the ports, and an agent may not have written a
 secret or a certificate yet. A new node's directory may still await ``node init``. So the start waits for a while. If a
-port or a file is still unavailable after that, the process exits with code 1, after which a supervisor starts it again.
-A start that is told not to wait reports them as the errors of configuration that they then are.
+secret is still missing after that, the process exits with code 1, after which a supervisor starts it again. A port or a
+certificate gives that code only if the user has asked for a wait, because scripts rely on their usual codes.
+A start that is told not to wait reports all of them as the errors of configuration that they then are.
 """
 
 from __future__ import annotations
@@ -23,6 +24,8 @@ from ..resources.common.secret_files import file_contents, read_secret, secret_f
 T = TypeVar("T")
 
 RETRY_S = 0.1
+START_WAIT_S = 10.0
+"""Well below the 30 seconds after which gunicorn kills a process, which may be one that expects the start to fail."""
 
 _LOG = get_logger("fencepost")
 
@@ -30,8 +33,9 @@ _LOG = get_logger("fencepost")
 class Patience:
     """Repeats a step of the start for ``within_s``, or until ``stop`` is set, and then raises the step's own error."""
 
-    def __init__(self, within_s: float = 0.0, stop: asyncio.Event | None = None) -> None:
-        self._within_s = within_s
+    def __init__(self, within_s: float | None = 0.0, stop: asyncio.Event | None = None) -> None:
+        self._within_s = START_WAIT_S if within_s is None else within_s
+        self._requested = within_s is not None
         self.stop = stop or asyncio.Event()
 
     @overload
@@ -51,7 +55,7 @@ class Patience:
         try:
             return await self._repeat(step)
         except (ConfigurationError, TlsFailed) as error:
-            if self._within_s and (_is_unavailable(error) or "" in file_contents(secrets_of)):
+            if self._within_s and ((self._requested and _is_unavailable(error)) or "" in file_contents(secrets_of)):
                 error.exit_code = 1
             raise
 

@@ -43,8 +43,6 @@ T = TypeVar("T")
 
 TIMEOUT_S = 30.0
 """Default timeout of proposals, submissions and reads."""
-START_WAIT_S = 35.0
-"""Longer than the 30 seconds for which gunicorn lets a replaced worker finish its requests."""
 DEFAULT_RETENTION = Retention()
 _CONSISTENCIES = tuple(Consistency)
 READ_PAUSE_S = 0.05
@@ -71,7 +69,7 @@ class Node(Generic[C, R]):
         *,
         outbox: Outbox | None = None,
         lease_reads: bool = False,
-        start_wait_s: Duration = ...,
+        start_wait_s: Duration | None = ...,
     ) -> None: ...
 
     @overload
@@ -86,7 +84,7 @@ class Node(Generic[C, R]):
         retention: Retention = ...,
         skip_entries: Collection[int] = (),
         lease_reads: bool = False,
-        start_wait_s: Duration = ...,
+        start_wait_s: Duration | None = ...,
     ) -> None: ...
 
     def __init__(
@@ -100,12 +98,12 @@ class Node(Generic[C, R]):
         retention: Retention = DEFAULT_RETENTION,
         skip_entries: Collection[int] = (),
         lease_reads: bool = False,
-        start_wait_s: Duration = START_WAIT_S,
+        start_wait_s: Duration | None = None,
     ) -> None:
         """``lease_reads`` allows ``consistency="lease"`` reads without a quorum round trip. Use the same value on every
         node (docs/guarantees.md). ``skip_entries`` are the log indexes of commands that stopped the cluster and must
-        not be applied; it must also be the same on every node. The start waits up to ``start_wait_s`` for a directory
-        or port that another process still holds, and for a secret or certificate. Raises :class:`ConfigurationError`.
+        not be applied; it must also be the same on every node. The start waits ten seconds, or ``start_wait_s``, for a
+        directory or port that is still taken, and for a secret or certificate. Raises :class:`ConfigurationError`.
         """
         self._configuration = configuration_of(settings)
         self._retention = checked_retention(retention)
@@ -126,7 +124,7 @@ class Node(Generic[C, R]):
         self._runtime: Runtime = own_thread
         self._before_start: Callable[[RunningNode], None] = lambda running: None
         """May refuse the start, once the log is read and before anything is written to it."""
-        self._start_wait_s = seconds(start_wait_s)
+        self._start_wait_s = None if start_wait_s is None else seconds(start_wait_s)
         self._patience = Patience()
         self._starting = asyncio.Lock()
 

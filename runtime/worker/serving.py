@@ -62,7 +62,7 @@ def _listen(outbox: Outbox, listen: str) -> tuple[Worker, socket.socket]:
         raise ConfigurationError(f"cannot listen on {listen}: {error}", next_step="choose another --listen") from error
 
 
-async def run_worker(outbox: Outbox, listen: str, start_wait_s: float) -> int:
+async def run_worker(outbox: Outbox, listen: str, start_wait_s: float | None) -> int:
     """Serve until SIGTERM or SIGINT, and then finish the running calls. Raises :class:`ConfigurationError`."""
     provide_descriptors(connections=CONNECTIONS_EXPECTED, for_resources=0)
     secret_file = SecretFile(file) if (file := os.environ.get(FILE_VARIABLE)) else None

@@ -338,7 +338,7 @@ LIMITS = {
     ],
     "Embedded nodes": [
         ("runtime.embedding.node:TIMEOUT_S", "Default timeout of a request", ""),
-        ("runtime.embedding.node:START_WAIT_S", "Default wait for a directory, port or secret", "The start fails"),
+        ("runtime.starting:START_WAIT_S", "Default wait for a directory, port or secret", "The start fails"),
         ("runtime.embedding.definitions:HANDLER_TIMEOUT_S", "Default timeout of a handler", "Outcome unknown"),
         ("runtime.embedding.envelope:Retention.ids", "Default `ProposalRetention.ids`", "Oldest ids forgotten"),
         (

@@ -74,11 +74,11 @@ def init(session: Session, path: Path, overrides: tuple[str, ...]) -> None:
 @_config
 @_overrides
 @start_wait
-def start(session: Session, path: Path, overrides: tuple[str, ...], start_wait_ns: int) -> int:
+def start(session: Session, path: Path, overrides: tuple[str, ...], start_wait_s: float | None) -> int:
     from ....runtime.process import run_node
 
     configuration = load(path, overrides=overrides)
-    return serve(session, configuration, lambda: run_node(configuration, start_wait_s=start_wait_ns / 1e9))
+    return serve(session, configuration, lambda: run_node(configuration, start_wait_s=start_wait_s))
 
 
 def serve(session: Session, configuration: NodeConfiguration, run_node: Callable[[], Awaitable[int]]) -> int:

@@ -28,7 +28,7 @@ from ...app import PATH, Session, start_wait, subcommand
 )
 @click.option("--check", is_flag=True, help="Validate the file and exit.")
 @start_wait
-async def proxy(session: Session, path: Path, check: bool, start_wait_ns: int) -> int:
+async def proxy(session: Session, path: Path, check: bool, start_wait_s: float | None) -> int:
     from ....runtime.proxy.settings import load_proxy
 
     settings = load_proxy(path, os.environ, with_secret=check)
@@ -39,6 +39,6 @@ async def proxy(session: Session, path: Path, check: bool, start_wait_ns: int) -
     from ....runtime.starting import Patience
 
     session.log_to_stderr(settings.log_level, server=True)
-    patience = Patience(start_wait_ns / 1e9)
+    patience = Patience(start_wait_s)
     settings = await patience.retry(lambda: load_proxy(path, os.environ), secrets_of=settings)
     return await run_proxy(settings, os.environ, patience)

@@ -28,11 +28,11 @@ from ...app import Session, run_async, start_wait, subcommand
 )
 @click.option("--uvloop", is_flag=True, help="Run on uvloop, which is faster but lacks some functions of asyncio.")
 @start_wait
-def worker(session: Session, target: str, listen: str, uvloop: bool, start_wait_ns: int) -> int:
+def worker(session: Session, target: str, listen: str, uvloop: bool, start_wait_s: float | None) -> int:
     from ....runtime.worker.serving import load_outbox, run_worker
 
     session.log_to_stderr("info", server=True)
     # Load the user's module before the event loop starts, because Django refuses queries on a running loop.
     outbox = load_outbox(target)
     with exporting_spans():
-        return run_async(lambda: run_worker(outbox, listen, start_wait_ns / 1e9), on_uvloop=uvloop)
+        return run_async(lambda: run_worker(outbox, listen, start_wait_s), on_uvloop=uvloop)

@@ -71,6 +71,16 @@ async def test_the_wait_is_limited_and_closing_ends_it(tmp_path, hold, kind, exi
     release()
 
 
+async def test_a_taken_port_is_an_error_of_configuration_unless_a_wait_was_asked_for(tmp_path, monkeypatch):
+    monkeypatch.setattr("fencepost.runtime.starting.START_WAIT_S", 0.01)
+    settings = counting(tmp_path).settings_of("n1")
+    release = hold_port(settings)
+    with pytest.raises(ConfigurationError) as caught:
+        await Node(settings).__aenter__()
+    release()
+    assert caught.value.exit_code == 2
+
+
 async def test_a_directory_of_a_running_node_of_this_process_is_refused_without_waiting(tmp_path):
     settings = counting(tmp_path).settings_of("n1")
     async with Node(settings), asyncio.timeout(20):
