@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import sqlite3
 import time
 from collections.abc import Callable
@@ -51,6 +52,11 @@ class Execution:
         except Exception:  # Only noted, because settle() decides by the ledger and not by the kind of error.
             self.raised = not self.abandoned
             raise
+        finally:
+            if self.rolled_back and self.abandoned:  # It has timed out, so settle() may have left no record.
+                with suppress(Exception):
+                    async with self.ledger.transaction() as opened:
+                        await opened.run(LedgerSteps.begin, self.leader, self.attempt, CLAIM_TIMEOUT_S)
 
     async def _apply(self, context: EffectContext, payload: Any) -> None:
         leader, attempt = self.leader, self.attempt
@@ -65,7 +71,7 @@ class Execution:
             self.started = True
             try:
                 result = self.encode(context, await opened.lend(self.handler, context, payload))
-            except Exception as error:
+            except (Exception, asyncio.CancelledError) as error:
                 if not _explains_a_rollback(error):
                     with suppress(Exception):  # A transaction that has failed refuses to read.
                         self.rolled_back = await opened.run(LedgerSteps.has_ended, attempt)
@@ -107,7 +113,7 @@ class Execution:
         return ordinary if ordinary.status in (AttemptStatus.FAILED, AttemptStatus.RETRY) else again(ordinary.error)
 
 
-def _explains_a_rollback(error: Exception) -> bool:
+def _explains_a_rollback(error: BaseException) -> bool:
     """Whether the transaction has ended with this very error: a refused commit, or a disk that fails under SQLite."""
     code = primary_code(error.__cause__ or error)
     return code in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR) or MUST_NOT_COMMIT in printable(error)

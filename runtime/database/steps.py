@@ -150,6 +150,8 @@ class LedgerSteps:
     def look_up(self, leader: Leader, attempt: Attempt) -> Steps[Known | None]:
         """Wait for any open transaction of the command, check the token, and return the command's record."""
         yield from self._take_turn(leader, attempt)
+        if self._sqlite:  # If a handler's SQL has committed its pass, the guards would let every writer through.
+            yield guard.LEAVE, ()
         return (yield from self._record(attempt))
 
     # -- an attempt ------------------------------------------------------------------------------------

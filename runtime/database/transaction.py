@@ -97,6 +97,7 @@ class Transaction:
                 stack.callback(connection.set_autocommit, False)
                 connection.set_autocommit(True)
             stack.enter_context(atomic(using=connection.alias, durable=True))
+            stack.enter_context(connection.execute_wrapper(self._execute_in_django))
         else:
             raise ConfigurationError(
                 f"connect returned a {type(connection).__module__}.{type(connection).__name__}",
@@ -114,11 +115,24 @@ class Transaction:
                 connection.connection.rollback()
                 raise RuntimeError(MUST_NOT_COMMIT)
 
+        def executing(connection: Any, *_: object) -> None:
+            self._require_open(connection.connection.driver_connection)
+
         context = (target.get_transaction() or target.begin()).__enter__()
-        event.listen(
-            target.connection() if is_instance(target, "sqlalchemy", "Session") else target, "commit", committing
-        )
+        connection = target.connection() if is_instance(target, "sqlalchemy", "Session") else target
+        for name, listener in (("commit", committing), ("before_cursor_execute", executing)):
+            event.listen(connection, name, listener)
+            self._stack.callback(event.remove, connection, name, listener)
         return context
+
+    def _execute_in_django(self, execute: Callable[..., Any], *statement: Any) -> Any:
+        self._require_open(self.connection.connection)
+        return execute(*statement)
+
+    def _require_open(self, driver: Any) -> None:
+        """Once a handler's SQL has ended the transaction, a further statement could commit without a record."""
+        if self._lent and _is_idle(driver):
+            raise RuntimeError("the handler's own SQL has ended its transaction")
 
     def _authorize(self, action: int, *_: object) -> int:
         return sqlite3.SQLITE_DENY if self._lent and action == sqlite3.SQLITE_TRANSACTION else sqlite3.SQLITE_OK
@@ -212,6 +226,15 @@ async def _resolved(value: Any) -> Any:
 
 async def _enter(stack: AsyncExitStack, context: Any) -> Any:
     return await stack.enter_async_context(context) if hasattr(context, "__aenter__") else stack.enter_context(context)
+
+
+def _is_idle(driver: Any) -> bool:
+    """Whether the database has reported that no transaction is open. False for an unknown driver."""
+    if is_instance(driver, "asyncpg", "Connection"):
+        return not driver.is_in_transaction()
+    if is_instance(driver, "psycopg", "BaseConnection", "connection"):
+        return not driver.info.transaction_status
+    return not getattr(driver, "in_transaction", True)
 
 
 def _is_django(connection: Any) -> bool:

@@ -97,7 +97,26 @@ async def test_sql_that_ends_the_transaction_never_applies_a_command_twice(bank,
     resource = await bank.resource(script)
     statuses = {(await outcome_of(resource, attempt("a", number=number))).status for number in (1, 2)}
     found = (await resource.query(attempt("a"))).found
-    if bank.payments():
+    if statement == "ROLLBACK" and bank.driver in ("django", "session"):
+        assert (bank.payments(), statuses, found) == ([], {AttemptStatus.DOUBT}, Found.UNKNOWN)
+    elif bank.payments():
         assert (bank.payments(), statuses, found) == (["a"], {AttemptStatus.DOUBT}, Found.UNKNOWN)
     else:
         assert (statuses, found) == ({AttemptStatus.RETRY}, Found.NOT_APPLIED)
+
+
+@using(*(each for each in DRIVERS if "django" in each or each.split(":")[1].startswith(("session", "connection"))))
+@pytest.mark.parametrize("statement", ["COMMIT", "ROLLBACK"])
+async def test_a_framework_executes_nothing_after_sql_that_ends_the_transaction(bank, statement):
+    """Such a write would have no record, so it would be repeated if the process died in the handler."""
+
+    def script(context, payload, connection):
+        with suppress(Exception):
+            yield execute(connection, statement)
+        yield from pay(context, payload, connection)
+        yield execute(connection, "COMMIT")
+
+    resource = await bank.resource(script)
+    assert (await outcome_of(resource, attempt("a"))).status is AttemptStatus.DOUBT
+    assert bank.payments() == []
+    assert bank.url or bank.query("SELECT * FROM fencepost_pass") == []

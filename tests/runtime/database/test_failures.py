@@ -145,6 +145,26 @@ async def test_a_handler_that_has_timed_out_never_commits(bank):
     assert (outcome.result, bank.payments()) == (b'{"attempt":2}', ["a"])
 
 
+@using("postgres:psycopg2", "postgres:asyncpg")
+async def test_a_handler_that_rolls_back_with_sql_and_then_times_out_is_not_called_again(bank):
+    thaw = threading.Event()
+    bank.stack.callback(thaw.set)
+
+    def script(context, payload, connection):
+        yield execute(connection, "ROLLBACK")
+        yield from pay(context, payload, connection)
+        yield asyncio.Event().wait() if bank.awaits else thaw.wait()
+
+    resource = await bank.resource(script, timeout_s=0.3)
+    while not bank.payments():
+        await outcome_of(resource, attempt("a"))
+    thaw.set()
+    await eventually_async(lambda: bank.ledger().operations, what="the unfinished record")
+    while (outcome := await outcome_of(resource, attempt("a", number=2))).status is AttemptStatus.NOT_ATTEMPTED:
+        pass
+    assert (outcome.status, bank.payments()) == (AttemptStatus.DOUBT, ["a"])
+
+
 async def test_an_around_hook_sees_the_handlers_exception_and_its_own_counts_as_one(bank):
     seen, outbox = [], Outbox()
 
