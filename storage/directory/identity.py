@@ -265,7 +265,11 @@ def make_root(disk: Disk, root: Path) -> None:
             if error.errno not in (errno.EACCES, errno.EPERM, errno.EROFS, errno.EINVAL):
                 raise
         for directory in reversed(missing):
-            disk.make_directory(directory)
+            try:
+                disk.make_directory(directory)
+            except FileExistsError:
+                if not is_directory(disk, directory):  # Otherwise a process that starts at the same time has made it.
+                    raise
             disk.sync_directory(directory.parent)
 
 
