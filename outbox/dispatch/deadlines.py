@@ -13,8 +13,9 @@ from ...base.token import FencingToken
 from ..state.codec import SUSPENDED, TIME_NS_MAX, Expiry, OutboxEntry, Retention, Tick
 from ..state.command_state import CommandState
 from ..state.machine import OutboxMachine
-from ..state.record import AT_REST, CommandRecord
+from ..state.record import AT_REST, TERMINAL, CommandRecord
 from .proposing import NodeLoop, propose
+from .scans import drop_outdated
 
 _LOG = get_logger("fencepost.effects")
 _FREE = (CommandState.COMMITTED, CommandState.RETRY_WAIT)
@@ -53,6 +54,11 @@ class Deadlines:
         for command in commands:
             if command.deadline_ns:
                 heapq.heappush(self._deadlines, (command.deadline_ns, command.index))
+                drop_outdated(self._deadlines, command.index, self._has_ended)
+
+    def _has_ended(self, item: tuple[int, int]) -> bool:
+        command = self._machine.by_index.get(item[1])
+        return command is None or command.state in TERMINAL
 
     def settle(self, configured: Retention) -> None:
         """Propose this node's configured retention, unless expiry by age has to be suspended.

@@ -201,7 +201,7 @@ class ResourceSession:
         breakers, waiting = self.dispatcher.breakers, bool(self._context.machine.pending.get(self.name))
         unreachable = bool(self.last_error) and not self._is_active()
         oldest = oldest_due(self._context.machine, self.name, now_ns)
-        undefined = oldest.effect if oldest and oldest.effect not in self.resource.effects else ""
+        undefined = self.dispatcher.queue.undefined_effect(now_ns)
         obstacle = self.dispatcher.queue.obstacle(now_ns - LATELY_NS, now_ns)
         unread = self._context.late_source if oldest and self.dispatcher.queue.uncleared_ns else ""
         if unread and self.dispatcher.health.state is HealthState.OK:

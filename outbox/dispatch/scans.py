@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import heapq
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
 
 from ..state.record import CommandRecord
 
 SLICE = 1000
 VISITED_PER_TURN = 10_000
+_PRIME = 2_654_435_761
 
 Scan = Iterator[int]
 """A generator that yields, after each step, how many commands it has visited."""
@@ -46,3 +49,16 @@ class Scans:
                 allowance -= visited
                 self._running.append(scan)
         return bool(self._running)
+
+
+def drop_outdated(heap: list[Any], number: int, is_outdated: Callable[[Any], bool]) -> None:
+    """Remove the outdated ones among three items of a heap. Call this for each new item, with a new ``number``.
+
+    About a third of a large heap is then outdated at most, and no call has to scan it.
+    """
+    for sample in range(3 * number, 3 * number + 3) if len(heap) > SLICE else ():
+        if is_outdated(heap[at := sample * _PRIME % len(heap)]):
+            # Move each ancestor down by one level. That overwrites the item, and leaves the root there twice.
+            while at:
+                heap[at], at = heap[(at - 1) // 2], (at - 1) // 2
+            heapq.heappop(heap)

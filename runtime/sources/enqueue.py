@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -11,6 +12,7 @@ from uuid import UUID
 from ...base import values
 from ...base.errors import CommandInvalid, ConfigurationError
 from ...base.metadata import plain_metadata
+from ...base.times import moment_ns
 from ...base.tracing import current_trace
 from ...outbox.state import codec
 from ...transport.client.command import Command, converted
@@ -40,7 +42,8 @@ def enqueue(
     """Insert a command into the outbox table, in the current transaction. Returns its id, by default a new UUIDv7.
 
     ``connection`` is one of sqlite3, psycopg, psycopg2, Django or SQLAlchemy, or a SQLAlchemy session. The other
-    arguments are those of :class:`Command`, but the payload must be JSON.
+    arguments are those of :class:`Command`, but the payload must be JSON. The default id of a scheduled command holds
+    its ``not_before`` time.
 
     Raises :class:`CommandInvalid` before it uses the connection. Raises :class:`ConfigurationError` in autocommit, or
     if the table lacks a column that the command needs.
@@ -116,7 +119,11 @@ def _command(
     for what, name in (("resource", resource), ("effect", effect), ("lane", "" if lane is None else lane)):
         if not isinstance(name, str):
             raise CommandInvalid(f"the {what} is {type(name).__name__}, not a string")
-    fields = new_operation_id() if operation_id is None else operation_id, resource, effect, lane or ""
+    if operation_id is None:
+        # A scheduled row may stay in the table for longer than the retention, and an id of today would expire.
+        now_ns = time.time_ns()
+        operation_id = new_operation_id(min(max(moment_ns(not_before, now_ns), now_ns), codec.TIME_NS_MAX))
+    fields = operation_id, resource, effect, lane or ""
     command = converted(Command(*fields, payload, not_before=not_before, deadline=deadline, metadata=metadata))
     if isinstance(payload, bytes | bytearray | memoryview):
         try:

@@ -24,6 +24,7 @@ from ...state.codec import TIME_NS_MAX
 from ...state.command_state import CommandState
 from ...state.record import TERMINAL, CommandRecord
 from ...status import BlockedLane, BlockedLanes
+from ..scans import drop_outdated
 
 _COMMITTED = CommandState.COMMITTED
 _RETRY_WAIT = CommandState.RETRY_WAIT
@@ -77,6 +78,8 @@ class DispatchQueue:
         """A heap of (not-before time, item for ``_waiting``), for the not-before times after ``_cleared_ns``."""
         self._cleared_ns = 0
         """The time up to which the sources have been read for cancellations. It is never ahead of ``_now_ns``."""
+        self._undefined: list[tuple[int, int, CommandRecord]] = []
+        """A heap of (not-before time, index, command), for the commands whose effect is unknown."""
         self._waited = 0
         self.may_collect = 0
         """How many more commands the dispatcher may wait for in order to fill the next batch.
@@ -101,6 +104,8 @@ class DispatchQueue:
         self.may_collect = 0 if command.deadline_ns else self.may_collect - 1
         if command in self._taken:
             return
+        if command.effect not in self._known_effects:
+            heapq.heappush(self._undefined, (command.not_before_ns, command.index, command))
         name = command.lane
         if not name:
             if self.startable(command):
@@ -119,10 +124,15 @@ class DispatchQueue:
             waiting = (due_of(command), command.lane_position, self._waited, item)
             if command.not_before_ns > self._cleared_ns:
                 heapq.heappush(self._scheduled, (command.not_before_ns, waiting))
+                drop_outdated(self._scheduled, self._waited, lambda each: self._has_left(each[1][3], each[1][1]))
             else:
                 heapq.heappush(self._waiting, waiting)
         else:
             self._ready[item] = None
+
+    def _has_left(self, item: CommandRecord | str, place: int) -> bool:
+        """Whether the command at this lane position has ended. A lane is entered again when it loses its first one."""
+        return self._arrival(item)[1] != place if isinstance(item, str) else item.state in TERMINAL
 
     def _enter_lane(self, name: str) -> None:
         """Mark an idle lane as ready, waiting or blocked, or remove it if it is empty."""
@@ -213,6 +223,12 @@ class DispatchQueue:
             lanes=[self._describe(name) for name in islice(names, BLOCKED_LANES_SHOWN)],
         )
 
+    def undefined_effect(self, now_ns: int) -> str:
+        """An unknown effect that a due command waits for; empty if there is none."""
+        while self._undefined and self._undefined[0][2].state in TERMINAL:
+            heapq.heappop(self._undefined)
+        return self._undefined[0][2].effect if self._undefined and self._undefined[0][0] <= now_ns else ""
+
     def obstacle(self, failing_since_ns: int, now_ns: int) -> CommandRecord | None:
         """A command that keeps a due command of its lane waiting, because it is blocked or has been failing since
         ``failing_since_ns`` or longer. The search is bounded.
@@ -220,7 +236,7 @@ class DispatchQueue:
         for name in islice(chain(self._retrying, sorted(islice(self._blocked_lanes, EXAMINED_MAX))), EXAMINED_MAX):
             head = next(iter(self._dead[name].values())) if name in self._dead else self._retrying.get(name)
             head = head or self._lanes[name][0]
-            behind = next((each for each in self._lanes[name] if each is not head), None)
+            behind = next((each for each in self._lanes[name] if each is not head and each.state not in TERMINAL), None)
             is_lasting = name in self._blocked_lanes or head.history[1].time_ns <= failing_since_ns
             if behind and behind.not_before_ns <= now_ns and is_lasting:
                 return head
@@ -261,7 +277,7 @@ class DispatchQueue:
         ready, room = self.side_lines.pop(line) if line else self._ready, BATCH_BYTES_MAX
         if newest:
             # A lane comes to the end of the line again with each of its commands, so the last item may be an old one.
-            ready.move_to_end(max(islice(reversed(ready), EXAMINED_MAX), key=self._position))
+            ready.move_to_end(max(islice(reversed(ready), EXAMINED_MAX), key=self._arrival))
         for _ in range(limit + EXAMINED_MAX):
             if not ready or len(batch) >= limit or room <= 0:
                 break
@@ -305,9 +321,12 @@ class DispatchQueue:
         waiting = self._lanes.get(item) if isinstance(item, str) else (item,)
         return waiting[0] if waiting else None
 
-    def _position(self, item: CommandRecord | str) -> int:
-        head = self._head(item)
-        return head.lane_position if head else 0
+    def _arrival(self, item: CommandRecord | str) -> tuple[int, int]:
+        """Orders the items by when their command was submitted, came due or was redriven."""
+        if (head := self._head(item)) is None:
+            return 0, 0
+        placed_ns = head.submitted_ns if head.lane_position == head.index else head.history[-1].time_ns
+        return max(placed_ns, head.not_before_ns), head.lane_position
 
     def is_taken(self, command: CommandRecord) -> bool:
         return command in self._taken

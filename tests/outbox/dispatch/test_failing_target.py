@@ -291,3 +291,20 @@ def test_reload_keeps_the_health_of_a_failing_resource():
         world.leader().reload("ledger")
         world.advance(1)
         assert (world.health()["last_error"], world.health()["error_rate"]) == ("HTTP 429", 1.0)
+
+
+def test_resource_is_degraded_while_a_command_waits_for_its_effect_also_after_an_older_unfinished_one():
+    with Provider(voters=ONE) as world:
+        world.fault = lambda name: name.startswith("old") and Retryable("HTTP 429", after_s=600)
+        world.order(1, "old")
+        world.advance(11)
+        world.order(1)
+        world.advance(1)
+        assert world.health()["state"] == "ok"
+        world.order(1, "new", effect="refund")
+        world.advance(1)
+        assert world.health()["state"] == "degraded"
+        assert "the effect 'refund'" in world.health()["last_error"]
+        world.reply(world.leader(), "command.cancel", id="new0")
+        world.advance(1)
+        assert world.health()["state"] == "ok"

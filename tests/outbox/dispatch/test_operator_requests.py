@@ -189,6 +189,21 @@ def test_deadline_expires_on_idle_cluster(away: bool) -> None:
         assert "late" not in executed(world)
 
 
+@pytest.mark.slow
+def test_leader_does_not_keep_the_distant_deadlines_of_finished_commands() -> None:
+    with World(voters=ONE) as world:
+        leader = world.active_leader()
+        deadline_ns = leader.loop.cluster_time_ns() + 3600 * S
+        for first in range(0, 2000, 100):
+            commands = [
+                Command(f"c{n}", "ledger", "credit", "", b"{}", 0, deadline_ns) for n in range(first, first + 100)
+            ]
+            requests = [SubmitRequest(n, Wait.COMMITTED, encode(each)) for n, each in enumerate(commands, first)]
+            leader.service.submit(world.connection, requests)
+            world.until(lambda: f"c{first + 99}" in executed(world))  # noqa: B023 - called at once
+        assert len(leader.effects.acting._deadlines._deadlines) < 1200
+
+
 def test_a_quiet_cluster_appends_nothing_unless_something_is_due() -> None:
     with World() as world:
         leader = world.active_leader()

@@ -392,3 +392,43 @@ def test_backoff_is_capped_and_errors_are_truncated() -> None:
 
 def test_tokens_order_by_incarnation_first() -> None:
     assert FencingToken(2, 1) > FencingToken(1, 99) > FencingToken(1, 98)
+
+
+def test_cancelled_command_neither_counts_as_waiting_in_a_blocked_lane_nor_hides_one_that_is() -> None:
+    queue, (head, due, later, last) = DispatchQueue(frozenset({"credit"})), (new_record(n, "k") for n in range(4))
+    head.state, later.not_before_ns = CommandState.IN_DOUBT, 99
+    for each in (head, due, later):
+        queue.offer(each)
+    assert queue.obstacle(0, 5) is head
+    due.state = later.state = CommandState.CANCELLED
+    assert queue.obstacle(0, 5) is None
+    queue.offer(last)
+    assert queue.obstacle(0, 5) is head
+
+
+@pytest.mark.parametrize("lanes", [False, True])
+def test_commands_that_are_cancelled_long_before_their_time_do_not_pile_up(lanes: bool) -> None:
+    queue, chance, kept = DispatchQueue(frozenset({"credit"})), random.Random(1), []
+    for index, time_ns in enumerate(chance.sample(range(10, 10**6), 10_000), 1):
+        command = new_record(index, f"k{index}" if lanes else "")
+        command.not_before_ns = time_ns
+        queue.offer(command)
+        if index % 10:
+            command.state = CommandState.CANCELLED
+            queue.changed(command)
+        else:
+            kept.append((time_ns, index))
+    assert len(queue._scheduled) < 2 * len(kept)
+    for time_ns, index in sorted(kept):
+        queue.wake(time_ns)
+        assert taken(queue) == [index]
+
+
+def test_command_that_has_just_come_due_is_the_newest_of_its_line_however_long_ago_it_was_submitted() -> None:
+    queue, side = DispatchQueue(frozenset({"credit"})), SideLine("credit", 0, None)
+    for each in map(new_record, range(1, 5)):
+        each.submitted_ns, each.not_before_ns = each.index, 9 if each.index == 1 else 0
+        queue.offer(each)
+    queue.wake(9)
+    assert queue.take(9, lambda _: side) == []
+    assert [queue.take(1, lambda _: side, side, newest=True)[0].index for _ in range(2)] == [1, 4]

@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from fencepost import enqueue
 from fencepost.api.sources import FindRows
 from fencepost.base.errors import ResourceUnavailable
 from fencepost.outbox.state import state
@@ -268,6 +269,23 @@ async def test_expired_id_is_refused_and_blocks_its_lane(shop, monkeypatch):
     shop.insert(3, operation_id="01800000-0001-7000-8000-000000000000", lane="b")
     async with shop.node():
         await eventually_async(lambda: shop.errors() == ["OPERATION_ID_EXPIRED", None] and shop.charged == [3])
+
+
+@only_sqlite
+async def test_default_id_of_a_scheduled_row_does_not_expire_before_the_row_is_due(shop, monkeypatch):
+    initialise = state.OutboxState.__init__
+
+    def with_forgotten_ids(self, *arguments, **options):
+        initialise(self, *arguments, **options)
+        self.forgotten_ids_ns = int((datetime.now(UTC) + timedelta(days=100)).timestamp()) * 10**9
+
+    monkeypatch.setattr(state.OutboxState, "__init__", with_forgotten_ids)
+    with shop.connection:
+        shop.execute("BEGIN")
+        for days in (365, 99):
+            enqueue(shop.connection, "cards", "charge", days, not_before=timedelta(days=days))
+    async with shop.node():
+        await eventually_async(lambda: shop.errors() == ["OPERATION_ID_EXPIRED"])
 
 
 @only_sqlite
