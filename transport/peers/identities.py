@@ -87,7 +87,9 @@ class PeerIdentities:
         try:
             yield
         except FencepostError as error:
-            self.history.note_refusal(peer, error)
+            # While the member itself is connected, the refused process only uses its id, as a restored copy does.
+            if not self._open_connections(peer):
+                self.history.note_refusal(peer, error)
             raise
 
     def _admit(self, peer: Hello | Welcome, *, dialled: bool) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 from msgspec import structs
 
@@ -60,6 +62,19 @@ def test_hello_of_a_peer_that_would_be_refused_excludes_nobody(sender, fields):
     with pytest.raises(HandshakeRefused):
         node.check_hello(hello(sender, to_instance_id="another", **fields))
     assert not node.history.excluded
+
+
+@pytest.mark.parametrize("fields", [{"instance_id": "wiped"}, {"incarnation": 9}, {"origin": "a backup"}])
+def test_stray_process_under_the_id_of_a_connected_member_is_no_conflict(fields):
+    """Only a new connection ends a conflict, so this one would outlast the stray process."""
+    node, connection = n1(origin="first"), SimpleNamespace(closed=False)
+    node.check_welcome("n2", welcome_to_peer(local_node("n2")))
+    node.admitted("n2", connection)
+    for closed, conflicts in ((False, []), (True, ["n2"])):
+        connection.closed = closed
+        with pytest.raises(HandshakeRefused):
+            node.check_hello(hello("n2", **fields))
+        assert list(node.history.conflicts()) == conflicts
 
 
 def test_only_a_member_disputes_and_only_about_members():
