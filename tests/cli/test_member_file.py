@@ -122,6 +122,16 @@ def test_nothing_is_overwritten_and_no_node_gets_a_second_file(trio: Cluster, tm
     assert not (tmp_path / "n6.toml").exists()
 
 
+def test_a_learner_gets_its_file_as_a_forced_recovery_advises(trio, tmp_path):
+    learner = {"node": "n4", "part": "learner", "leader": False, "address": "127.0.0.1:7004"}
+    trio.tap.rewrite["member.list"] = lambda body: body | {"members": [*body["members"], body["members"][0] | learner]}
+    like(tmp_path)
+    code, body = run_json(*config(trio, tmp_path))
+    assert code == 0
+    assert body["next"][-1] == "fencepost member promote n4"
+    assert load(tmp_path / "n4.toml").peers == trio.peers
+
+
 def test_a_relative_path_that_changes_meaning_is_reported(trio: Cluster, tmp_path: Path) -> None:
     """A relative database path is resolved from the configuration file, so a file elsewhere names another database."""
     like(tmp_path)

@@ -65,6 +65,10 @@ def config(
     members, incarnation = listed.members, listed.incarnation
     known = {example.node.id: example.node.peer, **example.peers}
     peers = {row.node: dialable(row.address) or dialable(known.get(row.node, "")) for row in members}
+    # A learner may be added before it has a file, for example by a forced recovery.
+    is_learner = any(row.node == node and row.part == "learner" for row in members)
+    if is_learner:
+        del peers[node]
     if node in peers:
         raise UsageProblem(f"{node} is a member already; nothing was written", next_step="fencepost member list")
     for taken in (address, clients):
@@ -98,7 +102,8 @@ def config(
     for warning in _moved(example, out):
         session.render.warning(warning)
     start = f"fencepost node start --config {shlex.quote(str(out))}"
-    body = {"node": node, "file": str(out), "next": [*issue, start, f"fencepost member add {node} {address}"]}
+    join = f"fencepost member promote {node}" if is_learner else f"fencepost member add {node} {address}"
+    body = {"node": node, "file": str(out), "next": [*issue, start, join]}
     lines = [
         f"wrote {', '.join(map(str, [out, *certificates]))}. Start the node, then add it:",
         *(f"  {line}" for line in body["next"]),
