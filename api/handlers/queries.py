@@ -13,6 +13,7 @@ from ...base.errors import NotFound, NotLeader
 from ...base.replies import Token
 from ...base.token import FencingToken
 from ...base.values import json_or_text
+from ...outbox.state.codec import NEVER_NS
 from ...outbox.state.command_state import CommandState
 from ...outbox.state.follow_ups import find_command, follow_ups_of, origin_of, overtaken_by
 from ...outbox.state.listing import Filter, scan
@@ -274,12 +275,12 @@ class NodeQueries:
             finished_ns=command.finished_ns or None,
             result=json_or_text(command.result),
             error=command.error or None,
-            not_before_ns=command.not_before_ns or None,
+            not_before_ns=command.not_before_ns if 0 < command.not_before_ns < NEVER_NS else None,
             scheduled=self._is_scheduled(command),
         )
 
     def _is_scheduled(self, command: CommandRecord) -> bool:
-        return bool(command.not_before_ns) and command.state not in TERMINAL and command.not_before_ns > self.now_ns()
+        return command.state not in TERMINAL and self.now_ns() < command.not_before_ns < NEVER_NS
 
     def _may_have_been_applied(self, command: CommandRecord) -> bool:
         term = self.loop.raft.current_term

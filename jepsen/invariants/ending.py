@@ -7,9 +7,8 @@ from typing import TYPE_CHECKING
 
 from ...base.errors import StorageCorrupt
 from ...outbox.resource import Guarantee
-from ...outbox.state.codec import encode
+from ...outbox.state.codec import NEVER_NS, encode
 from ...raft.core.configuration import Configuration
-from ...runtime.sources.cancellations import NEVER_NS
 from ...storage.directory.identity import DataDirectory
 from ...storage.log.store import FileLogStore
 from ...storage.snapshots.store import FileSnapshotStore

@@ -53,6 +53,8 @@ NAME_BYTES_MAX = 128
 LANE_BYTES_MAX = 512
 NOTE_BYTES_MAX = 1000
 TIME_NS_MAX = 1 << 62
+NEVER_NS = TIME_NS_MAX - 1
+"""The ``not_before_ns`` of a command that enters the log only to be cancelled. It is not shown to users."""
 PAYLOAD_BYTES_MAX = 1 << 20
 
 

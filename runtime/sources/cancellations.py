@@ -23,7 +23,7 @@ from ...base.metadata import METADATA_LEVEL
 from ...outbox.dispatch.proposing import propose
 from ...outbox.dispatch.tenure import Tenure
 from ...outbox.service.submissions import ClientService
-from ...outbox.state.codec import CANCEL, TIME_NS_MAX, Cancel, Command, OutboxEntry, encode, with_metadata
+from ...outbox.state.codec import CANCEL, NEVER_NS, Cancel, Command, OutboxEntry, encode, with_metadata
 from ...outbox.state.machine import OutboxMachine, SubmitResult
 from ...outbox.state.record import AT_REST, TERMINAL, CommandRecord
 from ...raft.core.entry import Entry, EntryKind
@@ -37,7 +37,6 @@ WAIT_S = 5
 """How long due commands wait for a source that is not read, unless it has ``wait_for_cancellations``."""
 SWEPT_AT_ONCE = 5000
 PROPOSED_AT_ONCE = 256
-NEVER_NS = TIME_NS_MAX - 1
 CANCEL_IN_DOUBT_LEVEL = 4
 
 

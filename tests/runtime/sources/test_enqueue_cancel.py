@@ -73,6 +73,8 @@ async def test_command_is_cancelled_in_the_cluster_and_as_a_row_and_other_ids_ar
         await eventually_async(lambda: shop.charged == [2, 4])
         assert await states(shop, "later", "done", "row") == ["cancelled", "succeeded", "cancelled"]
         assert (await shop.client.ask(GetCommand("later"))).error == "cancelled through source 'shop'"
+        assert (await shop.client.ask(GetCommand("later"))).not_before_ns
+        assert (await shop.client.ask(GetCommand("row"))).not_before_ns is None
 
 
 @only_sqlite
