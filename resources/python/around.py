@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import sys
+import threading
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from typing import Any
@@ -15,6 +16,7 @@ AroundHook = Callable[[Any], AbstractContextManager[Any] | Iterator[Any]]
 handler, query or claim hook that it surrounds."""
 
 _SUPPRESSED = "an around hook suppressed an exception, so the outcome is unknown"
+_this_thread = threading.local()
 
 
 def call_within(hooks: Sequence[AroundHook], function: Callable[..., Any], context: Any, *arguments: Any) -> Any:
@@ -58,12 +60,23 @@ def _uses_django() -> bool:
     return "django.db" in sys.modules and sys.modules["django.conf"].settings.configured
 
 
+class _KeptConnections(set[Any]):
+    """A thread's Django connections, closed when it ends. Django would leave that to a later garbage collection."""
+
+    def __del__(self) -> None:
+        for connection in self:
+            with suppress(Exception):  # In a forked child, Django refuses to close those of the parent's threads.
+                connection.close()
+
+
 def _renew_django_connections() -> None:
     """Close this thread's broken or expired connections, as Django does before and after each request."""
     if _uses_django():
         # Ignore a failure to close a connection, because it must not change the attempt's outcome.
         with suppress(Exception):
-            sys.modules["django.db"].close_old_connections()
+            db = sys.modules["django.db"]
+            db.close_old_connections()
+            vars(_this_thread).setdefault("kept", _KeptConnections()).update(db.connections.all(initialized_only=True))
 
 
 async def _with_django_thread(work: Awaitable[Any]) -> Any:

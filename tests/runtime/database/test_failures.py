@@ -438,3 +438,19 @@ def test_a_definition_that_cannot_work_is_refused_where_it_is_made():
     }.items():
         with pytest.raises(ConfigurationError, match=why):
             define()
+
+
+@using("postgres:django")
+async def test_connections_that_django_keeps_are_closed_when_their_threads_end(bank):
+    """Otherwise Django could not drop its test database."""
+    from django.db import connections
+
+    used, connect = [], bank.connect
+    bank.connect = lambda: used.append(connect()) or used[-1]
+    connections.settings["bank"]["CONN_MAX_AGE"] = 600
+    resource = await bank.resource()
+    assert (await outcome_of(resource, attempt("a"))).status is AttemptStatus.SUCCEEDED
+    assert len(set(used)) > 1, "the claim and the handler have separate threads"
+    assert all(each.connection for each in used)
+    await resource.close()
+    await eventually_async(lambda: not any(each.connection for each in used))
