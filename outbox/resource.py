@@ -118,6 +118,10 @@ class Answered(NamedTuple):
     """The original result, if applied and known."""
 
 
+QUERY_FAILED = Answered(Found.UNKNOWN)
+"""The answer for a query that has failed. The leader recognises this very object, and asks again later."""
+
+
 QueryResult = Answered
 QueryStatus = Found
 

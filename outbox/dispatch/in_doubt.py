@@ -8,7 +8,7 @@ from functools import partial
 
 from ...base.errors import FenceError
 from ...base.logs import get_logger
-from ..resource import Answered, Found, QueryableResource, is_queryable
+from ..resource import QUERY_FAILED, Answered, Found, QueryableResource, is_queryable
 from ..state.codec import Resolve
 from ..state.command_state import CommandState
 from ..state.record import CommandRecord
@@ -24,7 +24,9 @@ _LOG = get_logger("fencepost.effects")
 _IN_DOUBT = CommandState.IN_DOUBT
 
 ASK_AGAIN_S = 5.0
-"""The pause before a failed query about a command that is to be cancelled is repeated."""
+"""The pause before a failed query is repeated."""
+REPEATS_PER_S = 2
+"""With many commands in doubt, the pause is longer, so that a failing target gets no more queries than this."""
 
 
 @dataclass
@@ -87,7 +89,7 @@ class InDoubtResolver:
                 )
             if answer is not None and answer.found is Found.NOT_APPLIED and not self._absence_tells(resource, command):
                 answer = Answered(Found.UNKNOWN)
-            heard(None if error is not None or self._authority.revoked else answer)
+            heard(None if error is not None or answer is QUERY_FAILED or self._authority.revoked else answer)
             if isinstance(error, FenceError):
                 self._on_trouble(error)
 
@@ -124,8 +126,10 @@ class InDoubtResolver:
                 command.operation_id, finding, attempt, self._authority.token, answer.result, "asked by its leader"
             )
             propose(self._context.node_loop, entry)
-        elif answer is None and command.cancel_ns:
-            self._context.loop.call_later(ASK_AGAIN_S, self._context.node_loop.guarded(self.consider), (command,))
+        elif answer is None:
+            in_doubt = self._context.machine.counts[command.resource][_IN_DOUBT]
+            pause_s = ASK_AGAIN_S if command.cancel_ns else max(ASK_AGAIN_S, in_doubt / REPEATS_PER_S)
+            self._context.loop.call_later(pause_s, self._context.node_loop.guarded(self.consider), (command,))
         self._next()
 
     def _finding(self, command: CommandRecord, answer: Answered) -> Finding | None:

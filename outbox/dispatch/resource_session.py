@@ -12,6 +12,7 @@ from ...base.backoff import backoff
 from ...base.errors import DuplicateGeneration, FencepostError, StaleLeader, WrongCluster
 from ...base.logs import get_logger
 from ...base.values import suggested
+from ..capabilities import capabilities
 from ..resource import Fence
 from ..state.codec import Activation
 from ..state.command_state import CommandState
@@ -204,11 +205,15 @@ class ResourceSession:
         undefined = self.dispatcher.queue.undefined_effect(now_ns)
         obstacle = self.dispatcher.queue.obstacle(now_ns - LATELY_NS, now_ns)
         unread = self._context.late_source if oldest and self.dispatcher.queue.uncleared_ns else ""
+        missing = self._awaited_missing_effect()
         if unread and self.dispatcher.health.state is HealthState.OK:
             self.dispatcher.health.note_error(unread_reason(unread), "find out why:  fencepost status", now_ns)
         elif undefined and self.dispatcher.health.state is HealthState.OK:
             error = f"commands wait for the effect {undefined!r}, which the leader does not define"
             self.dispatcher.health.note_error(error, "define the effect and reload, or cancel the commands", now_ns)
+        elif missing and self.dispatcher.health.state is HealthState.OK:
+            error = f"commands wait for the effect {missing!r}, which the service lacks"
+            self.dispatcher.health.note_error(error, "deploy the workers, or cancel the commands", now_ns)
         elif obstacle and self.dispatcher.health.state is HealthState.OK:
             error = f"lane {obstacle.lane!r} waits for {obstacle.operation_id!r} ({obstacle.state}): {obstacle.error}"
             remedy = suggested("command show", obstacle.operation_id)
@@ -217,9 +222,15 @@ class ResourceSession:
             now_ns,
             paused=self.dispatcher.paused,
             failing=unreachable or (waiting and breakers.is_down(now_ns)),
-            held=bool(unread or undefined or obstacle) or breakers.holds_back(self.dispatcher.queue),
+            held=bool(unread or undefined or missing or obstacle) or breakers.holds_back(self.dispatcher.queue),
             waiting=waiting,
         )
+
+    def _awaited_missing_effect(self) -> str:
+        """An effect that the target lacks, and that has turned away a command which is still unfinished."""
+        pending, failing = self._context.machine.pending.get(self.name, {}), self.dispatcher.breakers.failing
+        missing = sorted(capabilities(self.resource).missing_effects)
+        return next((effect for effect in missing if any(index in pending for index in failing(effect))), "")
 
     def health(self, now_ns: int) -> Health:
         health = self.dispatcher.health.reading(now_ns)

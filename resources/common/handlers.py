@@ -12,7 +12,7 @@ from ...base.errors import ConfigurationError, FenceError
 from ...base.settings import BOOL, PAUSE, choice, count, setting
 from ...base.token import FencingToken
 from ...base.units import SECOND
-from ...outbox.resource import Answered, Attempt, AttemptOutcome, AttemptStatus, Found, Guarantee
+from ...outbox.resource import QUERY_FAILED, Answered, Attempt, AttemptOutcome, AttemptStatus, Found, Guarantee
 from .adapter import LocalFenceAdapter
 from .ledger.query import UNKNOWN, Lookup, past_horizon
 from .outcomes import replayed, waits
@@ -79,7 +79,7 @@ class HandlerAdapter(LocalFenceAdapter):
         if self._fence is None:
             return UNKNOWN
         lookup = await self._call_query(self._fence.token, self._fence.holder, attempt)
-        return lookup.answered(self.name)
+        return QUERY_FAILED if lookup.error and not lookup.transient else lookup.answered(self.name)
 
     def _is_past_horizon(self, attempt: Attempt) -> bool:
         return 0 < self._horizon_ns < attempt.age_ns

@@ -95,7 +95,7 @@ class HandlerRunner:
         self._threads: ThreadPoolExecutor | None = None
         self._calls: dict[HandlerCall, FencingToken] = {}
         self._on_threads: dict[str, Future[Any]] = {}
-        """The synchronous handlers that are still running, by operation id. They may outlive their attempt."""
+        """The synchronous handlers and queries that are still running, by operation id. They may outlive their call."""
         self._overruns: dict[tuple[str, str, int], Future[Any]] = {}
         """The synchronous handlers that were still running when their attempt ended.
 
@@ -202,8 +202,7 @@ class HandlerRunner:
             return failed(f"payload: {error}")
         context, handler = self._context(leader, attempt, timeout_s), self._handler(leader, attempt)
         call = self._submit(handler, context, payload, timeout_s=timeout_s, start_by=start_by)
-        if call.thread is not None:
-            self._track(attempt.operation_id, call.thread)
+        self._track(attempt.operation_id, call.thread)
         return call
 
     async def finish(self, leader: Leader, attempt: Attempt, call: HandlerCall) -> AttemptOutcome:
@@ -235,18 +234,23 @@ class HandlerRunner:
         return succeeded(self._encode(context, result))
 
     async def query(self, leader: Leader, attempt: Attempt, timeout_s: float) -> Lookup:
-        """Call the effect's query, if it has one. A :class:`FenceError` from the query is passed on."""
+        """Call the effect's query, if it has one. Of its exceptions, only a :class:`FenceError` is passed on."""
         query = self._queries.get(attempt.effect)
         if query is None or self._threads is None:
             return Lookup()
+        # A failed query is repeated, so one that hangs would otherwise take all threads in the end.
+        if (key := f"query\n{attempt.operation_id}") in self._on_threads:
+            return Lookup(error="an earlier query is still running")
         context = self._context(leader, attempt, timeout_s)
         try:
-            answer = await self._run(self._submit(query, context, _decode(attempt.payload), timeout_s=timeout_s))
+            call = self._submit(query, context, _decode(attempt.payload), timeout_s=timeout_s)
+            self._track(key, call.thread)
+            answer = await self._run(call)
         except FenceError:
             raise
         except Exception as error:
             context.log.warning("query_raised", exc_info=error)
-            return Lookup()
+            return Lookup(error=_described(error))
         if answer is None or answer is False:
             return Lookup(Found.UNKNOWN if answer is None else Found.NOT_APPLIED)
         return Lookup(Found.APPLIED, self._encode(context, answer))
@@ -272,9 +276,10 @@ class HandlerRunner:
                     step = "give the handlers' own requests a timeout; restart the process if they never return"
                     self._log.error("threads_hung", resource=self.name, threads=self._concurrency, next_step=step)
 
-    def _track(self, operation_id: str, thread: Future[Any]) -> None:
-        self._on_threads[operation_id] = thread
-        thread.add_done_callback(lambda _: self._on_threads.pop(operation_id, None))
+    def _track(self, key: str, thread: Future[Any] | None) -> None:
+        if thread is not None:
+            self._on_threads[key] = thread
+            thread.add_done_callback(lambda _: self._on_threads.pop(key, None))
 
     def _context(self, leader: Leader, attempt: Attempt, timeout_s: float) -> EffectContext:
         return EffectContext(

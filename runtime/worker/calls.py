@@ -146,7 +146,8 @@ class CallHandler:
                 lookup = await runner.query(leader, job.attempt, job.timeout_s)
             except ResourceUnavailable as error:
                 return Reply(outcome="not_attempted", error=error.message)
-            return Reply(outcome=_FINDINGS[lookup.found], result=msgspec.Raw(lookup.result or b"null"))
+            result = msgspec.Raw(lookup.result or b"null")
+            return Reply(outcome=_FINDINGS[lookup.found], result=result, error=lookup.error)
         (verdict,) = await execute_all(runner, leader, [job])
         return Reply(**msgspec.structs.asdict(verdict))
 

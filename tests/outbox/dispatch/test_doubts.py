@@ -14,7 +14,7 @@ from fencepost.outbox.requests import Wait
 from fencepost.outbox.resource import Attempt, AttemptOutcome, Guarantee
 from fencepost.outbox.state.command_state import CommandState
 
-from ...world import ResourceSpec, SimNode, World
+from ...world import ONE, ResourceSpec, SimNode, World
 from .operator_requests_helpers import unanswered
 
 
@@ -78,13 +78,27 @@ def test_lane_continues_when_a_query_finds_that_its_first_command_was_applied() 
         assert [each.operation_id for each in world.specs[0].store.operations] == ["a", "b"]
 
 
-def test_failed_query_leaves_command_in_doubt() -> None:
+def test_failed_query_leaves_command_in_doubt_and_is_repeated() -> None:
     with World(naked(), seed=5) as world:
         for node in world.nodes.values():
             node.resource.query_fails = OSError("away")
         new = left_in_doubt(world, "after")
         assert asked(world) == [(new.name, "a", 1)]
         assert new.record("a").state is CommandState.IN_DOUBT
+        new.resource.query_fails = None
+        world.until(lambda: new.record("a").state is CommandState.SUCCEEDED, within_s=5)
+        assert len(asked(world)) == 2
+
+
+def test_failed_queries_about_many_commands_are_repeated_slowly() -> None:
+    with World(naked(), voters=ONE) as world:
+        leader = world.active_leader()
+        leader.resource.executes_fail = leader.resource.query_fails = RuntimeError("broken")
+        world.submit(leader, *map(str, range(16)), wait=Wait.COMMITTED)
+        world.advance(7)
+        assert len(asked(world)) == 16
+        world.advance(2)
+        assert len(asked(world)) == 32
 
 
 def test_resource_is_not_queried_if_no_command_is_in_doubt() -> None:

@@ -243,6 +243,28 @@ def test_resource_is_degraded_while_a_due_command_waits_behind_a_failed_one_alth
         assert world.health()["state"] == "ok"
 
 
+def test_resource_is_degraded_while_a_command_waits_for_an_effect_that_its_service_lacks():
+    def refund(attempt):
+        raise Retryable("not deployed", after_s=600)
+
+    effects = {"credit": lambda attempt: b"null", "refund": refund}
+    with World(ResourceSpec(effects=effects, guarantee=Guarantee.KEYED), voters=ONE) as world:
+        leader = world.active_leader()
+        leader.resource.missing_effects = frozenset({"refund"})
+
+        def health(name):
+            world.advance(11)
+            world.done(leader, name)
+            world.advance(1)
+            return world.reply(leader, "status")["resources"]["ledger"]["health"]
+
+        assert health("a")["state"] == "ok"
+        world.submit(leader, "r", effect="refund", wait=Wait.COMMITTED)
+        assert health("b")["state"] == "degraded"
+        world.reply(leader, "command.cancel", id="r")
+        assert health("c")["state"] == "ok"
+
+
 def test_command_that_takes_its_resource_down_ends_alone_while_an_outage_costs_no_attempts():
     def connect(token, attempts):
         if any(each.operation_id.startswith(culprits) for each in attempts):

@@ -67,12 +67,18 @@ def test_retries_end_in_doubt_at_the_horizon():
         outbox.handlers("ledger", guarantee="fenced", horizon=60)
 
 
-def test_query_settles_a_command_whose_answer_was_lost():
-    outbox, sent = Outbox(), []
+@pytest.mark.parametrize("failures", [0, 3])
+def test_query_settles_a_command_whose_answer_was_lost(failures):
+    outbox, sent, asked = Outbox(), [], []
     outbox.handlers("mail", guarantee="naked", allow_duplicates=True)
 
     async def find(context, mail):
+        asked.append(mail)
+        if len(asked) <= failures:
+            raise ConnectionRefusedError
         return Sent("found", 1) if mail in sent else None
+
+    tick = outbox.effect("tick", resource="mail", payload=Mail)(lambda context, mail: None)
 
     @outbox.effect("send", resource="mail", payload=Mail, query=find)
     async def send(context, mail) -> Sent:
@@ -81,7 +87,9 @@ def test_query_settles_a_command_whose_answer_was_lost():
 
     async def main():
         async with one_node(outbox):
-            return await (await outbox.submit(send, MAIL)).result()
+            await outbox.submit(send, MAIL, id="a")
+            await (await outbox.submit(tick, MAIL, not_before=timedelta(seconds=20))).result()
+            return await (await outbox.submit(send, MAIL, id="a")).result()
 
     assert simulate(main()) == Sent("found", 1)
     assert sent == [MAIL]

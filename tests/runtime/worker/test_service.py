@@ -24,7 +24,7 @@ from fencepost import (
     WrongCluster,
 )
 from fencepost.base.errors import Outcome
-from fencepost.outbox.resource import AttemptStatus, AttemptWithMetadata, Found
+from fencepost.outbox.resource import QUERY_FAILED, AttemptStatus, AttemptWithMetadata, Found
 from fencepost.resources.service import adapter
 from fencepost.resources.service.adapter import ServiceEffect
 from fencepost.resources.service.protocol import REPLY_BYTES_MAX
@@ -159,6 +159,30 @@ async def test_query_resolves_a_crashed_naked_effect_and_an_attempt_past_the_hor
     async with service(outbox, horizon_ns=1) as resource:
         (outcome,) = await resource.execute(token(1), "n1", [attempt_of(None)._replace(age_ns=2)])
         assert outcome.status is AttemptStatus.DOUBT
+
+
+async def test_query_that_raises_or_hangs_has_failed_and_occupies_only_one_thread() -> None:
+    calls, go = [], threading.Event()
+
+    def find(context: Any, _: Any) -> None:
+        calls.append(context.operation_id)
+        if context.operation_id == "raises":
+            raise OSError("away")
+        go.wait(60)
+
+    effects = {"credit": ServiceEffect(20_000_000)}
+    async with service(outbox_of(echo, query=find)) as resource:
+        await resource.claim(token(1), "n1")
+        assert await resource.query(attempt_of(None, "raises")) is QUERY_FAILED
+    async with service(outbox_of(echo, query=find), effects=effects) as resource:
+        await resource.claim(token(1), "n1")
+        try:
+            while "hangs" not in calls:  # On a busy machine, the thread may not start in time.
+                assert await resource.query(attempt_of(None, "hangs")) is QUERY_FAILED
+            assert await resource.query(attempt_of(None, "hangs")) is QUERY_FAILED
+        finally:
+            go.set()
+    assert calls == ["raises", "hangs"]
 
 
 async def test_a_resource_that_promises_a_stronger_guarantee_than_its_worker_is_refused() -> None:
