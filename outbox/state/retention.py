@@ -12,8 +12,10 @@ from __future__ import annotations
 from itertools import takewhile
 
 from ...raft.core.entry import Entry
+from .blocks import Run
 from .codec import Retention
 from .operation_id import believed_time_ns, has_uuid_variant, latest_believed_ns, time_in_id_ns
+from .record import CommandRecord
 from .state import OutboxState, Purge
 from .state_digest import command_hash_sum, hidden_hash, record_hash, sum_of
 
@@ -122,7 +124,7 @@ def forget_run(state: OutboxState) -> tuple[int, int]:
         state.hash_sum = sum_of(state.hash_sum - hidden_hash(*key))
         return 0, 0
     state.counts[run.resource][run.state] -= run.length
-    return run.length, latest_believed_ns(ids, run.submitted_ns)
+    return run.length, latest_believed_ns(ids, _judged_at_ns(state, run))
 
 
 def _forget_resident(state: OutboxState) -> tuple[int, int]:
@@ -130,4 +132,9 @@ def _forget_resident(state: OutboxState) -> tuple[int, int]:
     state.remove_records([command])
     state.hash_sum = sum_of(state.hash_sum - command_hash_sum(command))
     state.counts[command.resource][command.state] -= 1
-    return 1, believed_time_ns(command.operation_id, command.submitted_ns)
+    return 1, believed_time_ns(command.operation_id, _judged_at_ns(state, command))
+
+
+def _judged_at_ns(state: OutboxState, command: CommandRecord | Run) -> int:
+    """The time that an id's timestamp is compared with. A scheduled row's id is ahead of its submission."""
+    return command.finished_ns if state.level >= 4 else command.submitted_ns

@@ -154,6 +154,24 @@ def test_id_from_the_far_future_does_not_expire_other_ids(script: Script) -> Non
     assert isinstance(result, SubmitResult)
 
 
+@pytest.mark.parametrize("others", [0, 20], ids=["resident", "archived"])
+@pytest.mark.parametrize(("level", "refused"), [(3, False), (4, True)])
+def test_forgotten_id_that_holds_the_due_time_of_its_command_is_refused(script, others, level, refused):
+    script.machine.level_raised(level, 0)
+    due_ns = script.time_ns + 24 * HOUR_NS
+    row = Command(id_made_at(due_ns), RESOURCE, "credit", "", b"{}", due_ns)
+    command = script.write(row).record
+    script.time_ns = due_ns
+    script.succeed(command, 1)
+    for number in range(others):
+        done(script, f"op{number}")
+    assert bool(script.machine.archive.count) is bool(others)
+    script.time_ns += 2 * HOUR_NS
+    script.write(Tick())
+    assert (type(script.write(row)) is Expired) is refused
+    assert not is_expired(script.machine, id_made_at(due_ns + SECOND_NS))
+
+
 def test_one_entry_forgets_a_bounded_number_of_commands(script: Script) -> None:
     for number in range(FORGOTTEN_AT_ONCE + 40):
         done(script, f"op{number}")
