@@ -25,6 +25,7 @@ from ...base.fsync import fsync
 from ...base.principal import PermissionDenied
 from ...outbox.state.codec import Command, digest, digest_fields
 from ...outbox.state.command_state import CommandState
+from ...outbox.state.record import TERMINAL
 from ...transport.client.api import Client
 
 _HEAD = {"fencepost": "bulk-journal", "version": 1}
@@ -102,16 +103,24 @@ class Journal:
                 self._warn(f"--resume-file {self._path}: the lines from cluster {other.cluster} do not count here")
 
     def fate(self, command: Command) -> str | None:
-        """How the command ended in an earlier run on this cluster, or None."""
-        return self._fates.get(self._owner, {}).get(_key(command))
+        """How the command ended in an earlier run on this cluster, or None. A failure has to be checked."""
+        fate = self._fates.get(self._owner, {}).get(_key(command))
+        return None if fate == "failed" else fate
 
     async def checked_fate(self, line: int, command: Command) -> str | None:
-        """The fate that the file has from elsewhere, if this cluster confirms it. None means: submit the command.
+        """A failure, or a fate from elsewhere, if this cluster confirms it. None means: submit the command.
 
         Raises :class:`Unconfirmed` if the cluster may have executed and then forgotten the command, because
         submitting it could then execute it twice.
         """
         key = _key(command)
+        if self._fates.get(self._owner, {}).get(key) == "failed":
+            # The command may have been redriven or resolved since. If it cannot be looked up, its failure stands.
+            with suppress(PermissionDenied):
+                found = await self._look_up(command.operation_id)
+                if found and found.state not in TERMINAL - {CommandState.SUCCEEDED}:
+                    return None
+            return "failed"
         if (fate := self._unchecked.get(key)) is None:
             return None
         found = await self._look_up(command.operation_id)

@@ -230,6 +230,17 @@ def test_a_resume_file_records_only_final_outcomes(cluster: Cluster, tmp_path: P
     assert len(journal.read_text().splitlines()) == 3
 
 
+def test_a_resume_file_does_not_call_a_command_failed_that_has_succeeded_since(tmp_path):
+    with Cluster(tmp_path, handlers=True) as cluster:
+        source = write(tmp_path / "rows", [{"id": "stays"}, {"id": "repaired"}])
+        words = ("submit", "bank", "decline", "--bulk", source, "--resume-file", str(tmp_path / "journal"))
+        words += ("--endpoints", cluster.endpoints, "-o", "json")
+        assert counts(json.loads(run(*words).stdout)) == {"failed": 2}
+        cluster.client.resolve("repaired", "done", note="paid by hand")
+        body = json.loads(run(*words).stdout)
+        assert (counts(body), body["resumed"]) == ({"failed": 1, "replayed": 1}, 1)
+
+
 def resume_file_from_elsewhere(cluster, tmp_path, owner):
     """A resume file that says "done" for two commands, of which the cluster knows the first."""
     rows = [{"id": f"{tmp_path.name}-{name}"} for name in ("known", "lost")]
