@@ -37,7 +37,7 @@ from ..common.ledger.modes import check_step
 from ..common.ledger.query import Lookup, past_horizon
 from ..common.outcomes import doubt, failed, replayed, unknown, unknown_effect
 from ..common.templates.template import NotBindable, Values
-from .answer import StoredErrors, is_busy, outcome_of
+from .answer import StoredErrors, is_busy, may_deny, outcome_of
 from .effect import RequestTemplate, joined, key_of
 from .headers import as_sent
 from .proxied import ProxyLink, fence_headers
@@ -255,6 +255,8 @@ class HttpResource(LocalFenceAdapter):
             transient = reply.status >= 500 or reply.status in (401, 407) or is_busy(reply)
             return Lookup(error=outcome.error, transient=transient)
         body = parse(outcome.result)["body"]
+        if not isinstance(body, dict | list) and may_deny(reply, self._settings.answer_bytes_max):
+            return Lookup(error="its answer is longer than answer_max, or is not valid JSON")
         applied = body.get("applied", True) if isinstance(body, dict) else True
         if not isinstance(applied, bool):
             return Lookup(error=f"applied is {str(applied)[:60]!r}")

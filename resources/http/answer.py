@@ -66,6 +66,11 @@ def is_busy(reply: Reply) -> bool:
     return reply.status in (408, 425, 429) or (reply.status in (403, 413, 423) and limited and not is_replay(headers))
 
 
+def may_deny(reply: Reply, body_bytes_max: int) -> bool:
+    """Whether a query's answer, which is cut off or is invalid JSON, may say that the command was not applied."""
+    return bool(re.search(rb'"applied"\s*:\s*false', _inflated(reply, body_bytes_max)))
+
+
 def is_replay(headers: Mapping[str, str]) -> bool:
     return "true" in [headers.get(name, "").lower() for name in REPLAYED_HEADERS]
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from datetime import UTC
 from email.utils import parsedate_to_datetime
 from functools import partial
 
@@ -14,6 +15,7 @@ from .request import NoAnswer, NotSent, Reply, build_request, server_of
 
 PAUSE_NS_MAX = 3_600_000_000_000
 """The longest Retry-After that is honoured."""
+_SECONDS = r"[0-9]+(\.[0-9]+)?"
 
 
 def charset_of(content_type: str) -> str:
@@ -25,13 +27,15 @@ def charset_of(content_type: str) -> str:
 def retry_after_ns(headers: Mapping[str, str], now_ns: int) -> int:
     """The delay that the Retry-After header asks for, in nanoseconds, or 0 if the header is missing or invalid.
 
-    The header holds either a number of seconds or a date (RFC 9110, section 10.2.3).
+    The header holds either a number of seconds or a date (RFC 9110, section 10.2.3). Some APIs send a fraction,
+    and a gateway may repeat the header.
     """
     value = headers.get("Retry-After", "").strip()
-    if value.isascii() and value.isdigit():
-        return min(int(value[:10]) * 1_000_000_000, PAUSE_NS_MAX)
+    if re.fullmatch(rf"{_SECONDS}(\s*,\s*{_SECONDS})*", value):
+        return round(min(max(map(float, value.split(","))) * 1e9, PAUSE_NS_MAX))
     try:
-        until_ns = int(parsedate_to_datetime(value).timestamp() * 1e9)
+        until = parsedate_to_datetime(value)
+        until_ns = int(until.replace(tzinfo=until.tzinfo or UTC).timestamp() * 1e9)
     except (ValueError, TypeError, OverflowError):
         return 0
     return max(0, min(until_ns - now_ns, PAUSE_NS_MAX))

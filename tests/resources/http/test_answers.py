@@ -4,10 +4,12 @@ import gzip
 import json
 import logging
 import socket
+import time
 
 import pytest
 
 from fencepost.base.errors import Outcome, ResourceUnavailable
+from fencepost.resources.common.http.client import retry_after_ns
 from fencepost.resources.http.adapter import HttpResource
 from fencepost.resources.http.effect import HttpEffect
 
@@ -127,3 +129,38 @@ async def test_cookies_are_not_kept_and_a_user_in_the_url_is_sent(scripted):
 async def test_retry_after_is_honoured_for_at_most_an_hour(scripted, value):
     scripted.answer = lambda _: (429, {"Retry-After": value}, b"")
     assert (await send(scripted.url)).pause_ns == 3600 * 10**9
+
+
+@pytest.mark.parametrize(("value", "pause_ms"), [("2.0", 2000), ("0.25", 250), ("1, 3", 3000), ("1.2.3", 0)])
+async def test_retry_after_may_have_a_fraction_or_be_repeated(scripted, value, pause_ms):
+    scripted.answer = lambda _: (429, {"Retry-After": value}, b"")
+    assert (await send(scripted.url)).pause_ns == pause_ms * 10**6
+
+
+@pytest.mark.parametrize("value", ["Thu Jan  1 00:00:10 1970", "Thu, 01 Jan 1970 00:00:10 -0000"])
+def test_retry_after_without_a_zone_is_in_utc(monkeypatch, value):
+    try:
+        with monkeypatch.context() as patch:
+            patch.setenv("TZ", "JST-9")
+            time.tzset()
+            assert retry_after_ns({"Retry-After": value}, 0) == 10 * 10**9
+    finally:
+        time.tzset()
+
+
+@pytest.mark.parametrize(
+    ("applied", "more", "found"),
+    [
+        ("false", "0", "NOT_APPLIED"),
+        ("false", "NaN", "UNKNOWN"),
+        ("false", json.dumps("x" * 40_000), "UNKNOWN"),
+        ("true", json.dumps("x" * 40_000), "APPLIED"),
+    ],
+    ids=["plain", "invalid", "long", "long and applied"],
+)
+async def test_a_denial_that_cannot_be_parsed_is_not_taken_for_a_confirmation(scripted, applied, more, found):
+    scripted.answer = lambda _: (200, {}, f'{{"applied": {applied}, "more": {more}}}'.encode())
+    effects = {"credit": HttpEffect("/orders", query="/orders/{operation_id}")}
+    async with closing(make_adapter(HttpResource, "api", url=scripted.url, effects=effects, cluster_id="c")) as api:
+        await api.open()
+        assert (await api.query(attempt_of(None))).found.name == found
