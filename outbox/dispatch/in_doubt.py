@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
@@ -49,6 +50,8 @@ class InDoubtResolver:
         self._resource: QueryableResource | None = resource if is_queryable(resource) else None
         self._to_ask: dict[int, CommandRecord] = {}
         self._after_pause: dict[int, CommandRecord] = {}
+        self._repeats: dict[int, asyncio.TimerHandle] = {}
+        """The timers of failed queries. A command has at most one, although each new claim asks about it too."""
         self._asked: CommandRecord | None = None
         """The command being queried."""
 
@@ -120,6 +123,8 @@ class InDoubtResolver:
 
     def _heard(self, command: CommandRecord, attempt: int, answer: Answered | None) -> None:
         self._asked = None
+        if timer := self._repeats.pop(command.index, None):
+            timer.cancel()
         finding = None if answer is None or command.state is not _IN_DOUBT else self._finding(command, answer)
         if answer is not None and finding is not None:
             entry = Resolve(
@@ -129,8 +134,13 @@ class InDoubtResolver:
         elif answer is None:
             in_doubt = self._context.machine.counts[command.resource][_IN_DOUBT]
             pause_s = ASK_AGAIN_S if command.cancel_ns else max(ASK_AGAIN_S, in_doubt / REPEATS_PER_S)
-            self._context.loop.call_later(pause_s, self._context.node_loop.guarded(self.consider), (command,))
+            repeat = self._context.node_loop.guarded(self._repeat)
+            self._repeats[command.index] = self._context.loop.call_later(pause_s, repeat, command)
         self._next()
+
+    def _repeat(self, command: CommandRecord) -> None:
+        self._repeats.pop(command.index, None)
+        self.consider((command,))
 
     def _finding(self, command: CommandRecord, answer: Answered) -> Finding | None:
         if answer.found is not Found.NOT_APPLIED:

@@ -101,6 +101,18 @@ def test_failed_queries_about_many_commands_are_repeated_slowly() -> None:
         assert len(asked(world)) == 32
 
 
+def test_failed_query_is_not_repeated_more_often_after_each_new_claim() -> None:
+    with World(naked(), voters=ONE) as world:
+        leader = world.active_leader()
+        leader.resource.executes_fail = leader.resource.query_fails = RuntimeError("broken")
+        world.submit(leader, "a", wait=Wait.COMMITTED)
+        for _ in range(3):
+            world.advance(0.5)
+            leader.effects.acting.claim_again("ledger")
+        world.advance(6)
+        assert len(asked(world)) == 5
+
+
 def test_resource_is_not_queried_if_no_command_is_in_doubt() -> None:
     with World(ResourceSpec(guarantee=Guarantee.KEYED, queryable=True), seed=6) as world:
         new = left_in_doubt(world, "after")
