@@ -48,6 +48,13 @@ def test_pausing_a_resource_reports_commands_in_flight_and_fails_the_health_chec
     assert run("check", "health", *to).exit_code == 0
 
 
+def test_health_check_names_a_resource_that_has_commands_but_no_definition(tmp_path: Path) -> None:
+    with Cluster(tmp_path, definitions=LEDGER) as cluster:
+        cluster.client.submit(Command("a", "gone", "credit", "", {}), wait=Wait.COMMITTED)
+        shown = run("check", "health", "--endpoints", cluster.endpoints).stdout
+        assert "gone: not defined here, and 1 waiting" in shown
+
+
 def test_scheduled_commands_are_shown_apart_from_pending_ones(tmp_path: Path) -> None:
     due_ns = 4_070_908_800 * 10**9
     with Cluster(tmp_path, definitions=LEDGER) as cluster:

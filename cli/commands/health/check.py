@@ -96,7 +96,8 @@ def health(session: Session, names: Sequence[str], allow: Sequence[str]) -> None
         for each in readings
         if not names or each.name in names
     ]
-    _show(session, "health", rows, "not healthy", "fencepost status", *health_notes.decision_lines(status))
+    notes = *health_notes.decision_lines(status), *health_notes.undefined_lines(status)
+    _show(session, "health", rows, "not healthy", "fencepost status", *notes)
 
 
 # -- lag and quorum ----------------------------------------------------------------------------------
