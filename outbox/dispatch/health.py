@@ -10,7 +10,7 @@ from ...base.logs import get_logger
 from ...base.units import SECOND
 from ...base.values import suggested
 from ..resource import AttemptOutcome, AttemptStatus
-from ..state.record import CommandRecord
+from ..state.record import AT_REST, CommandRecord
 from ..status import Health, HealthState
 from .calls.batch import is_transient_failure
 
@@ -27,6 +27,12 @@ REJECTIONS_IN_A_ROW = 10
 
 A single rejection, such as a declined card, is normal.
 """
+TURNED_AWAY_FROM = 3
+"""From this attempt on, it degrades a resource if it is not ready for a command, as when a table or handler is missing.
+
+Such a command spends no attempts, so it can wait for ever, and be too rare among the successes to count.
+"""
+TURNED_AWAY_KEPT = 100
 
 
 @dataclass(slots=True)
@@ -47,6 +53,7 @@ class HealthTracker:
         self._seconds: deque[_Second] = deque(maxlen=WINDOW_S)
         self._rejections = 0
         self._last_call_failed = False
+        self._turned_away: dict[str, CommandRecord] = {}
         self._keep_error_until_ns = 0
         self.last_error = self._remedy = ""
         self._error_ns: int | None = None
@@ -63,6 +70,10 @@ class HealthTracker:
         self._last_call_failed = False
         for command, outcome in zip(commands, outcomes, strict=True) if succeeded < len(outcomes) else ():
             if outcome.error:
+                if outcome.status != AttemptStatus.NOT_ATTEMPTED:
+                    self._turned_away.pop(command.operation_id, None)
+                elif command.attempt >= TURNED_AWAY_FROM and len(self._turned_away) < TURNED_AWAY_KEPT:
+                    self._turned_away[command.operation_id] = command
                 transient = is_transient_failure(outcome)
                 second.attempts += 1
                 second.errors += 1
@@ -78,6 +89,11 @@ class HealthTracker:
             self._rejections = 0
         return error
 
+    def turned_away(self) -> CommandRecord | None:
+        """An unfinished command for which the resource was not ready at its last attempt."""
+        self._turned_away = {name: each for name, each in self._turned_away.items() if each.state not in AT_REST}
+        return next(iter(self._turned_away.values()), None)
+
     def count(self, attempts: int, errors: int, now_ns: int) -> None:
         self._checked_ns = now_ns
         if not self._seconds or self._seconds[-1].number != now_ns // SECOND:
@@ -88,21 +104,34 @@ class HealthTracker:
     def note_error(self, error: str, remedy: str, now_ns: int) -> None:
         self.last_error, self._remedy, self._error_ns, self._checked_ns = error, remedy, now_ns, now_ns
 
-    def update(self, now_ns: int, *, paused: bool, failing: bool, held: bool, waiting: bool) -> None:
+    def update(
+        self,
+        now_ns: int,
+        *,
+        paused: bool,
+        failing: bool,
+        retrying: bool,
+        hindrance: tuple[str, str] | None,
+        waiting: bool,
+    ) -> None:
         """Recompute the health state.
 
-        ``failing`` means that no call succeeds. ``held`` means that the target's failures are delaying commands.
-        ``waiting`` means that some commands wait to be executed.
+        ``failing`` means that no call succeeds. ``retrying`` means that the target's failures are delaying commands.
+        ``hindrance`` is any other cause of delay, and its remedy. ``waiting`` means that some commands are unfinished.
         """
         recent = [each for each in self._seconds if each.number > now_ns // SECOND - RECENT_S]
         attempts, transient = sum(each.attempts for each in recent), sum(each.transient for each in recent)
         share = DEGRADED_SHARE if self.state is HealthState.OK else DEGRADED_SHARE / 2
         rejecting = self._rejections >= REJECTIONS_IN_A_ROW and not self._is_stale(now_ns)
+        has_errors = retrying or transient > share * attempts or (self._last_call_failed and waiting)
+        # While calls fail, their errors say more. Otherwise an unrelated error must not be shown as the cause.
+        if hindrance and not (failing or rejecting or has_errors) and hindrance[0] != self.last_error:
+            self.note_error(*hindrance, now_ns)
         if paused:
             state = HealthState.PAUSED
         elif failing or rejecting:
             state = HealthState.FAILING
-        elif held or transient > share * attempts or (self._last_call_failed and waiting):
+        elif hindrance or has_errors:
             state = HealthState.DEGRADED
         else:
             state = HealthState.OK

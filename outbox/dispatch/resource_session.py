@@ -12,12 +12,11 @@ from ...base.backoff import backoff
 from ...base.errors import DuplicateGeneration, FencepostError, StaleLeader, WrongCluster
 from ...base.logs import get_logger
 from ...base.values import suggested
-from ..capabilities import capabilities
 from ..resource import Fence
 from ..state.codec import Activation
 from ..state.command_state import CommandState
 from ..state.record import TERMINAL, CommandRecord
-from ..status import Health, HealthState
+from ..status import Health
 from .activation import ActivationState
 from .authority import Authority
 from .calls.batch import checked_fence, text_of
@@ -69,6 +68,8 @@ class ResourceSession:
         self.dispatcher = Dispatcher(context, managed, authority, self._trouble, self._succeeded)
         self.resolver = InDoubtResolver(context, managed, authority, self._is_active, self._trouble)
         self.pruner = Pruner(context, managed, authority, self._is_active, self._trouble)
+        self._inactive_since: int | None = None
+        """The monotonic time since which the resource has been in states that start no commands."""
         self.enter(ActivationState.ELECTED)
         self.filling = False
         self.filled = False
@@ -98,6 +99,10 @@ class ResourceSession:
 
     def enter(self, state: ActivationState) -> None:
         self.state = state
+        if state is ActivationState.ACTIVE:
+            self._inactive_since = None
+        elif self._inactive_since is None:
+            self._inactive_since = self._context.clock.monotonic_ns()
         self._managed.measures.entered(state)
 
     def fill(self) -> Scan:
@@ -201,36 +206,36 @@ class ResourceSession:
         self._backlog_watch.check()
         breakers, waiting = self.dispatcher.breakers, bool(self._context.machine.pending.get(self.name))
         unreachable = bool(self.last_error) and not self._is_active()
-        oldest = oldest_due(self._context.machine, self.name, now_ns)
-        undefined = self.dispatcher.queue.undefined_effect(now_ns)
-        obstacle = self.dispatcher.queue.obstacle(now_ns - LATELY_NS, now_ns)
-        unread = self._context.late_source if oldest and self.dispatcher.queue.uncleared_ns else ""
-        missing = self._awaited_missing_effect()
-        if unread and self.dispatcher.health.state is HealthState.OK:
-            self.dispatcher.health.note_error(unread_reason(unread), "find out why:  fencepost status", now_ns)
-        elif undefined and self.dispatcher.health.state is HealthState.OK:
-            error = f"commands wait for the effect {undefined!r}, which the leader does not define"
-            self.dispatcher.health.note_error(error, "define the effect and reload, or cancel the commands", now_ns)
-        elif missing and self.dispatcher.health.state is HealthState.OK:
-            error = f"commands wait for the effect {missing!r}, which the service lacks"
-            self.dispatcher.health.note_error(error, "deploy the workers, or cancel the commands", now_ns)
-        elif obstacle and self.dispatcher.health.state is HealthState.OK:
-            error = f"lane {obstacle.lane!r} waits for {obstacle.operation_id!r} ({obstacle.state}): {obstacle.error}"
-            remedy = suggested("command show", obstacle.operation_id)
-            self.dispatcher.health.note_error(error.removesuffix(": "), remedy, now_ns)
         self.dispatcher.health.update(
             now_ns,
             paused=self.dispatcher.paused,
             failing=unreachable or (waiting and breakers.is_down(now_ns)),
-            held=bool(unread or undefined or missing or obstacle) or breakers.holds_back(self.dispatcher.queue),
+            retrying=breakers.holds_back(self.dispatcher.queue),
+            hindrance=self._hindrance(now_ns),
             waiting=waiting,
         )
 
-    def _awaited_missing_effect(self) -> str:
-        """An effect that the target lacks, and that has turned away a command which is still unfinished."""
-        pending, failing = self._context.machine.pending.get(self.name, {}), self.dispatcher.breakers.failing
-        missing = sorted(capabilities(self.resource).missing_effects)
-        return next((effect for effect in missing if any(index in pending for index in failing(effect))), "")
+    def _hindrance(self, now_ns: int) -> tuple[str, str] | None:
+        """What holds back due commands although calls may be succeeding, and its remedy."""
+        queue, machine = self.dispatcher.queue, self._context.machine
+        pending = machine.pending.get(self.name)
+        due = len(pending) - machine.backlogs[self.name].not_yet_due(now_ns)[0] if pending else 0
+        inactive_ns = 0 if self._inactive_since is None else self._context.clock.monotonic_ns() - self._inactive_since
+        if inactive_ns > LATELY_NS and due > self.dispatcher.in_flight:
+            step = "it waits for a running call, a hook or a claim; see:  fencepost command list --state dispatched"
+            return f"commands wait while the resource is {self.state.value}", step
+        if due and queue.uncleared_ns and self._context.late_source:
+            return unread_reason(self._context.late_source), "find out why:  fencepost status"
+        if effect := queue.undefined_effect(now_ns):
+            error = f"commands wait for the effect {effect!r}, which the leader does not define"
+            return error, "define the effect and reload, or cancel the commands"
+        if command := queue.obstacle(now_ns - LATELY_NS, now_ns):
+            error = f"lane {command.lane!r} waits for {command.operation_id!r} ({command.state}): {command.error}"
+        elif command := self.dispatcher.health.turned_away():
+            error = f"{command.operation_id!r} waits: {command.error}"
+        else:
+            return None
+        return error.removesuffix(": "), suggested("command show", command.operation_id)
 
     def health(self, now_ns: int) -> Health:
         health = self.dispatcher.health.reading(now_ns)

@@ -268,10 +268,6 @@ class Breakers:
         """Whether ``Retry-After`` holds the whole effect."""
         return effect in self._breakers and now_ns < self._breakers[effect].held_until_ns
 
-    def failing(self, effect: str) -> set[int]:
-        """The indexes of the first few commands that have failed since the effect's last answer."""
-        return self._breakers[effect].failing if effect in self._breakers else set()
-
     def holds_back(self, queue: DispatchQueue) -> bool:
         return any(map(self._is_suspect, queue.side_lines))
 

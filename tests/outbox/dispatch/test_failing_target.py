@@ -10,6 +10,7 @@ from fencepost.outbox.handlers import Permanent, Retryable
 from fencepost.outbox.requests import SubmitRequest, Wait
 from fencepost.outbox.resource import Guarantee
 from fencepost.outbox.state.codec import Command, encode
+from fencepost.resources.common.outcomes import waits
 
 from ...world import ONE, THREE, ResourceSpec, World
 
@@ -243,26 +244,48 @@ def test_resource_is_degraded_while_a_due_command_waits_behind_a_failed_one_alth
         assert world.health()["state"] == "ok"
 
 
-def test_resource_is_degraded_while_a_command_waits_for_an_effect_that_its_service_lacks():
-    def refund(attempt):
-        raise Retryable("not deployed", after_s=600)
-
-    effects = {"credit": lambda attempt: b"null", "refund": refund}
-    with World(ResourceSpec(effects=effects, guarantee=Guarantee.KEYED), voters=ONE) as world:
+def test_resource_is_degraded_while_it_keeps_turning_a_command_away_although_others_succeed():
+    with Provider(voters=ONE) as world:
         leader = world.active_leader()
-        leader.resource.missing_effects = frozenset({"refund"})
-
-        def health(name):
-            world.advance(11)
-            world.done(leader, name)
+        apply, refused = leader.resource.inner._apply, waits("the credentials are refused")
+        leader.resource.inner._apply = lambda *call: refused if call[-1].operation_id == "bad0" else apply(*call)
+        world.order(1, "bad")
+        for second in range(20):
+            world.order(30, f"o{second}-")
             world.advance(1)
-            return world.reply(leader, "status")["resources"]["ledger"]["health"]
+        world.fault = lambda name: name == "declined0" and Permanent("HTTP 402")
+        world.order(1, "declined")
+        world.advance(0.6)
+        health = world.health()
+        assert (health["state"], health["last_error"]) == ("degraded", "'bad0' waits: the credentials are refused")
+        world.reply(leader, "command.cancel", id="bad0")
+        world.advance(1)
+        assert world.health()["state"] == "ok"
 
-        assert health("a")["state"] == "ok"
-        world.submit(leader, "r", effect="refund", wait=Wait.COMMITTED)
-        assert health("b")["state"] == "degraded"
-        world.reply(leader, "command.cancel", id="r")
-        assert health("c")["state"] == "ok"
+
+@pytest.mark.parametrize("cause", ["draining", "fencing"])
+def test_resource_is_degraded_while_due_commands_wait_for_it_to_become_active(cause):
+    with Provider(voters=ONE) as world:
+        leader = world.active_leader()
+        resource = leader.resource
+        if cause == "draining":
+            resource.hold_after = True
+            world.order(1, "slow")
+            world.until(lambda: resource.held)
+            leader.reload("ledger")
+        else:
+            resource.hang_claims = True
+            leader.effects.acting.claim_again("ledger")
+        world.advance(6)
+        assert world.health()["state"] == "ok"
+        world.submit(leader, "a", wait=Wait.COMMITTED)
+        world.advance(1)
+        health = world.health()
+        assert (health["state"], health["last_error"]) == ("degraded", f"commands wait while the resource is {cause}")
+        resource.hold_after = resource.hang_claims = False
+        resource.release()
+        world.advance(1)
+        assert (world.health()["state"], leader.record("a").state) == ("ok", "succeeded")
 
 
 def test_command_that_takes_its_resource_down_ends_alone_while_an_outage_costs_no_attempts():
