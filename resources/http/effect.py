@@ -129,7 +129,8 @@ def key_of(operation_id: str, *, quotes: bool) -> str:
     Raises :class:`NotBindable` for an id that no header can carry.
     """
     if len(operation_id) > KEY_CHARACTERS_MAX or not _KEY.fullmatch(operation_id):
-        raise NotBindable(f"the operation id {operation_id[:80]!r} cannot be sent as a key: it is not printable ASCII")
+        why = f"it is not printable ASCII of at most {KEY_CHARACTERS_MAX} characters"
+        raise NotBindable(f"the operation id {operation_id[:80]!r} cannot be sent as a key: {why}")
     if not quotes:
         return operation_id
     escaped = operation_id.replace("\\", "\\\\").replace('"', '\\"')

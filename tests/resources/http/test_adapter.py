@@ -97,6 +97,7 @@ async def test_an_id_that_cannot_be_sent_in_a_header_fails_without_a_request(
     outcome = await run(await open_http(), name=name)
     assert outcome.status is FAILED
     assert "cannot be sent as a key" in outcome.error
+    assert "at most 255 characters" in outcome.error
     assert http_api.rows("requests") == []
 
 
