@@ -20,7 +20,7 @@ from ...resources.service.protocol import Command, EffectDescription, Reply, Ver
 from ...transport.http.messages import HttpAnswer
 from ..database.runner import DatabaseRunner
 from ..embedding.outbox import Outbox
-from .commands import Job, execute_all, rejection_of
+from .commands import Job, execute_all, explained, rejection_of
 from .secrets import WorkerSecrets
 
 _CALLS = msgspec.json.Decoder(WorkerCall)
@@ -64,9 +64,10 @@ class CallHandler:
             _LOG.warning("call_refused", status=error.status, error=str(error))
             status, reply = error.status, Reply(outcome="not_attempted", error=f"the worker refuses the call: {error}")
         except FenceError as error:
-            reply = Reply(outcome=rejection_of(error), error=error.message)
+            reply = Reply(outcome=rejection_of(error), error=explained(error))
         except FencepostError as error:
-            reply = Reply(outcome="unknown", error=error.message)
+            reply = Reply(outcome="unknown", error=explained(error))
+            _LOG.warning("call_failed", error=reply.error)
         reply.call, reply.error = storable(header(protocol.CALL_HEADER)), storable(reply.error)
         reply.clock = WorkerClock(self._clock_name, received, time.time())
         return HttpAnswer(status, msgspec.json.encode(reply))
@@ -145,7 +146,7 @@ class CallHandler:
             try:
                 lookup = await runner.query(leader, job.attempt, job.timeout_s)
             except ResourceUnavailable as error:
-                return Reply(outcome="not_attempted", error=error.message)
+                return Reply(outcome="not_attempted", error=explained(error))
             result = msgspec.Raw(lookup.result or b"null")
             return Reply(outcome=_FINDINGS[lookup.found], result=result, error=lookup.error)
         (verdict,) = await execute_all(runner, leader, [job])

@@ -66,6 +66,11 @@ def rejection_of(error: FenceError) -> str:
     return next((name for name, each in protocol.REJECTIONS.items() if isinstance(error, each)), "not_attempted")
 
 
+def explained(error: FencepostError) -> str:
+    """The error with its next step, for which a reply has no field."""
+    return storable(f"{error.message}; {error.next_step}" if error.next_step else error.message)
+
+
 def _begin(runner: HandlerRunner, leader: Leader, job: Job) -> HandlerCall | AttemptOutcome:
     if time.monotonic() > job.start_by:
         return TOO_LATE
@@ -82,9 +87,9 @@ async def _finish(
     try:
         outcome = await runner.finish(leader, job.attempt, call) if isinstance(call, HandlerCall) else call
     except FenceError as error:
-        return Verdict(outcome=rejection_of(error), error=storable(error.message))
+        return Verdict(outcome=rejection_of(error), error=explained(error))
     except FencepostError as error:  # The handler's database cannot be used, and nothing was applied.
-        outcome = waits(error.message)
+        outcome = waits(explained(error))
     if outcome.status is AttemptStatus.SUCCEEDED:
         return Verdict(outcome="done", result=msgspec.Raw(outcome.result))
     error_text, after_s = storable(outcome.error), min(outcome.pause_ns / 1e9, 1e9)

@@ -56,7 +56,7 @@ async def test_a_leader_that_sends_no_digest_and_a_worker_without_a_claim_use_th
 async def test_the_ledger_of_another_cluster_is_released_through_a_worker(bank):
     await bank.resource(token=NEW, cluster="deleted")
     leader = await through_worker(bank)
-    with pytest.raises(WrongCluster):
+    with pytest.raises(WrongCluster, match="fencepost resource release db"):
         await leader.claim(OLD, "n1")
     assert await leader.foreign_fence() == ("db", "deleted", NEW, "n2")
     assert await leader.release(OLD, "n1", "deleted")
@@ -77,8 +77,8 @@ async def test_commands_wait_while_a_worker_cannot_reach_its_database(bank):
     path, bank.path = bank.path, bank.path / "missing"
     outcome = await outcome_of(leader, attempt("a"))
     assert outcome.status is AttemptStatus.NOT_ATTEMPTED
-    assert "unable to open database file" in outcome.error
-    with pytest.raises(ResourceUnavailable, match="unable to open"):
+    assert "unable to open database file; check the database" in outcome.error
+    with pytest.raises(ResourceUnavailable, match="unable to open database file; check the database"):
         await leader.claim(OLD, "n1")
     with pytest.raises(ResourceUnavailable, match="unable to open"):  # The leader repeats only a query that fails.
         await leader.query(attempt("a"))
