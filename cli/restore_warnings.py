@@ -41,6 +41,8 @@ def restore_warnings(machine: OutboxMachine) -> RestoreWarnings:
         lines.append(f"dead letters that may have been redriven since: {dead:,}; check them before you redrive")
     if any(machine.pending.values()):
         lines.append("later cancellations are lost, so those commands will run unless you cancel them again")
+    if machine.on_end:
+        lines.append("a command that has ended since ends again, and its follow-up is executed again under a new id")
     if any(each.guarantee == "naked" for each in machine.tokens.values()):
         lines.append("a naked resource executes a later command again if you resubmit it; check the resource first")
     if machine.level >= 2:

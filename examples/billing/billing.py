@@ -84,7 +84,7 @@ async def settle(context: EffectContext, ending: Ending[Bill, str], session: Asy
     invoice = Invoice(subscription=bill.subscription, period=bill.period, state=ending.state, payment=payment)
     await session.merge(invoice)  # A charge in doubt ends a second time, when an operator resolves it.
     if payment:
-        await send_receipt.enqueue_async(session, (payment, bill.customer.email))
+        await send_receipt.enqueue_async(session, (payment, bill.customer.email), id=f"receipt-{payment}")
         # This update and the one in cancel() lock the same row, so no renewal is scheduled after a cancellation.
         renew = update(Subscription).filter_by(id=bill.subscription, active=True).values(period=bill.period + 1)
         if period := await session.scalar(renew.returning(Subscription.period)):

@@ -6,6 +6,7 @@ import pytest_asyncio
 
 import billing
 import provider
+from fencepost import Ending
 from fencepost.testing import Stuck
 
 pytestmark = pytest.mark.asyncio
@@ -55,6 +56,27 @@ async def test_a_subscription_renews_each_month_until_it_is_cancelled(web, runne
     await runner.advance_async(timedelta(days=365))
     assert (await web.get(subscription)).json() == ["succeeded", "succeeded", "cancelled"]
     assert len(provider.charges) == len(provider.receipts) == 2
+
+
+async def test_an_ending_that_a_restore_repeats_sends_no_second_receipt(web, runner):
+    subscription = await subscribe(web)
+    await runner.drain_async()
+    await web.delete(subscription)
+    customer = billing.Customer(email="ada@example.org", card="good")
+    bill = billing.Bill(subscription=1, customer=customer, started=datetime.now(UTC))
+    ending = Ending(
+        command_id="invoice-1-0",
+        resource="stripe",
+        effect="charge",
+        state="succeeded",
+        request=bill,
+        result="ch_1",
+        error=None,
+    )
+    async with billing.Session.begin() as session:
+        await billing.settle.enqueue_async(session, ending)
+    await runner.drain_async()
+    assert len(provider.receipts) == 1
 
 
 async def test_a_declined_card_ends_the_subscription(web, runner):

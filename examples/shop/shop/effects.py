@@ -32,7 +32,7 @@ def settle(context: EffectContext, ending: Ending[Charge, str], db: object) -> N
     order.state, order.payment = ending.state, ending.result
     order.save()
     if ending.state == "succeeded":
-        order.receipts.create(text=f"{order.email} paid {order.cents / 100:.2f} for order {order.pk}")
+        order.receipts.get_or_create(text=f"{order.email} paid {order.cents / 100:.2f} for order {order.pk}")
 
 
 @outbox.effect(resource="payments", on_end=settle)

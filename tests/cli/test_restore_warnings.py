@@ -1,0 +1,17 @@
+"""What a restore or forced recovery tells the operator."""
+
+from fencepost import OnEnd
+from fencepost.cli.restore_warnings import restore_warnings
+from fencepost.outbox.state.codec import Definitions
+
+from ..outbox.state.script import RESOURCE, Script
+
+
+def test_it_says_that_follow_ups_may_be_delivered_again():
+    script = Script()
+    script.machine.level_raised(3, 0)
+    script.activate(1, guarantee="keyed")
+    script.submit("a", b"{}")
+    assert not any("follow-up" in line for line in restore_warnings(script.machine).lines)
+    script.write(Definitions(1, [(RESOURCE, "credit", OnEnd("shop", "settle"))]))
+    assert sum("follow-up" in line for line in restore_warnings(script.machine).lines) == 1
