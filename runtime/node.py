@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
@@ -18,6 +19,7 @@ from ..raft.core.options import Options
 from ..raft.node.loop import RaftLoop
 from ..raft.node.system import SystemClock
 from ..storage.directory.identity import DataDirectory
+from ..storage.disk import RealDisk
 from ..transport.address import dialable
 from ..transport.backoff import SystemRandomness
 from ..transport.client.api import Client
@@ -63,6 +65,7 @@ class Server(ConfiguredNode):
         event_loop = asyncio.get_running_loop()
         self.reloader = Reloader(self, extensions)
         sources = make_sources(configuration, os.environ)
+        self._disk = RealDisk()
         directory = DataDirectory.open(
             configuration.node.data_dir,
             cluster_id=configuration.cluster.id,
@@ -70,7 +73,7 @@ class Server(ConfiguredNode):
             voters=configuration.voters,
             incarnation=configuration.cluster.incarnation,
             may_format=configuration.cluster.bootstrap or configuration.cluster.join,
-            disk=platform.disk,
+            disk=platform.disk or self._disk,
             entropy=platform.entropy,
         )
         ports = Ports(
@@ -191,9 +194,26 @@ class Server(ConfiguredNode):
         ):
             await _bounded(close.__qualname__, close())
         await self._close_resources()
-        # Close on another thread: a disk that hangs must not keep the process from exiting.
-        await _bounded("log", asyncio.to_thread(self.writer.close))
-        self.directory.close()
+        await _bounded("log", self._close_storage())
+
+    async def _close_storage(self) -> None:
+        """Unlock the directory only after the log's last write, however late. It would overwrite a successor's."""
+
+        def close() -> None:
+            try:
+                self.writer.close()
+            finally:
+                self._disk.revoked = True
+                self.directory.close()
+
+        # Close on another thread, since the disk may hang. The program may be keeping the loop's own threads busy.
+        thread = ThreadPoolExecutor(1, "fencepost-close")
+        try:
+            closing = asyncio.get_running_loop().run_in_executor(thread, close)
+        except RuntimeError:  # Pools take no work once the main thread has ended.
+            return close()
+        thread.shutdown(wait=False)
+        await asyncio.shield(closing)
 
     async def _close_resources(self) -> None:
         """Close the resources.

@@ -16,7 +16,7 @@ import os
 import stat
 import time
 from collections.abc import Sequence
-from errno import EIO, ESTALE
+from errno import ECANCELED, EIO, ESTALE
 from pathlib import Path
 from typing import Protocol
 
@@ -141,7 +141,10 @@ class RealFile:
             os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def close(self) -> None:
-        os.close(self._descriptor)
+        # Close only once, because the number may then belong to another file.
+        if self._descriptor >= 0:
+            descriptor, self._descriptor = self._descriptor, -1
+            os.close(descriptor)
 
 
 class RealLock:
@@ -161,6 +164,13 @@ class RealLock:
 
 class RealDisk:
     """:class:`Disk` of the operating system."""
+
+    revoked = False
+    """Set when a node gives up its directory. A thread that outlives the node must not touch the successor's files."""
+
+    def _check(self) -> None:
+        if self.revoked:
+            raise OSError(ECANCELED, "the node has been closed")
 
     def list_directory(self, path: Path) -> list[str]:
         return os.listdir(path)
@@ -213,6 +223,7 @@ class RealDisk:
         return found.f_bavail * found.f_frsize
 
     def open(self, path: Path, *, create: bool) -> File:
+        self._check()
         return RealFile(self._create(path) if create else os.open(path, os.O_RDWR))
 
     def _create(self, path: Path) -> int:
@@ -221,9 +232,11 @@ class RealDisk:
         return descriptor
 
     def rename(self, source: Path, target: Path) -> None:
+        self._check()
         os.rename(source, target)
 
     def unlink(self, path: Path) -> None:
+        self._check()
         os.unlink(path)
 
     def lock(self, path: Path, note: str) -> Lock:

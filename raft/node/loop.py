@@ -55,6 +55,11 @@ from .waiters.transfers import TransferSink
 
 _P = ParamSpec("_P")
 _LOG = get_logger("fencepost.node")
+_INTERRUPTIONS = (KeyboardInterrupt, SystemExit, asyncio.CancelledError)
+"""A program's signal handler may raise in the middle of a turn, and its cleanup then runs the event loop again.
+
+The node must not go on from half a turn: it would, for example, apply an entry twice.
+"""
 _STOPPED = Refused("NOT_LEADER", "", "the node is stopping")
 
 WRITES_UNDER_WAY_MAX = 2
@@ -201,6 +206,9 @@ class RaftLoop:
             except Exception as error:  # Without this handler, asyncio would only log the exception.
                 _LOG.exception("callback_raised")
                 self.fail(error)
+            except _INTERRUPTIONS as error:
+                self.fail(error)
+                raise
 
         return call
 
@@ -351,6 +359,9 @@ class RaftLoop:
         except Exception as error:  # A bug or a broken invariant, so continuing is unsafe.
             _LOG.exception("node_loop_raised")
             self.fail(error)
+        except _INTERRUPTIONS as error:
+            self.fail(error)
+            raise
 
     def _turn(self) -> None:
         """Process all queued input. Messages go before proposals, because a message may end this leader's term."""

@@ -45,18 +45,17 @@ class LocalReads:
 
     async def ask(self, query: Callable[[], T], consistency: Consistency = Consistency.LINEARIZABLE) -> T:
         """The awaitable form of :meth:`read`."""
-        answer: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        # The error is part of the result, because a future cannot fail with StopIteration.
+        answer: asyncio.Future[tuple[T, BaseException | None]] = asyncio.get_running_loop().create_future()
 
-        def done(result: T | None, error: BaseException | None) -> None:
-            if answer.done():
-                return  # The caller was cancelled.
-            if error is not None:
-                answer.set_exception(error)
-            else:
-                answer.set_result(result)
+        def done(result: Any, error: BaseException | None) -> None:
+            if not answer.done():  # Otherwise the caller was cancelled.
+                answer.set_result((result, error))
 
         self.read(query, done, consistency)
-        result: T = await answer
+        result, error = await answer
+        if error is not None:
+            raise error
         return result
 
     def label(self, consistency: Consistency) -> Read:
@@ -78,7 +77,7 @@ class _PendingRead:
         raised: BaseException | None = None
         try:
             result = self._query()
-        except Exception as error:  # An exception in a query fails only that read, and does not stop the node.
+        except (Exception, asyncio.CancelledError) as error:  # This fails only the read, and does not stop the node.
             raised = error
         self._done(result, raised)
 

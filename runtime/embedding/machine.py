@@ -221,13 +221,14 @@ class EmbeddedMachine(Generic[C, R]):
         count = -(-len(records) // _IDS_IN_A_CHUNK)
         head = _MAGIC + msgspec.msgpack.encode(_Head(self.applied, self.ids.forgotten_ns, count))
         try:
-            chunks = self._machine.snapshot()
-            if inspect.isgeneratorfunction(self._machine.snapshot):
-                # Run a generator now. If it ran later, it would see a newer state.
-                chunks = list(chunks)
+            given = self._machine.snapshot()
         except Exception as error:
             raise self._snapshot_failed(f"raised {type(error).__name__}: {_text(error)}") from error
-        return chain((head,), _parts(records), self._as_bytes(chunks))
+        chunks: Iterable[bytes] = self._as_bytes(given)
+        if isinstance(given, list | tuple) or inspect.isgeneratorfunction(self._machine.snapshot):
+            # Run a generator and copy buffers now. Later, they would show a newer state.
+            chunks = list(chunks)
+        return chain((head,), _parts(records), chunks)
 
     def _as_bytes(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         try:

@@ -13,6 +13,7 @@ from structlog.testing import capture_logs
 from fencepost import CommandInvalid, FencepostError, Node
 from fencepost.cli.commands.health.status_notes import node_notes
 from fencepost.raft.core.entry import Entry, EntryKind
+from fencepost.raft.node.apply.backlog import PIECE_ENTRIES
 from fencepost.runtime.embedding.codec import MsgpackCodec, codecs_of
 from fencepost.runtime.embedding.envelope import Envelope, encode_envelope
 from fencepost.runtime.embedding.fields import Fields
@@ -90,6 +91,86 @@ def test_an_exception_in_restore_names_the_method():
     machine = EmbeddedMachine(Broken(), *codecs_of(Broken()))
     with pytest.raises(KeyError, match=r"in Broken\.restore\(\)"):
         machine.restore(machine.snapshot())
+
+
+@pytest.mark.parametrize("generator", [True, False])
+def test_a_snapshot_does_not_change_with_a_buffer_that_it_was_given(generator):
+    class Bits:
+        bits = bytearray(b"old")
+
+        def apply(self, index, term, command): ...
+
+        def snapshot(self):
+            return [self.bits]
+
+    class YieldsBits(Bits):
+        def snapshot(self):
+            yield self.bits
+
+    bits = YieldsBits() if generator else Bits()
+    chunks = EmbeddedMachine(bits, *codecs_of(bits)).snapshot()
+    bits.bits[:] = b"new"
+    assert list(chunks)[-1] == b"old"
+
+
+# -- exceptions that asyncio treats specially -------------------------------------------------------
+
+
+@pytest.mark.parametrize("consistency", ["linearizable", "stale"])
+@pytest.mark.parametrize(
+    ("raised", "seen"), [(StopIteration, RuntimeError), (asyncio.CancelledError, asyncio.CancelledError)]
+)
+def test_any_exception_of_a_query_fails_only_that_read(raised, seen, consistency):
+    def query():
+        raise raised
+
+    async def run():
+        async with Cluster(1, machine=Counters) as cluster:
+            node = cluster.nodes["n1"]
+            with pytest.raises(seen):
+                await node.read(query, consistency=consistency)
+            return (await node.propose(Add("a", 1))).result
+
+    assert simulate(run()) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("replaying", [False, True])
+def test_a_command_that_a_signal_handler_interrupts_is_not_applied_again(tmp_path, replaying):
+    """``sys.exit()`` in a signal handler raises wherever the loop is, and the program's cleanup then runs it again."""
+
+    class Interrupted(Counters):
+        def apply(self, index: int, term: int, command: Add) -> int:
+            result = super().apply(index, term, command)
+            if command.name == "last" and result == 1:
+                raise SystemExit
+            return result
+
+    settings, machine = counting(tmp_path).settings_of("n1"), Interrupted()
+
+    async def fill():
+        async with Node(settings, Counters()) as node:
+            await asyncio.gather(*(node.propose(Add("a", 1)) for _ in range(PIECE_ENTRIES)))
+            await node.propose(Add("last", 1))
+
+    async def serve():
+        async with Node(settings, machine) as node:
+            try:
+                await (node.stopped() if replaying else node.propose(Add("last", 1)))
+            finally:
+                with pytest.raises(FencepostError, match="the node has failed: SystemExit"):
+                    await node.propose(Add("a", 1), timeout_s=5)
+
+    if replaying:
+        asyncio.run(fill())
+    with asyncio.Runner() as runner:
+        serving = runner.get_loop().create_task(serve())
+        with pytest.raises(SystemExit):
+            runner.get_loop().run_until_complete(serving)
+        serving.cancel()
+        with pytest.raises((asyncio.CancelledError, FencepostError)):
+            runner.get_loop().run_until_complete(serving)
+    assert machine.values["last"] == 1
 
 
 # -- keys that are not strings ----------------------------------------------------------------------

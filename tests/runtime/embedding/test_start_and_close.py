@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+import threading
 
 import pytest
 from structlog.testing import capture_logs
@@ -106,6 +107,63 @@ async def test_a_cancelled_close_still_releases_the_directory(tmp_path):
     with pytest.raises(asyncio.CancelledError):
         await closing
     hold_directory(settings)()
+
+
+async def test_a_log_that_is_still_being_written_keeps_the_directory_locked(tmp_path, monkeypatch):
+    monkeypatch.setattr("fencepost.runtime.node.CLOSE_TIMEOUT_S", 0.1)
+    settings, stalled, disk_answers = counting(tmp_path).settings_of("n1"), threading.Event(), threading.Event()
+
+    def stall(descriptor):
+        stalled.set()
+        disk_answers.wait(30)
+
+    try:
+        async with Node(settings, Counters()) as node:
+            await node.propose(Add("a", 1))
+            monkeypatch.setattr("fencepost.storage.disk.fdatasync", stall)
+            proposing = asyncio.gather(node.propose(Add("a", 1)), return_exceptions=True)
+            await eventually_async(stalled.is_set, within_s=20, what="a sync")
+            await node.close(hand_over=False)
+        await proposing
+        with pytest.raises(StorageError, match="is open in another process"):
+            hold_directory(settings)()
+    finally:
+        disk_answers.set()
+    monkeypatch.undo()
+    async with Node(settings, Counters()) as node:
+        assert (await node.propose(Add("b", 1))).result == 1
+
+
+async def test_a_snapshot_that_outlives_its_node_leaves_the_next_nodes_snapshot_alone(tmp_path):
+    class Slow(Counters):
+        def __init__(self):
+            super().__init__()
+            self.thread, self.go_on = None, threading.Event()
+
+        def snapshot(self):
+            return map(self.wait, super().snapshot()) if self.values else super().snapshot()
+
+        def wait(self, chunk):
+            self.thread = threading.current_thread()
+            self.go_on.wait(30)
+            return chunk
+
+    settings, old, new = counting(tmp_path, snapshot_entries=2).settings_of("n1"), Slow(), Slow()
+    async with Node(settings, old) as node:
+        node._started.server.snapshots._runner._close_timeout_s = 0
+        await node.propose(Add("a", 1))
+        await eventually_async(lambda: old.thread, within_s=20, what="the old node's snapshot")
+    async with Node(settings, new) as node:
+        await eventually_async(lambda: new.thread, within_s=20, what="the new node's snapshot")
+        old.go_on.set()
+        await asyncio.to_thread(old.thread.join)
+        new.go_on.set()
+        await eventually_async(
+            lambda: node.status.role == "stopped" or list(settings.data_dir.glob("snapshots/*.snapshot")),
+            within_s=20,
+            what="the end of the snapshot",
+        )
+        assert (await node.propose(Add("a", 1))).result == 2
 
 
 async def test_a_handler_can_close_its_own_node(tmp_path):
