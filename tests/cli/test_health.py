@@ -48,11 +48,17 @@ def test_pausing_a_resource_reports_commands_in_flight_and_fails_the_health_chec
     assert run("check", "health", *to).exit_code == 0
 
 
-def test_health_check_names_a_resource_that_has_commands_but_no_definition(tmp_path: Path) -> None:
+def test_health_check_fails_for_a_resource_that_has_commands_but_no_definition(tmp_path: Path) -> None:
     with Cluster(tmp_path, definitions=LEDGER) as cluster:
         cluster.client.submit(Command("a", "gone", "credit", "", {}), wait=Wait.COMMITTED)
-        shown = run("check", "health", "--endpoints", cluster.endpoints).stdout
-        assert "gone: not defined here, and 1 waiting" in shown
+        check = ("check", "health", "--endpoints", cluster.endpoints)
+        result = run(*check)
+        assert result.exit_code == 8
+        assert "not defined, and 1 waiting" in result.stdout
+        assert "not healthy: resource gone" in result.stderr
+        assert run(*check, "ledger").exit_code == run(*check, "--allow", "degraded").exit_code == 0
+        assert run("command", "cancel", "a", "--endpoints", cluster.endpoints).exit_code == 0
+        assert run(*check).exit_code == 0
 
 
 def test_scheduled_commands_are_shown_apart_from_pending_ones(tmp_path: Path) -> None:

@@ -82,7 +82,7 @@ def ready(session: Session) -> None:
     short_help="Whether resources and sources are healthy.",
     help="Check the health of the named resources and sources, or of all. Exit code 8 if one is not ok, 4 if there "
     "is no leader. A stale reading counts as its last state. Commands that are in doubt or dead are shown, but fail "
-    "the check only if they hold up others.",
+    "the check only if they hold up others. A resource that has commands but no definition counts as degraded.",
 )
 @click.argument("names", metavar="[NAME]...", nargs=-1, shell_complete=resource_names)
 @click.option("--allow", multiple=True, type=click.Choice(["degraded", "paused"]), help="Let this state pass too.")
@@ -96,8 +96,12 @@ def health(session: Session, names: Sequence[str], allow: Sequence[str]) -> None
         for each in readings
         if not names or each.name in names
     ]
-    notes = *health_notes.decision_lines(status), *health_notes.undefined_lines(status)
-    _show(session, "health", rows, "not healthy", "fencepost status", *notes)
+    if not names:
+        rows += [
+            _row(f"resource {name}", HealthState.DEGRADED in passing, f"not defined, and {count} waiting", health=None)
+            for name, count in status.undefined.items()
+        ]
+    _show(session, "health", rows, "not healthy", "fencepost status", *health_notes.decision_lines(status))
 
 
 # -- lag and quorum ----------------------------------------------------------------------------------

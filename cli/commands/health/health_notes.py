@@ -83,10 +83,6 @@ def decision_lines(status: Status) -> Iterator[str]:
                 yield f"resource {name}: {count:,} {state.replace('-', ' ')}:  {listing}"
 
 
-def undefined_lines(status: Status) -> Iterator[str]:
-    return (f"{name}: not defined here, and {count} waiting for it" for name, count in status.undefined.items())
-
-
 def status_lines(status: Status, render: Renderer) -> Iterator[str]:
     if readings := of_all(status):
         yield "health: " + ", ".join(f"{each.name} {each.label}" for each in readings)

@@ -13,7 +13,6 @@ from ....base.values import suggested
 from ....outbox.status import BlockedLane, ResourceStatus
 from ...output import Column, Renderer, retention_text
 from .cluster_view import Answers, best_informed, members_in, reached
-from .health_notes import undefined_lines
 
 _REASONS = {
     "in-doubt": "is in doubt",
@@ -53,7 +52,7 @@ def node_notes(status: Status) -> Iterator[str]:
         yield f"its last reload was refused: {error}"
     if settings := status.configuration.needs_restart:
         yield f"needs a restart to apply {', '.join(settings)}"
-    yield from undefined_lines(status)
+    yield from (f"{name}: not defined here, and {count} waiting for it" for name, count in status.undefined.items())
     if status.state_digest and (differences := status.state_digest.differences):
         yield f"its state differs from another node's ({differences} times): fencepost explain STATE_DIVERGED"
     for peer, link in status.peers.items():
