@@ -207,12 +207,10 @@ class Server(ConfiguredNode):
                 self.directory.close()
 
         # Close on another thread, since the disk may hang. The program may be keeping the loop's own threads busy.
-        thread = ThreadPoolExecutor(1, "fencepost-close")
         try:
-            closing = asyncio.get_running_loop().run_in_executor(thread, close)
+            closing = asyncio.get_running_loop().run_in_executor(ThreadPoolExecutor(1, "fencepost-close"), close)
         except RuntimeError:  # Pools take no work once the main thread has ended.
             return close()
-        thread.shutdown(wait=False)
         await asyncio.shield(closing)
 
     async def _close_resources(self) -> None:

@@ -56,10 +56,8 @@ from .waiters.transfers import TransferSink
 _P = ParamSpec("_P")
 _LOG = get_logger("fencepost.node")
 _INTERRUPTIONS = (KeyboardInterrupt, SystemExit, asyncio.CancelledError)
-"""A program's signal handler may raise in the middle of a turn, and its cleanup then runs the event loop again.
-
-The node must not go on from half a turn: it would, for example, apply an entry twice.
-"""
+"""A program's signal handler may raise in the middle of a turn, and its cleanup then runs the event loop again. The
+node must not go on from half a turn: it would, for example, apply an entry twice."""
 _STOPPED = Refused("NOT_LEADER", "", "the node is stopping")
 
 WRITES_UNDER_WAY_MAX = 2
