@@ -143,6 +143,9 @@ class PostgresResource(LedgerAdapter):
         if claimed is None:
             return UNKNOWN
         known = None if row["digest"] is None else Known(row["digest"], row["result"])
+        if known:
+            # A commit whose wait for a synchronous standby was cancelled is visible. Locking a row makes us wait too.
+            await self._fetch_row(f"{tables.READ_FENCE} FOR SHARE", self.name)
         return answer(attempt, known, claimed, (row["forgotten_incarnation"], row["forgotten_index"]))
 
     async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:

@@ -20,6 +20,7 @@ from ...resources.python.runner import Leader
 from ...resources.sqlite.connection import primary_code
 from .ledger import DatabaseLedger
 from .steps import ENDED, MUST_NOT_COMMIT, UNFINISHED, LedgerSteps
+from .transaction import Transaction
 
 
 @dataclass
@@ -32,7 +33,7 @@ class Execution:
     leader: Leader
     attempt: Attempt
     outcome: AttemptOutcome | None = None
-    """Set once the ledger has decided the attempt, or the commit is confirmed."""
+    """Set once the transaction has committed, whether the ledger or the handler has decided the attempt."""
     entered: bool = False
     """A thread was free, and no around hook raised before the transaction."""
     started: bool = False
@@ -62,28 +63,31 @@ class Execution:
         leader, attempt = self.leader, self.attempt
         await self.ledger.ensure_claimed(leader, attempt)
         async with self.ledger.transaction() as opened:
-            self.outcome = await opened.run(LedgerSteps.begin, leader, attempt, context.deadline - time.monotonic())
-            if self.outcome:
-                return
-            await opened.run(LedgerSteps.before_handler)
-            if self.abandoned:
-                raise TimeoutError
-            self.started = True
-            try:
-                result = self.encode(context, await opened.lend(self.handler, context, payload))
-            except (Exception, asyncio.CancelledError) as error:
-                if not _explains_a_rollback(error):
-                    with suppress(Exception):  # A transaction that has failed refuses to read.
-                        self.rolled_back = await opened.run(LedgerSteps.has_ended, attempt)
-                raise
-            self.rolled_back = await opened.run(LedgerSteps.has_ended, attempt)
-            await opened.run(LedgerSteps.finish, leader, attempt, result)
-            # This method and settle() each set their flag before they read the other's. So settle() either knows of the
-            # commit, or has prevented it.
-            self.committing = True
-            if self.abandoned:
-                raise TimeoutError
-        self.outcome = succeeded(result)
+            outcome = await opened.run(LedgerSteps.begin, leader, attempt, context.deadline - time.monotonic())
+            outcome = outcome or await self._call_handler(opened, context, payload)
+        self.outcome = outcome
+
+    async def _call_handler(self, opened: Transaction, context: EffectContext, payload: Any) -> AttemptOutcome:
+        leader, attempt = self.leader, self.attempt
+        await opened.run(LedgerSteps.before_handler)
+        if self.abandoned:
+            raise TimeoutError
+        self.started = True
+        try:
+            result = self.encode(context, await opened.lend(self.handler, context, payload))
+        except (Exception, asyncio.CancelledError) as error:
+            if not _explains_a_rollback(error):
+                with suppress(Exception):  # A transaction that has failed refuses to read.
+                    self.rolled_back = await opened.run(LedgerSteps.has_ended, attempt)
+            raise
+        self.rolled_back = await opened.run(LedgerSteps.has_ended, attempt)
+        await opened.run(LedgerSteps.finish, leader, attempt, result)
+        # This method and settle() each set their flag before they read the other's. So settle() either knows of the
+        # commit, or has prevented it.
+        self.committing = True
+        if self.abandoned:
+            raise TimeoutError
+        return succeeded(result)
 
     async def settle(self, ordinary: AttemptOutcome) -> AttemptOutcome:
         """The attempt's outcome. ``ordinary`` is what its end would mean for a handler without a transaction.

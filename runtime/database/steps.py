@@ -209,8 +209,13 @@ class LedgerSteps:
         return self._sql(_WRITE_RECORD + if_exists, *values)
 
     def _record(self, attempt: Attempt) -> Steps[Known | None]:
+        """Read the command's record. On PostgreSQL, believe it only once this transaction has committed.
+
+        A standby, which may lag, refuses the lock. The lock also makes the commit wait for a synchronous standby. That
+        one may lack the record, since a transaction whose own wait was cancelled is visible at once.
+        """
         in_hex = "hex({})" if self._sqlite else "encode({}, 'hex')"
-        sql = _READ_RECORD.format(*map(in_hex.format, Known._fields))
+        sql = _READ_RECORD.format(*map(in_hex.format, Known._fields)) + ("" if self._sqlite else " FOR SHARE")
         rows = yield self._sql(sql, attempt.operation_id, self._name)
         return Known(*map(bytes.fromhex, rows[0])) if rows else None
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import signal
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from typing import Any
 
 import asyncpg
@@ -38,9 +38,22 @@ class PostgresServer(servers.PostgresServer):
         mark = self.data / "standby.signal"
         mark.touch()
         self.restart(hot_standby="on")
-        yield
-        mark.unlink()
-        self.restart()
+        try:
+            yield
+        finally:
+            mark.unlink()
+            self.restart()
+
+    @asynccontextmanager
+    async def without_its_standby(self) -> AsyncIterator[None]:
+        """Make commits wait for a synchronous standby that never connects."""
+        self.restart(synchronous_standby_names="absent")
+        try:
+            yield
+        finally:
+            # The server waits for a driver that has begun to cancel a statement, so the event loop must go on.
+            await asyncio.to_thread(self.end, signal.SIGINT)
+            await self.start()
 
     def query(self, sql: str, *parameters: Any) -> list[Any]:
         """Execute SQL and return its rows. It uses its own connection and event loop, so async tests can call it
