@@ -302,7 +302,7 @@ class PostgresTable:
         self._owner = owner
         [(migrated,)] = await self._connection.fetch(f"SELECT {_IS_MIGRATED}")
         query = _read(await self._connection.text_format(), migrated, _ROWS_OF)
-        found = await self._connection.fetch(query, _json(operation_ids), after)
+        found = await self._connection.fetch(query, _json(await self._connection.storable(operation_ids)), after)
         return sorted(starmap(Row, await self._connection.decode(found)))
 
     async def close(self) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 
 from ...resources.postgres.connection import PostgresConnection, Session
@@ -10,6 +10,7 @@ from ...resources.postgres.errors import STATEMENT_GONE, sqlstate
 from .table import decode_text
 
 _TO_UTF8 = """SELECT stored, convert(stored, getdatabaseencoding(), 'UTF8') FROM unnest($1::bytea[]) AS stored"""
+_FROM_UTF8 = """SELECT given, convert_to(convert_from(given, 'UTF8'), 'UTF8') FROM unnest($1::bytea[]) AS given"""
 
 
 class SourceConnection(PostgresConnection):
@@ -56,24 +57,37 @@ class SourceConnection(PostgresConnection):
             return [[decode_text(cell) if type(cell) is bytes else cell for cell in row] for row in rows]
         stored = {cell for row in rows for cell in row if type(cell) is bytes}
         texts = {cell: cell.decode("ascii", "surrogateescape") for cell in stored}
-        if beyond_ascii := [cell for cell in stored if not cell.isascii()]:
-            async with self.transaction() as session:
-                await _convert(session, beyond_ascii, texts)
+        texts |= await self._converted(_TO_UTF8, stored)
         return [[texts.get(cell, cell) for cell in row] for row in rows]
 
+    async def storable(self, names: Collection[str]) -> Collection[str]:
+        """Leave out the names that the database's encoding lacks. No row has one, and a query for one would fail."""
+        await self.open()
+        if self._encoding in ("UTF8", "SQL_ASCII"):
+            return names
+        converted = await self._converted(_FROM_UTF8, [name.encode() for name in names])
+        return [name for name in names if name.isascii() or name.encode() in converted]
 
-async def _convert(session: Session, stored: list[bytes], texts: dict[bytes, str]) -> None:
-    """Convert text to UTF-8 on the server, whose codecs differ from Python's.
+    async def _converted(self, query: str, cells: Collection[bytes]) -> dict[bytes, str]:
+        texts: dict[bytes, str] = {}
+        if beyond_ascii := [cell for cell in cells if not cell.isascii()]:
+            async with self.transaction() as session:
+                await _convert(session, query, beyond_ascii, texts)
+        return texts
+
+
+async def _convert(session: Session, query: str, stored: list[bytes], texts: dict[bytes, str]) -> None:
+    """Convert text on the server, whose codecs differ from Python's.
 
     If the conversion fails, split the list in halves to find and skip the invalid values.
     """
 
     async def convert_all() -> None:
-        texts.update((cell, converted.decode()) for cell, converted in await session.fetch(_TO_UTF8, stored))
+        texts.update((cell, converted.decode()) for cell, converted in await session.fetch(query, stored))
 
     error = await session.in_savepoint(convert_all)
     if error and not sqlstate(error).startswith("22"):
         raise error
     if error and (half := len(stored) // 2):
-        await _convert(session, stored[:half], texts)
-        await _convert(session, stored[half:], texts)
+        await _convert(session, query, stored[:half], texts)
+        await _convert(session, query, stored[half:], texts)

@@ -7,7 +7,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+import fencepost
 from fencepost import enqueue
+from fencepost.api.commands import CancelCommand
 from fencepost.api.sources import FindRows
 from fencepost.base.errors import ResourceUnavailable
 from fencepost.outbox.state import state
@@ -315,6 +317,14 @@ async def test_rows_are_relayed_from_databases_that_are_not_in_utf8(postgres, tm
         async with shop.node():
             await shop.status(backlog=2 - len(expected), refused=2 - len(expected))
             await eventually_async(lambda: sorted(shop.charged) == sorted(expected))
+            # The relay looks for the rows of a cancelled command, whose id may not exist in the encoding.
+            later = fencepost.Command("東京", "cards", "charge", payload={}, not_before=timedelta(days=1))
+            await shop.client.submit(later, wait=fencepost.Wait.COMMITTED)
+            await shop.client.ask(CancelCommand(id="東京"))
+            shop.execute(r"""INSERT INTO fencepost_outbox(operation_id, resource, effect)
+                VALUES (E'\xc3\xa9', '', 'cancel')""")
+            left = "SELECT id FROM fencepost_outbox WHERE effect = 'cancel'"
+            await eventually_async(lambda: not shop.execute(left).fetchall(), what="the sweep")
 
 
 @only_postgres
