@@ -60,7 +60,9 @@ def check_models_kept(sent: Any, read: Any, path: str = "$", *, in_model: bool =
         ours, theirs = (type(each).__name__.partition("[")[0] for each in (sent, read))
         if ours != theirs:
             raise ValueError(f"{path} would arrive as a {theirs}, not a {ours}")
-        members = [(name, getattr(sent, name), getattr(read, name, None)) for name in sorted(sent.model_fields_set)]
+        # Defaults count too, because they are validated only on arrival. An excluded one is made anew there.
+        fields = {name for name, field in type(sent).model_fields.items() if not field.exclude} | sent.model_fields_set
+        members = [(name, getattr(sent, name), getattr(read, name, None)) for name in sorted(fields)]
     elif isinstance(sent, dict) and isinstance(read, dict):
         changed, members = len(sent) != len(read), [(key, sent[key], read[key]) for key in sent if key in read]
     elif isinstance(sent, list | tuple) and isinstance(read, list | tuple):

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from pathlib import Path
 from typing import Annotated, Any, Generic, TypeVar
-from uuid import UUID
+from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -137,9 +137,14 @@ Cents = Annotated[int, pydantic.AfterValidator(lambda euros: euros * 100)]
 Masked = Annotated[str, pydantic.PlainSerializer(lambda number: "*" + number[-2:])]
 
 
+class Fee(pydantic.BaseModel):
+    cents: Cents = 500  # Pydantic validates no default, but the handler's model is given it as a value.
+
+
 @pytest.mark.parametrize(
     ("type_", "value", "why"),
     [
+        (Fee, Fee(), r"\$.cents would arrive with another value"),
         (Box[Pay | Refund], boxed(Pay | Refund, Refund(cents=1)), r"\$.content would arrive as a Pay, not a Refund"),
         (Pay | None, Refund(cents=1), "as a Pay, not a Refund"),
         (Run, Run({"a": [PayInYen(cents=1)]}), r"\$.payments.a.0 would arrive as a Pay, not a PayInYen"),
@@ -160,7 +165,8 @@ def test_what_json_always_changes_is_no_reason_to_refuse_a_model():
         anything: Any
         when: datetime
         box: Box
-        unvalidated: Cents = 5
+        unvalidated: float = 5
+        own: UUID = pydantic.Field(default_factory=uuid4, exclude=True)
 
     anything = {1: (Path("/"), timedelta(hours=1), Decimal(1), {2, 1}), "pay": Pay(cents=1), "none": None}
     ambiguous = datetime(2031, 10, 26, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))  # It equals no time of another zone.
