@@ -117,7 +117,7 @@ class HealthTracker:
         """Recompute the health state.
 
         ``failing`` means that no call succeeds. ``retrying`` means that the target's failures are delaying commands.
-        ``hindrance`` is any other cause of delay, and its remedy. ``waiting`` means that some commands are unfinished.
+        ``hindrance`` is any other cause of delay, and its remedy. ``waiting`` means that a due command is unfinished.
         """
         recent = [each for each in self._seconds if each.number > now_ns // SECOND - RECENT_S]
         attempts, transient = sum(each.attempts for each in recent), sum(each.transient for each in recent)

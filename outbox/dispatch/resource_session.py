@@ -204,22 +204,22 @@ class ResourceSession:
     def _assess(self, now_ns: int) -> None:
         self._assess_at_ns = now_ns + ASSESS_NS
         self._backlog_watch.check()
-        breakers, waiting = self.dispatcher.breakers, bool(self._context.machine.pending.get(self.name))
+        breakers, machine = self.dispatcher.breakers, self._context.machine
+        pending = machine.pending.get(self.name)
+        due = len(pending) - machine.backlogs[self.name].not_yet_due(now_ns)[0] if pending else 0
         unreachable = bool(self.last_error) and not self._is_active()
         self.dispatcher.health.update(
             now_ns,
             paused=self.dispatcher.paused,
-            failing=unreachable or (waiting and breakers.is_down(now_ns)),
+            failing=unreachable or (due > 0 and breakers.is_down(now_ns)),
             retrying=breakers.holds_back(self.dispatcher.queue),
-            hindrance=self._hindrance(now_ns),
-            waiting=waiting,
+            hindrance=self._hindrance(due, now_ns),
+            waiting=due > 0,
         )
 
-    def _hindrance(self, now_ns: int) -> tuple[str, str] | None:
+    def _hindrance(self, due: int, now_ns: int) -> tuple[str, str] | None:
         """What holds back due commands although calls may be succeeding, and its remedy."""
-        queue, machine = self.dispatcher.queue, self._context.machine
-        pending = machine.pending.get(self.name)
-        due = len(pending) - machine.backlogs[self.name].not_yet_due(now_ns)[0] if pending else 0
+        queue = self.dispatcher.queue
         inactive_ns = 0 if self._inactive_since is None else self._context.clock.monotonic_ns() - self._inactive_since
         if inactive_ns > LATELY_NS and due > self.dispatcher.in_flight:
             step = "it waits for a running call, a hook or a claim; see:  fencepost command list --state dispatched"

@@ -244,6 +244,22 @@ def test_resource_is_degraded_while_a_due_command_waits_behind_a_failed_one_alth
         assert world.health()["state"] == "ok"
 
 
+@pytest.mark.parametrize(("count", "unwell"), [(1, "degraded"), (2, "failing")])
+def test_command_that_is_not_due_does_not_keep_a_resource_unhealthy_after_failed_calls(count, unwell):
+    with Provider(voters=ONE) as world:
+        leader = world.active_leader()
+        later = Command("later", "ledger", "credit", "", b"{}", leader.loop.cluster_time_ns() + 600 * S)
+        leader.process.loop.call_soon(leader.service.submit, world.connection, [SubmitRequest(999, 1, encode(later))])
+        world.fault = lambda name: Retryable("HTTP 503", after_s=600)
+        for n in range(count):
+            world.order(1, f"o{n}-", lane="k")
+            world.advance(11)
+            last = world.health()["state"]
+            world.reply(leader, "command.cancel", id=f"o{n}-0")
+        world.advance(1)
+        assert (last, leader.record("later").state, world.health()["state"]) == (unwell, "committed", "ok")
+
+
 def test_resource_is_degraded_while_it_keeps_turning_a_command_away_although_others_succeed():
     with Provider(voters=ONE) as world:
         leader = world.active_leader()
