@@ -72,7 +72,6 @@ class RedisConnection:
                 retry=Retry(NoBackoff(), 0),
                 socket_connect_timeout=self._connect_s,
                 socket_timeout=None,
-                decode_responses=False,
             )
             # Use the pool only to parse the URL. Connections that the pool manages would reconnect silently.
             return pool.make_connection()
@@ -219,6 +218,7 @@ async def pool_of(url: str, tls: ClientTls | None, **options: Any) -> Any:
     from redis.asyncio import ConnectionPool, SSLConnection
 
     pool = ConnectionPool.from_url(re.sub("^valkey(?=s?://)", "redis", url), **options)
+    pool.connection_kwargs["decode_responses"] = False  # Records are binary. The URL would override an argument.
     if tls is not None and tls.configured:
         context = await tls.context()
 

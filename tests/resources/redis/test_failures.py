@@ -90,3 +90,11 @@ async def test_kills_under_load_lose_nothing_and_repeat_nothing(own_server: Redi
         await own_server.start()
 
     await check_restarts_under_load(subject, resource, restart, after=(50, 150), commands=300)
+
+
+async def test_the_url_cannot_make_the_driver_decode_replies(redis: RedisServer) -> None:
+    """An application that shares the URL may set this option, and the driver prefers it to ours."""
+    resource = RedisSubject(redis).node(url=f"{redis.url}?decode_responses=True")
+    (outcome,) = await resource.execute(token(1), "n1", [attempt("a")])
+    assert outcome.status is SUCCEEDED
+    await resource.close()
