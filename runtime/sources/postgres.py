@@ -295,6 +295,8 @@ class PostgresTable:
         return Survey._make((*counts, shown))
 
     async def find(self, operation_id: str) -> Sequence[Sequence[Any]]:
+        if not await self._connection.storable([operation_id]):
+            return []
         query = read_by_operation_id(await self._connection.text_format())
         return await self._connection.decode(await self._connection.fetch(query, operation_id))
 

@@ -325,6 +325,7 @@ async def test_rows_are_relayed_from_databases_that_are_not_in_utf8(postgres, tm
                 VALUES (E'\xc3\xa9', '', 'cancel')""")
             left = "SELECT id FROM fencepost_outbox WHERE effect = 'cancel'"
             await eventually_async(lambda: not shop.execute(left).fetchall(), what="the sweep")
+            assert await shop.client.ask(FindRows("大阪")) == await shop.client.ask(FindRows("absent"))
 
 
 @only_postgres
