@@ -13,7 +13,7 @@ from ..resource import Resource
 from ..state.codec import TIME_NS_MAX, OutcomeRow, Retention
 from ..state.machine import OutboxMachine
 from ..state.on_end import OnEndByEffect
-from .calls.runtime import EffectsRuntime
+from .calls.runtime import GuardedRuntime
 from .definition import Definition
 from .late_successes import LateSuccesses
 from .measures import ResourceMeasures
@@ -50,7 +50,7 @@ class EffectsContext:
     on_end: OnEndByEffect = field(default_factory=dict)
     """The ``on_end`` of the newest definitions, also of those that wait. It is replaced, and never mutated."""
     require_level: Callable[[str, int], None]
-    runtime: EffectsRuntime
+    runtime: GuardedRuntime
     clock: Clock
     randomness: Randomness
     loop: asyncio.AbstractEventLoop

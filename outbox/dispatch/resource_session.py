@@ -38,6 +38,8 @@ _LOG = get_logger("fencepost.effects")
 CLAIM_RETRY_MIN_S = 0.1
 CLAIM_RETRY_MAX_S = 2.0
 ASSESS_NS = 500_000_000
+BLOCKED_S = 10.0
+"""A blocked effects loop stops all calls, and their timeouts too. After this time it degrades their resources."""
 """How often the resource's health is recomputed. This also limits how often a change of health is logged."""
 
 
@@ -221,6 +223,8 @@ class ResourceSession:
         """What holds back due commands although calls may be succeeding, and its remedy."""
         queue = self.dispatcher.queue
         inactive_ns = 0 if self._inactive_since is None else self._context.clock.monotonic_ns() - self._inactive_since
+        if self.dispatcher.in_flight and self._context.runtime.blocked_s() > BLOCKED_S:
+            return "the handlers' event loop is blocked", "find the async function that blocks, and make it a plain one"
         if inactive_ns > LATELY_NS and due > self.dispatcher.in_flight:
             step = "it waits for a running call, a hook or a claim; see:  fencepost command list --state dispatched"
             return f"commands wait while the resource is {self.state.value}", step

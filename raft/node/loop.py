@@ -55,9 +55,6 @@ from .waiters.transfers import TransferSink
 
 _P = ParamSpec("_P")
 _LOG = get_logger("fencepost.node")
-_INTERRUPTIONS = (KeyboardInterrupt, SystemExit, asyncio.CancelledError)
-"""A program's signal handler may raise in the middle of a turn, and its cleanup then runs the event loop again. The
-node must not go on from half a turn: it would, for example, apply an entry twice."""
 _STOPPED = Refused("NOT_LEADER", "", "the node is stopping")
 
 WRITES_UNDER_WAY_MAX = 2
@@ -204,7 +201,7 @@ class RaftLoop:
             except Exception as error:  # Without this handler, asyncio would only log the exception.
                 _LOG.exception("callback_raised")
                 self.fail(error)
-            except _INTERRUPTIONS as error:
+            except BaseException as error:  # See ``_run``.
                 self.fail(error)
                 raise
 
@@ -357,7 +354,9 @@ class RaftLoop:
         except Exception as error:  # A bug or a broken invariant, so continuing is unsafe.
             _LOG.exception("node_loop_raised")
             self.fail(error)
-        except _INTERRUPTIONS as error:
+        except BaseException as error:
+            # The event loop may run on, for example after SystemExit from a signal handler, or a native library's
+            # panic. The node must not go on from half a turn: it would, for example, apply an entry twice.
             self.fail(error)
             raise
 

@@ -77,7 +77,9 @@ class _PendingRead:
         raised: BaseException | None = None
         try:
             result = self._query()
-        except (Exception, asyncio.CancelledError) as error:  # This fails only the read, and does not stop the node.
+        except (KeyboardInterrupt, SystemExit):
+            raise
+        except BaseException as error:  # This fails only the read, and does not stop the node.
             raised = error
         self._done(result, raised)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import math
+import threading
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -54,6 +55,7 @@ class HandlerCall:
         self._ends = asyncio.get_running_loop().time() + timeout_s
         self._timeout: asyncio.Timeout | None = None
         self._revoked = False
+        self._submitting = threading.Lock()
         self.thread: Future[Any] | None = None
         """The future of a function that runs on a thread. The function may still be running after :meth:`run` ends.
 
@@ -61,9 +63,13 @@ class HandlerCall:
         """
 
     def submit(self, threads: ThreadPoolExecutor) -> None:
-        """Hand a plain function to the threads. For any function, :meth:`run` must follow."""
+        """Hand a plain function to the threads. For any function, :meth:`run` must follow.
+
+        Raises RuntimeError if no thread can be started. The function is then never called.
+        """
         if not inspect.iscoroutinefunction(self.function):
-            self.thread = threads.submit(self._on_thread)
+            with self._submitting:
+                self.thread = threads.submit(self._on_thread)
 
     @property
     def has_returned(self) -> bool:
@@ -117,6 +123,9 @@ class HandlerCall:
         return await self._start(*self._arguments)
 
     def _on_thread(self) -> Any:
+        with self._submitting:
+            if self.thread is None:  # A pool that fails to start a thread raises, but leaves the work in its queue.
+                return None
         try:
             return call_within(self._around, self._start, *self._arguments)
         except BaseException as error:  # convert it here, since a future cannot carry StopIteration or CancelledError

@@ -201,7 +201,10 @@ class HandlerRunner:
         except values.InvalidValue as error:
             return failed(f"payload: {error}")
         context, handler = self._context(leader, attempt, timeout_s), self._handler(leader, attempt)
-        call = self._submit(handler, context, payload, timeout_s=timeout_s, start_by=start_by)
+        try:
+            call = self._submit(handler, context, payload, timeout_s=timeout_s, start_by=start_by)
+        except RuntimeError as error:
+            return waits(f"the process has no thread for the handler: {error}")
         self._track(attempt.operation_id, call.thread)
         return call
 

@@ -171,7 +171,7 @@ class EmbeddedMachine(Generic[C, R]):
             raise
         self.applied += 1
         try:
-            data = self._results.encode(result)
+            data = _own_bytes(self._results.encode(result))
         except Exception as error:  # The command is already applied and cannot be undone.
             _LOG.warning("result_not_encoded", index=entry.index, error=str(error))
             return Status.RESULT_LOST, b"", f"its result cannot be encoded: {_text(error)}"
@@ -232,8 +232,7 @@ class EmbeddedMachine(Generic[C, R]):
 
     def _as_bytes(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         try:
-            for chunk in chunks:
-                yield chunk if type(chunk) is bytes else bytes(memoryview(chunk))
+            yield from map(_own_bytes, chunks)
         except Exception as error:
             raise self._snapshot_failed(f"gave no chunks of bytes: {type(error).__name__}: {_text(error)}") from error
 
@@ -309,6 +308,11 @@ def _after_plain_log(chunks: list[bytes]) -> Prepared:
             next_step="start it without one, or with a new data directory",
         )
     return Prepared(Ids(), 0, None, is_initial=True)
+
+
+def _own_bytes(given: bytes) -> bytes:
+    """Copy a buffer, which the application may change later. Raises TypeError for anything else, such as text."""
+    return given if type(given) is bytes else bytes(memoryview(given))
 
 
 def _text(error: Exception) -> str:

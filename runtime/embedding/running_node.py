@@ -63,6 +63,8 @@ class RunningNode:
             if self._draining is not None:
                 self._draining.cancel()
             await asyncio.wait([self._closing])
+            if self._closing.cancelled():  # The program has cancelled all tasks of the loop.
+                await self.close(hand_over=False)
             raise
 
     async def _close(self, hand_over: bool) -> None:

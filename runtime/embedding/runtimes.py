@@ -42,16 +42,16 @@ class LoopRuntime:
         self, node_loop: asyncio.AbstractEventLoop, loop: asyncio.AbstractEventLoop, last: Callable[[], Any]
     ) -> None:
         self._node_loop = node_loop
-        self._loop = loop
+        self.loop = loop
         self._last = last
         self._running: set[Future[Any]] = set()
         self._closed = False
 
     def run(self, work: Callable[[], Coroutine[Any, Any, Any]], done: Completion) -> None:
-        if self._closed or self._loop.is_closed():
+        if self._closed or self.loop.is_closed():
             self._node_loop.call_soon(done, None, ResourceUnavailable("effects have ended on this node"))
             return
-        future = asyncio.run_coroutine_threadsafe(carry(work, done, self._node_loop), self._loop)
+        future = asyncio.run_coroutine_threadsafe(carry(work, done, self._node_loop), self.loop)
         self._running.add(future)
         future.add_done_callback(self._running.discard)
 
@@ -64,9 +64,9 @@ class LoopRuntime:
             future.cancel()
         if running:
             await asyncio.wait(running, timeout=CLOSE_TIMEOUT_S)
-        if not self._loop.is_running():
+        if not self.loop.is_running():
             return
-        ending = asyncio.run_coroutine_threadsafe(self._last(), self._loop)
+        ending = asyncio.run_coroutine_threadsafe(self._last(), self.loop)
         with suppress(TimeoutError):  # A handler may be blocking the application's loop.
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 await asyncio.wrap_future(ending)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Protocol
@@ -30,6 +31,18 @@ class GuardedRuntime:
     def __init__(self, runtime: EffectsRuntime, guarded: Callable[[Completion], Completion]) -> None:
         self._runtime = runtime
         self._guarded = guarded
+        self._asked_at: float | None = None
+
+    def blocked_s(self) -> float:
+        """For how long the effects loop has not answered an earlier call of this method. 0 if it is the node's loop."""
+        loop, asked_at = getattr(self._runtime, "loop", None), self._asked_at
+        if asked_at is not None:
+            return time.monotonic() - asked_at
+        if loop is not None:
+            self._asked_at = time.monotonic()
+            with suppress(RuntimeError):  # The loop has closed.
+                loop.call_soon_threadsafe(setattr, self, "_asked_at", None)
+        return 0
 
     def run(self, work: Callable[[], Coroutine[Any, Any, Any]], done: Completion) -> None:
         self._runtime.run(work, self._guarded(done))
@@ -68,7 +81,7 @@ class ThreadRuntime:
         self._node_loop = node_loop
         self._last = last
         self._thread = LoopThread("fencepost-effects", new_loop=new_loop)
-        self._loop = self._thread.start()
+        self.loop = self._thread.start()
         self._tasks: set[asyncio.Task[None]] = set()
         self._closed = False
 
@@ -78,10 +91,10 @@ class ThreadRuntime:
             # failure.
             self._node_loop.call_soon(done, None, ResourceUnavailable("this node has stopped running effects"))
             return
-        self._loop.call_soon_threadsafe(self._start, work, done)
+        self.loop.call_soon_threadsafe(self._start, work, done)
 
     def _start(self, work: Callable[[], Coroutine[Any, Any, Any]], done: Completion) -> None:
-        task = self._loop.create_task(carry(work, done, self._node_loop))
+        task = self.loop.create_task(carry(work, done, self._node_loop))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 

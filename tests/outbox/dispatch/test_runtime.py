@@ -169,7 +169,7 @@ async def test_close_waits_for_work_that_its_loop_has_not_started_yet() -> None:
             for _ in range(10):
                 await asyncio.sleep(0)
 
-    runtime._loop.call_soon_threadsafe(release.wait, 20)
+    runtime.loop.call_soon_threadsafe(release.wait, 20)
     runtime.run(cleans_up, endings.done)
     asyncio.get_running_loop().call_soon(release.set)
     await runtime.close()

@@ -7,6 +7,7 @@ import functools
 import json
 import threading
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -183,6 +184,36 @@ async def test_an_attempt_that_found_no_free_thread_was_not_attempted(open_pytho
         AttemptStatus.NOT_ATTEMPTED,
         "all 1 threads of the resource are busy",
     )
+
+
+async def test_a_handler_for_which_no_thread_could_be_started_does_not_run_later(open_python: Open, monkeypatch):
+    entered, go_on, calls = threading.Event(), threading.Event(), []
+
+    def send(context: EffectContext, payload: Any) -> None:
+        calls.append(payload)
+        entered.set()
+        go_on.wait(60)
+
+    def out_of_threads(thread: threading.Thread) -> None:
+        raise RuntimeError("can't start new thread")
+
+    resource = await open_python(send)
+    pool = resource._runner.open_threads()
+    holding = asyncio.ensure_future(run(resource, "first"))
+    await asyncio.to_thread(entered.wait, 60)
+    try:
+        with monkeypatch.context() as patch:
+            patch.setattr(threading.Thread, "start", out_of_threads)
+            for _ in range(3):  # The pool may still count its busy thread as idle once.
+                with suppress(RuntimeError):
+                    pool.submit(int)
+            refused = await run(resource, "second", name="op-2")
+    finally:
+        go_on.set()
+    await holding
+    await asyncio.to_thread(pool.shutdown)
+    assert (refused.status, calls) == (AttemptStatus.NOT_ATTEMPTED, ["first"])
+    assert "can't start new thread" in refused.error
 
 
 async def test_losing_leadership_cancels_the_handler(open_python: Open) -> None:

@@ -15,7 +15,7 @@ from fencepost.cli.commands.health.status_notes import node_notes
 from fencepost.raft.core.entry import Entry, EntryKind
 from fencepost.raft.node.apply.backlog import PIECE_ENTRIES
 from fencepost.runtime.embedding.codec import MsgpackCodec, codecs_of
-from fencepost.runtime.embedding.envelope import Envelope, encode_envelope
+from fencepost.runtime.embedding.envelope import Envelope, Retention, Status, encode_envelope
 from fencepost.runtime.embedding.fields import Fields
 from fencepost.runtime.embedding.machine import EmbeddedMachine
 from fencepost.testing import Cluster, simulate
@@ -113,12 +113,49 @@ def test_a_snapshot_does_not_change_with_a_buffer_that_it_was_given(generator):
     assert list(chunks)[-1] == b"old"
 
 
+def test_a_result_that_its_codec_encodes_as_text_leaves_the_snapshot_readable():
+    class Text:
+        encode, decode = str, int
+
+    commands, _ = codecs_of(Counters())
+    machine, restored = (EmbeddedMachine(Counters(), commands, Text()) for _ in range(2))
+    data = encode_envelope(Envelope("id", Retention(), commands.encode(Add("a", 1))))
+    machine.apply(Entry(index=1, term=1, kind=EntryKind.EMBEDDED, time_ns=0, data=data))
+    restored.restore(machine.snapshot())
+    assert restored.ids.find("id").status == Status.RESULT_LOST
+
+
 # -- exceptions that asyncio treats specially -------------------------------------------------------
+
+
+class Panic(BaseException):
+    """Like the panic of an extension written in Rust, or gevent's timeout."""
+
+
+@pytest.mark.slow
+async def test_an_error_that_is_no_exception_stops_the_node_too(tmp_path):
+    class Panics(Counters):
+        def apply(self, index: int, term: int, command: Add) -> int:
+            super().apply(index, term, command)
+            raise Panic
+
+    reported = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: reported.append(type(context["exception"])))
+    node = await Node(counting(tmp_path).settings_of("n1"), Panics()).__aenter__()
+    proposing = asyncio.gather(node.propose(Add("a", 1)), return_exceptions=True)
+    try:
+        with pytest.raises(FencepostError, match="the node has failed: Panic"):
+            await asyncio.wait_for(node.stopped(), 10)
+    finally:
+        await node.close()
+        await proposing
+    assert reported == [Panic]
 
 
 @pytest.mark.parametrize("consistency", ["linearizable", "stale"])
 @pytest.mark.parametrize(
-    ("raised", "seen"), [(StopIteration, RuntimeError), (asyncio.CancelledError, asyncio.CancelledError)]
+    ("raised", "seen"),
+    [(StopIteration, RuntimeError), (asyncio.CancelledError, asyncio.CancelledError), (Panic, Panic)],
 )
 def test_any_exception_of_a_query_fails_only_that_read(raised, seen, consistency):
     def query():

@@ -109,6 +109,20 @@ async def test_a_cancelled_close_still_releases_the_directory(tmp_path):
     hold_directory(settings)()
 
 
+@pytest.mark.parametrize("turns", [1, 3, 6])
+async def test_a_program_that_cancels_all_its_tasks_during_the_close_releases_the_directory(tmp_path, turns):
+    settings, earlier = counting(tmp_path).settings_of("n1"), asyncio.all_tasks()
+    node = await Node(settings, Counters()).__aenter__()
+    closing = asyncio.create_task(node.close())
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    for task in asyncio.all_tasks() - earlier:
+        task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await closing
+    hold_directory(settings)()
+
+
 async def test_a_log_that_is_still_being_written_keeps_the_directory_locked(tmp_path, monkeypatch):
     monkeypatch.setattr("fencepost.runtime.node.CLOSE_TIMEOUT_S", 0.1)
     settings, stalled, disk_answers = counting(tmp_path).settings_of("n1"), threading.Event(), threading.Event()
