@@ -39,7 +39,9 @@ def tables_of(outbox: Outbox, service: Mapping[str, object]) -> tuple[Table, lis
             left_out.append(f"the resource {name} has no effects")
         else:
             resources[name] = {"kind": "service", **service, **_resource(attached, outbox._concurrency[name])}
-            if attached.guarantee is Guarantee.NAKED:  # One lost answer would put a whole batch in doubt.
+            # One lost answer would put a whole naked batch in doubt. A database's handlers need a connection each, so
+            # batches would exhaust its pool, and claims would wait behind them.
+            if attached.guarantee is Guarantee.NAKED or name in outbox._connects:
                 resources[name].pop("batch_limit", None)
             resources[name]["effects"] = {key: _effect(each) for key, each in effects.items()}
     return _given(sources=outbox._sources or None, resources=resources or None), left_out

@@ -111,6 +111,24 @@ def test_options_reach_the_resources_and_a_remote_service_gets_a_secret():
     assert (books.secret_env, books.batch_limit, books.on_dead_name) == ("FENCEPOST_WORKER_SECRET", 32, "block")
 
 
+def test_a_database_gets_batches_only_by_name():
+    more = """
+outbox.database("db", connect=lambda: None)
+
+@outbox.effect(resource="db")
+async def book(context: EffectContext, cents: int, session: object) -> None: ...
+"""
+    Path("defined_shop.py").write_text(SHOP + more)
+
+    def limits(*options):
+        write("--batch-limit", "32", *options)
+        resources = load(Path("resources.toml"), or_shared=True).resources
+        return [resources[name].batch_limit for name in ("payments", "mail", "db")]
+
+    assert limits() == [32, 1, 1]
+    assert limits("--set", "db.batch_limit=2") == [32, 1, 2]
+
+
 def test_what_workers_cannot_run_is_reported():
     more = """
 outbox.sqlite("ledger", "ledger.db", effects={"credit": "SELECT 1"})

@@ -41,7 +41,12 @@ from ...app import PATH, Session, UsageProblem, subcommand
     help="The nodes' variable with the workers' secret. Default: FENCEPOST_WORKER_SECRET, or none on loopback.",
 )
 @click.option("--secret-file", metavar="FILE", help="The nodes' file with that secret, instead.")
-@click.option("--batch-limit", type=int, metavar="N", help="The most commands in one call to a worker, unless naked.")
+@click.option(
+    "--batch-limit",
+    type=int,
+    metavar="N",
+    help="The most commands in one call, except for naked resources and databases.",
+)
 @click.option("--set", "overrides", multiple=True, metavar="RESOURCE.KEY=VALUE", help="Set any key of one resource.")
 @click.option("--check", metavar="FILE", type=PATH, help="Compare with FILE instead; exit with 8 if it differs.")
 def definitions(
