@@ -35,6 +35,10 @@ class Capabilities:
         """What an operator can do about an outcome's error; empty if nothing is known."""
         return ""
 
+    def _overdue_call(self) -> str:
+        """The operation id of a call that its timeout has not ended, if any. Called on the node's thread."""
+        return ""
+
     def take_over(self, previous: Any) -> None:
         """After a reload, keep state of the adapter of the same class that this one replaces.
 

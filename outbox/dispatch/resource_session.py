@@ -12,6 +12,7 @@ from ...base.backoff import backoff
 from ...base.errors import DuplicateGeneration, FencepostError, StaleLeader, WrongCluster
 from ...base.logs import get_logger
 from ...base.values import suggested
+from ..capabilities import Capabilities
 from ..resource import Fence
 from ..state.codec import Activation
 from ..state.command_state import CommandState
@@ -228,6 +229,9 @@ class ResourceSession:
         if inactive_ns > LATELY_NS and due > self.dispatcher.in_flight:
             step = "it waits for a running call, a hook or a claim; see:  fencepost command list --state dispatched"
             return f"commands wait while the resource is {self.state.value}", step
+        if isinstance(self.resource, Capabilities) and (overdue := self.resource._overdue_call()):
+            error = f"{overdue!r} still runs after its timeout: a handler blocks its loop, or ignores cancellation"
+            return error, "make blocking handlers plain functions, let CancelledError pass, and restart the process"
         if due and queue.uncleared_ns and self._context.late_source:
             return unread_reason(self._context.late_source), "find out why:  fencepost status"
         if effect := queue.undefined_effect(now_ns):

@@ -54,6 +54,9 @@ class PythonResource(HandlerAdapter):
         self.absence_is_final = bool(claim)
         self._runner = HandlerRunner(name, effects, concurrency=concurrency, claim=claim, around=around, log=log)
 
+    def _overdue_call(self) -> str:
+        return self._runner.overdue
+
     async def open(self) -> None:
         """Import every function. Raises :class:`ConfigurationError`, naming resource and effect."""
         # Imports execute user code and may block.

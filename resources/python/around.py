@@ -36,11 +36,18 @@ async def await_within(hooks: Sequence[AroundHook], context: Any, work: Awaitabl
     try:
         with ExitStack() as stack:
             _enter(stack, hooks, context)
-            return await (_with_django_thread(work) if _uses_django() else work)
+            whole = awaited(work)
+            return await (_with_django_thread(whole) if _uses_django() else whole)
         raise RuntimeError(_SUPPRESSED)
     finally:
         if inspect.iscoroutine(work):
             work.close()  # If a hook raised, the coroutine was never started.
+
+
+async def awaited(work: Awaitable[Any]) -> Any:
+    """Await ``work``, and any coroutine that it returns. After a forgotten ``await``, that is the effect itself."""
+    result = await work
+    return await awaited(result) if inspect.iscoroutine(result) else result
 
 
 def _enter(stack: ExitStack, hooks: Sequence[AroundHook], context: Any) -> None:

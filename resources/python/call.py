@@ -16,6 +16,9 @@ from ...base.errors import FenceError
 from ...outbox.handlers import Permanent, Retryable
 from .around import AroundHook, await_within, call_within
 
+OVERDUE_S = 5.0
+"""How long an async function may take to clean up after its timeout, before it counts as stuck."""
+
 
 class HandlerCrashed(Exception):
     """The user's function raised an unexpected exception, so the effect may or may not have been applied.
@@ -52,7 +55,8 @@ class HandlerCall:
         self._arguments = arguments
         self.context = arguments[0]
         self._timeout_s, self._start_by = timeout_s, start_by
-        self._ends = asyncio.get_running_loop().time() + timeout_s
+        self._loop = asyncio.get_running_loop()
+        self._ends = self._loop.time() + timeout_s
         self._timeout: asyncio.Timeout | None = None
         self._revoked = False
         self._submitting = threading.Lock()
@@ -78,6 +82,11 @@ class HandlerCall:
         if thread is None or not thread.done() or thread.cancelled() or thread.exception() is not None:
             return False
         return not inspect.isawaitable(thread.result())
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether the timeout should have ended :meth:`run` a while ago. Readable from any thread."""
+        return self._loop.time() > self._ends + OVERDUE_S
 
     async def run(self) -> Any:
         """Return the function's result.

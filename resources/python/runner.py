@@ -143,6 +143,11 @@ class HandlerRunner:
             return ""
         return f"all {self._concurrency} threads of resource {self.name!r} hang in handlers that have timed out"
 
+    @property
+    def overdue(self) -> str:
+        """The operation id of a call that its timeout has not ended, if any. Readable from any thread."""
+        return next((call.context.operation_id for call in self._calls.copy() if call.is_overdue), "")
+
     def cancel(self, token: FencingToken) -> None:
         """Cancel the async handlers that run under ``token`` or a lower one."""
         for call, own in self._calls.items():

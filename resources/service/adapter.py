@@ -93,7 +93,7 @@ class ServiceResource(HandlerAdapter):
         path, mark, query = url.partition("?")
         self._url = f"{path.rstrip('/')}/{mark}{query}"
         self._secrets = settings.secrets(environment)
-        self._configured_s: dict[str, float] = {effect: each.timeout_ns / 1e9 for effect, each in effects.items()}
+        self._configured_s = {effect: protocol.seconds_of(each.timeout_ns) for effect, each in effects.items()}
         self._described_s: dict[str, float | None] = {}
         self._client = HttpClient(
             name,

@@ -48,7 +48,8 @@ REJECTIONS: dict[str, type[FenceError]] = {
 }
 
 Action = Literal["describe", "claim", "execute", "execute_batch", "query", "fence", "forget", "release"]
-Seconds = Annotated[float, Meta(ge=0, le=1e9)]
+SECONDS_MAX = 1e9
+Seconds = Annotated[float, Meta(ge=0, le=SECONDS_MAX)]
 Digits = Annotated[str, Meta(pattern=r"^[0-9]{1,20}$")]
 
 
@@ -177,6 +178,11 @@ class Reply(Verdict, kw_only=True, omit_defaults=True):
     fence: LedgerFence | None = None
     outcomes: list[Verdict] = []
     """For ``execute_batch``: one for each command, in their order."""
+
+
+def seconds_of(duration_ns: int) -> float:
+    """A duration as a message can hold it."""
+    return min(duration_ns / 1e9, SECONDS_MAX)
 
 
 def parse_secrets(text: str) -> tuple[str, ...]:

@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 
 from ...base.errors import ConfigurationError
 from ...base.foreign import is_instance
+from ...resources.python.around import awaited
 from ..sources.drivers import Database, Steps, run, run_async
 from .steps import MUST_NOT_COMMIT, LedgerSteps
 
@@ -221,7 +222,7 @@ async def _in_own_task(work: Callable[..., Coroutine[Any, Any, Any]], *arguments
 
 
 async def _resolved(value: Any) -> Any:
-    return await value if inspect.isawaitable(value) else value
+    return await awaited(value) if inspect.isawaitable(value) else value
 
 
 async def _enter(stack: AsyncExitStack, context: Any) -> Any:

@@ -116,7 +116,7 @@ class CallHandler:
         runner = self._runner(call)
         if call.action == "describe":
             effects = {} if runner is None else runner.effects
-            described = {name: EffectDescription(each.timeout_ns / 1e9) for name, each in effects.items()}
+            described = {name: EffectDescription(protocol.seconds_of(it.timeout_ns)) for name, it in effects.items()}
             ledger = isinstance(runner, DatabaseRunner)
             return Reply(outcome="done", effects=described, batch_limit=protocol.BATCH_LIMIT_MAX, ledger=ledger)
         if runner is None:

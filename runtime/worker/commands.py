@@ -92,5 +92,5 @@ async def _finish(
         outcome = waits(explained(error))
     if outcome.status is AttemptStatus.SUCCEEDED:
         return Verdict(outcome="done", result=msgspec.Raw(outcome.result))
-    error_text, after_s = storable(outcome.error), min(outcome.pause_ns / 1e9, 1e9)
+    error_text, after_s = storable(outcome.error), protocol.seconds_of(outcome.pause_ns)
     return Verdict(outcome=_OUTCOMES[outcome.status], error=error_text, after_s=after_s, final=outcome.final)

@@ -81,6 +81,13 @@ async def test_a_handler_receives_the_payload_and_returns_the_result(
     assert json.loads(outcome.result) == payload
 
 
+async def test_a_coroutine_that_an_async_handler_returns_is_run(open_python: Open) -> None:
+    async def forgets_to_await(context: EffectContext, payload: Any) -> Any:
+        return _async(context, payload)
+
+    assert (await run(await open_python(forgets_to_await), 5)).result == b"5"
+
+
 async def test_a_payload_that_is_not_json_arrives_as_bytes(open_python: Open) -> None:
     seen: list[Any] = []
     await run(await open_python(lambda context, payload: seen.append(payload)), b"\xff no json")

@@ -39,3 +39,16 @@ async def test_a_follow_up_is_settled_and_enqueues_a_command_in_the_same_transac
         await outbox.submit(charge, 5)
         await eventually_async(lambda: asyncio.to_thread(bank.payments), what="the enqueued command")
     assert (bank.query("SELECT * FROM accounts"), bank.payments()) == ([("ch_5",)], ["2"])
+
+
+@using("sqlite:session+aiosqlite")
+async def test_a_coroutine_that_a_handler_returns_runs_in_its_transaction(bank, tmp_path):
+    outbox = bank.outbox()
+
+    @outbox.effect(resource="db")
+    async def forgets_to_await(context: EffectContext, cents: int, session):
+        return bank.effect(context, cents, session)
+
+    async with single(tmp_path, outbox):
+        await (await outbox.submit(forgets_to_await, 5, id="a")).result()
+    assert bank.payments() == ["a"]

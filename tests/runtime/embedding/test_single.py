@@ -4,7 +4,7 @@ import asyncio
 import shutil
 import sqlite3
 import threading
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 
 import pytest
 from structlog.testing import capture_logs
@@ -69,6 +69,30 @@ async def test_node_commits_while_the_applications_loop_is_blocked(tmp_path, add
         before = single.node.status.commit_index
         shop.order(2)
         eventually(lambda: single.node.status.commit_index > before, within_s=30, what="the row in the log")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("blocks", [False, True])
+async def test_health_names_an_async_handler_that_outlasts_its_timeout(tmp_path, addresses, monkeypatch, blocks):
+    monkeypatch.setattr("fencepost.resources.python.call.OVERDUE_S", 0.05)
+    shop, go = Shop(tmp_path, addresses[0], handlers_on="own"), threading.Event()
+
+    @shop.outbox.effect(resource="payments", timeout_s=0.05)
+    async def stubborn(context: EffectContext, _: None) -> None:
+        while not go.wait(60 * blocks):
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(0.01)
+
+    async with shop.single():
+        try:
+            handle = await shop.outbox.submit(stubborn, None, id="stuck")
+            async with asyncio.timeout(10):
+                while (health := (await shop.outbox.health()).get("payments")) is None or health.state == "ok":  # noqa: ASYNC110
+                    await asyncio.sleep(0.02)
+        finally:
+            go.set()
+        assert (health.state, "'stuck' still runs" in health.last_error) == ("degraded", True)
+        await handle.result()
 
 
 @pytest.mark.slow

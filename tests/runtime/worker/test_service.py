@@ -24,6 +24,7 @@ from fencepost import (
     WrongCluster,
 )
 from fencepost.base.errors import Outcome
+from fencepost.base.times import FOREVER_NS
 from fencepost.outbox.resource import QUERY_FAILED, AttemptStatus, AttemptWithMetadata, Found
 from fencepost.resources.service import adapter
 from fencepost.resources.service.adapter import ServiceEffect
@@ -128,6 +129,14 @@ async def test_leader_waits_for_the_handlers_own_timeout() -> None:
     async with service(outbox_of(lambda context, _: context.deadline, timeout_s=500)) as resource:
         await resource.claim(token(1), "n1")
         assert json.loads((await execute(resource)).result) > asyncio.get_running_loop().time() + 100
+
+
+@pytest.mark.parametrize("cluster_ns", [0, FOREVER_NS])
+async def test_a_handler_may_have_an_endless_timeout(cluster_ns: int) -> None:
+    outbox = outbox_of(lambda *_: 5, timeout_s=float("inf"))
+    async with service(outbox, effects={"credit": ServiceEffect(cluster_ns)}) as resource:
+        await resource.claim(token(1), "n1")
+        assert (await execute(resource)).result == b"5"
 
 
 async def test_the_result_of_a_call_that_timed_out_is_returned_to_the_next_attempt() -> None:
