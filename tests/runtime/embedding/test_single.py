@@ -175,6 +175,9 @@ def test_older_copy_of_the_directory_is_refused_until_it_is_recovered(tmp_path, 
         with shop.single(data):
             shop.order(number)
             eventually(lambda: len(shop.calls) == number, within_s=30, what="the call")
+            with closing(sqlite3.connect(tmp_path / "shop.db", timeout=10)) as database:
+                rows = "SELECT * FROM fencepost_outbox"  # The copy would take a row that is left, and execute it again.
+                eventually(lambda: not database.execute(rows).fetchall(), within_s=30, what="the row's deletion")
 
     execute(1, "data")
     shutil.copytree(tmp_path / "data", tmp_path / "copy")
