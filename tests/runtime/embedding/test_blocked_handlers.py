@@ -1,6 +1,5 @@
 """An async handler that blocks its event loop stops all calls and their timeouts, so health must show it."""
 
-import asyncio
 import threading
 
 import pytest
@@ -8,6 +7,7 @@ import pytest
 from fencepost import Node, Outbox
 from fencepost.base.loop_thread import LoopThread
 
+from ...waiting import eventually_async
 from .support import counting
 
 
@@ -26,12 +26,11 @@ async def test_a_blocked_loop_degrades_the_resources_that_wait_for_it(tmp_path, 
             go_on.wait(60)
 
     async def health_once(state):
-        async with asyncio.timeout(10):
-            while True:
-                health = await outbox.health()
-                if health["mail"].state == state:
-                    return health
-                await asyncio.sleep(0.02)
+        async def look():
+            health = await outbox.health()
+            return health["mail"].state == state and health
+
+        return await eventually_async(look)
 
     try:
         async with Node(counting(tmp_path).settings_of("n1"), outbox=outbox):

@@ -72,23 +72,23 @@ async def test_node_commits_while_the_applications_loop_is_blocked(tmp_path, add
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("blocks", [False, True])
-async def test_health_names_an_async_handler_that_outlasts_its_timeout(tmp_path, addresses, monkeypatch, blocks):
+async def test_health_names_an_async_handler_that_outlasts_its_timeout(tmp_path, addresses, monkeypatch):
     monkeypatch.setattr("fencepost.resources.python.call.OVERDUE_S", 0.05)
-    shop, go = Shop(tmp_path, addresses[0], handlers_on="own"), threading.Event()
+    shop, go = Shop(tmp_path, addresses[0]), asyncio.Event()
 
     @shop.outbox.effect(resource="payments", timeout_s=0.05)
     async def stubborn(context: EffectContext, _: None) -> None:
-        while not go.wait(60 * blocks):
+        while not go.is_set():
             with suppress(asyncio.CancelledError):
-                await asyncio.sleep(0.01)
+                await go.wait()
+
+    async def unwell():
+        return [each for each in (await shop.outbox.health()).values() if each.state != "ok"]
 
     async with shop.single():
         try:
             handle = await shop.outbox.submit(stubborn, None, id="stuck")
-            async with asyncio.timeout(10):
-                while (health := (await shop.outbox.health()).get("payments")) is None or health.state == "ok":  # noqa: ASYNC110
-                    await asyncio.sleep(0.02)
+            [health] = await eventually_async(unwell)
         finally:
             go.set()
         assert (health.state, "'stuck' still runs" in health.last_error) == ("degraded", True)
