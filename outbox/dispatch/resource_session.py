@@ -174,6 +174,7 @@ class ResourceSession:
         if previous is not None:
             self.dispatcher.take_over(previous.dispatcher)
             self.last_error, self._was_paused = previous.last_error, previous._was_paused
+            self._inactive_since = previous._inactive_since
             if self._before == previous._managed.definition.activation.before:
                 self._before = previous._before
 

@@ -304,6 +304,24 @@ def test_resource_is_degraded_while_due_commands_wait_for_it_to_become_active(ca
         assert (world.health()["state"], leader.record("a").state) == ("ok", "succeeded")
 
 
+def test_time_for_which_a_resource_is_inactive_counts_on_when_a_reload_replaces_it(monkeypatch):
+    with Provider(voters=ONE) as world:
+        leader = world.active_leader()
+        resource = leader.resource
+        resource.hold_after = True
+        world.order(1, "slow")
+        world.until(lambda: resource.held)
+        leader.reload("ledger")
+        world.submit(leader, "a", wait=Wait.COMMITTED)
+        world.advance(6)
+        assert world.health()["state"] == "degraded"
+        monkeypatch.setattr(type(resource), "claim", lambda self, *claim: self._travel(True))
+        resource.release()
+        world.advance(2)
+        health = world.health()
+        assert (health["state"], health["last_error"]) == ("degraded", "commands wait while the resource is fencing")
+
+
 def test_command_that_takes_its_resource_down_ends_alone_while_an_outage_costs_no_attempts():
     def connect(token, attempts):
         if any(each.operation_id.startswith(culprits) for each in attempts):
