@@ -17,6 +17,7 @@ from ..sim.users.load import Load, LoadSettings
 from ..sim.violation import Violation
 from .disaster import Disaster
 from .faults import KINDS
+from .faults.features import stall
 from .faults.operators import ask_about_commands
 from .initial_states.past import begin
 from .liveness import Liveness
@@ -109,6 +110,8 @@ class Run:
         if holders:
             stage.contenders.serve_all()
         self.load.settings = self.load.settings._replace(think_ns=QUIET_THINK_NS)
+        if where := plan.settings.get("lacking"):
+            stall(stage, str(where))
         # Other faults seldom leave a leader in peace for as long as a healthy command may have to wait.
         for fault in [fault for fault in plan.faults if fault.kind == "resource.partly-broken"][:1]:
             KINDS[fault.kind].inject(stage, fault.parameters)

@@ -64,6 +64,8 @@ HOLDERS_EVERY = 16
 """Every sixteenth seed also runs client processes that hold scopes, and injects faults into those processes too."""
 ON_END_EVERY = 4
 """Every fourth seed uses follow-ups, if its cluster starts empty and at a feature level that supports them."""
+LACKING = {0: "resource", 50: "nodes"}
+"""Who lacks an effect for a while after healing, by the last two digits of the seed."""
 HOLDER_KINDS = [name for name in KINDS if name.startswith("holder.")]
 DISASTERS = ("cluster.restore", "cluster.force", "cluster.lose-volumes", "cluster.restore-mixed")
 EXTRAS = {
@@ -110,9 +112,10 @@ def plan_of(seed: int, scale: Scale = USUAL, *, nodes: int | None = None, focus:
     clients = shape.randint(2, CLIENTS_MAX)
     safety_ns = _around(shape, scale.safety_ns)
     settings: dict[str, Any] = _settings(stream(seed, "settings")) | {"holders": holders}
+    settings["lacking"] = LACKING.get(seed % 100, "")
     if focus is not NO_FOCUS:
         # A limit, or smaller batches, would thin out the commands that a focus relies on.
-        settings |= {"max_pending": 0, "one_per_lane": 0, **focus.settings}
+        settings |= {"max_pending": 0, "one_per_lane": 0, "lacking": "", **focus.settings}
     on_end = settings.get("on_end", focus is NO_FOCUS and seed % ON_END_EVERY == 3)
     settings["on_end"] = int(on_end and not hard_state and settings["level"] >= 3)
     quiet_ns = _around(shape, scale.quiet_heartbeats * settings["heartbeat_ms"] * MILLISECOND)

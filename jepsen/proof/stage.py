@@ -13,7 +13,7 @@ from ...outbox.requests import Wait
 from ...outbox.resource import Guarantee
 from ...raft.core.events import Role, RoleChange
 from ..invariants import DiskFate, Properties, all_properties
-from ..invariants.outbox.waiting import BoundedWait
+from ..invariants.outbox.waiting import BoundedWait, HonestHealth
 from ..sim.clock import WALL_CLOCK_NS
 from ..sim.files.disk import SimDisk
 from ..sim.users.clients import Client
@@ -66,6 +66,7 @@ class Stage:
         if previous is None:
             self.properties.add(self.tally)
             self.properties.add(BoundedWait(self.properties.ledger))
+            self.properties.add(HonestHealth(self.properties.ledger))
         world.hooks.add(self.fault_checks)
         self.subscribers: Subscribers = previous.subscribers if previous else Subscribers(world)
         self.disaster: Disaster | None = None

@@ -74,6 +74,8 @@ class FakeResource:
         self._claimed: Fence | None = None
         self.broken: dict[str, float] = {}
         """The effects and lanes whose attempts all fail, each with its ``Retry-After`` in seconds."""
+        self.lacking: set[str] = set()
+        """The effects for which the resource is not ready. Their commands wait, and spend no attempts."""
 
     async def open(self) -> None:
         pass
@@ -198,7 +200,7 @@ class FakeResource:
         if mark is not None and place <= mark and self.guarantee is Guarantee.FENCED:
             return superseded(attempt, mark[1])
         effect = self._effects.get(attempt.effect)
-        if effect is None:
+        if effect is None or attempt.effect in self.lacking:
             return unknown_effect(attempt)
         try:
             result = self._run(effect, attempt)

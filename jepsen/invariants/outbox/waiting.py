@@ -3,25 +3,31 @@
 Faults may stop all work for any time, so a bound on plain waiting would hold only after healing. This property instead
 adds up the time for which a command waits *without a reason*: the leader has nothing left to commit, the resource is
 reachable, is not paused and could take another call, and the command is due and first in its lane.
+
+A second property covers the commands that cannot go on: their resource must not be reported as healthy.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from operator import attrgetter
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from ....base.units import MILLISECOND, SECOND
 from ....outbox.dispatch.calls.batch import attempt_of
 from ....outbox.dispatch.policy import OnDead
+from ....outbox.resource import AttemptStatus
 from ....outbox.state.command_state import CommandState
-from ....outbox.state.record import CommandRecord
+from ....outbox.state.record import AT_REST, CommandRecord
+from ....outbox.status import HealthState
 from ....raft.core.level import SUPPORTED_LEVEL
 from ...sim.resource import OutsideResource, ResourceCall, ResourceSpec
 from ..ledger import Ledger
 from ..property import Property
 
 if TYPE_CHECKING:
+    from ...sim.effects import ResourceClient
     from ...sim.node import SimNode
 
 LOOK_NS = 250 * MILLISECOND
@@ -33,6 +39,8 @@ PROBE_NS = 500 * MILLISECOND
 """A target that may be down gets one request in this time."""
 RETRY_PROBE_NS = 4 * SECOND
 """Among commands that have all failed before, probes are further apart, so that an outage spares their attempts."""
+HIDDEN_NS = 8 * SECOND
+"""Health may overlook a hindrance for five seconds, and an idle leader reassesses it only at a heartbeat."""
 _STARTABLE = (CommandState.COMMITTED, CommandState.RETRY_WAIT)
 
 
@@ -126,6 +134,66 @@ class BoundedWait(Property):
                 self._rows[row.operation_id] = -REFILL_NS
             elif first and due and spec and row.effect in spec.effects:
                 yield row.operation_id
+
+
+class HonestHealth(Property):
+    """No command is stalled, or stalls its lane, for ``HIDDEN_NS`` while one leader reports its resource as ``ok``."""
+
+    name = "honest health"
+    spans_incarnations = True
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._waits: dict[str, Counter[tuple[object, ...]]] = {}
+        """For each resource, how long each stall has lasted under one token and one unbroken report of ``ok``."""
+        self._turned_away: set[str] = set()
+        """The commands for which the resource was not ready at their last call. Such a call is no retry."""
+        ledger.world.later(LOOK_NS, self._look)
+
+    def called(self, call: ResourceCall, resource: OutsideResource) -> None:
+        for attempt in call.attempts:
+            self._turned_away.discard(attempt.operation_id)
+            if attempt.outcome and attempt.outcome.status is AttemptStatus.NOT_ATTEMPTED and attempt.outcome.error:
+                self._turned_away.add(attempt.operation_id)
+
+    def _look(self) -> None:
+        self.ledger.world.later(LOOK_NS, self._look)
+        leader = self.ledger.world.leader()
+        if leader is None or not any(leader.machine.pending.values()) or not _is_idle(leader):
+            return
+        for name, status in leader.effects.status().items():
+            before, waits = self._waits.get(name, Counter()), Counter[tuple[object, ...]]()
+            if status.health and status.health.state is HealthState.OK:
+                for stall in self._stalls(leader, name):
+                    key = (stall, leader.effects.token, status.health.since_ns)
+                    waits[key] = before[key] + LOOK_NS
+                    if waits[key] > HIDDEN_NS:
+                        raise self.broken(f"{stall} for more than {HIDDEN_NS / SECOND:g} s, but {name} is ok")
+            self._waits[name] = waits
+
+    def _stalls(self, leader: SimNode, name: str) -> Iterator[str]:
+        """Describe what keeps due commands waiting, apart from a rate limit, running calls, a scheduled command ahead
+        in the lane, and a command's own retries or doubt.
+        """
+        client, now_ns = cast("ResourceClient", leader.effects.resources[name]), leader.loop.cluster_time_ns()
+        spec, lanes = client.spec, dict[str | int, list[CommandRecord]]()
+        dead = leader.machine.dead.get(name, {}).values() if spec.dispatch.on_dead is OnDead.BLOCK else ()
+        for each in (*dead, *sorted(leader.machine.pending.get(name, {}).values(), key=attrgetter("lane_position"))):
+            if each.state is not CommandState.DEAD or each.lane not in lanes:
+                lanes.setdefault(each.lane or each.index, []).append(each)
+        queued = spec.dispatch.interval_ns or client.under_way >= (spec.dispatch.concurrency or spec.concurrency)
+        for first, *behind in lanes.values():
+            if first.not_before_ns > now_ns or 0 < first.deadline_ns <= now_ns or first.cancel_ns:
+                pass  # The command itself is not due, or is being withdrawn.
+            elif first.operation_id in self._turned_away and first.state not in AT_REST:
+                yield f"{first.operation_id!r} has been turned away"
+            elif first.state in _STARTABLE and first.effect not in spec.effects:
+                yield f"{first.operation_id!r} has waited for its effect"
+            elif first.state in _STARTABLE and first.next_try_ns <= now_ns and not queued:
+                yield f"{first.operation_id!r} has waited for attempt {first.attempt + 1}"
+            blocks = first.state in (CommandState.DEAD, CommandState.IN_DOUBT) or first.next_try_ns > now_ns
+            if blocks and behind and not queued and max(first.not_before_ns, behind[0].not_before_ns) <= now_ns:
+                yield f"{behind[0].operation_id!r} has waited behind {first.operation_id!r}"
 
 
 def _is_idle(leader: SimNode) -> bool:

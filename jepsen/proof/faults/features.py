@@ -7,6 +7,7 @@ from dataclasses import replace
 from random import Random
 
 from ....base.units import MILLISECOND, SECOND
+from ....outbox.requests import Wait
 from ....outbox.resource import Guarantee
 from ....outbox.state.backlog_limits import Limits
 from ....outbox.state.codec import Command
@@ -18,6 +19,7 @@ from .operators import BACKLOG, build_backlog, operate
 
 _STREAM = (number("which", 0, 999), number("pick", 0, 999))
 RETRY_AFTER_S = 12.0
+STALL_NS = 25 * SECOND
 
 
 def _submit(stage: Stage, send: Callable[[Command], None], *fields: str, times: tuple[int, int] = (0, 0)) -> None:
@@ -112,6 +114,34 @@ def partly_broken(stage: Stage, resource: OutsideResource, pick: int, part: str,
 
     for fields in [*((effect, lane) for lane in lanes), *[("credit", "")] * 4]:
         world.later(random.randrange(for_ns // 4), submit, world.incarnation, *fields)
+
+
+def stall(stage: Stage, where: str) -> None:
+    """One command waits for an effect that the ``resource`` or the ``nodes`` lack.
+
+    Each refusal by the resource counts as an error. So many other commands succeed meanwhile that the errors are rare.
+    """
+    world, resource, leader = stage.world, stage.resource(0), stage.world.elect()
+
+    def define(*effects: str) -> None:
+        for name in world.names:
+            world.define(name, resource.name, resource.spec._replace(effects=effects) if effects else resource.spec)
+
+    due_ns = leader.loop.cluster_time_ns() + 2 * SECOND
+    job = stage.other_client().submit(stage.new_id(), effect="refund", not_before_ns=due_ns, wait=Wait.COMMITTED)
+    world.run_until(lambda: job.ended_ns)
+    if where == "nodes":
+        define("credit", "settle")
+    else:
+        resource.inner.lacking.add("refund")
+    send = stage.pipelining_client().submit
+    for _ in range(STALL_NS // (100 * MILLISECOND)):
+        if where == "resource" and len(leader.machine.pending.get(resource.name, ())) < 4:
+            for _ in range(6):
+                _submit(stage, send, resource.name, "settle", "")
+        world.run_for(100 * MILLISECOND)
+    resource.inner.lacking.clear()
+    define()
 
 
 def _edited(spec: ResourceSpec, level: int, random: Random) -> ResourceSpec | None:

@@ -6,6 +6,8 @@ from ....outbox.dispatch.choosing.breaker import Breakers
 from ....outbox.dispatch.choosing.queue import DispatchQueue
 from ....outbox.dispatch.deadlines import Deadlines
 from ....outbox.dispatch.dispatcher import Dispatcher
+from ....outbox.dispatch.health import HealthTracker
+from ....outbox.dispatch.resource_session import ResourceSession
 from ....outbox.service.admission import Admission
 from ....runtime.sources.relay import Relay
 from ....runtime.sources.window import Window
@@ -58,4 +60,12 @@ MUTANTS = (
     _mutant("a cancellation is deleted without its command's row", Relay.sweep, "done + entered", "done"),
     _mutant("a cancelled command expires", Deadlines.pump, "not_before_ns > cleared_ns", "index < 0"),
     _mutant("two commands of a lane run side by side", DispatchQueue.take, " or self._one_per_lane", ""),
+    _mutant(
+        "health hides a blocked lane",
+        DispatchQueue.obstacle,
+        "name in self._blocked_lanes or ",
+        "name in self._retrying and ",
+    ),
+    _mutant("health hides an undefined effect", ResourceSession._hindrance, "queue.undefined_effect(now_ns)", "''"),
+    _mutant("health hides a command that is turned away", HealthTracker.record, ">= TURNED_AWAY_FROM", "< 0"),
 )

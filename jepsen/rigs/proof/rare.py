@@ -16,6 +16,7 @@ _FAILED_SYNCS = Focus("disk.sync-fails disk.power-cut", {"snapshot_entries": 0, 
 _POWER_CUTS = Focus("disk.power-cut", {"segment_kib": 4, "snapshot_entries": 8})
 _FAILING_LANES = Focus("clients.burst", {"failing": 0.3})
 _SLOW_DISKS = {"sync_spread_us": 400_000, "heartbeat_ms": 100, "election_timeout_ms": 1500, "stall_bound_ms": 1000}
+_CHEAP_LOG = {"snapshot_entries": 0, "window_entries": 0, "window_bytes": 0, "append_bytes_max": 1 << 20}
 _SLOW_LINKS = {"delay_spread_us": 60_000}
 _RATED: Parameters = {"resources": "naked", "rate": 10, "skew_s": 0, "failing": 0, "wishes": 0, "delay_spread_us": 700}
 _ON_END: Parameters = {"on_end": 1, "level": 3, "failing": 0.3, "wishes": 1, "resources": "keyed naked"}
@@ -159,4 +160,7 @@ RARE = {
     "a cancellation is deleted without its command's row": _features("clients.rows", 4),
     "a cancelled command expires": _features("clients.rows", 4),
     "two commands of a lane run side by side": _features("clients.rows", one_per_lane=1, resources="keyed"),
+    "health hides a blocked lane": _features("process.kill-in-effect", 5, resources="naked", think_ms=300),
+    "health hides an undefined effect": _features("clients.burst", 0, lacking="nodes"),
+    "health hides a command that is turned away": _features("clients.burst", 0, lacking="resource", **_CHEAP_LOG),
 }

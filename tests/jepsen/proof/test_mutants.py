@@ -58,6 +58,12 @@ def test_search_for_a_seed_that_catches_a_mutant_stops_at_the_first_failing_seed
     assert trial.seeds <= 5
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["health hides a blocked lane", "health hides an undefined effect"])
+def test_stall_that_health_hides_breaks_the_property_about_health(name: str) -> None:
+    assert hunt(Task(10_001, SHORT, name)).about == "honest health"
+
+
 def test_planting_needs_function_and_existing_line() -> None:
     with pytest.raises(NotPlanted, match="0 times"), planted(quorum.majority_value, "no such line", ""):
         pass
