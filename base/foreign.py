@@ -46,11 +46,14 @@ def model_problem(type_: Any, seen: set[type]) -> str:
     return next(filter(None, (model_problem(each, seen) for each in inner)), "")
 
 
-def check_models_kept(sent: Any, read: Any, path: str = "$", *, in_model: bool = False) -> None:
+def check_models_kept(
+    sent: Any, read: Any, path: str = "$", *, in_model: bool = False, post_init: bool = False
+) -> None:
     """Raise ValueError if a model in ``sent`` differs in ``read``, which was read back from its JSON.
 
     A union may choose another member, a validator may change a value again, and a serialiser may leave one out. A value
-    may only change its type, as a date does in a field of type ``Any``.
+    may only change its type, as a date does in a field of type ``Any``. With ``post_init``, a dataclass or struct
+    that has a ``__post_init__`` counts as a model, since that method runs again too.
     """
     if sent == read:
         return
@@ -70,13 +73,14 @@ def check_models_kept(sent: Any, read: Any, path: str = "$", *, in_model: bool =
     else:
         names = getattr(read, "__dataclass_fields__", None) or getattr(read, "__struct_fields__", ())
         members = [(name, getattr(sent, name, None), getattr(read, name, None)) for name in names]
+        in_model = in_model or (post_init and hasattr(read, "__post_init__"))
         # Compare texts too, because a time in the hour that a clock repeats equals no time of another zone.
         has_text = not names and type(sent) is type(read) and repr(sent) != object.__repr__(sent)
         changed = read is None or (has_text and str(sent) != str(read))
     if in_model and changed:
         raise ValueError(f"{path} would arrive with another value; look at its validators, serialisers and exclude")
     for name, member, arrived in members:
-        check_models_kept(member, arrived, f"{path}.{name}", in_model=in_model)
+        check_models_kept(member, arrived, f"{path}.{name}", in_model=in_model, post_init=post_init)
 
 
 _SECRET = "a secret would be stored as asterisks; let the handler look it up, or pass it as a plain string"

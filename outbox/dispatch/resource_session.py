@@ -39,9 +39,9 @@ _LOG = get_logger("fencepost.effects")
 CLAIM_RETRY_MIN_S = 0.1
 CLAIM_RETRY_MAX_S = 2.0
 ASSESS_NS = 500_000_000
+"""How often the resource's health is recomputed. This also limits how often a change of health is logged."""
 BLOCKED_S = 10.0
 """A blocked effects loop stops all calls, and their timeouts too. After this time it degrades their resources."""
-"""How often the resource's health is recomputed. This also limits how often a change of health is logged."""
 
 
 class ResourceSession:

@@ -12,7 +12,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 
-from ...base.errors import FenceError
+from ...base.errors import ConfigurationError, FenceError
 from ...outbox.handlers import Permanent, Retryable
 from .around import AroundHook, await_within, call_within
 
@@ -126,7 +126,7 @@ class HandlerCall:
         # This is the last step before the function, after the wait for a thread and after the around hooks.
         if time.monotonic() > self._start_by:
             raise TooLate
-        return self.function(*arguments)
+        return called(self.function, *arguments)
 
     async def _on_loop(self) -> Any:
         return await self._start(*self._arguments)
@@ -139,6 +139,20 @@ class HandlerCall:
             return call_within(self._around, self._start, *self._arguments)
         except BaseException as error:  # convert it here, since a future cannot carry StopIteration or CancelledError
             _reraise(error)
+
+
+def check_callable(handler: Callable[..., Any]) -> None:
+    """Raise :class:`ConfigurationError` for a generator, whose command would succeed although none of its code ran."""
+    if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
+        raise ConfigurationError(f"the handler {handler!r} is a generator", next_step="use return instead of yield")
+
+
+def called(function: Callable[..., Any], *arguments: Any) -> Any:
+    """Call a handler. Only its result shows whether a decorator has run a generator, or has just passed it on."""
+    result = function(*arguments)
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        check_callable(inspect.unwrap(function))
+    return result
 
 
 async def wait_for_threads(threads: Sequence[Future[Any]], timeout_s: float) -> None:

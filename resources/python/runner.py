@@ -23,7 +23,7 @@ from ..common.handlers import TIMEOUT_NS
 from ..common.ledger.query import Lookup
 from ..common.outcomes import RESULT_BYTES_MAX, again, failed, replayed, succeeded, unknown, waits
 from .around import AroundHook
-from .call import HandlerCall, HandlerCrashed, Interrupted, TooLate, printable
+from .call import HandlerCall, HandlerCrashed, Interrupted, TooLate, check_callable, printable
 
 Handler = Callable[[EffectContext, Any], Any]
 """``handler(context, payload)``, plain or async. The payload is decoded JSON, or else bytes. The result must be
@@ -347,12 +347,6 @@ def load_handler(handler: str) -> Handler:
         raise ValueError(f"{module_name} has no function {function_name}")
     handler_found: Handler = found
     return handler_found
-
-
-def check_callable(handler: Callable[..., Any]) -> None:
-    """Raise :class:`ConfigurationError` for a generator, whose command would succeed although none of its code ran."""
-    if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
-        raise ConfigurationError(f"the handler {handler!r} is a generator", next_step="use return instead of yield")
 
 
 def _described(error: Exception) -> str:

@@ -17,6 +17,7 @@ from ...outbox.dispatch.policy import RetryPolicy
 from ...outbox.handlers import EffectContext, Retryable
 from ...outbox.state.on_end import OnEnd
 from ...resources.common.on_end import parse_states
+from ...resources.python.call import called
 from ..sources.enqueue import enqueue, enqueue_async
 
 if TYPE_CHECKING:
@@ -86,7 +87,7 @@ class Effect(Generic[P, R]):
         metadata: Mapping[str, str] | None = None,
     ) -> str:
         """:func:`enqueue` a command of this effect. Raises :class:`CommandInvalid` if the payload does not fit."""
-        command = connection, self.resource, self.name, self.encode(payload)
+        command = connection, self.resource, self.name, self._encode(payload, post_init=True)
         return enqueue(*command, id=id, lane=lane, not_before=not_before, deadline=deadline, metadata=metadata)
 
     async def enqueue_async(
@@ -101,7 +102,7 @@ class Effect(Generic[P, R]):
         metadata: Mapping[str, str] | None = None,
     ) -> str:
         """:meth:`enqueue` for the connections that :func:`enqueue_async` takes."""
-        command = connection, self.resource, self.name, self.encode(payload)
+        command = connection, self.resource, self.name, self._encode(payload, post_init=True)
         return await enqueue_async(
             *command, id=id, lane=lane, not_before=not_before, deadline=deadline, metadata=metadata
         )
@@ -110,11 +111,14 @@ class Effect(Generic[P, R]):
 
     def encode(self, payload: P) -> bytes:
         """Encode as canonical JSON. Raises :class:`CommandInvalid` if the payload does not match its type."""
+        return self._encode(payload, post_init=False)  # Existing programs may rely on what __post_init__ changes.
+
+    def _encode(self, payload: P, *, post_init: bool) -> bytes:
         try:
             if isinstance(self.payload, type) and self.payload is not Any and not _is_typed_dict(self.payload):
                 _check_instance(self.payload, payload)
             data = encode(plain(payload))
-            check_models_kept(payload, self._payloads.decode(data))
+            check_models_kept(payload, self._payloads.decode(data), post_init=post_init)
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             raise CommandInvalid(
                 f"payload of effect {self.name!r} does not fit {_name_of(self.payload)}: {error}",
@@ -142,7 +146,7 @@ class Effect(Generic[P, R]):
 
     def _untyped(self, function: Callable[..., Any]) -> Callable[..., Any]:
         if not inspect.iscoroutinefunction(function):
-            return lambda context, raw, *more: _plain(function(context, self._typed(raw), *more))
+            return lambda context, raw, *more: _plain(called(function, context, self._typed(raw), *more))
 
         async def execute(context: EffectContext, raw: Any, *more: Any) -> Any:
             return _plain(await function(context, self._typed(raw), *more))

@@ -17,7 +17,7 @@ from ...outbox.handlers import EffectContext
 from ...outbox.state.codec import Command, check_command, with_metadata, with_trace
 from ...outbox.state.on_end import OnEnd
 from ...outbox.status import Health, Paused
-from ...resources.python.runner import check_callable
+from ...resources.python.call import check_callable
 from ...transport.client.command import id_text
 from ..database.resource import check_handler
 from ..operation_ids import new_operation_id

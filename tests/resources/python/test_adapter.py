@@ -88,6 +88,15 @@ async def test_a_coroutine_that_an_async_handler_returns_is_run(open_python: Ope
     assert (await run(await open_python(forgets_to_await), 5)).result == b"5"
 
 
+async def test_a_decorated_generator_does_not_succeed(open_python: Open) -> None:
+    def steps(context, payload):
+        yield
+
+    outcome = await run(await open_python(functools.wraps(steps)(lambda *arguments: steps(*arguments))), 5)
+    assert outcome.status is not AttemptStatus.SUCCEEDED
+    assert "is a generator" in outcome.error
+
+
 async def test_a_payload_that_is_not_json_arrives_as_bytes(open_python: Open) -> None:
     seen: list[Any] = []
     await run(await open_python(lambda context, payload: seen.append(payload)), b"\xff no json")

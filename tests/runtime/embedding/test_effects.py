@@ -91,6 +91,38 @@ def test_a_function_that_lacks_name_or_payload_is_refused():
             effect(function)
 
 
+def test_a_decorated_generator_fails_unless_the_decorator_runs_it():
+    def steps(context, order: Order):
+        yield order.number
+
+    def decorated(finish):
+        return effect(functools.wraps(steps)(lambda *arguments: finish(steps(*arguments)))).handler()
+
+    assert decorated(list)(None, {"number": 1}) == [1]
+    with pytest.raises(ConfigurationError, match="is a generator"):
+        decorated(iter)(None, {"number": 1})
+
+
+def test_enqueue_refuses_a_payload_that_post_init_would_change_again():
+    @dataclass
+    class Price:
+        amount: int
+        currency: str
+
+        def __post_init__(self):
+            self.amount *= 100
+            self.currency = self.currency.upper()
+
+    charge = taking(list[Price])
+    with closing(sqlite3.connect(":memory:")) as db:
+        db.executescript(SCHEMA)
+        with pytest.raises(CommandInvalid, match=r"\$.0.amount would arrive with another value"):
+            charge.enqueue(db, [Price(5, "eur")])
+        charge.enqueue(db, [Price(0, "eur")])
+        assert [each.payload for each in enqueued(db)] == [b'[{"amount":0,"currency":"EUR"}]']
+    assert charge.encode([Price(5, "eur")]) == b'[{"amount":500,"currency":"EUR"}]'
+
+
 def test_enqueue_checks_the_payload_and_passes_the_options_on():
     charge, count = taking(Order), taking(Annotated[int, msgspec.Meta(gt=0)])
     with closing(sqlite3.connect(":memory:")) as db:
