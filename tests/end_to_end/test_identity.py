@@ -26,11 +26,11 @@ def _files(folder: Path) -> dict[str, bytes]:
     }
 
 
-async def _refused(cluster: LocalCluster, node: str, code: int = 2) -> str:
-    """Start a node that must exit with ``code``, and return its output."""
+async def _refused(cluster: LocalCluster, node: str) -> str:
+    """Start a node that must exit with code 2, and return its output."""
     cluster.log_path(node).unlink(missing_ok=True)
     cluster.start(node)
-    assert await cluster.exit_code(node, within_s=30) == code
+    assert await cluster.exit_code(node, within_s=30) == 2
     return cluster.log_path(node).read_text()
 
 
@@ -48,7 +48,7 @@ async def test_a_node_refuses_a_directory_or_address_that_is_not_its_own(make_cl
     same_port = make_cluster(nodes=["n1"])
     path = same_port.folder / "n1.toml"
     path.write_text(path.read_text().replace(same_port.peers["n1"], cluster.peers["n1"]))
-    assert cluster.peers["n1"] in await _refused(same_port, "n1", code=1)
+    assert cluster.peers["n1"] in await _refused(same_port, "n1")
     async with cluster.client() as client:
         assert (await client.submit(credit("after"))).state == "succeeded"
     await cluster.stop()
