@@ -362,11 +362,11 @@ class RaftLoop:
 
     def _turn(self) -> None:
         """Process all queued input. Messages go before proposals, because a message may end this leader's term."""
+        began = self._clock.monotonic_ns()
         if self._expire_due:
             self._expire_due = False
-            now = self._clock.monotonic_ns()
             for waiting in (self.waiters, self.reads, self.transfers):
-                waiting.expire(now)
+                waiting.expire(began)
         self._will_propose = True
         inbox, self._inbox = self._inbox, []
         buffer, raft = self._buffer, self.raft
@@ -407,7 +407,9 @@ class RaftLoop:
                 deadline = min(deadline, self.reads.deadline(), self.transfers.deadline())
             if buffer.deferred and now < buffer.deferred_until:
                 deadline = min(deadline, buffer.deferred_until)
-            self._timer.arm(deadline)
+            # Work can be overdue as soon as it arises, such as a commit notice for a follower that has long been idle.
+            # The timer measures loop lag, so it must not count the time before this turn.
+            self._timer.arm(max(deadline, began))
 
     def _proposals_wait(self, now: int) -> bool:
         """Whether proposals stay in the buffer.

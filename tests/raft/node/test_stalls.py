@@ -119,6 +119,28 @@ def test_long_stall_ends_leadership_even_if_the_lease_holds() -> None:
         world.active_leader()
 
 
+def test_work_that_is_overdue_when_it_arises_is_no_stall() -> None:
+    """A late commit makes the notice to the quick follower overdue, although the loop never stopped."""
+    options = Options(
+        election_timeout=1500 * MILLISECOND, heartbeat_interval=500 * MILLISECOND, stall_bound=500 * MILLISECOND
+    )
+    with World(voters=("n1", "n2", "n3", "n4", "n5"), seed=15, options=options) as world:
+        leader = world.active_leader(within_s=10)
+        world.settle()
+        slow = [node.name for node in world.up() if node is not leader][1:]
+        world.advance((leader.raft.heartbeat_deadline - leader.loop.now()) / 1e9 + 0.3)
+        for name in slow:
+            world.pause(name)
+        [request] = world.propose(leader, b"entry")
+        world.advance(0.6)
+        for name in slow:
+            world.resume(name)
+        world.advance(0.05)
+        assert world.answered([request])
+        assert leader.leads
+        assert leader.loop.longest_lag_ns < MILLISECOND
+
+
 @pytest.mark.scenario("S12")
 def test_storage_failure_stops_the_node_and_waiters_get_unknown() -> None:
     with World(seed=5) as world:
