@@ -55,6 +55,11 @@ class PostgresServer(servers.PostgresServer):
             await asyncio.to_thread(self.end, signal.SIGINT)
             await self.start()
 
+    def empty(self) -> None:
+        """Drop every schema that a test has made, and start again with an empty ``public``."""
+        rows = self.query("SELECT quote_ident(nspname) FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema)'")
+        self.query("".join(f"DROP SCHEMA {name} CASCADE; " for (name,) in rows) + "CREATE SCHEMA public;")
+
     def query(self, sql: str, *parameters: Any) -> list[Any]:
         """Execute SQL and return its rows. It uses its own connection and event loop, so async tests can call it
         too.
@@ -144,5 +149,5 @@ def postgres_server(pytestconfig) -> PostgresServer:
 @pytest.fixture
 def postgres(postgres_server: PostgresServer) -> PostgresServer:
     """The server with an empty database."""
-    postgres_server.query("DROP SCHEMA IF EXISTS fencepost CASCADE; DROP SCHEMA public CASCADE; CREATE SCHEMA public;")
+    postgres_server.empty()
     return postgres_server

@@ -139,7 +139,7 @@ class PostgresWorld(ServerWorld):
     word = b"COMMIT\0"
 
     def __init__(self, server: PostgresServer, dedupe: Dedupe) -> None:
-        server.query("DROP SCHEMA IF EXISTS fencepost CASCADE; DROP SCHEMA public CASCADE; CREATE SCHEMA public;")
+        server.empty()
         super().__init__(server.port)
         self.server = server
         self.subject = PostgresSubject(server, dedupe)

@@ -69,7 +69,6 @@ def any_app(request, app):
     if request.param == "sqlite":
         return app
     server = request.getfixturevalue("postgres")
-    server.query("DROP TABLE IF EXISTS fencepost_outbox, fencepost_source; DROP SCHEMA IF EXISTS fencepost CASCADE")
     return App(partial(psycopg.connect, server.url), url=server.url)
 
 

@@ -86,7 +86,7 @@ def test_a_direct_connection_reuses_prepared_statements_until_one_goes_missing(p
 )
 def test_effects_keep_working_after_a_schema_migration(pg, before, after, value, returned):
     table = '"Shop"."Größen"'
-    pg.sql(f'DROP SCHEMA IF EXISTS "Shop" CASCADE; CREATE SCHEMA "Shop"; CREATE TABLE {table} (v {before})')
+    pg.sql(f'CREATE SCHEMA "Shop"; CREATE TABLE {table} (v {before})')
     pg.effect(f"INSERT INTO {table} VALUES (:v) RETURNING *")
     assert pg.states(0, 0) == "succeeded succeeded"
     pg.sql(f"ALTER TABLE {table} ALTER v TYPE {after}")

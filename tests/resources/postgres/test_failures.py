@@ -47,7 +47,7 @@ def own_server() -> Iterator[PostgresServer]:
 
 @pytest.fixture
 def restartable(own_server: PostgresServer) -> Iterator[PostgresServer]:
-    own_server.query("DROP SCHEMA IF EXISTS fencepost CASCADE; DROP SCHEMA public CASCADE; CREATE SCHEMA public;")
+    own_server.empty()
     yield own_server
     own_server.restart()
 

@@ -70,7 +70,7 @@ async def outcomes_of(
     server: PostgresServer, attempts: list[Attempt], *, at_once: int
 ) -> tuple[list[AttemptOutcome], dict[str, list[str]]]:
     """Outcomes and what is in the tables afterwards, on an empty database."""
-    server.query("DROP SCHEMA IF EXISTS fencepost CASCADE; DROP SCHEMA public CASCADE; CREATE SCHEMA public;")
+    server.empty()
     resource = PostgresSubject(server).node(effects={**TOGETHER, **ALONE}, schema=SCHEMA)
     await resource.open()
     outcomes = []

@@ -64,7 +64,7 @@ def expecting(error):
 
 @pytest.fixture
 def url(postgres):
-    postgres.query("DROP SCHEMA IF EXISTS fencepost_scopes CASCADE; CREATE TABLE t (v integer)")
+    postgres.query("CREATE TABLE t (v integer)")
     return postgres.url
 
 
