@@ -148,9 +148,13 @@ class SingleNode:
     async def _begin(self) -> None:
         self._task = asyncio.current_task()
         # A release that overlaps the previous one stands by at first. It must fail now, while that one still runs.
-        for source in self._outbox._source_settings().values():
+        sources = self._outbox._source_settings().values()
+        for source in sources:
             source.connector(os.environ)
         await self._take_over()
+        if self.node is None and self._create_tables:  # The other process may not have got that far.
+            for source in sources:
+                await create_table(source)
         self._task = asyncio.create_task(self._supervise(), name="fencepost-single")
 
     async def _end(self) -> None:

@@ -8,6 +8,8 @@ from .postgres_policies import restricted_table
 from .table import OWNER_COLUMNS, POSTGRES_ADDED, Location, needs_migration, not_initialised
 
 IDLE_LOCK = "1718644591, 'fencepost_outbox'::regclass::oid::integer"
+_CREATION_LOCK = "1718644591, 0"
+"""Processes may create the tables at the same time, and IF NOT EXISTS is not safe against races."""
 
 # The payload is text because a json column refuses parameters that a driver declares as strings.
 SCHEMA = f"""\
@@ -56,6 +58,7 @@ async def create_tables(session: Session, source: str, schema: str) -> Location:
 
     If the search path already has an outbox table, use it unless ``schema`` is given.
     """
+    await session.execute(f"SELECT pg_advisory_xact_lock({_CREATION_LOCK})")
     path = await session.fetch(_READ_PATH)
     names = {quoted: name for quoted, _, name in path}
     found = next((quoted for quoted, has_outbox, _ in path if has_outbox), "")

@@ -15,6 +15,8 @@ from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.runtime.cluster_files import client_address, node_tables
 from fencepost.runtime.embedding import single as single_module
 from fencepost.runtime.sources.settings import PostgresSource
+from fencepost.storage.directory.identity import take_lock
+from fencepost.storage.disk import RealDisk
 
 from ...cli.running import run
 from ...servers.postgres import postgres, postgres_server  # noqa: F401 - fixtures
@@ -93,6 +95,20 @@ async def test_health_names_an_async_handler_that_outlasts_its_timeout(tmp_path,
             go.set()
         assert (health.state, "'stuck' still runs" in health.last_error) == ("degraded", True)
         await handle.result()
+
+
+@pytest.mark.slow
+async def test_process_that_stands_by_can_enqueue_before_the_other_has_created_the_tables(tmp_path, addresses):
+    shop = Shop(tmp_path, addresses[0])
+    (tmp_path / "data").mkdir()
+    starting = take_lock(RealDisk(), tmp_path / "data")
+    async with shop.single() as single:
+        try:
+            assert single.node is None
+            shop.order(1)
+        finally:
+            starting.release()
+        await eventually_async(lambda: shop.calls)
 
 
 @pytest.mark.slow

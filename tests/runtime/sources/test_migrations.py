@@ -1,5 +1,6 @@
 """SQLAlchemy, Alembic and Django create the same tables as ``fencepost source init``."""
 
+import asyncio
 import io
 import subprocess
 import sys
@@ -63,6 +64,15 @@ def metadata():
     Table("orders", metadata, Column("id", Integer, primary_key=True))
     add_tables(metadata)
     return metadata
+
+
+async def test_processes_that_start_together_can_all_create_the_tables(shop, initialised):
+    async def create():
+        async with shop.table() as table:
+            await table.create()
+
+    await asyncio.gather(*(create() for _ in range(6)))
+    assert objects(shop) == initialised
 
 
 async def test_create_all_makes_a_working_source(shop, initialised, engine, metadata):
