@@ -25,6 +25,7 @@ from ..base.errors import (
     ClientError,
     CommandFailed,
     FencepostError,
+    NoEndpoint,
     NotCaughtUp,
     NotFound,
     Outcome,
@@ -244,6 +245,10 @@ class NotPromoted(NotCaughtUp):
     """The node was added as a learner, but not promoted."""
 
 
+class NotReloaded(NoEndpoint):
+    """Some nodes could not be reached. The others were reloaded."""
+
+
 _COMMITTED = {
     "no": "nothing was committed",
     "yes": "the command was committed",
@@ -262,7 +267,7 @@ def committed(error: FencepostError) -> str:
 
 def _about_a_command(error: FencepostError) -> bool:
     """Whether the error's report should say if anything was committed. That is irrelevant after a usage error."""
-    if isinstance(error, (NotFound, ChangeRefused, NotCaughtUp, TransferRefused)):
+    if isinstance(error, (NotFound, ChangeRefused, NotCaughtUp, TransferRefused, NotReloaded)):
         return False
     return isinstance(error, (ClientError, TransportError)) or type(error) is FencepostError
 

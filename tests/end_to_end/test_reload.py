@@ -67,6 +67,7 @@ async def test_a_busy_cluster_is_reloaded_without_losing_or_repeating_an_effect(
     output = await command(cluster, "node reload", code=3)
     assert "n1: no change" in output
     assert "n2 could not be reached" in output
+    assert "nothing was committed" not in output
     await cluster.stop()
     assert len(events(cluster, "n1", "reloaded")) == 2  # n1 logs reloads only since its log level was lowered.
     assert audit(cluster, [*load.answers, "refund"]).problems == []

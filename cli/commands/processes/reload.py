@@ -10,8 +10,9 @@ import click
 from ....api.method import to_wire
 from ....api.reload import Reloaded
 from ....api.status import GetStatus
-from ....base.errors import ConfigurationError, FencepostError, NoEndpoint, NotFound
+from ....base.errors import ConfigurationError, FencepostError, NotFound
 from ...app import Session, dry_run_option, subcommand
+from ...output import NotReloaded
 
 if TYPE_CHECKING:
     from ....transport.client.api import Client
@@ -51,7 +52,7 @@ async def reload(session: Session, nodes: tuple[str, ...], dry_run: bool) -> Non
     if failure is not None:
         raise failure
     if missing:
-        raise NoEndpoint(
+        raise NotReloaded(
             f"{', '.join(missing)} could not be reached, and {'was' if len(missing) == 1 else 'were'} not reloaded",
             next_step="none for a node that is down: it reads its file when it starts",
         )
