@@ -20,6 +20,7 @@ from ..sim.users.clients import Client
 from ..sim.users.pipelining import PipeliningClient
 from .contenders import Contenders
 from .damage import clear_faults, rot_somewhere
+from .early_expiry import EarlyExpiry
 from .fault_checks import FaultChecks
 from .operator import Operator
 from .subscribers import Subscribers
@@ -67,6 +68,7 @@ class Stage:
             self.properties.add(self.tally)
             self.properties.add(BoundedWait(self.properties.ledger))
             self.properties.add(HonestHealth(self.properties.ledger))
+            self.properties.add(EarlyExpiry(self.properties.ledger))
         world.hooks.add(self.fault_checks)
         self.subscribers: Subscribers = previous.subscribers if previous else Subscribers(world)
         self.disaster: Disaster | None = None

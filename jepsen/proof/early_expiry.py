@@ -1,0 +1,48 @@
+"""Ends a run in which a majority of wrong clocks has made the cluster take a client's retry for a new command.
+
+Retention is measured in cluster time, which follows the majority of the clocks. If they step forward, the cluster
+forgets early, and can refuse a retry only if its id holds a time (docs/guarantees.md). The simulated clients' ids hold
+none. All properties assume that one id is one command, so none of them can judge the rest of such a run.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ...outbox.state.operation_id import time_in_id_ns
+from ...raft.core.entry import Entry
+from ...raft.core.events import Persist, Role
+from ...raft.core.invariants import Summary
+from ...raft.core.quorum import quorum_value
+from ..invariants.ledger import Ledger
+from ..invariants.observed import ObservedNode
+from ..invariants.property import Property
+
+
+class EarlyExpiry(Property):
+    """It looks at the clocks themselves, and not at cluster time, so that it cannot excuse a node's mistake."""
+
+    name = "observed.early-expiry"
+
+    def __init__(self, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._lowest_ns: int | None = None
+        self._step_ns = 0
+        """The furthest that the majority of the clocks has moved forward, relative to true time."""
+
+    def wrote(self, node: ObservedNode, write: Persist, before: Summary) -> None:
+        if node.raft.role is Role.LEADER and self.ledger.world.retention.window_ns:
+            skews = {name: each.node.host.skew_ns for name, each in self.ledger.nodes.items()}
+            skew_ns = quorum_value(before.configuration, skews)
+            self._lowest_ns = skew_ns if self._lowest_ns is None else min(self._lowest_ns, skew_ns)
+            self._step_ns = max(self._step_ns, skew_ns - self._lowest_ns)
+
+    def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None:
+        if self._step_ns <= self.ledger.world.retention.window_ns // 2:
+            return
+        for entry in entries:
+            command = self.ledger.commands.get(entry.index)
+            if command and self.ledger.first_index[command.operation_id] != entry.index:
+                record = node.node.machine.commands.get(command.operation_id)
+                if record and record.index == entry.index and not time_in_id_ns(command.operation_id):
+                    raise self.broken(f"{command.operation_id!r} was forgotten because most clocks stepped forward")
