@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any, Self, TypeVar
 
 from ...base.errors import CheckFailed, ConfigurationError, FencepostError
-from ...runtime.cluster_files import CLIENT_PORT_OFFSET, client_address, write_cluster
+from ...runtime.cluster_files import CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET, client_address, write_cluster
 from ...transport.client.api import Client
 from ...transport.tls.credentials import Credentials
 
@@ -39,6 +39,7 @@ GRACE_S = 10.0
 """How long to wait for a node to exit after SIGTERM."""
 _PORTS = range(20_000, 29_800)
 """The ports for nodes. They are below the ephemeral range, so that outgoing connections cannot take them."""
+_OFFSETS = (0, CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET)
 
 
 def node_command(prelude: str = "") -> tuple[str, ...]:
@@ -90,7 +91,7 @@ def free_port(port: int = 0) -> int:
 def free_peer_addresses(
     nodes: Sequence[str], randomness: random.Random | None = None, *, reserved: contextlib.ExitStack | None = None
 ) -> dict[str, str]:
-    """Return a loopback address for each node id, with a free peer port and a free client port.
+    """Return a loopback address for each node id, with free ports for peers, clients and HTTP.
 
     Other callers in any process skip these ports, but a server can still bind them. That lasts until ``reserved``
     closes, or about a minute without it.
@@ -104,18 +105,18 @@ def free_peer_addresses(
                     raise ConfigurationError("no free ports on 127.0.0.1")
             found[node] = f"127.0.0.1:{port}"
             if reserved is None:
-                free_port(port)
-                free_port(port + CLIENT_PORT_OFFSET)
+                for offset in _OFFSETS:
+                    free_port(port + offset)
     return found
 
 
 def _hold(held: contextlib.ExitStack, port: int) -> bool:
-    """Reserve a peer port and its client port until ``held`` closes. Returns False if either is in use."""
+    """Reserve all ports of a node until ``held`` closes. Returns False if one is in use."""
     with contextlib.ExitStack() as trial:
-        for each in (port, port + CLIENT_PORT_OFFSET):
+        for offset in _OFFSETS:
             listener = trial.enter_context(socket.socket())
             try:
-                listener.bind(("127.0.0.1", each))  # Without SO_REUSEADDR, this fails if the port is reserved.
+                listener.bind(("127.0.0.1", port + offset))  # Without SO_REUSEADDR, this fails if it is reserved.
             except OSError:
                 return False
             # With SO_REUSEADDR set, and nobody listening here, a server can still bind the port (socket(7)).
