@@ -20,7 +20,10 @@ from ..invariants.property import Property
 
 
 class EarlyExpiry(Property):
-    """It looks at the clocks themselves, and not at cluster time, so that it cannot excuse a node's mistake."""
+    """The clocks themselves must have stepped, and a whole retention must have passed in cluster time.
+
+    So it excuses neither a node that follows one wrong clock, nor one that forgets too soon.
+    """
 
     name = "observed.early-expiry"
 
@@ -38,11 +41,13 @@ class EarlyExpiry(Property):
             self._step_ns = max(self._step_ns, skew_ns - self._lowest_ns)
 
     def applied(self, node: ObservedNode, entries: list[Entry], results: list[Any]) -> None:
-        if self._step_ns <= self.ledger.world.retention.window_ns // 2:
+        window_ns = self.ledger.world.retention.window_ns
+        if self._step_ns <= window_ns // 2:
             return
         for entry in entries:
             command = self.ledger.commands.get(entry.index)
-            if command and self.ledger.first_index[command.operation_id] != entry.index:
+            first = self.ledger.entry(self.ledger.first_index[command.operation_id]) if command else None
+            if command and first and entry.time_ns - first.time_ns >= window_ns:
                 record = node.node.machine.commands.get(command.operation_id)
                 if record and record.index == entry.index and not time_in_id_ns(command.operation_id):
                     raise self.broken(f"{command.operation_id!r} was forgotten because most clocks stepped forward")
