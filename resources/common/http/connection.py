@@ -15,6 +15,7 @@ import re
 import select
 import ssl
 import time
+from contextlib import suppress
 from typing import cast
 
 import httptools
@@ -87,7 +88,8 @@ class Connection(asyncio.Protocol):
     def abort(self) -> None:
         """Close the connection, and discard any part of a request that is still buffered."""
         self.reusable = False
-        self.transport.abort()
+        with suppress(AttributeError):  # Python 3.11.2 raises it if a TLS transport was closed twice.
+            self.transport.abort()
 
     # -- asyncio's callbacks ---------------------------------------------------------------------------
 
