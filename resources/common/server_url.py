@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
 
 from ...base.errors import ConfigurationError
 from .errors import misconfigured
@@ -13,11 +13,24 @@ MALFORMED = (
     "(# as %23, / as %2F, ? as %3F, @ as %40, % as %25, [ as %5B, ] as %5D)"
 )
 _HOST = re.compile(r"(\[[^\]]*\]|[^:]*)(:\d*)?")
+_HOSTS = re.compile(r"[^/?#]*//(?:[^/?#]*@)?([^/?#]*)")
+
+
+def split_url(url: str, *, allow_fragments: bool = True) -> SplitResult:
+    """Like ``urlsplit``, which in many releases of Python refuses a list of hosts that includes an IPv6 address."""
+    found = _HOSTS.match(url)
+    if found is None or "," not in found[1] or "[" not in found[1]:
+        return urlsplit(url, allow_fragments=allow_fragments)
+    # Split the URL as if it named that address alone, and then put the list back.
+    address = next(host for host in found[1].split(",") if "[" in host)
+    parts = urlsplit(url[: found.start(1)] + address + url[found.end(1) :], allow_fragments=allow_fragments)
+    credentials, at, _ = parts.netloc.rpartition("@")
+    return parts._replace(netloc=credentials + at + found[1].strip())
 
 
 def is_malformed(url: str) -> bool:
     try:
-        parts = urlsplit(url)
+        parts = split_url(url)
     except ValueError:
         return True
     credentials, _, hosts = parts.netloc.rpartition("@")
@@ -38,7 +51,7 @@ def malformed(resource: str, where: str = "its url") -> ConfigurationError:
 def place_of(url: str) -> str:
     """Host, port and database: the part of a URL that may be shown."""
     try:
-        parts = urlsplit(url)
+        parts = split_url(url)
     except ValueError:
         return "the server"
     return parts.netloc.rpartition("@")[2] + parts.path or "the server"

@@ -15,7 +15,7 @@ from ...base.units import SECOND
 from ...outbox.resource import Guarantee
 from .registration import ResourceSettings
 from .secret_files import SecretFile
-from .server_url import MALFORMED, is_malformed, malformed
+from .server_url import MALFORMED, is_malformed, malformed, split_url
 
 HOLDS_PASSWORD = "holds a password; put the whole address into an environment variable and set url_env"
 
@@ -117,7 +117,7 @@ class ServerSettings(ResourceSettings):
             return
         if is_malformed(self.url):
             yield "url", f"not an address: it {MALFORMED}"
-        elif (parts := urlsplit(self.url)).scheme not in self.schemes and self.schemes:
+        elif (parts := split_url(self.url)).scheme not in self.schemes and self.schemes:
             yield "url", f"must begin with {self.schemes[0]}://" + did_you_mean(parts.scheme, self.schemes)
         elif parts.password is not None or "password=" in parts.query:
             yield "url", HOLDS_PASSWORD
@@ -129,7 +129,7 @@ class ServerSettings(ResourceSettings):
         url = self.secret(environment, self.url_env)
         if is_malformed(url):
             raise malformed(self.name, f"the url in {self.url_env}")
-        if urlsplit(url).scheme not in self.schemes and self.schemes:
+        if split_url(url).scheme not in self.schemes and self.schemes:
             raise ConfigurationError(
                 f"resource {self.name!r}: the url in {self.url_env} does not begin with {self.schemes[0]}://",
                 next_step=f"correct {self.url_env} where the node runs",

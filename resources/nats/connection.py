@@ -10,10 +10,10 @@ import asyncio
 import json
 from contextlib import suppress
 from typing import Any
-from urllib.parse import unquote, urlsplit
+from urllib.parse import unquote
 
 from ...base.errors import ConfigurationError
-from ..common.server_url import MALFORMED
+from ..common.server_url import MALFORMED, split_url
 from ..common.templates.template import NotBindable
 from ..common.tls import ClientTls
 
@@ -34,7 +34,7 @@ class Pool:
     """Connections to the servers of ``nats://credentials@host:port,host:port``."""
 
     def __init__(self, resource: str, url: str, connect_ns: int, answer_ns: int, tls: ClientTls) -> None:
-        parts = urlsplit(url)
+        parts = split_url(url)
         hosts = parts.netloc.rpartition("@")[2].split(",")
         if parts.path.strip("/") or parts.query or parts.fragment or not all(hosts):
             raise ConfigurationError(f"resource {resource!r}: its url {MALFORMED}")

@@ -12,9 +12,9 @@ import os
 import re
 from collections.abc import Mapping
 from typing import NamedTuple
-from urllib.parse import unquote, unquote_plus, urlsplit
+from urllib.parse import unquote, unquote_plus
 
-from ..common.server_url import MALFORMED, is_malformed
+from ..common.server_url import MALFORMED, is_malformed, split_url
 
 _SQLALCHEMY_DRIVERS = ("asyncpg", "pg8000", "psycopg", "psycopg_async", "psycopg2", "psycopg2cffi")
 SCHEMES = ("postgresql", "postgres", *(f"postgresql+{driver}" for driver in _SQLALCHEMY_DRIVERS))
@@ -82,7 +82,7 @@ def parse(url: str) -> dict[str, str]:
     """The parameters that the URL itself gives, by libpq's names. Raises :class:`UnusableUrl`."""
     if is_malformed(url):
         raise UnusableUrl(MALFORMED)
-    parts = urlsplit(url, allow_fragments=False)
+    parts = split_url(url, allow_fragments=False)
     credentials, _, hosts = parts.netloc.rpartition("@")
     user, _, password = credentials.partition(":")
     given = {"user": unquote(user), "password": unquote(password), "dbname": unquote(parts.path[1:])}

@@ -12,7 +12,7 @@ from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.outbox.resource import FenceMode
 from fencepost.outbox.state.codec import Command
 from fencepost.resources.common.ledger.audit import check_ledger
-from fencepost.resources.common.server_url import is_malformed
+from fencepost.resources.common.server_url import is_malformed, place_of
 from fencepost.resources.postgres.settings import Settings
 from fencepost.resources.sqlite import connection as sqlite_connection
 from fencepost.runtime.definitions import check_definitions
@@ -178,6 +178,15 @@ def test_valid_urls_are_accepted():
     tails = ["u:p%23:x@[::1]:5432/d", "a:1,b:2/d?user=me@corp.example", "/d?host=/run/pg", "u@%2Frun%2Fpg/d", "h:1/a@b"]
     urls = [*(f"postgresql://{tail}" for tail in tails), "redis://:p@ss@h:1/0", "unix://u:p@/run/redis.sock"]
     assert list(filter(is_malformed, urls)) == []
+
+
+@pytest.mark.parametrize("hosts", ["a,[::1]:2", "[::1],a:1", "[::1]:1,[::2]:2"])
+def test_a_list_of_hosts_may_hold_ipv6_addresses(hosts):
+    url = f"postgresql://u:hunter%2F2@{hosts}/d"
+    assert Settings(name="db", url_env="URL").address({"URL": url}) == url
+    assert place_of(url) == f"{hosts}/d"
+    assert list(Settings(name="db", url=f"postgresql://{hosts}/d").validate({"url": ""})) == []
+    assert is_malformed(f"postgresql://u:hunter/2@{hosts}/d")
 
 
 @pytest.mark.parametrize("head", ["INSERT INTO t", ""])

@@ -217,6 +217,10 @@ async def test_the_next_server_is_tried_if_one_is_unreachable(nats, connect):
         assert relay.cuts == 1
 
 
+async def test_the_servers_may_include_an_ipv6_address(nats, connect):
+    assert await status(connect(port=f"{nats.port},[::1]:{nats.port}"), attempt("a")) is AttemptStatus.SUCCEEDED
+
+
 async def test_a_missing_permission_or_a_wrong_password_does_not_fail_the_command(connect):
     resource = connect("nats://app:hunter%2F2@")
     found = await asyncio.gather(status(resource, attempt("a", cents=7)), status(resource, attempt("b")))
