@@ -9,10 +9,11 @@ import signal
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import cache
 from typing import NamedTuple
 
 from ...proof.mutants import MUTANTS, Mutant
-from ...proof.plan import Plan
+from ...proof.plan import Plan, from_json, to_json
 from ...proof.replay import replay_command, run_plan, shrink
 from ...proof.schedule import DIRECTED, DIRECTED_SEEDS, NO_FOCUS, SHORT, USUAL, Scale, plan_of
 from ...proof.shrink import Failure
@@ -62,19 +63,25 @@ def hunt(task: Task) -> Trial:
 
 def _exposed(mutant: Mutant, plan: Plan) -> str:
     """Run the plan with the mutant planted, and describe how the mutant was caught; empty if it was not caught."""
-
-    def violated(planted: str = "") -> str:
-        failure = run_plan(plan, mutant=planted, events_max=MUTANT_EVENTS_MAX)[0].failure
-        return failure.about if failure else ""
-
     if mutant.hides is None:
-        about = violated(mutant.name)
-        return about if about and not violated() else ""
+        about = _violated(plan, mutant.name)
+        return about if about and _passes_unchanged(to_json(plan)) else ""
     name, hidden = mutant.hides
-    if violated(hidden) != name:
+    if _violated(plan, hidden) != name:
         return ""
     with mutant.plant():
-        return f"{name} does not see that {hidden}" if violated(hidden) != name else ""
+        return f"{name} does not see that {hidden}" if _violated(plan, hidden) != name else ""
+
+
+def _violated(plan: Plan, mutant: str = "") -> str:
+    failure = run_plan(plan, mutant=mutant, events_max=MUTANT_EVENTS_MAX)[0].failure
+    return failure.about if failure else ""
+
+
+@cache
+def _passes_unchanged(plan_json: str) -> bool:
+    """Whether the plan passes without a mutant. Many mutants are caught by the same plan, which always runs alike."""
+    return not _violated(from_json(plan_json))
 
 
 def _seen(mutant: Mutant, sees: Check) -> str:
