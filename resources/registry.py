@@ -7,6 +7,7 @@ import pkgutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import Field, is_dataclass
+from functools import cache
 from importlib import import_module, metadata
 from pathlib import Path
 
@@ -17,9 +18,10 @@ from .common.registration import ResourceSettings
 ENTRY_POINT = "fencepost.resources"
 
 
-def built_in_kinds() -> list[str]:
+@cache
+def built_in_kinds() -> tuple[str, ...]:
     folders = pkgutil.iter_modules([str(Path(__file__).parent)])
-    return [each.name for each in folders if each.ispkg and each.name != "common"]
+    return tuple(each.name for each in folders if each.ispkg and each.name != "common")
 
 
 def find_kind(kind: object) -> type[ResourceSettings]:
