@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 from random import Random
 
@@ -35,10 +36,16 @@ def term_of(index: int) -> int:
     return index // 7 + 1
 
 
+@cache
+def committed_at(index: int) -> Entry:
+    return entries(index, index, term_of(index), size=60)[0]
+
+
 def committed(first: int, last: int) -> list[Entry]:
-    return [entries(index, index, term_of(index), size=60)[0] for index in range(first, last + 1)]
+    return list(map(committed_at, range(first, last + 1)))
 
 
+@cache
 def state(index: int) -> bytes:
     """The contents of the snapshot at ``index``. They are longer than a sector and differ for each index."""
     digest = b""
