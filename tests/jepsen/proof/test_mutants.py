@@ -9,7 +9,7 @@ from fencepost.jepsen.proof.planting import NotPlanted, planted
 from fencepost.jepsen.proof.schedule import SHORT, plan_of
 from fencepost.jepsen.rigs.proof.histories import SEEN_BY
 from fencepost.jepsen.rigs.proof.rare import RARE
-from fencepost.jepsen.rigs.proof.runner import Task, hunt
+from fencepost.jepsen.rigs.proof.runner import Task, _passes_unchanged, hunt
 from fencepost.raft.core import quorum
 from fencepost.raft.core.configuration import Configuration
 
@@ -90,3 +90,17 @@ def test_a_mutant_of_a_property_is_caught_only_if_it_hides_a_violation(monkeypat
     assert hunt(Task(1, SHORT, mutant.name)).caught
     monkeypatch.setitem(MUTANTS, mutant.name, mutant._replace(fault=mutant.line))
     assert not hunt(Task(1, SHORT, mutant.name)).caught
+
+
+@pytest.mark.slow
+def test_a_mutant_is_not_caught_by_a_run_that_also_fails_without_it(monkeypatch, request) -> None:
+    monkeypatch.setattr("fencepost.jepsen.rigs.proof.runner.TRIAL_SEEDS_MAX", 3)
+    fault = MUTANTS["one copy fewer is enough"]
+    other = MUTANTS["answers do not wait for term and vote"]
+    monkeypatch.setitem(MUTANTS, other.name, other._replace(fault=other.line, also=()))
+    assert hunt(Task(1, SHORT, fault.name)).caught
+    # The cache assumes that the product does not change, and this test changes it.
+    _passes_unchanged.cache_clear()
+    request.addfinalizer(_passes_unchanged.cache_clear)
+    with fault.plant():
+        assert not hunt(Task(1, SHORT, other.name)).caught
