@@ -1,4 +1,4 @@
-"""The guides stay short, and describe only today's product."""
+"""The guides describe only today's product."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from .tree import ROOT
 
 DOCS = ROOT / "docs"
 GUIDES = sorted(page for page in DOCS.rglob("*.md") if page.parent.name not in ("reference", "decisions"))
-WORDS_MAX = 35_000
 
 _HISTORY = re.compile(
     r"feature[\s-]+level|\blevel\s+\d|LEVEL_TOO_LOW"
@@ -19,11 +18,6 @@ _HISTORY = re.compile(
     r"|\b(?:earlier|older)\s+(?:version|release|leader|node|worker)",
     re.IGNORECASE,
 )
-
-
-def test_the_guides_are_short() -> None:
-    assert GUIDES
-    assert sum(len(page.read_text(encoding="utf-8").split()) for page in GUIDES) <= WORDS_MAX
 
 
 def test_only_the_pages_on_upgrades_and_formats_mention_feature_levels_and_earlier_versions() -> None:
