@@ -68,9 +68,9 @@ outbox: $(VENV)/dev.stamp
 	$(PY) -m fencepost.jepsen.rigs.cluster run --commands 100000 --seed 1 --out build/outbox.json $(ARGS)
 	SOURCE_TRANSACTIONS=100000 $(VENV)/bin/pytest -m endure tests/runtime/sources/test_faults.py
 	SHOP_ORDERS=20000 $(VENV)/bin/pytest -m endure -s tests/examples/test_shop_faults.py
-	CONTRACT_STEPS=40 $(VENV)/bin/pytest -m endure tests/runtime/database/test_contract.py
+	CONTRACT_STEPS=40 $(VENV)/bin/pytest -m endure tests/runtime/application/database/test_contract.py
 	BILLING_SUBSCRIBERS=25000 $(VENV)/bin/pytest -m endure -s -o faulthandler_timeout=0 tests/examples/test_billing_faults.py
-	WORKER_RELEASES=20 $(VENV)/bin/pytest -m endure -s tests/runtime/worker/test_releases.py
+	WORKER_RELEASES=20 $(VENV)/bin/pytest -m endure -s tests/runtime/application/worker/test_releases.py
 
 soak: $(VENV)/dev.stamp
 	$(PY) -m fencepost.jepsen.rigs.proof soak --minutes 60 --workers 2 --out build/soak.json $(ARGS)

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from fencepost import Node, NodeSettings
-from fencepost.runtime.cluster_files import client_address
+from fencepost.runtime.config.cluster_files import client_address
 
 VALUE = b"v" * 200
 

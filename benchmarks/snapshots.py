@@ -41,11 +41,11 @@ from fencepost.raft.core.level import SUPPORTED_LEVEL
 from fencepost.raft.node.apply.cluster import level_entry
 from fencepost.raft.node.apply.machines import Applier
 from fencepost.raft.node.apply.plain_log import PlainLog
-from fencepost.runtime.config_file import load
-from fencepost.runtime.logs import configure_logging
+from fencepost.runtime.config.file import load
 from fencepost.runtime.machines import state_machines
 from fencepost.runtime.node import Server
-from fencepost.runtime.process import settle_process, without_collections
+from fencepost.runtime.process.dedicated import settle_process, without_collections
+from fencepost.runtime.process.logs import configure_logging
 from fencepost.storage.directory.identity import DataDirectory
 from fencepost.storage.snapshots.store import FileSnapshotStore
 

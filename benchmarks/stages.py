@@ -34,7 +34,7 @@ from fencepost.resources.sqlite.adapter import SqliteResource
 from fencepost.resources.sqlite.effect import SqliteEffect
 from fencepost.resources.sqlite.settings import Settings as SqliteSettings
 from fencepost.runtime.operation_ids import new_operation_id
-from fencepost.runtime.process import settle_process
+from fencepost.runtime.process.dedicated import settle_process
 from fencepost.transport.wire.codec import FrameType, decode_body, encode_answers, encode_message, encode_submit
 
 HEADER_BYTES = 16

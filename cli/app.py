@@ -95,7 +95,7 @@ class Session:
         )
 
     def log_to_stderr(self, level: str, *, server: bool = False) -> None:
-        from ..runtime.logs import configure_logging
+        from ..runtime.process.logs import configure_logging
 
         level = "debug" if server and self.settings.verbose else level
         configure_logging(level, colored=self.render.colored(sys.stderr), server=server)

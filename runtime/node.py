@@ -28,13 +28,13 @@ from ..transport.peers.network import PeerTransport
 from ..transport.tls.credentials import NodeCredentials
 from ..transport.wire.handshake import LocalNode
 from .assembly import Ports, Settings
-from .config import NodeConfiguration, definitions_digest
-from .configured_node import ConfiguredNode
-from .definitions import check_on_end, make_definitions, make_sources
-from .extensions import Extensions
-from .reload import Reloader
-from .starting import Patience
-from .tls import client_hosts, load_tls, plain_warnings, tls_status
+from .config.configured_node import ConfiguredNode
+from .config.definitions import check_on_end, make_definitions, make_sources
+from .config.extensions import Extensions
+from .config.reload import Reloader
+from .config.settings import NodeConfiguration, definitions_digest
+from .config.tls import client_hosts, load_tls, plain_warnings, tls_status
+from .process.starting import Patience
 
 _LOG = get_logger("fencepost")
 

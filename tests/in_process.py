@@ -7,10 +7,10 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from fencepost.jepsen.cluster.local import free_peer_addresses
-from fencepost.runtime.cluster_files import client_address, node_tables
-from fencepost.runtime.config import NodeConfiguration
-from fencepost.runtime.config_file import load
-from fencepost.runtime.extensions import Extensions
+from fencepost.runtime.config.cluster_files import client_address, node_tables
+from fencepost.runtime.config.extensions import Extensions
+from fencepost.runtime.config.file import load
+from fencepost.runtime.config.settings import NodeConfiguration
 from fencepost.runtime.node import Server
 
 CALM_RAFT = '[raft]\nheartbeat = "20ms"\nelection_timeout = "30s"\n'

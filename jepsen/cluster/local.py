@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any, Self, TypeVar
 
 from ...base.errors import CheckFailed, ConfigurationError, FencepostError
-from ...runtime.cluster_files import CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET, client_address, write_cluster
+from ...runtime.config.cluster_files import CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET, client_address, write_cluster
 from ...transport.client.api import Client
 from ...transport.tls.credentials import Credentials
 

@@ -23,8 +23,8 @@ from ...base.token import FencingToken
 from ...outbox.resource import Attempt, AttemptStatus, Found, Guarantee, Resource, is_queryable
 from ...resources.python.adapter import Handler, PythonEffect, PythonResource
 from ...resources.python.around import AroundHook
-from ...runtime.embedding.definitions import python_effect
-from ...runtime.embedding.effects import Effect
+from ...runtime.application.definitions import python_effect
+from ...runtime.application.effects import Effect
 from .steps import Ended, Stepper
 from .world import CLUSTER, ClaimedEffect, NodeHandle, NotShown
 

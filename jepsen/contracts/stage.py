@@ -15,7 +15,7 @@ from ...base.errors import ConfigurationError
 from ...base.token import FencingToken
 from ...outbox.resource import Attempt, Guarantee
 from ...outbox.state.codec import Command, digest
-from ...runtime.embedding.effects import Effect
+from ...runtime.application.effects import Effect
 from .node import RESOURCE, Node, Reply, Status
 from .steps import Files, Stepper
 from .world import NodeHandle, World

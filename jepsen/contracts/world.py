@@ -11,7 +11,7 @@ from typing import Any
 
 from ...outbox.resource import Resource
 from ...resources.python.adapter import ClaimHook, Handler, PythonEffect
-from ...runtime.embedding.effects import Effect
+from ...runtime.application.effects import Effect
 
 CLUSTER = "cluster"
 

@@ -15,7 +15,7 @@ from typing import Any
 
 from ...base.errors import ConfigurationError, FencepostError
 from ...base.token import FencingToken
-from ...runtime.embedding.definitions import ResourceFactory
+from ...runtime.application.definitions import ResourceFactory
 from ...runtime.sources.settings import SourceSettings
 
 DISPOSABLE = "fencepost-disposable"

@@ -14,14 +14,14 @@ from pathlib import Path
 from typing import Any, Generic, Self, TypeVar, overload
 
 from ...base.errors import ConfigurationError, NoLeader, NotLeader, OutcomeUnknown, TransferRefused
-from ...runtime.cluster_files import client_address, node_tables
+from ...runtime.application.outbox import Outbox
+from ...runtime.config.cluster_files import client_address, node_tables
+from ...runtime.config.extensions import Platform
 from ...runtime.embedding.codec import Codec
 from ...runtime.embedding.envelope import Retention
 from ...runtime.embedding.machine import StateMachine
 from ...runtime.embedding.node import DEFAULT_RETENTION, Node
-from ...runtime.embedding.outbox import Outbox
 from ...runtime.embedding.settings import NodeSettings
-from ...runtime.extensions import Platform
 from ...transport.address import parse_address
 from ...transport.client.api import Client
 from ..cluster.local import free_peer_addresses

@@ -16,8 +16,8 @@ from typing import Any, Self, TypeVar
 from ...api.commands import CommandSummary
 from ...base.errors import ConfigurationError
 from ...base.times import Duration, moment_ns, seconds
-from ...runtime.embedding.outbox import Outbox
-from ...runtime.embedding.runtimes import runtime_on
+from ...runtime.application.outbox import Outbox
+from ...runtime.application.runtimes import runtime_on
 from ...runtime.sources.settings import create_table
 from .claims import DISPOSABLE, free_source, in_use, take_ledger
 from .cluster import Cluster

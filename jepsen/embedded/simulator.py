@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 
 from ...base.times import Duration, duration_ns
 from ...base.units import MILLISECOND, SECOND
-from ...runtime.extensions import Platform
+from ...runtime.config.extensions import Platform
 from ..sim.agenda import Agenda, Handle
 from ..sim.clock import SimClock
 from ..sim.files.disk import SimDisk

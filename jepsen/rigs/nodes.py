@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from ...runtime.cluster_files import ADMIN, TLS_FOLDER, client_address, node_tables, tls_table
+from ...runtime.config.cluster_files import ADMIN, TLS_FOLDER, client_address, node_tables, tls_table
 from ...transport.tls.credentials import Credentials
 from ..cluster.local import NodeProcesses, Status, free_peer_addresses, read_log_lines
 
@@ -48,7 +48,7 @@ class LocalCluster(NodeProcesses):
 
     def issue(self, name: str, *roles: str) -> Credentials:
         """Issue or replace the certificate for ``name``. The cluster must have been created with ``tls``."""
-        from ...runtime.certificates import Authority, replace_files
+        from ...runtime.config.certificates import Authority, replace_files
 
         replace_files(Authority.open(self.folder / TLS_FOLDER).issue(name, roles, ["127.0.0.1"]))
         return self.credentials_of(name)

@@ -20,19 +20,19 @@ from ...raft.reports import Consistency
 from ...transport.client.api import TTL_S
 from ...transport.client.backup import Backup, save_from_node
 from ...transport.client.holder import Campaign
-from ..extensions import Extensions, Platform, own_thread
-from ..starting import Patience
+from ..application.outbox import Outbox
+from ..application.runtimes import Runtime
+from ..application.single import ADDRESS, SingleNode
+from ..config.extensions import Extensions, Platform, own_thread
+from ..process.starting import Patience
 from .admission import MachineUse, acquire, check_methods
 from .codec import Codec, checked, codecs_of, fields_of
 from .envelope import Envelope, Retention, checked_retention, encode_envelope, wrap
 from .following import follow
 from .loops import OwnerLoop, iterates_on_owner_loop, on_owner_loop
 from .machine import EmbeddedMachine, StateMachine
-from .outbox import Outbox
 from .running_node import RunningNode, is_in_use_here
-from .runtimes import Runtime
 from .settings import NodeSettings, configuration_of
-from .single import ADDRESS, SingleNode
 from .submitting import check_id
 from .timeouts import optional_seconds
 from .values import Applied, Leadership, LogEntry, NodeStatus

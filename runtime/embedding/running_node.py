@@ -10,11 +10,11 @@ from pathlib import Path
 
 from ...base.errors import FencepostError, TransportError
 from ...base.forks import reset_signals_in_children
-from ..config import NodeConfiguration
+from ..config.extensions import Extensions
+from ..config.settings import NodeConfiguration
 from ..connection import LocalConnection
-from ..extensions import Extensions
 from ..node import Server
-from ..starting import Patience
+from ..process.starting import Patience
 from .machine import EmbeddedMachine
 from .submitting import Submissions
 from .watch import Watch

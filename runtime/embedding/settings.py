@@ -14,7 +14,8 @@ from ...base.settings import format_duration
 from ...base.times import Duration, duration_ns
 from ...base.units import SECOND
 from ...outbox.service.command_log import Lines
-from ..config import (
+from ..config.file import load, problems_of
+from ..config.settings import (
     RETENTION_COUNT,
     RETENTION_NS,
     ClusterConfiguration,
@@ -26,7 +27,6 @@ from ..config import (
     StorageConfiguration,
     TlsSettings,
 )
-from ..config_file import load, problems_of
 
 _LOG = get_logger("fencepost.embedding")
 

@@ -14,7 +14,7 @@ from ...base.errors import Busy, FencepostError, NotFound
 from ...transport.http.messages import CONNECTION, HttpAnswer, json_answer
 from ...transport.http.port import HttpPort
 from ...transport.http.probes import Probes
-from ..configured_node import ConfiguredNode
+from ..config.configured_node import ConfiguredNode
 from . import cluster, commands, openapi, page, resources, scopes
 from .backend import REQUESTS_MAX, Backend
 from .callers import Callers

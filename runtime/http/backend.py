@@ -32,7 +32,7 @@ from ...raft.reports import Consistency
 from ...transport.client.api import Client
 from ...transport.client.uncertainty import after_unknown
 from ...transport.wire.codec import ErrorBody, error_of
-from ..configured_node import ConfiguredNode
+from ..config.configured_node import ConfiguredNode
 from ..connection import LocalConnection
 from .pacing import Pacer
 from .watching import Watchers

@@ -19,7 +19,7 @@ from ...outbox.service.admission import UNDEFINED
 from ...outbox.status import HealthState, ResourceStatus
 from ...raft.core.events import Role
 from ..assembly import VERSION, WiredNode
-from ..logs import dropped_lines
+from ..process.logs import dropped_lines
 
 ELSEWHERE = "(elsewhere)"
 """The Prometheus label value shared by all resources that this node does not define.

@@ -16,7 +16,7 @@ from ...resources.common.secret_files import POLL_S, SecretFile, file_contents
 from ...transport.descriptors import provide_descriptors
 from ...transport.http.messages import buffered
 from ...transport.http.port import CONNECTIONS_MAX, HttpPort
-from ..starting import Patience
+from ..process.starting import Patience
 from .forwarding import FencedProxy
 from .settings import ProxySettings
 from .store import ProxyStore

@@ -80,18 +80,18 @@ from .outbox.resource import (
 from .base.principal import PermissionDenied as PermissionDenied, Unauthenticated as Unauthenticated
 from .base.values import ExactNumber as ExactNumber
 from .resources.python.adapter import PythonEffect as PythonEffect, PythonResource as PythonResource
-from .runtime.config import TlsSettings as TlsSettings
+from .runtime.config.settings import TlsSettings as TlsSettings
 from .runtime.embedding.codec import Codec as Codec
-from .runtime.embedding.definitions import Retry as Retry
-from .runtime.embedding.effects import Effect as Effect
-from .runtime.embedding.ending import Ending as Ending
+from .runtime.application.definitions import Retry as Retry
+from .runtime.application.effects import Effect as Effect
+from .runtime.application.ending import Ending as Ending
 from .runtime.embedding.envelope import ProposalRetention as ProposalRetention, Retention as Retention
-from .runtime.embedding.handle import Handle as Handle
+from .runtime.application.handle import Handle as Handle
 from .runtime.embedding.machine import StateMachine as StateMachine
 from .runtime.embedding.node import Node as Node
-from .runtime.embedding.outbox import Outbox as Outbox
+from .runtime.application.outbox import Outbox as Outbox
 from .runtime.embedding.settings import NodeSettings as NodeSettings
-from .runtime.embedding.single import SingleNode as SingleNode
+from .runtime.application.single import SingleNode as SingleNode
 from .runtime.embedding.values import (
     Applied as Applied,
     Committed as Committed,
@@ -106,7 +106,7 @@ from .runtime.sources.enqueue import (
     enqueue_cancel_async as enqueue_cancel_async,
 )
 from .runtime.sources.migrations import add_tables as add_tables
-from .runtime.worker.app import Worker as Worker
+from .runtime.application.worker.app import Worker as Worker
 from .transport.client.api import Client as Client
 from .transport.client.backup import Backup as Backup
 from .transport.client.command import Command as Command

@@ -18,9 +18,9 @@ from fencepost.outbox.dispatch.definition import Definition
 from fencepost.outbox.dispatch.policy import RetryPolicy
 from fencepost.outbox.requests import Answer, AnswerStatus
 from fencepost.outbox.state.codec import decode_submission
-from fencepost.runtime.cluster_files import client_address, node_tables
-from fencepost.runtime.config_file import load
-from fencepost.runtime.extensions import Extensions
+from fencepost.runtime.config.cluster_files import client_address, node_tables
+from fencepost.runtime.config.extensions import Extensions
+from fencepost.runtime.config.file import load
 from fencepost.runtime.node import Server
 
 from ..in_process import start

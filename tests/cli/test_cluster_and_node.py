@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-import fencepost.runtime.process
+import fencepost.runtime.process.dedicated
 from fencepost.base.errors import DirectoryEmpty, StorageFull
-from fencepost.runtime.config import NodeConfiguration
-from fencepost.runtime.config_file import load
+from fencepost.runtime.config.file import load
+from fencepost.runtime.config.settings import NodeConfiguration
 from fencepost.storage.directory.identity import DataDirectory
 from fencepost.transport.client.settings import resolve
 
@@ -29,7 +29,7 @@ def test_node_start_runs_the_node_and_takes_its_exit_code(tmp_path: Path, monkey
             raise StorageFull("no room")
         return 8
 
-    monkeypatch.setattr(fencepost.runtime.process, "run_node", run_node)
+    monkeypatch.setattr(fencepost.runtime.process.dedicated, "run_node", run_node)
     config = ("node", "start", "--config", f"{tmp_path}/n1.toml")
     assert run(*config, "--set", "raft.heartbeat=20ms").exit_code == 8
     assert started[0].raft.heartbeat_ns == 20_000_000

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from fencepost.runtime.config import definitions_digest
-from fencepost.runtime.config_file import load
-from fencepost.runtime.definitions import make_definitions
-from fencepost.runtime.extensions import Extensions
+from fencepost.runtime.config.definitions import make_definitions
+from fencepost.runtime.config.extensions import Extensions
+from fencepost.runtime.config.file import load
+from fencepost.runtime.config.settings import definitions_digest
 
 from .running import run
 

@@ -8,7 +8,7 @@ import pytest
 
 from fencepost.base.errors import ConfigurationError
 from fencepost.cli.commands.cluster.member_file import shared_tables
-from fencepost.runtime.config_file import load
+from fencepost.runtime.config.file import load
 from fencepost.transport.client.settings import resolve
 
 from ..runtime.config_helpers import GOOD, LEDGER

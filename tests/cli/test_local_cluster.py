@@ -11,7 +11,7 @@ import pytest
 from fencepost.base.errors import ConfigurationError
 from fencepost.jepsen.cluster import local as local_cluster
 from fencepost.jepsen.cluster.local import free_peer_addresses
-from fencepost.runtime.cluster_files import CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET
+from fencepost.runtime.config.cluster_files import CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET
 
 
 def unused_below_ephemeral() -> int:

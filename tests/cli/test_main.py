@@ -16,7 +16,7 @@ from typing import Any
 import click
 import pytest
 
-import fencepost.runtime.process
+import fencepost.runtime.process.dedicated
 import fencepost.runtime.proxy.serving
 from fencepost import Command
 from fencepost.base.errors import FencepostError
@@ -25,7 +25,7 @@ from fencepost.cli.explanations import EXPLANATIONS
 from fencepost.cli.output import Renderer
 from fencepost.cli.root import fencepost as root
 from fencepost.jepsen.crashes.real import live_on
-from fencepost.runtime.config import NodeConfiguration
+from fencepost.runtime.config.settings import NodeConfiguration
 from fencepost.runtime.proxy.settings import ProxySettings
 
 from ..runtime.config_helpers import GOOD, LEDGER
@@ -197,16 +197,18 @@ def test_help_opens_with_two_examples_that_work(
         started.append(settings)
         return 0
 
-    monkeypatch.setattr(fencepost.runtime.process, "run_node", run_node)
+    monkeypatch.setattr(fencepost.runtime.process.dedicated, "run_node", run_node)
     monkeypatch.setattr(fencepost.runtime.proxy.serving, "run_proxy", run_proxy)
     if path == ("worker",):
-        monkeypatch.setattr("fencepost.runtime.worker.serving.load_outbox", lambda target: target)
-        monkeypatch.setattr("fencepost.runtime.worker.serving.run_worker", lambda outbox, *_: run_node(outbox))
+        monkeypatch.setattr("fencepost.runtime.application.worker.serving.load_outbox", lambda target: target)
+        monkeypatch.setattr(
+            "fencepost.runtime.application.worker.serving.run_worker", lambda outbox, *_: run_node(outbox)
+        )
     if path == ("definitions",):
         outbox = fencepost.Outbox()
         outbox.handlers("shop", guarantee="keyed")
         outbox.effect("charge", resource="shop", payload=dict)(lambda context, order: None)
-        monkeypatch.setattr("fencepost.runtime.worker.serving.load_outbox", lambda target, **_: outbox)
+        monkeypatch.setattr("fencepost.runtime.application.worker.serving.load_outbox", lambda target, **_: outbox)
     examples = examples_of(path)
     assert len(examples) == 2
     for number, example in enumerate(examples):

@@ -10,8 +10,8 @@ import pytest
 
 from fencepost.base.errors import ConfigurationError
 from fencepost.cli.commands.cluster.member_file import shared_tables
-from fencepost.runtime.cluster_files import node_tables
-from fencepost.runtime.config_file import load
+from fencepost.runtime.config.cluster_files import node_tables
+from fencepost.runtime.config.file import load
 
 from ..in_process import running
 from ..runtime.config_helpers import GOOD, LEDGER

@@ -10,7 +10,7 @@ from fencepost import Node, NodeSettings
 from fencepost.jepsen.cluster.local import free_peer_addresses, node_command
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.codec import Command
-from fencepost.runtime.cluster_files import client_address
+from fencepost.runtime.config.cluster_files import client_address
 
 from ..waiting import eventually_async
 from .operator_shell import HANDLER, shell

@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from fencepost.runtime.certificates import describe
-from fencepost.runtime.cluster_files import client_address
+from fencepost.runtime.config.certificates import describe
+from fencepost.runtime.config.cluster_files import client_address
 
 from .support import LEDGER, Load, audit, command, credit, on_every_node, unfinished
 

@@ -10,7 +10,7 @@ from contextlib import ExitStack, closing, contextmanager
 import pytest
 
 from fencepost.jepsen.cluster.local import free_peer_addresses, node_command
-from fencepost.runtime.cluster_files import client_address
+from fencepost.runtime.config.cluster_files import client_address
 
 from ..cli.running import run, run_json
 from ..waiting import eventually

@@ -310,7 +310,7 @@ LIMITS = {
         ("storage.log.store:SEAL_AFTER_S", "Time without writes", "The log is sealed"),
     ],
     "The process and its resources": [
-        ("runtime.stderr:QUEUED_BYTES_MAX", "Log output waiting for its reader", "Oldest lines dropped"),
+        ("runtime.process.stderr:QUEUED_BYTES_MAX", "Log output waiting for its reader", "Oldest lines dropped"),
         ("outbox.dispatch.choosing.queue:BATCH_BYTES_MAX", "Payloads in one batch of effects", "A new batch starts"),
         ("runtime.assembly:DRAIN_TIMEOUT_S", "Draining effects at shutdown", "Left to the next leader"),
         ("runtime.node:CLOSE_TIMEOUT_S", "Closing each component", "Shutdown continues"),
@@ -338,8 +338,8 @@ LIMITS = {
     ],
     "Embedded nodes": [
         ("runtime.embedding.node:TIMEOUT_S", "Default timeout of a request", ""),
-        ("runtime.starting:START_WAIT_S", "Default wait for a directory, port or secret", "The start fails"),
-        ("runtime.embedding.definitions:HANDLER_TIMEOUT_S", "Default timeout of a handler", "Outcome unknown"),
+        ("runtime.process.starting:START_WAIT_S", "Default wait for a directory, port or secret", "The start fails"),
+        ("runtime.application.definitions:HANDLER_TIMEOUT_S", "Default timeout of a handler", "Outcome unknown"),
         ("runtime.embedding.envelope:Retention.ids", "Default `ProposalRetention.ids`", "Oldest ids forgotten"),
         (
             "runtime.embedding.envelope:Retention.result_bytes",

@@ -21,7 +21,7 @@ from fencepost.cli.root import fencepost as root
 from fencepost.resources.common.on_end import OnEndSettings
 from fencepost.resources.common.registration import RetrySettings
 from fencepost.resources.registry import built_in_kinds, find_kind
-from fencepost.runtime import config
+from fencepost.runtime.config import settings as config
 from fencepost.runtime.proxy.settings import ProxySettings
 from fencepost.runtime.sources.settings import KINDS as SOURCE_KINDS
 from fencepost.transport.client.settings import ClientSettings

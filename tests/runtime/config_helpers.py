@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from fencepost.base.errors import ConfigurationError
-from fencepost.runtime.config import NodeConfiguration
-from fencepost.runtime.config_file import load
+from fencepost.runtime.config.file import load
+from fencepost.runtime.config.settings import NodeConfiguration
 
 GOOD = """\
 [cluster]

@@ -9,7 +9,7 @@ from typing import Any
 from fencepost.api.method import to_wire
 from fencepost.outbox.state.codec import Command
 from fencepost.resources.common.ledger.audit import check_ledger
-from fencepost.runtime.config import NodeConfiguration
+from fencepost.runtime.config.settings import NodeConfiguration
 from fencepost.transport.client.api import Client
 
 from ..in_process import running

@@ -12,9 +12,9 @@ from fencepost.base.errors import ConfigurationError
 from fencepost.outbox.resource import Guarantee
 from fencepost.resources.python.adapter import PythonResource
 from fencepost.resources.registry import built_in_kinds
-from fencepost.runtime.config import definitions_digest
-from fencepost.runtime.config_file import load
-from fencepost.runtime.definitions import check_definitions, make_resources
+from fencepost.runtime.config.definitions import check_definitions, make_resources
+from fencepost.runtime.config.file import load
+from fencepost.runtime.config.settings import definitions_digest
 
 from .config_helpers import GOOD, LEDGER, problems, read
 

@@ -12,8 +12,8 @@ from fencepost.outbox.resource import Guarantee
 from fencepost.resources.postgres.adapter import PostgresResource
 from fencepost.resources.postgres.tables import Dedupe
 from fencepost.resources.redis.adapter import RedisResource
-from fencepost.runtime.config import definitions_digest
-from fencepost.runtime.definitions import check_definitions, make_resources
+from fencepost.runtime.config.definitions import check_definitions, make_resources
+from fencepost.runtime.config.settings import definitions_digest
 
 from .config_helpers import GOOD, problems, read
 

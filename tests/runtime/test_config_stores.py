@@ -12,8 +12,8 @@ from fencepost.outbox.resource import Guarantee
 from fencepost.resources.file.adapter import FileResource
 from fencepost.resources.http.adapter import HttpResource
 from fencepost.resources.s3.adapter import S3Resource
-from fencepost.runtime.config import definitions_digest
-from fencepost.runtime.definitions import check_definitions, make_resources
+from fencepost.runtime.config.definitions import check_definitions, make_resources
+from fencepost.runtime.config.settings import definitions_digest
 
 from .config_helpers import GOOD, problems, read
 

@@ -14,8 +14,8 @@ from fencepost import Command, ConfigurationError
 from fencepost.base.settings import settings_of
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.resources.registry import built_in_kinds, find_kind
-from fencepost.runtime.config import definitions_digest
-from fencepost.runtime.definitions import check_definitions, make_resources
+from fencepost.runtime.config.definitions import check_definitions, make_resources
+from fencepost.runtime.config.settings import definitions_digest
 
 from ..project.documents import blocks
 from ..project.tree import ROOT
@@ -84,7 +84,7 @@ def test_no_code_branches_on_resource_kind():
         for path in (ROOT / folder).rglob("*.py")
         # These two files branch on the database of a guard or a source, which is not a resource kind.
         if path not in (ROOT / "cli/commands/scopes/scope.py", ROOT / "runtime/sources/settings.py")
-        and path != ROOT / "runtime/embedding/resources.py"  # ``Outbox.sqlite`` adds a resource of that kind.
+        and path != ROOT / "runtime/application/resources.py"  # ``Outbox.sqlite`` adds a resource of that kind.
         for node in filter(asks_for_a_kind, ast.walk(ast.parse(path.read_text())))
     ]
 
@@ -92,7 +92,7 @@ def test_no_code_branches_on_resource_kind():
 @pytest.mark.slow
 def test_only_the_kinds_in_use_are_imported(tmp_path):
     program = (
-        "import pathlib, sys; from fencepost.runtime.config_file import load; "
+        "import pathlib, sys; from fencepost.runtime.config.file import load; "
         "load(pathlib.Path(sys.argv[1])); print(*sys.modules)"
     )
     path = read(tmp_path, GOOD + LEDGER).source

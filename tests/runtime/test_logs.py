@@ -10,7 +10,7 @@ import sys
 
 import pytest
 
-from fencepost.runtime.stderr import BackgroundWriter
+from fencepost.runtime.process.stderr import BackgroundWriter
 
 from ..cli.running import environment
 from ..project.tree import ROOT, module_files
@@ -30,7 +30,7 @@ class Recorder(io.StringIO):
         return len(text)
 
 sys.stderr = Recorder()
-from fencepost.runtime.logs import configure_logging
+from fencepost.runtime.process.logs import configure_logging
 configure_logging("info", colored=False)
 import structlog
 from fencepost.base.logs import get_logger
@@ -82,7 +82,10 @@ try:
 except RuntimeError:
     get_logger("fencepost.test").exception("failed", id="a")
 """
-SERVER = 'from fencepost.runtime.logs import configure_logging; configure_logging("info", colored=False, server=True)\n'
+SERVER = (
+    "from fencepost.runtime.process.logs import configure_logging; "
+    'configure_logging("info", colored=False, server=True)\n'
+)
 NOISE = 'import logging, warnings; logging.getLogger("asyncio").error("a %s", "b"); warnings.warn("old")\n'
 
 

@@ -20,7 +20,7 @@ from fencepost.base.errors import OperationIdExpired
 from fencepost.jepsen.cluster.local import free_peer_addresses, free_port
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.codec import Command
-from fencepost.runtime.config import NodeConfiguration
+from fencepost.runtime.config.settings import NodeConfiguration
 from fencepost.runtime.operation_ids import new_operation_id
 from fencepost.transport.client.api import Client
 

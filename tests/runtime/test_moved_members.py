@@ -3,8 +3,8 @@
 import pytest
 
 from fencepost import ConfigurationError
-from fencepost.runtime.cluster_files import write_cluster
-from fencepost.runtime.config_file import load
+from fencepost.runtime.config.cluster_files import write_cluster
+from fencepost.runtime.config.file import load
 
 from ..cli.nodes import THREE, Cluster
 

@@ -15,8 +15,8 @@ from fencepost.base.errors import NoLeader
 from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.outbox.state.codec import Command
 from fencepost.raft.core.events import Role
-from fencepost.runtime.cluster_files import client_address, node_tables
-from fencepost.runtime.config_file import load
+from fencepost.runtime.config.cluster_files import client_address, node_tables
+from fencepost.runtime.config.file import load
 from fencepost.runtime.node import Server
 from fencepost.transport.client.api import Client
 

@@ -16,9 +16,9 @@ from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.outbox.requests import Wait
 from fencepost.outbox.state.codec import Command
 from fencepost.resources.common.secret_files import file_contents
-from fencepost.runtime import reload
-from fencepost.runtime.cluster_files import client_address, node_tables
-from fencepost.runtime.config_file import load
+from fencepost.runtime.config import reload
+from fencepost.runtime.config.cluster_files import client_address, node_tables
+from fencepost.runtime.config.file import load
 from fencepost.runtime.sources.sqlite import SCHEMA
 from fencepost.transport.client.api import Client
 

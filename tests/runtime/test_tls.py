@@ -4,10 +4,10 @@ import pytest
 from structlog.testing import capture_logs
 
 from fencepost import Credentials, TlsFailed
-from fencepost.runtime.cluster_files import tls_like, write_cluster
-from fencepost.runtime.config import TlsSettings
-from fencepost.runtime.config_file import load
-from fencepost.runtime.tls import client_hosts, load_tls
+from fencepost.runtime.config.cluster_files import tls_like, write_cluster
+from fencepost.runtime.config.file import load
+from fencepost.runtime.config.settings import TlsSettings
+from fencepost.runtime.config.tls import client_hosts, load_tls
 
 from ..transport.certificates import Pki
 

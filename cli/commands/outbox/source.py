@@ -10,7 +10,7 @@ import click
 
 from ....base.errors import ConfigurationError
 from ....base.settings import did_you_mean
-from ....runtime.config_file import load
+from ....runtime.config.file import load
 from ....runtime.sources.settings import create_table
 from ...app import PATH, Session, subcommand
 

@@ -13,7 +13,7 @@ import click
 from ....base.errors import CheckFailed, ConfigurationError
 from ....base.settings import read_file_text, toml_value
 from ....resources.common.shared_settings import parse_http_url
-from ....runtime.config_file import problems_of_definitions
+from ....runtime.config.file import problems_of_definitions
 from ....transport.address import is_loopback
 from ...app import PATH, Session, UsageProblem, subcommand
 
@@ -59,9 +59,9 @@ def definitions(
     overrides: tuple[str, ...],
     check: Path | None,
 ) -> None:
-    from ....runtime.embedding.shared_file import differences, tables_of, toml_lines
-    from ....runtime.worker.secrets import VARIABLE
-    from ....runtime.worker.serving import load_outbox
+    from ....runtime.application.shared_file import differences, tables_of, toml_lines
+    from ....runtime.application.worker.secrets import VARIABLE
+    from ....runtime.application.worker.serving import load_outbox
 
     try:
         host = urlsplit(parse_http_url(service, with_path=True)).hostname

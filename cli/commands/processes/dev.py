@@ -20,10 +20,10 @@ from ....base.errors import ConfigurationError, FencepostError
 from ....base.forks import handle_signal
 from ....base.settings import parse_address
 from ....raft.core.level import SUPPORTED_LEVEL
-from ....runtime.cluster_files import CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET, client_address, node_tables
-from ....runtime.config import SECTIONS, NodeConfiguration
-from ....runtime.config_file import load
-from ....runtime.definitions import check_definitions
+from ....runtime.config.cluster_files import CLIENT_PORT_OFFSET, HTTP_PORT_OFFSET, client_address, node_tables
+from ....runtime.config.definitions import check_definitions
+from ....runtime.config.file import load
+from ....runtime.config.settings import SECTIONS, NodeConfiguration
 from ....runtime.sources.ownership import DEV_CLUSTER, check_owner
 from ....runtime.sources.settings import create_table
 from ....storage.directory.formatting import Identity
@@ -151,7 +151,7 @@ class DevNode:
         return ConfigurationError(f"{self._definitions} cannot be used", tried=problems)
 
     async def run(self, configuration: NodeConfiguration, payload: str) -> int:
-        from ....runtime.process import run_node
+        from ....runtime.process.dedicated import run_node
 
         await _create_sources(configuration)
         if self._identity is not None:  # The directory is kept, and may have been overtaken.

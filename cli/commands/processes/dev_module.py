@@ -83,8 +83,8 @@ def _modified(roots: list[Path]) -> dict[str, int]:
 
 def run_child(session: Session, target: str, address: str, new: Identity, announce: Callable[[], None]) -> int:
     """Run the node until a signal arrives or the parent has gone. An empty data directory gets the identity ``new``."""
+    from ....runtime.application.worker.serving import load_outbox
     from ....runtime.embedding.node import Node
-    from ....runtime.worker.serving import load_outbox
 
     parent = os.getppid()
     session.log_to_stderr("warning", server=True)

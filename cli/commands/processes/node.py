@@ -11,11 +11,11 @@ import click
 
 from ....base.errors import StorageError
 from ....base.settings import format_duration
-from ....runtime.config import NodeConfiguration, definitions_digest
-from ....runtime.config_file import NO_NODE, invalid, load
-from ....runtime.definitions import check_definitions
-from ....runtime.telemetry import exporting_spans
-from ....runtime.tls import load_tls, tls_status
+from ....runtime.config.definitions import check_definitions
+from ....runtime.config.file import NO_NODE, invalid, load
+from ....runtime.config.settings import NodeConfiguration, definitions_digest
+from ....runtime.config.tls import load_tls, tls_status
+from ....runtime.process.telemetry import exporting_spans
 from ....storage.directory.formatting import IDENTITY
 from ....storage.directory.identity import create_directory
 from ....storage.reader import load_identity
@@ -75,7 +75,7 @@ def init(session: Session, path: Path, overrides: tuple[str, ...]) -> None:
 @_overrides
 @start_wait
 def start(session: Session, path: Path, overrides: tuple[str, ...], start_wait_s: float | None) -> int:
-    from ....runtime.process import run_node
+    from ....runtime.process.dedicated import run_node
 
     configuration = load(path, overrides=overrides)
     return serve(session, configuration, lambda: run_node(configuration, start_wait_s=start_wait_s))

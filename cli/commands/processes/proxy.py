@@ -35,8 +35,8 @@ async def proxy(session: Session, path: Path, check: bool, start_wait_s: float |
     if check:
         session.render.line(f"{path}: ok")
         return 0
+    from ....runtime.process.starting import Patience
     from ....runtime.proxy.serving import run_proxy
-    from ....runtime.starting import Patience
 
     session.log_to_stderr(settings.log_level, server=True)
     patience = Patience(start_wait_s)

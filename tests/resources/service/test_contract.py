@@ -16,8 +16,8 @@ from fencepost.testing import effect_contract
 from fencepost.transport.http.port import HttpPort
 
 from ...jepsen.contracts import handlers
-from ...runtime.worker.processes import SECRET
-from ...runtime.worker.serving import outbox_of
+from ...runtime.application.worker.processes import SECRET
+from ...runtime.application.worker.serving import outbox_of
 from ..subjects import attempt_of
 
 pytestmark = pytest.mark.endure

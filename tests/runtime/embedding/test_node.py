@@ -27,7 +27,7 @@ from fencepost import (
     OutcomeUnknown,
     Retention,
 )
-from fencepost.runtime.config import OutboxConfiguration
+from fencepost.runtime.config.settings import OutboxConfiguration
 from fencepost.runtime.embedding.dedupe import Ids, Remembered
 from fencepost.runtime.embedding.settings import configuration_of
 from tests.waiting import eventually_async

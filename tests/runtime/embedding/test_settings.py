@@ -15,7 +15,7 @@ from structlog.testing import capture_logs
 from fencepost import Command, ConfigurationError, Node, NodeSettings, Retention, Retryable, Wait
 from fencepost.base.settings import settings_of
 from fencepost.resources.registry import find_kind
-from fencepost.runtime.config import SECTIONS
+from fencepost.runtime.config.settings import SECTIONS
 from fencepost.runtime.embedding.settings import _FILE_KEYS, configuration_of
 from fencepost.testing import Cluster
 from tests.waiting import eventually_async

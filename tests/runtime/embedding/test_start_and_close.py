@@ -73,7 +73,7 @@ async def test_the_wait_is_limited_and_closing_ends_it(tmp_path, hold, kind, exi
 
 
 async def test_a_taken_port_is_an_error_of_configuration_unless_a_wait_was_asked_for(tmp_path, monkeypatch):
-    monkeypatch.setattr("fencepost.runtime.starting.START_WAIT_S", 0.01)
+    monkeypatch.setattr("fencepost.runtime.process.starting.START_WAIT_S", 0.01)
     settings = counting(tmp_path).settings_of("n1")
     release = hold_port(settings)
     with pytest.raises(ConfigurationError) as caught:

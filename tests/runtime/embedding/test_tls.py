@@ -6,7 +6,7 @@ import pytest
 
 from fencepost import Client, Node, NodeSettings, TlsFailed, TlsSettings
 from fencepost.jepsen.cluster.local import free_peer_addresses
-from fencepost.runtime.cluster_files import client_address
+from fencepost.runtime.config.cluster_files import client_address
 
 from ...transport.certificates import Pki
 from .support import Add, Counters

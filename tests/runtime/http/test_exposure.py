@@ -5,7 +5,7 @@ import json
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from fencepost.runtime.certificates import describe
+from fencepost.runtime.config.certificates import describe
 
 from ...end_to_end.support import command
 from ...own_network import in_own_network

@@ -12,7 +12,7 @@ import httpx
 from fencepost.base.principal import make_token, token_hash
 from fencepost.jepsen.cluster.local import free_peer_addresses
 from fencepost.jepsen.rigs.nodes import LocalCluster
-from fencepost.runtime.config_file import load
+from fencepost.runtime.config.file import load
 
 from ...in_process import CALM_RAFT, running
 from ...ledger import sqlite_ledger

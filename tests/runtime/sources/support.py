@@ -9,7 +9,7 @@ import pytest
 
 from fencepost import Node, Outbox
 from fencepost.jepsen.cluster.local import free_peer_addresses
-from fencepost.runtime.cluster_files import client_address, write_cluster
+from fencepost.runtime.config.cluster_files import client_address, write_cluster
 from fencepost.runtime.sources.settings import PostgresSource, SqliteSource
 from fencepost.transport.client.api import Client
 

@@ -1,0 +1,106 @@
+"""A resource's ledger in the application's database, as one process uses it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractAsyncContextManager
+from typing import Any, TypeVar
+
+from ....base.errors import ConfigurationError, FenceError, FencepostError
+from ....outbox.resource import Attempt, StoredFence
+from ....resources.common.errors import misconfigured, unavailable
+from ....resources.common.handlers import CLAIM_TIMEOUT_S
+from ....resources.common.ledger.records import log_refusal
+from ....resources.python.call import HandlerCall, HandlerCrashed, Interrupted
+from ....resources.python.runner import Leader
+from ...sources.drivers import Steps
+from .steps import LedgerSteps
+from .transaction import Transaction, as_handler, transaction
+
+T = TypeVar("T")
+
+_CHECK_DATABASE = "check the database; commands wait. If its role may not create tables, create them in a migration"
+
+
+class DatabaseLedger:
+    """``awaits`` says whether ``connect`` belongs to an asyncio driver."""
+
+    def __init__(self, name: str, connect: Callable[[], Any], threads: int, *, awaits: bool) -> None:
+        self.awaits = awaits
+        self.is_sqlite = False
+        self.claimed: Leader | None = None
+        """The leader for whom this process has claimed the ledger."""
+        self._name = name
+        self._connect = connect
+        self._threads_max = threads
+        self._threads: ThreadPoolExecutor | None = None
+        """Separate from the handlers' threads, so that hung handlers cannot hold up a claim."""
+        self._installed = False
+        self._pruned = 0
+
+    def stop(self) -> None:
+        threads, self._threads = self._threads, None
+        if threads is not None:
+            threads.shutdown(wait=False)
+
+    async def fence(self) -> StoredFence | None:
+        return await self.call(LedgerSteps.fence)
+
+    async def claim(self, leader: Leader, *attempts: Attempt) -> StoredFence | None:
+        """Raise the fence, and return the previous one. If it refuses, the record of that names ``attempts``."""
+        return self._judged(await self.call(LedgerSteps.claim, leader, attempts), leader, len(attempts))
+
+    async def release(self, leader: Leader, owner: str) -> bool:
+        return await self.call(LedgerSteps.release, leader, owner)
+
+    async def forget(self, leader: Leader, below: int, limit: int) -> bool:
+        pruned = await self.call(LedgerSteps.forget, leader, below, limit, self._pruned)
+        self._pruned = pruned.begin
+        return pruned.more
+
+    async def call(self, steps: Callable[..., Steps[T]], *arguments: Any) -> T:
+        """From the event loop, run steps in a transaction of their own. Raises only :class:`FencepostError`."""
+
+        async def work(_: None) -> T:
+            return await self._transact(steps, *arguments)
+
+        self._threads = self._threads or ThreadPoolExecutor(self._threads_max, f"ledger-{self._name}")
+        call = HandlerCall(as_handler(work, awaits=self.awaits), None, timeout_s=CLAIM_TIMEOUT_S)
+        call.submit(self._threads)
+        try:
+            result: T = await call.run()
+        except (HandlerCrashed, Interrupted) as error:
+            # The database may have been restored or recreated, so install and claim again before the next attempt.
+            self._installed, self.claimed = False, None
+            cause = error.__cause__
+            if isinstance(cause, ConfigurationError):
+                raise misconfigured(self._name, cause.message, cause.next_step) from None
+            if isinstance(cause, FencepostError):
+                raise cause from None
+            raise unavailable(self._name, str(error).partition("\n")[0], _CHECK_DATABASE) from error
+        return result
+
+    # -- where the driver may be used: on the event loop if it is async, and otherwise on a thread -----
+
+    def transaction(self) -> AbstractAsyncContextManager[Transaction]:
+        return transaction(self._name, self._connect, awaits=self.awaits)
+
+    async def ensure_claimed(self, leader: Leader, attempt: Attempt) -> None:
+        """Claim before this process's first attempt of a term, since the leader's claim reaches only one worker."""
+        if self.claimed != leader:
+            self._judged(await self._transact(LedgerSteps.claim, leader, [attempt]), leader, 1)
+
+    async def _transact(self, steps: Callable[..., Steps[T]], *arguments: Any) -> T:
+        if not self._installed and steps is not LedgerSteps.install:
+            self.is_sqlite, self._installed = await self._transact(LedgerSteps.install), True
+        async with self.transaction() as opened:
+            await opened.run(LedgerSteps.prepare)
+            return await opened.run(steps, *arguments)
+
+    def _judged(self, found: StoredFence | FenceError | None, leader: Leader, attempts: int) -> StoredFence | None:
+        if isinstance(found, FenceError):
+            log_refusal(self._name, found.code, leader.token, attempts)
+            raise found
+        self.claimed, self._pruned = leader, 0
+        return found

@@ -1,0 +1,67 @@
+"""A database's handlers as a resource of a node."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterable
+from typing import Any
+
+from ....base.token import FencingToken
+from ....outbox.resource import Fence, Guarantee, StoredFence
+from ....resources.common.adapter import LocalFenceAdapter, fence_of
+from ....resources.common.errors import misconfigured
+from ....resources.python.adapter import PythonResource
+from ....resources.python.runner import Leader
+from .runner import DatabaseRunner
+
+
+class DatabaseResource(PythonResource):
+    """The resource that ``Outbox.database`` adds to a node. It keeps its fence in the database's ledger."""
+
+    refusal_is_definite = True
+    no_modes = ("fencepost cannot see which tables its handlers write to", "let only the handlers' role write to them")
+    _runner: DatabaseRunner
+
+    def __init__(self, runner: DatabaseRunner, cluster_id: str) -> None:
+        super().__init__(runner.name, runner.effects, guarantee=Guarantee.FENCED, cluster_id=cluster_id)
+        self.concurrency = runner.concurrency
+        self.absence_is_final = True
+        self._runner = runner
+
+    async def open(self) -> None:
+        """Connect, and create the ledger. Raises :class:`ConfigurationError` or :class:`ResourceUnavailable`."""
+        await super().open()
+        await self._runner.ledger.fence()
+        self.concurrency = self._runner.concurrency
+
+    async def claim(self, token: FencingToken, holder: str) -> Fence | None:
+        before = await self._runner.ledger.claim(Leader(self._cluster_id, token, holder))
+        await LocalFenceAdapter.claim(self, token, holder)
+        return fence_of(before)
+
+    async def fence(self) -> Fence | None:
+        return fence_of(await self._runner.ledger.fence())
+
+    async def foreign_fence(self) -> StoredFence | None:
+        stored = await self._runner.ledger.fence()
+        return stored if stored and stored.cluster != self._cluster_id else None
+
+    async def release(self, token: FencingToken, holder: str, owner: str) -> bool:
+        return await self._runner.ledger.release(Leader(self._cluster_id, token, holder), owner)
+
+    async def forget(self, token: FencingToken, holder: str, below: int, limit: int) -> bool:
+        return await self._runner.ledger.forget(Leader(self._cluster_id, token, holder), below, limit)
+
+
+def check_handler(resource: str, function: Any, others: Iterable[Any], *, has_query: bool) -> None:
+    """Raise :class:`ConfigurationError` unless ``function`` can be a handler of a database that has ``others``."""
+    name = getattr(function, "__name__", function)
+    try:
+        inspect.signature(function).bind(None, None, None)
+    except TypeError:
+        raise misconfigured(resource, f"{name} must take a context, a payload and a connection") from None
+    if has_query:
+        raise misconfigured(resource, f"{name} has a query, but the ledger answers queries", "remove query=")
+    if any(inspect.iscoroutinefunction(each) != inspect.iscoroutinefunction(function) for each in others):
+        why = f"{name} and an earlier handler differ in being async, but both get their connection from one connect"
+        raise misconfigured(resource, why, "make them alike, or add a second database resource")

@@ -1,0 +1,243 @@
+"""The ledger of the kinds ``sqlite`` and ``postgres``, as steps for the application's own connection.
+
+Those kinds lock the fence for a whole batch. Handlers run side by side, and a worker may freeze in one, so on
+PostgreSQL an attempt locks only its command or lane while the handler runs. It checks the token again just before it
+commits, under a shared lock on the fence row, which a claim must lock exclusively. So a claim waits only for commits,
+and no transaction of a lower token commits after it. On SQLite, the write lock orders all transactions.
+
+An attempt that calls its handler reads no records or lanes on PostgreSQL, and learns what it needs from its writes. At
+SERIALIZABLE, a read would lock a whole page of an index, and of all handlers that run at once only one could commit.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Sequence
+from typing import Any
+
+from ....base.errors import ConfigurationError, FenceError
+from ....outbox.resource import Attempt, AttemptOutcome, StoredFence
+from ....resources.common.ledger.pruning import PruneResult, Row, choose_pruned
+from ....resources.common.ledger.records import check_fence, check_kept, check_release
+from ....resources.common.outcomes import Known, doubt, replay, superseded, waits
+from ....resources.common.sql.ledger import check_format, fence_in, refusal_row
+from ....resources.postgres import guard_tables
+from ....resources.postgres import tables as postgres
+from ....resources.postgres.connection import PostgresBounds
+from ....resources.python.runner import Leader
+from ....resources.sqlite import guard
+from ....resources.sqlite import tables as sqlite
+from ...sources.drivers import Database, Steps
+
+MUST_NOT_COMMIT = "a handler must not commit or roll back"
+UNFINISHED = b""
+"""The result in a command's record while its handler runs. No real result is empty, since results are JSON."""
+ENDED = doubt(f"{MUST_NOT_COMMIT}, but its SQL ended the transaction, so it may be partly applied")
+
+_BOUNDS = PostgresBounds()
+_SETTINGS = (
+    f"SELECT ({postgres.DURABLE}) AS durable, set_config('idle_in_transaction_session_timeout', ?, true) AS idle"
+)
+_NO_LONG_WAITS = (
+    f"{_SETTINGS}, set_config('lock_timeout', ?, true)",
+    (str(_BOUNDS.idle_ns // 1_000_000), str(_BOUNDS.lock_ns // 1_000_000)),
+)
+"""For whatever locks the fence: the server ends a frozen holder's transaction before a claim gives up waiting."""
+_FOR_HANDLER = f"""{_SETTINGS}, {guard_tables.PASS} AS fenced,
+    (SELECT set_config('statement_timeout', ?, true) WHERE current_setting('statement_timeout') = '0')"""
+_NO_COMMIT = f"DECLARE fencepost CURSOR WITH HOLD FOR SELECT current_setting('{MUST_NOT_COMMIT}')"
+"""PostgreSQL executes the query of such a cursor at the commit. It fails, so no commit succeeds while it is open."""
+
+_FIND_TABLES = "SELECT 1 FROM pg_catalog.pg_tables WHERE schemaname = 'fencepost' AND tablename = 'format'"
+"""Unlike ``to_regclass``, it does not make the session remember an absence while another one creates the tables."""
+_READ_RECORD = "SELECT {} AS digest, {} AS result FROM fencepost_operations WHERE operation_id = ? AND resource = ?"
+_READ_LANE = "SELECT incarnation, log_index FROM fencepost_lanes WHERE resource = ? AND lane = ?"
+_TOUCH_LANE = """INSERT INTO fencepost_lanes (resource, lane, incarnation, log_index) VALUES (?, ?, 0, 0)
+    ON CONFLICT (resource, lane) DO UPDATE SET log_index = fencepost_lanes.log_index RETURNING incarnation, log_index"""
+_WRITE_RECORD = f"{sqlite.INSERT_OPERATIONS} ({', '.join('?' * 12)}) ON CONFLICT (operation_id, resource) DO "
+_DELETE_RECORD = "DELETE FROM fencepost_operations WHERE operation_id = ? AND resource = ?"
+
+
+class LedgerSteps:
+    """One resource's steps in one transaction."""
+
+    def __init__(self, name: str, database: Database) -> None:
+        if database.autocommit:
+            raise ConfigurationError("its connection commits every statement", next_step="turn AUTOCOMMIT off")
+        self._name = name
+        self._sqlite = database.sqlite
+        self._tables: Any = sqlite if database.sqlite else postgres
+
+    def _sql(self, sql: str, *parameters: Any) -> tuple[str, Sequence[Any]]:
+        """Adapt a statement of either kind to this database. Drivers take one parameter for each placeholder."""
+        if numbers := re.findall(r"\$(\d+)", sql):
+            sql, parameters = re.sub(r"\$\d+", "?", sql), tuple(parameters[int(each) - 1] for each in numbers)
+        return (sql if self._sqlite else sql.replace(sqlite.TABLE_PREFIX, f"{postgres.SCHEMA_NAME}.")), parameters
+
+    # -- transactions without a handler ----------------------------------------------------------------
+
+    def prepare(self) -> Steps[None]:
+        """Override the application's settings, so that each statement sees the latest commits and no wait is long."""
+        if not self._sqlite:
+            yield "SET TRANSACTION ISOLATION LEVEL READ COMMITTED", ()
+            yield _NO_LONG_WAITS
+
+    def install(self) -> Steps[bool]:
+        """Create the tables, unless they exist. Returns whether the database is SQLite."""
+        if self._sqlite:
+            for statement in (*sqlite.SCHEMA, *guard.SCHEMA):
+                yield statement, ()
+        elif not (yield _FIND_TABLES, ()):
+            yield f"SELECT pg_advisory_xact_lock({postgres.SCHEMA_LOCK})", ()
+            if not (yield f"SELECT 1 WHERE ({postgres.HAS_TABLES})", ()):
+                # The script travels as a value, because drivers differ on several statements and on percent signs.
+                script = postgres.SCHEMA + guard_tables.SCHEMA + postgres.WRITE_FORMAT
+                yield "SELECT set_config('fencepost.script', ?, true) IS NULL", (script,)
+                yield "DO $$ BEGIN EXECUTE current_setting('fencepost.script'); END $$", ()
+        [(found,)] = yield self._tables.READ_FORMAT, ()
+        if found is None and self._sqlite:
+            yield sqlite.WRITE_FORMAT, (sqlite.SCHEMA_VERSION,)
+        check_format(self._name, "its database", found, guard.FORMAT if self._sqlite else guard_tables.FORMAT)
+        return self._sqlite
+
+    def fence(self, lock: str = "") -> Steps[StoredFence | None]:
+        rows = yield self._sql(self._tables.READ_FENCE + ("" if self._sqlite else lock), self._name)
+        return fence_in(self._name, rows[0] if rows else None)[0]
+
+    def claim(self, leader: Leader, attempts: Sequence[Attempt] = ()) -> Steps[StoredFence | FenceError | None]:
+        """Raise the fence, and return the previous one. A refusal is returned too, so that its record can commit."""
+        if self._sqlite:
+            yield from self._lock("")
+        stored = yield from self.fence()
+        try:
+            # Lock only to raise the fence. Every worker claims, and the current term's commits hold the row.
+            if check_fence(self._name, stored, *leader):
+                yield from self._lock("")  # The first claim finds no row to lock.
+                stored = yield from self.fence(" FOR UPDATE")
+            if check_fence(self._name, stored, *leader):
+                yield from self._raise_fence(leader)
+        except FenceError as error:
+            if row := refusal_row(stored, leader.token, leader.holder, attempts, error):
+                count = [len(attempts)] if self._sqlite else []
+                yield self._sql(self._tables.WRITE_REFUSAL, self._name, time.time_ns(), *row, *count)
+                yield self._tables.FORGET_REFUSALS, ()
+            return error
+        return stored
+
+    def release(self, leader: Leader, owner: str) -> Steps[bool]:
+        yield from self._lock("")
+        if not check_release(self._name, (yield from self.fence(" FOR UPDATE")), leader.cluster_id, owner):
+            return False
+        for statement in sqlite.RELEASE if self._sqlite else [postgres.RELEASE]:
+            fence = () if self._sqlite else (leader.cluster_id, *leader.token, leader.holder)
+            yield self._sql(statement, self._name, *fence)
+        yield from self._raise_fence(leader)
+        return True
+
+    def forget(self, leader: Leader, below: int, limit: int, begin: int) -> Steps[PruneResult]:
+        yield from self._lock("")
+        yield from self._check(leader, " FOR SHARE")
+        name, in_lanes = self._name, [] if self._sqlite else [True]
+        newest = yield self._sql(self._tables.READ_NEWEST, *([] if self._sqlite else [name]))
+        found = yield self._sql(self._tables.READ_OLDEST, name, leader.token.incarnation, begin, limit, *in_lanes)
+        rows = [Row(*row) for row in found]
+        pruned = choose_pruned(rows, below=below, newest=newest[0][0] if newest else 0, begin=begin, limit=limit)
+        expired = [str(pruned.expired)] if self._sqlite else [name, pruned.expired]
+        yield self._sql(self._tables.DELETE_OPERATIONS, *expired)
+        return pruned
+
+    def look_up(self, leader: Leader, attempt: Attempt) -> Steps[Known | None]:
+        """Wait for any open transaction of the command, check the token, and return the command's record."""
+        yield from self._take_turn(leader, attempt)
+        if self._sqlite:  # If a handler's SQL has committed its pass, the guards would let every writer through.
+            yield guard.LEAVE, ()
+        return (yield from self._record(attempt))
+
+    # -- an attempt ------------------------------------------------------------------------------------
+
+    def begin(self, leader: Leader, attempt: Attempt, timeout_s: float) -> Steps[AttemptOutcome | None]:
+        """Return the attempt's outcome if the ledger decides it. Otherwise write its record, still without a result.
+
+        Above READ COMMITTED, the transaction does not see what was committed while it waited for the lock. Writing the
+        record or the lane's position then fails, and the attempt is repeated.
+        """
+        if not self._sqlite:
+            # The server ends the transaction of a frozen process soon after its attempt has timed out.
+            limit_ms = str(min(int(max(timeout_s, 0) * 1000) + 1000, 2**31 - 1))
+            yield _FOR_HANDLER, (limit_ms, limit_ms)
+        yield from self._take_turn(leader, attempt)
+        written = yield self._write(leader, attempt, UNFINISHED, "NOTHING" if self._sqlite else "NOTHING RETURNING 1")
+        if self._sqlite:  # RETURNING would need SQLite 3.35.
+            written = yield "SELECT 1 WHERE changes()", ()
+        if not written:
+            if (known := (yield from self._record(attempt))) is None:
+                return waits("its record is being deleted")
+            return ENDED if known.result == UNFINISHED else replay(attempt, known)
+        read_lane = self._sql(_READ_LANE if self._sqlite else _TOUCH_LANE, self._name, attempt.lane)
+        if attempt.lane and (rows := (yield read_lane)) and rows[0] >= (leader.token.incarnation, attempt.index):
+            yield self._sql(_DELETE_RECORD, attempt.operation_id, self._name)
+            return superseded(attempt, rows[0][1])
+        return None
+
+    def before_handler(self) -> Steps[None]:
+        """Leave a mark that ends with the transaction, and let its writes pass the guards of SQL resources."""
+        if self._sqlite:
+            yield guard.ENTER, (self._name,)
+        yield "SAVEPOINT fencepost" if self._sqlite else _NO_COMMIT, ()
+
+    def has_ended(self, attempt: Attempt) -> Steps[bool]:
+        """Whether the handler's own SQL has rolled the transaction back."""
+        if self._sqlite:
+            return not (yield from self._record(attempt))
+        return not (yield "SELECT 1 FROM pg_cursors WHERE name = 'fencepost'", ())
+
+    def finish(self, leader: Leader, attempt: Attempt, result: bytes) -> Steps[None]:
+        yield "RELEASE fencepost" if self._sqlite else "CLOSE fencepost", ()
+        yield self._write(leader, attempt, result, "UPDATE SET result = excluded.result")
+        if attempt.lane:
+            yield self._sql(sqlite.WRITE_LANE, self._name, attempt.lane, leader.token.incarnation, attempt.index)
+        if self._sqlite:
+            yield guard.LEAVE, ()
+        else:
+            yield _NO_LONG_WAITS
+            yield from self._check(leader, " FOR SHARE")
+
+    def _write(self, leader: Leader, attempt: Attempt, result: bytes, if_exists: str) -> tuple[str, Sequence[Any]]:
+        command = (attempt.operation_id, attempt.digest, attempt.effect, attempt.lane, attempt.index, attempt.number)
+        values = (self._name, *leader.token, leader.holder, time.time_ns(), *command, result)
+        return self._sql(_WRITE_RECORD + if_exists, *values)
+
+    def _record(self, attempt: Attempt) -> Steps[Known | None]:
+        """Read the command's record. On PostgreSQL, believe it only once this transaction has committed.
+
+        A standby, which may lag, refuses the lock. The lock also makes the commit wait for a synchronous standby. That
+        one may lack the record, since a transaction whose own wait was cancelled is visible at once.
+        """
+        in_hex = "hex({})" if self._sqlite else "encode({}, 'hex')"
+        sql = _READ_RECORD.format(*map(in_hex.format, Known._fields)) + ("" if self._sqlite else " FOR SHARE")
+        rows = yield self._sql(sql, attempt.operation_id, self._name)
+        return Known(*map(bytes.fromhex, rows[0])) if rows else None
+
+    # -- the fence -------------------------------------------------------------------------------------
+
+    def _take_turn(self, leader: Leader, attempt: Attempt) -> Steps[None]:
+        yield from self._lock(f"lane {attempt.lane}" if attempt.lane else f"id {attempt.operation_id}")
+        yield from self._check(leader)
+
+    def _lock(self, key: str) -> Steps[None]:
+        """Lock a command or lane of this resource until the transaction ends, or with no key, its claims."""
+        if self._sqlite:
+            # Start with a write: a transaction that has already read fails instead of waiting for the write lock.
+            yield "UPDATE fencepost_fence SET term = term WHERE 0", ()
+        else:
+            yield self._sql(postgres.LOCK_FIRST_FENCE, f"{self._name} {key}".strip())
+
+    def _check(self, leader: Leader, lock: str = "") -> Steps[None]:
+        stored = yield from self.fence(lock)
+        check_fence(self._name, stored, *leader)
+        check_kept(self._name, stored, leader.token)
+
+    def _raise_fence(self, leader: Leader) -> Steps[None]:
+        yield self._sql(sqlite.WRITE_FENCE, self._name, leader.cluster_id, *leader.token, leader.holder)
+        yield self._sql(self._tables.WRITE_CLAIM, self._name, *leader.token, leader.holder, time.time_ns())

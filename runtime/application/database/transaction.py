@@ -1,0 +1,242 @@
+"""Opens, commits and closes a transaction on the application's own connection, whichever driver it has.
+
+The code is written once, as coroutines. With a blocking driver they never suspend, so they can run on a thread without
+an event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import sqlite3
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from functools import partial
+from typing import Any, TypeVar
+
+from ....base.errors import ConfigurationError
+from ....base.foreign import is_instance
+from ....resources.python.around import awaited
+from ...sources.drivers import Database, Steps, run, run_async
+from .steps import MUST_NOT_COMMIT, LedgerSteps
+
+T = TypeVar("T")
+
+ROLLBACK_S = 0.5
+"""How long a cancelled call waits for its rollback, which goes on in the background if the database does not answer."""
+_SQLALCHEMY = ("Session", "Connection", "AsyncSession", "AsyncConnection")
+_running: set[asyncio.Task[Any]] = set()
+
+
+class Transaction:
+    """A transaction on ``connection``. It ends with ``stack``: in a rollback after an exception, else in a commit."""
+
+    def __init__(self, resource: str, stack: AsyncExitStack, connection: Any, *, awaits: bool) -> None:
+        self.connection = connection
+        self._resource = resource
+        self._stack = stack
+        self._awaits = awaits
+        self._steps: LedgerSteps | None = None
+        self._lent = False
+
+    async def run(self, method: Callable[..., Steps[T]], *arguments: Any) -> T:
+        """Execute the statements of a method of :class:`LedgerSteps`."""
+
+        def work(database: Database) -> Steps[T]:
+            self._steps = self._steps or LedgerSteps(self._resource, database)
+            return method(self._steps, *arguments)
+
+        return await run_async(self.connection, work) if self._awaits else run(self.connection, work)
+
+    async def lend(self, handler: Callable[..., Any], *arguments: Any) -> Any:
+        """Call ``handler(*arguments, connection)``, which may not end the transaction, and write its ORM changes."""
+        self._lent = True
+        try:
+            result = await _resolved(handler(*arguments, self.connection))
+            if is_instance(self.connection, "sqlalchemy", *_SQLALCHEMY) and not self.connection.in_transaction():
+                raise RuntimeError(MUST_NOT_COMMIT)
+            if is_instance(self.connection, "sqlalchemy", "Session", "AsyncSession"):
+                await _resolved(self.connection.flush())
+            return result
+        except sqlite3.DatabaseError as error:
+            if getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_AUTH:
+                raise RuntimeError(MUST_NOT_COMMIT) from error
+            raise
+        finally:
+            self._lent = False
+
+    async def begin(self) -> None:
+        """Begin in the way that makes the driver refuse a handler's ``commit()``, and any write after a rollback."""
+        connection, stack = self.connection, self._stack
+        if is_instance(connection, "sqlalchemy", *_SQLALCHEMY):
+            context = await self._synchronously(self._begin_sqlalchemy)
+            stack.push_async_exit(lambda *raised: self._synchronously(lambda _: context.__exit__(*raised)))
+        elif isinstance(connection, sqlite3.Connection):
+            if not connection.in_transaction:
+                connection.execute("BEGIN IMMEDIATE")
+            stack.push(self._end_sqlite)
+            connection.set_authorizer(self._authorize)
+        elif is_instance(connection, "psycopg2", "connection"):
+            # psycopg2 refuses commit() and rollback() in a two-phase transaction. This one is never prepared, so the
+            # server sees an ordinary transaction.
+            connection.commit()
+            stack.callback(setattr, connection, "autocommit", connection.autocommit)
+            connection.autocommit = False
+            connection.tpc_begin("fencepost")
+            stack.push(lambda kind, *_: connection.tpc_rollback() if kind else connection.tpc_commit())
+        elif is_instance(connection, "psycopg", "Connection", "AsyncConnection"):
+            await _resolved(connection.commit())  # Inside an open transaction, the next line would make a savepoint.
+            await _enter(stack, connection.transaction())
+        elif is_instance(connection, "asyncpg", "Connection", "PoolConnectionProxy"):
+            await _enter(stack, connection.transaction())
+        elif _is_django(connection):
+            from django.db.transaction import atomic
+
+            if not (connection.in_atomic_block or connection.get_autocommit()):
+                # Without autocommit, atomic() only makes a savepoint, and leaves the commit to the application.
+                connection.commit()
+                stack.callback(connection.set_autocommit, False)
+                connection.set_autocommit(True)
+            stack.enter_context(atomic(using=connection.alias, durable=True))
+            stack.enter_context(connection.execute_wrapper(self._execute_in_django))
+        else:
+            raise ConfigurationError(
+                f"connect returned a {type(connection).__module__}.{type(connection).__name__}",
+                next_step="return a connection of sqlite3, psycopg, psycopg2, asyncpg or Django, or use SQLAlchemy",
+            )
+
+    async def _synchronously(self, function: Callable[[Any], Any]) -> Any:
+        return await self.connection.run_sync(function) if self._awaits else function(self.connection)
+
+    def _begin_sqlalchemy(self, target: Any) -> Any:
+        from sqlalchemy import event
+
+        def committing(connection: Any) -> None:
+            if self._lent:
+                connection.connection.rollback()
+                raise RuntimeError(MUST_NOT_COMMIT)
+
+        def executing(connection: Any, *_: object) -> None:
+            self._require_open(connection.connection.driver_connection)
+
+        context = (target.get_transaction() or target.begin()).__enter__()
+        connection = target.connection() if is_instance(target, "sqlalchemy", "Session") else target
+        for name, listener in (("commit", committing), ("before_cursor_execute", executing)):
+            event.listen(connection, name, listener)
+            self._stack.callback(event.remove, connection, name, listener)
+        return context
+
+    def _execute_in_django(self, execute: Callable[..., Any], *statement: Any) -> Any:
+        self._require_open(self.connection.connection)
+        return execute(*statement)
+
+    def _require_open(self, driver: Any) -> None:
+        """Once a handler's SQL has ended the transaction, a further statement could commit without a record."""
+        if self._lent and _is_idle(driver):
+            raise RuntimeError("the handler's own SQL has ended its transaction")
+
+    def _authorize(self, action: int, *_: object) -> int:
+        return sqlite3.SQLITE_DENY if self._lent and action == sqlite3.SQLITE_TRANSACTION else sqlite3.SQLITE_OK
+
+    def _end_sqlite(self, raised: object, *_: object) -> None:
+        self.connection.set_authorizer(None)
+        # These are statements because commit() and rollback() do nothing on a connection with autocommit=True.
+        try:
+            if not raised:
+                self.connection.execute("COMMIT")
+        finally:
+            if self.connection.in_transaction:
+                self.connection.execute("ROLLBACK")
+            if getattr(self.connection, "autocommit", None) is False:
+                self.connection.execute("BEGIN")  # Such a connection relies on always being in a transaction.
+
+
+@asynccontextmanager
+async def transaction(resource: str, connect: Callable[[], Any], *, awaits: bool) -> AsyncIterator[Transaction]:
+    """A transaction on the connection that ``connect`` returns, which is closed or given back afterwards."""
+    raised: list[BaseException] = []
+
+    def remember(_: object, error: BaseException | None, __: object) -> None:
+        if error is not None:
+            raised.append(error)
+
+    async with AsyncExitStack() as stack:
+        made = connect()
+        lends = hasattr(made, "__aenter__" if awaits else "__enter__")
+        if not lends and awaits != (inspect.isawaitable(made) or hasattr(made, "__aenter__")):
+            if inspect.iscoroutine(made) or (awaits and hasattr(made, "close")):
+                made.close()
+            raise ConfigurationError(
+                "its handlers are async, but connect is not" if awaits else "connect is async, but no handler is",
+                next_step="use async handlers with an asyncio driver, and plain functions with a blocking driver",
+            )
+        if lends and not hasattr(made, "close"):  # It is a pool's context manager, or the like.
+            connection = await stack.enter_async_context(made) if awaits else stack.enter_context(made)
+        elif hasattr(connection := await _resolved(made), "close") and not _is_django(connection):
+            # Django's connections are renewed around every call, as for any handler.
+            stack.push_async_callback(lambda: _resolved(connection.close()))
+        opened = Transaction(resource, stack, connection, awaits=awaits)
+        stack.push(remember)
+        await opened.begin()
+        stack.push(remember)
+        yield opened
+    if raised:  # The driver or the lender has suppressed it, but the transaction has not committed.
+        raise raised[-1]
+
+
+def as_handler(work: Callable[..., Coroutine[Any, Any, Any]], *, awaits: bool) -> partial[Any]:
+    """The function for a ``HandlerCall``, which runs an async one on the event loop and a plain one on a thread."""
+    return partial(_in_own_task if awaits else _blocking, work)
+
+
+def _blocking(work: Callable[..., Coroutine[Any, Any, Any]], *arguments: Any) -> Any:
+    with closing(work(*arguments)) as coroutine:
+        try:
+            coroutine.send(None)
+        except StopIteration as stop:
+            return stop.value
+    raise TypeError("a handler that awaits must be defined with async def, and needs an asyncio driver")
+
+
+async def _in_own_task(work: Callable[..., Coroutine[Any, Any, Any]], *arguments: Any) -> Any:
+    """Drivers wait for the server while they are being cancelled, so a timeout could not end a call in this task."""
+
+    async def caught() -> tuple[Any, BaseException | None]:
+        try:
+            return await work(*arguments), None
+        except BaseException as error:  # The caller raises it. Raised here, a SystemExit would stop the event loop.
+            return None, error
+
+    task = asyncio.create_task(caught())
+    _running.add(task)
+    task.add_done_callback(_running.discard)
+    try:
+        result, error = await asyncio.shield(task)
+    except asyncio.CancelledError:
+        task.cancel()
+        await asyncio.wait([task], timeout=ROLLBACK_S)
+        raise
+    if error is not None:
+        raise error
+    return result
+
+
+async def _resolved(value: Any) -> Any:
+    return await awaited(value) if inspect.isawaitable(value) else value
+
+
+async def _enter(stack: AsyncExitStack, context: Any) -> Any:
+    return await stack.enter_async_context(context) if hasattr(context, "__aenter__") else stack.enter_context(context)
+
+
+def _is_idle(driver: Any) -> bool:
+    """Whether the database has reported that no transaction is open. False for an unknown driver."""
+    if is_instance(driver, "asyncpg", "Connection"):
+        return not driver.is_in_transaction()
+    if is_instance(driver, "psycopg", "BaseConnection", "connection"):
+        return not driver.info.transaction_status
+    return not getattr(driver, "in_transaction", True)
+
+
+def _is_django(connection: Any) -> bool:
+    return getattr(connection, "vendor", "") in ("sqlite", "postgresql")

@@ -1,0 +1,284 @@
+"""The embedded outbox: define typed effects and submit commands for them."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Mapping
+from datetime import datetime, timedelta
+from typing import Any, TypeVar, overload
+from uuid import UUID
+
+from ...api.commands import CommandDecision
+from ...base.errors import ConfigurationError, FencepostError
+from ...base.metadata import check_metadata
+from ...base.times import Duration, moment_ns
+from ...base.tracing import current_trace
+from ...outbox.handlers import EffectContext
+from ...outbox.state.codec import Command, check_command, with_metadata, with_trace
+from ...outbox.state.on_end import OnEnd
+from ...outbox.status import Health, Paused
+from ...resources.python.call import check_callable
+from ...transport.client.command import id_text
+from ..embedding.loops import OwnerLoop, on_owner_loop
+from ..embedding.submitting import Submissions
+from ..embedding.timeouts import optional_seconds
+from ..operation_ids import new_operation_id
+from .annotations import check_type, payload_type_of, result_type_of
+from .database.resource import check_handler
+from .definitions import Retry
+from .effects import Definer, Effect, InferringDefiner
+from .ending import Ending
+from .handle import Handle
+from .resources import OutboxResources
+
+P = TypeVar("P")
+R = TypeVar("R")
+
+_INFERRED: Any = ...
+
+
+class Outbox(OutboxResources):
+    """Defines external effects and submits commands for them. Belongs to one :class:`Node`, or to a :class:`Worker`.
+
+    ``handlers_on`` selects the event loop for async handlers: ``"own"`` is a dedicated thread, where a blocking handler
+    cannot stall the node; ``"node"`` is the node's loop, for handlers that never block. You can also pass a loop that
+    runs on another thread. Synchronous handlers always run in their resource's thread pool. The default is ``"own"``,
+    except that ``async with Node.single(...)`` uses the application's loop.
+    """
+
+    _owner_loop: OwnerLoop | None = None
+
+    # -- effects ------------------------------------------------------------------------------------
+
+    @overload
+    def effect(
+        self,
+        name: str | None = ...,
+        *,
+        resource: str,
+        payload: type[P],
+        retry: Retry | None = ...,
+        query: Callable[[EffectContext, P], Any] | None = ...,
+        on_end: Effect[Any, Any] | OnEnd | None = ...,
+        timeout_s: Duration | None = ...,
+        timeout: Duration | None = ...,
+    ) -> Definer[P]: ...
+
+    @overload
+    def effect(
+        self,
+        name: str | None = ...,
+        *,
+        resource: str,
+        retry: Retry | None = ...,
+        query: Callable[[EffectContext, Any], Any] | None = ...,
+        on_end: Effect[Ending[P, R], Any] | Effect[dict[str, Any], Any] | OnEnd | None = ...,
+        timeout_s: Duration | None = ...,
+        timeout: Duration | None = ...,
+    ) -> InferringDefiner[P, R]: ...
+
+    def effect(
+        self,
+        name: str | None = None,
+        *,
+        resource: str,
+        payload: Any = _INFERRED,
+        retry: Retry | None = None,
+        query: Callable[[EffectContext, Any], Any] | None = None,
+        on_end: Effect[Any, Any] | OnEnd | None = None,
+        timeout_s: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> Any:
+        """Register the decorated ``handler(context: EffectContext, payload: P) -> R``, which may be async.
+
+        ``name`` defaults to the function's name, and ``payload`` to ``P``. Commands refer to the effect by name, so
+        pass the old name if you rename the function. ``P`` and ``R`` must be JSON-serialisable types, such as
+        dataclasses, Pydantic models, msgspec structs or typed dicts.
+
+        ``retry`` replaces the resource's policy for this effect. ``timeout_s``, or ``timeout``, limits one call
+        (default 30 seconds).
+
+        ``query`` settles a command that would otherwise be in doubt. It takes the handler's arguments and returns the
+        result if the effect was applied, False if it was not, and None if it cannot tell.
+
+        ``on_end`` is the effect that receives an :class:`Ending` whenever a command of this effect ends.
+
+        Raises :class:`ConfigurationError`.
+        """
+        attached = self._attached.get(resource)
+        if attached is None or attached.guarantee is None:
+            raise ConfigurationError(
+                f"the outbox has no handler resource {resource!r}",
+                next_step=f"first call outbox.handlers({resource!r}, guarantee=...)",
+            )
+
+        def define(function: Callable[..., Any]) -> Effect[Any, Any]:
+            scope = sys._getframe(1).f_locals
+            if isinstance(function, Effect) and payload is _INFERRED:  # Two decorators give one function two names.
+                function = function._function or function
+            check_callable(function)
+            own_name = getattr(function, "__name__", "") if name is None else name
+            if name is None and not own_name.isidentifier():
+                raise ConfigurationError(f"{function!r} has no name to give its effect", next_step="pass name=")
+            effect: Effect[Any, Any] = Effect(
+                own_name,
+                resource,
+                payload_type_of(function, own_name, scope) if payload is _INFERRED else payload,
+                result_type_of(function, own_name, scope),
+                function=function,
+                retry=None if retry is None else retry.policy(),
+                timeout_s=optional_seconds(timeout_s, timeout),
+                query=query,
+                on_end=on_end,
+            )
+            check_type(effect.payload, f"effect {own_name!r}: its payload", thorough=payload is _INFERRED)
+            if payload is _INFERRED:
+                check_type(effect.result, f"effect {own_name!r}: its result", thorough=True)
+            self._add(effect)
+            return effect
+
+        return define
+
+    @overload
+    def declare(
+        self,
+        name: str,
+        *,
+        resource: str,
+        payload: type[P],
+        retry: Retry | None = ...,
+        on_end: Effect[Any, Any] | OnEnd | None = ...,
+    ) -> Effect[P, Any]: ...
+
+    @overload
+    def declare(
+        self,
+        name: str,
+        *,
+        resource: str,
+        payload: type[P],
+        result: type[R],
+        retry: Retry | None = ...,
+        on_end: Effect[Any, Any] | OnEnd | None = ...,
+    ) -> Effect[P, R]: ...
+
+    def declare(
+        self,
+        name: str,
+        *,
+        resource: str,
+        payload: type[P],
+        result: Any = Any,
+        retry: Retry | None = None,
+        on_end: Effect[Any, Any] | OnEnd | None = None,
+    ) -> Effect[P, Any]:
+        """Declare the types of an effect that its resource implements, such as SQL in the configuration file.
+
+        ``retry`` overrides the resource's retry policy for this effect. ``on_end`` overrides the effect's follow-up.
+        """
+        own = None if retry is None else retry.policy()
+        effect: Effect[P, Any] = Effect(name, resource, payload, result, retry=own, on_end=on_end)
+        self._add(effect)
+        return effect
+
+    def _add(self, effect: Effect[Any, Any]) -> None:
+        self._check_open()
+        check_command(Command("-", effect.resource, effect.name, "", b""))
+        effects = self._effects.setdefault(effect.resource, {})
+        if effect.name in effects:
+            raise ConfigurationError(f"effect {effect.name!r} of resource {effect.resource!r} is defined twice")
+        if effect.resource in self._connects:
+            others = [each._function for each in effects.values()]
+            check_handler(effect.resource, effect._function, others, has_query=effect._query is not None)
+        effects[effect.name], effect._outbox = effect, self
+
+    # -- submitting ---------------------------------------------------------------------------------
+
+    @on_owner_loop
+    async def submit(
+        self,
+        effect: Effect[P, R],
+        payload: P,
+        *,
+        id: str | UUID | None = None,
+        lane: str | None = None,
+        not_before: datetime | timedelta | None = None,
+        deadline: datetime | timedelta | None = None,
+        metadata: Mapping[str, str] | None = None,
+    ) -> Handle[R]:
+        """Submit a command in the background, from any node or event loop, including from a handler.
+
+        The command is durable only once ``handle.committed()`` returns. Pass ``id`` to make retries safe: the default
+        is a new UUIDv7 for each call. Commands in the same ``lane`` execute in order.
+
+        No attempt starts before ``not_before``, or from ``deadline`` on. Each is a ``datetime`` with a time zone, or a
+        ``timedelta`` from now. ``metadata`` is a small map of strings for the handler. For a repeated id, the times and
+        metadata of the first submission apply.
+
+        Raises :class:`CommandInvalid` for an invalid payload, before sending anything, or the error that stopped the
+        node.
+        """
+        if self._effects.get(effect.resource, {}).get(effect.name) is not effect:
+            raise ConfigurationError(f"{effect!r} was defined on another outbox")
+        now_ns = self._running.clock.time_ns()
+        operation_id = new_operation_id(now_ns, self._running.entropy) if id is None else id_text(id)
+        command = Command(
+            operation_id,
+            effect.resource,
+            effect.name,
+            lane or "",
+            effect.encode(payload),
+            moment_ns(not_before, now_ns),
+            moment_ns(deadline, now_ns),
+        )
+        if metadata is not None:
+            check_metadata(metadata)
+            command = with_metadata(command, dict(metadata))  # Copy the metadata, since it is sent later.
+        check_command(command)
+        return Handle(self._running, with_trace(command, current_trace()), effect, payload)
+
+    # -- controls -----------------------------------------------------------------------------------
+
+    @on_owner_loop
+    async def pause(self, resource: str, *, note: str = "", timeout_s: Duration | None = None) -> Paused:
+        """As :meth:`Client.pause`, from any node."""
+        return await self._running.client.pause(resource, note=note, timeout_s=timeout_s)
+
+    @on_owner_loop
+    async def resume(self, resource: str, *, note: str = "", timeout_s: Duration | None = None) -> Paused:
+        """As :meth:`Client.resume`, from any node."""
+        return await self._running.client.resume(resource, note=note, timeout_s=timeout_s)
+
+    @on_owner_loop
+    async def retry(self, id: str | UUID, *, note: str = "", timeout_s: Duration | None = None) -> CommandDecision:
+        """As :meth:`Client.retry`, from any node."""
+        return await self._running.client.retry(id, note=note, timeout_s=timeout_s)
+
+    @on_owner_loop
+    async def health(self, *, timeout_s: Duration | None = None) -> dict[str, Health]:
+        """The health of each resource, as the leader sees it. Raises :class:`NoLeader`."""
+        status = await self._running.client.status(timeout_s=timeout_s)
+        return {name: each.health for name, each in status.resources.items() if each.health}
+
+    @property
+    def _running(self) -> Submissions:
+        if self._submitter is None:
+            raise FencepostError(
+                "the outbox has no running node",
+                next_step="async with Node(..., outbox=outbox); in a worker, use a Client",
+            )
+        return self._submitter
+
+    # -- for the node -------------------------------------------------------------------------------
+
+    def _bind(self, submitter: Submissions) -> None:
+        """Raises :class:`ConfigurationError` if the outbox is bound to another node."""
+        if self._submitter is not None:
+            raise ConfigurationError("the outbox belongs to another node", next_step="create one for each node")
+        self._submitter = submitter
+        self._owner_loop = OwnerLoop()
+
+    def _release(self, submitter: Submissions) -> None:
+        """Allow another node to bind this outbox."""
+        if self._submitter is submitter:
+            self._submitter = self._owner_loop = None

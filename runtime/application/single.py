@@ -1,0 +1,237 @@
+"""A cluster of one node, which runs in one of an application's processes."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import threading
+import traceback
+import uuid
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Self
+
+from ...base.errors import ConfigurationError, DirectoryEmpty, DirectoryLocked, FencepostError
+from ...base.forks import PerProcess
+from ...base.logs import get_logger
+from ...base.loop_thread import LoopThread
+from ...base.settings import parse_address
+from ...storage.directory.formatting import IDENTITY, Identity
+from ...storage.directory.identity import ensure_identity
+from ..config.cluster_files import HTTP_PORT_OFFSET, client_address
+from ..embedding.running_node import RunningNode, as_error
+from ..embedding.settings import NodeSettings
+from ..sources.ownership import check_owner, overtaken
+from ..sources.settings import create_table
+from ..sources.table import Owner
+from .outbox import Outbox
+from .runtimes import Runtime, runtime_on
+
+if TYPE_CHECKING:
+    from ..embedding.node import Node
+
+ADDRESS = "127.0.0.1:7001"
+"""The peer address of the first node whose client address the command line tries by default."""
+POLL_S = 0.2
+"""How often a process that stands by tries to take the directory."""
+AFTER_FAILURE_S = 5.0
+"""How long a process whose node has failed leaves the directory to the others."""
+
+_LOG = get_logger("fencepost.embedding")
+
+
+class SingleNode:
+    """What :meth:`Node.single` returns. Use it once, with ``async with``, ``with``, or :meth:`start` and :meth:`stop`.
+
+    Entering returns when this process runs the node, or has found that another one does. It raises if the node cannot
+    start. A later failure is logged as ``node failed`` and kept in ``error``, and the node is started again.
+    """
+
+    def __init__(
+        self,
+        make: Callable[..., Node[Any, Any]],
+        data_dir: Path,
+        outbox: Outbox,
+        address: str,
+        http: bool,
+        create: bool,
+    ) -> None:
+        self.node: Node[Any, Any] | None = None
+        """The node, while this process runs it."""
+        self.error: FencepostError | None = None
+        """The failure of this process's node, until some process runs the node again. Leaving raises it."""
+        try:
+            client = client_address(parse_address(address))
+            page = client_address(address, HTTP_PORT_OFFSET) if http else ""
+        except ValueError as error:
+            raise ConfigurationError(f"address: {error}") from None
+        self._data_dir = data_dir.absolute()
+        self._settings = partial(NodeSettings, data_dir=self._data_dir, peer=address, client=client, http=page)
+        self._new = Identity(f"c-{uuid.uuid4().hex[:12]}", 1, "n1", uuid.uuid4().hex, ("n1",))
+        """The identity that an empty directory gets."""
+        self._founded = False
+        """Whether the directory has held a cluster while this process ran."""
+        self._make = make
+        self._outbox = outbox
+        self._create_tables = create
+        self._runtime: Runtime | None = None
+        # The node has a thread of its own, so that a request or handler that blocks cannot stall it.
+        self._thread = PerProcess(lambda: LoopThread("fencepost-node"), lambda _: self._forked())
+        self._task: asyncio.Task[None] | None = None
+        self._stopping = asyncio.Event()
+
+    async def __aenter__(self) -> Self:
+        # The application's connection pools belong to its loop, so handlers that use them must run there too.
+        entering = self._enter(runtime_on(asyncio.get_running_loop()))
+        try:
+            await asyncio.shield(asyncio.wrap_future(entering))
+        except BaseException:
+            with suppress(FencepostError):
+                await self.__aexit__()
+            raise
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await asyncio.shield(asyncio.wrap_future(self._leave()))
+        if self.error is not None and not any(exception):
+            raise self.error
+
+    def start(self) -> Self:
+        """The blocking form of entering. The node is stopped when the interpreter exits, at the latest."""
+        _refuse_preloading()
+        entering = self._enter(runtime_on("own"))
+        try:
+            entering.result()
+        except BaseException:
+            self.stop()
+            raise
+        # The functions of ``atexit`` run too late: thread pools, which handlers and closing need, have ended by then.
+        threading._register_atexit(self.stop)  # type: ignore[attr-defined]  # It is private, so typeshed omits it.
+        return self
+
+    def stop(self) -> None:
+        """Finish the running effects and leave the node to another process. Safe to call twice, and after a fork."""
+        self._leave().result()
+
+    __enter__ = start
+
+    def __exit__(self, *exception: object) -> None:
+        self.stop()
+        if self.error is not None and not any(exception):
+            raise self.error
+
+    def _enter(self, runtime: Runtime) -> Future[None]:
+        if self._runtime is not None:
+            raise ConfigurationError("a node can only be entered once", next_step="call Node.single again")
+        self._runtime = runtime
+        return self._thread.get().submit(self._begin())
+
+    def _leave(self) -> Future[None]:
+        if (thread := self._thread.pop()) is None:
+            ended: Future[None] = Future()
+            ended.set_result(None)
+        else:
+            ended = thread.submit(self._end())
+            ended.add_done_callback(lambda _: thread.stop())
+        return ended
+
+    def _forked(self) -> None:
+        """A child has no part in its parent's node, but may use the outbox for a node of its own."""
+        self._outbox._submitter = self._outbox._owner_loop = self.node = self.error = None
+
+    # -- on the node's thread -----------------------------------------------------------------------
+
+    async def _begin(self) -> None:
+        self._task = asyncio.current_task()
+        # A release that overlaps the previous one stands by at first. It must fail now, while that one still runs.
+        sources = self._outbox._source_settings().values()
+        for source in sources:
+            source.connector(os.environ)
+        await self._take_over()
+        if self.node is None and self._create_tables:  # The other process may not have got that far.
+            for source in sources:
+                await create_table(source)
+        self._task = asyncio.create_task(self._supervise(), name="fencepost-single")
+
+    async def _end(self) -> None:
+        self._stopping.set()
+        while self._task is not None and not self._task.done():
+            await asyncio.wait([self._task])
+
+    async def _supervise(self) -> None:
+        stopping = asyncio.create_task(self._stopping.wait())
+        while self.node is not None or not stopping.done():
+            try:
+                if self.node is not None:
+                    await self._run(self.node, stopping)
+                await asyncio.wait([stopping], timeout=POLL_S)
+                if not stopping.done():
+                    await self._take_over()
+                    self.error = None
+            except Exception as error:  # Whatever the cause, the application would go on without its effects.
+                failure = self.error = as_error(error)
+                _LOG.error("node failed", code=failure.code, error=failure.message, next_step=failure.next_step)
+                await asyncio.wait([stopping], timeout=AFTER_FAILURE_S)
+
+    async def _run(self, node: Node[Any, Any], stopping: asyncio.Task[Any]) -> None:
+        """Wait until the node stops or is to stop, and close it, which unlocks the directory. Raises its failure."""
+        stopped = asyncio.create_task(node.stopped())
+        await asyncio.wait([stopped, stopping], return_when=asyncio.FIRST_COMPLETED)
+        self.node = None
+        await node.close()
+        await stopped
+
+    async def _take_over(self) -> None:
+        """Start the node, unless another process has its directory."""
+        if os.path.exists(self._data_dir / IDENTITY):  # noqa: ASYNC240 - like the rest of the start
+            self._founded = True
+        elif self._founded:  # A new cluster would look healthy, without the commands of the old one.
+            raise DirectoryEmpty(
+                f"{self._data_dir} was deleted or moved while the application ran",
+                next_step="put it back, or restore a backup into it with fencepost snapshot restore",
+            )
+        with suppress(DirectoryLocked):
+            owners = {}
+            with ensure_identity(self._data_dir, self._new) as identity:
+                for name, source in self._outbox._source_settings().items():
+                    if self._create_tables:
+                        await create_table(source)
+                    owners[name] = await check_owner(source, identity, self._data_dir)
+            self._founded = True
+            settings = self._settings(cluster_id=identity.cluster_id, node_id=identity.node_id)
+            node = self._make(settings, outbox=self._outbox, start_wait_s=0)
+            node._runtime = self._runtime or node._runtime
+            node._before_start = partial(self._refuse_older_copy, owners)
+            try:
+                self.node = await node.__aenter__()
+            except ConfigurationError as error:
+                if isinstance(error.__cause__, OSError):
+                    error.next_step = "give each application on this machine an address of its own, like 127.0.0.1:7005"
+                raise
+            if len(node.status.voters) == 1:  # No other node can lead, so there is nothing to wait for.
+                node._started.server.loop.campaign()
+
+    def _refuse_older_copy(self, owners: dict[str, Owner | None], running: RunningNode) -> None:
+        """A lone voter begins every term itself, so a later one in a fence proves that its directory is out of date.
+
+        If it started, its elections would soon pass the fence, and it would repeat what the newer copy has executed.
+        """
+        raft = running.server.loop.raft
+        own = running.server.directory.incarnation, raft.current_term
+        for name, owner in owners.items():
+            if owner and (owner.incarnation, owner.term) > own and len(raft.configuration.voters) == 1:
+                raise overtaken(name, owner, self._data_dir, "a newer copy of this data directory")
+
+
+def _refuse_preloading() -> None:
+    """Refuse to run in gunicorn's master, whose workers would inherit the state of open SQLite databases and locks."""
+    frames = [frame for frame, _ in traceback.walk_stack(sys._getframe())]
+    if any(each.f_globals.get("__name__") == "gunicorn.arbiter" and each.f_code.co_name == "setup" for each in frames):
+        raise ConfigurationError(
+            f"process {os.getpid()} is gunicorn's master, which loads the application because of --preload; "
+            "call Node.single(...).start() in the hook post_worker_init of gunicorn.conf.py instead"
+        )

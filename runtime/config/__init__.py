@@ -1,0 +1,1 @@
+"""A node's configuration: its settings, the files that hold them, and reloading."""

@@ -1,0 +1,198 @@
+"""Writing the configuration files of a cluster."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from ...base.errors import ConfigurationError, TlsFailed
+from ...base.principal import ADMIN_ROLES, PEER
+from ...base.settings import parse_address
+from ...raft.core.level import SUPPORTED_LEVEL
+from ...storage.directory.formatting import Identity
+from ...transport.address import host_of, is_wildcard
+from .settings import TlsSettings
+
+CLIENT_PORT_OFFSET = 100
+HTTP_PORT_OFFSET = 200
+TLS_FOLDER = "tls"
+ADMIN = "admin"
+
+
+def write_cluster(
+    out: Path,
+    addresses: dict[str, str],
+    *,
+    cluster_id: str,
+    definitions: str,
+    tls: bool = False,
+    http: bool = False,
+    insecure: bool = False,
+    initial_level: int = SUPPORTED_LEVEL,
+    shared: str = "",
+    grown_from: Identity | None = None,
+) -> list[Path]:
+    """Write one file per node, the client file and any certificates; ``addresses`` are peer addresses by node id.
+
+    ``definitions`` is TOML that every node's file ends with, and ``shared`` the path of a file that has them instead.
+    With ``grown_from``, that node keeps its data and the others join it. Raises ConfigurationError if a file exists.
+    """
+    files = {}
+    for node, peer in addresses.items():
+        web = client_address(peer, HTTP_PORT_OFFSET) if http else ""
+        own = node_tables(
+            cluster_id,
+            node,
+            peer,
+            client_address(peer),
+            addresses,
+            http=web,
+            insecure=insecure,
+            initial_level=initial_level,
+            shared=shared,
+            join=grown_from is not None and node != grown_from.node_id,
+            bootstrap=grown_from is None or node != grown_from.node_id,
+            incarnation=grown_from.incarnation if grown_from else 1,
+        )
+        files[out / f"{node}.toml"] = own + (tls_table(node) if tls else "") + definitions
+    files[out / "fencepost.toml"] = _client_file(cluster_id, addresses) + (_tls_keys(ADMIN) if tls else "")
+    if tls:
+        from .certificates import Authority
+
+        authority = Authority.create(out / TLS_FOLDER)
+        files |= authority.files() | authority.issue(ADMIN, ADMIN_ROLES)
+        for node, peer in addresses.items():
+            files |= authority.issue(node, [PEER], [host_of(peer)])
+    write_new(out, files)
+    return list(files)
+
+
+def client_address(peer: str, offset: int = CLIENT_PORT_OFFSET) -> str:
+    """The client address for the peer address ``peer``. Raises ValueError."""
+    host, _, port = peer.rpartition(":")
+    return parse_address(f"{host}:{int(port) + offset}")
+
+
+def tls_table(node: str, **keys: object) -> str:
+    return "\n[tls]\n" + _tls_keys(node, **keys)
+
+
+def tls_like(
+    example: TlsSettings, node: str, addresses: Sequence[str], out: Path
+) -> tuple[str, dict[Path, str], list[str]]:
+    """Prepare TLS for a new node whose configuration file goes into ``out``, following ``example``.
+
+    Returns the node's ``[tls]`` table, its certificate files, and the shell commands that the operator must still run,
+    for example if the CA's key is not available here. ``addresses`` are the node's peer and client addresses.
+    """
+    if not example.enabled:
+        return "", {}, []
+    folder = Path(example.ca).parent
+    paths = {"ca": Path(example.ca), "cert": folder / f"{node}.crt", "key": folder / f"{node}.key"}
+    keys = {key: str(path) if path.is_absolute() else os.path.relpath(path, out) for key, path in paths.items()}
+    table = tls_table(node, **keys, min_version=example.min_version, allow_plain=example.allow_plain)
+    hosts = list(dict.fromkeys(host_of(each) for each in addresses if not is_wildcard(each)))
+    if paths["cert"].exists():
+        if not os.access(paths["key"], os.R_OK):  # The key is on the node's machine, so it cannot be checked here.
+            return table, {}, [f"fencepost node check-config FILE    # on {node}, to check {paths['cert'].name}"]
+        _check_reused(node, paths, hosts[-1])
+        return table, {}, []
+    if not os.access(folder / "ca.key", os.R_OK):
+        return table, {}, [f"fencepost cert issue {node} --role peer --host {' --host '.join(hosts)}"]
+    from .certificates import Authority
+
+    return table, Authority.open(folder).issue(node, [PEER], hosts), []
+
+
+def _check_reused(node: str, paths: Mapping[str, Path], host: str) -> None:
+    """Raises :class:`TlsFailed` unless the node could start with this certificate, and clients would accept it."""
+    from ...transport.tls.contexts import Files
+    from ...transport.tls.node import NodeTls
+
+    try:
+        tls = NodeTls(node, Files(**paths))
+    except TlsFailed as error:
+        message = f"{paths['cert']} exists, but {node} cannot use it: {error.message}; nothing was written"
+        raise TlsFailed(message, next_step="delete it and its key to get a new one") from error
+    if not tls.is_valid_for(host):
+        raise TlsFailed(
+            f"{paths['cert']} exists, but is not valid for {host}; nothing was written",
+            next_step=f"fencepost cert renew {node} --host {host}",
+        )
+
+
+def _tls_keys(name: str, **keys: object) -> str:
+    files = {"ca": f"{TLS_FOLDER}/ca.crt", "cert": f"{TLS_FOLDER}/{name}.crt", "key": f"{TLS_FOLDER}/{name}.key"}
+    return "".join(f"{key} = {_toml(value)}\n" for key, value in (files | keys).items())
+
+
+def _toml(value: object) -> str:
+    """A text, number or boolean as TOML. JSON writes them alike, unless it escapes a character as a surrogate pair."""
+    return json.dumps(value, ensure_ascii=False)
+
+
+def _key(name: str) -> str:
+    return _toml(name) if "." in name else name
+
+
+def node_tables(
+    cluster: str,
+    node: str,
+    peer: str,
+    client: str,
+    addresses: Mapping[str, str],
+    *,
+    join: bool = False,
+    bootstrap: bool = True,
+    incarnation: int = 1,
+    initial_level: int = 1,
+    http: str = "",
+    insecure: bool = False,
+    shared: str = "",
+    settings: Mapping[str, object] | None = None,
+) -> str:
+    """The TOML tables that are specific to one node's configuration file.
+
+    ``addresses`` are peer addresses by node id, and ``shared`` is the path of a file of shared definitions.
+    ``settings`` are further keys of ``[node]``.
+    """
+    peers = "".join(f"{_key(each)} = {_toml(at)}\n" for each, at in addresses.items() if each != node)
+    waits = "join = true    # begin without members, and wait to be added\n" if join else ""
+    if not bootstrap:
+        waits += "bootstrap = false    # never found a cluster in an empty directory\n"
+    if incarnation > 1:
+        waits += f"incarnation = {incarnation}    # raised by each restore or forced recovery\n"
+    if initial_level > 1:
+        waits += f"initial_level = {initial_level}\n"
+    keys: dict[str, object] = {"id": node, "data_dir": node, "peer": peer, "client": client}
+    keys |= {key: value for key, value in {"http": http, "insecure": insecure, "definitions": shared}.items() if value}
+    own = "".join(f"{key} = {_toml(value)}\n" for key, value in {**keys, **(settings or {})}.items())
+    return f"[cluster]\nid = {_toml(cluster)}\n{waits}\n[node]\n{own}\n[peers]\n{peers}"
+
+
+def _client_file(cluster: str, addresses: dict[str, str]) -> str:
+    endpoints = ", ".join(_toml(client_address(address)) for address in addresses.values())
+    return (
+        "# Read by fencepost commands run in this folder; elsewhere: --context, or FENCEPOST_CONTEXT.\n"
+        f"[client]\nendpoints = [{endpoints}]\ncluster_id = {_toml(cluster)}\n"
+    )
+
+
+def write_new(out: Path, files: dict[Path, str]) -> None:
+    """Create ``out`` and write the files. Raises ConfigurationError if one already exists."""
+    taken = [str(path) for path in files if os.path.exists(path)]
+    if taken:
+        raise ConfigurationError(
+            f"{', '.join(taken)} exist{'s' if len(taken) == 1 else ''}; nothing was written",
+            next_step="give another --out, or remove what is there",
+        )
+    try:
+        for path, text in files.items():
+            path.parent.mkdir(parents=True, exist_ok=True)
+            mode = 0o600 if path.suffix == ".key" else 0o666
+            with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "w", encoding="utf-8") as file:
+                file.write(text)
+    except OSError as error:
+        raise ConfigurationError(f"cannot write {error.filename or out}: {error.strerror or error}") from error

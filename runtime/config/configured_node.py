@@ -1,0 +1,22 @@
+"""What the HTTP API and the reloader need of the node that owns them."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+
+from ...base.principal import Certificate
+from ...transport.client.api import Client
+from ...transport.tls.node import NodeTls
+from ..assembly import WiredNode
+from .settings import NodeConfiguration
+
+
+class ConfiguredNode(WiredNode, ABC):
+    """A node that was built from a configuration. :class:`~.node.Server` implements it."""
+
+    configuration: NodeConfiguration
+    tls: NodeTls | None
+
+    @abstractmethod
+    def client(self, *, token: str = "", on_behalf_of: Certificate | None = None) -> Client:
+        """A client that acts as this node or on behalf of a caller. The client finds the leader through this node."""

@@ -1,0 +1,81 @@
+"""What an embedding program adds to a node's configuration."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable, Coroutine, Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from ...base.errors import ConfigurationError
+from ...outbox.dispatch.calls.runtime import EffectsRuntime, ThreadRuntime
+from ...outbox.dispatch.definition import Definition
+from ...outbox.dispatch.policy import RetryPolicy
+from ...outbox.state.on_end import OnEnd
+from ...raft.node.runner import BlockingRunner, ThreadRunner
+from ...raft.ports import Clock, LogStore, Machine, Randomness
+from ...storage.disk import Disk
+from ...storage.log.store import FileLogStore
+from ...transport.address import Resolver
+from ..sources.settings import SourceSettings
+from .settings import NodeConfiguration
+
+Last = Callable[[], Coroutine[Any, Any, None]]
+"""Cleanup to run on the effects loop once it is idle."""
+
+
+def own_thread(loop: asyncio.AbstractEventLoop, last: Last) -> EffectsRuntime:
+    return ThreadRuntime(loop, last=last)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Platform:
+    """The operating system services that a node uses. Test clusters replace them; None selects the real one."""
+
+    resolver: Resolver | None = None
+    clock: Clock | None = None
+    randomness: Randomness | None = None
+    entropy: Callable[[int], bytes] = os.urandom
+    disk: Disk | None = None
+    runner: Callable[[asyncio.AbstractEventLoop, str], BlockingRunner] = ThreadRunner
+    log_writer: Callable[[FileLogStore], LogStore] = lambda store: store
+    threads: bool = True
+    """Whether the node may use threads. If not, effects run on the node's own event loop."""
+
+
+@dataclass(frozen=True, slots=True)
+class Declared:
+    """What a program says about single effects of one resource. It takes precedence over the resource's definition."""
+
+    retry: Mapping[str, RetryPolicy]
+    on_end: Mapping[str, OnEnd]
+
+    def amend(self, definition: Definition) -> Definition:
+        retry = replace(definition.retry, by_effect={**definition.retry.by_effect, **self.retry})
+        return replace(definition, retry=retry, on_end={**definition.on_end, **self.on_end})
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Extensions:
+    """A program's additions to a node. Its resources are added to the configured ones."""
+
+    machine: Machine | None = None
+    """The state machine that applies proposals; None for the default, which keeps no state."""
+    resources: Mapping[str, Definition] = field(default_factory=dict)
+    sources: Mapping[str, SourceSettings] = field(default_factory=dict)
+    declared: Mapping[str, Declared] = field(default_factory=dict)
+    """By resource, which may be one of the program or one of the configuration."""
+    runtime: Callable[[asyncio.AbstractEventLoop, Last], EffectsRuntime] = own_thread
+    """Creates the runtime that executes effects, given the node's loop."""
+    described: Mapping[str, Any] = field(default_factory=dict)
+    """A JSON-like description of each resource that the program adds. Nodes compare a digest of the descriptions."""
+    lease_reads: bool = False
+    """Whether the leader may serve reads under its lease, without a quorum round trip (``Options.lease_reads``)."""
+    platform: Platform = field(default_factory=Platform)
+
+    def with_sources(self, configuration: NodeConfiguration) -> NodeConfiguration:
+        """Add the program's sources to those of the file. Raises :class:`ConfigurationError`."""
+        if twice := sorted(self.sources.keys() & configuration.sources.keys()):
+            raise ConfigurationError(f"sources {twice} are defined in {configuration.source} and in the outbox")
+        return replace(configuration, sources={**configuration.sources, **self.sources})

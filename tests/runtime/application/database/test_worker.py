@@ -1,0 +1,86 @@
+"""A database behind a `service` resource."""
+
+from contextlib import closing
+
+import pytest
+
+from fencepost import CommandInvalid, ResourceUnavailable, StaleLeader, Worker, WrongCluster
+from fencepost.outbox.resource import AttemptStatus, Found
+from fencepost.resources.service.adapter import ServiceEffect, ServiceResource
+
+from ....resources.adapters import make_adapter
+from ..worker.processes import SECRET
+from ..worker.serving import outbox_of, served, service
+from .support import NEW, OLD, attempt, outcome_of, using
+
+
+async def through_worker(bank, **options):
+    worker = bank.stack.enter_context(closing(Worker(bank.outbox(), secret=SECRET)))
+    url = await bank.stack.enter_async_context(served(worker.asgi()))
+    settings = {"url": url, "effects": {"pay": ServiceEffect()}, "guarantee_name": "fenced", "secret": SECRET}
+    resource = make_adapter(ServiceResource, "db", **settings, **options)
+    bank.stack.push_async_callback(resource.close)
+    await resource.open()
+    return resource
+
+
+@using("sqlite:sqlite3", "postgres:session+asyncpg")
+async def test_fence_and_ledger_are_kept_when_the_handlers_move_from_a_node_to_workers(bank):
+    node = await bank.resource(cluster="cluster")
+    first = attempt("a", 1, payload=b" 1\n")
+    await outcome_of(node, first)
+    leader = await through_worker(bank, batch_limit=8)
+    await leader.claim(NEW, "n2")
+    outcomes = await leader.execute(NEW, "n2", [first._replace(number=2), attempt("b", 2), attempt("c", 3)])
+    assert {(each.status, each.result) for each in outcomes} == {(AttemptStatus.SUCCEEDED, b'{"attempt":1}')}
+    assert sorted(bank.payments()) == ["a", "b", "c"]
+    with pytest.raises(StaleLeader):
+        await outcome_of(node, attempt("d", 4))
+    assert leader.absence_is_final
+    assert [(await leader.query(each)).found for each in (first, attempt("d", 4))] == [Found.APPLIED, Found.NOT_APPLIED]
+    assert await leader.forget(NEW, "n2", 2, 1) is True
+    assert sorted(each.operation_id for each in bank.ledger().operations) == ["b", "c"]
+    await node.claim(NEW._replace(term=3), "n3")
+    assert await leader.fence() == ((1, 3), "n3")
+    with pytest.raises(StaleLeader):
+        await outcome_of(leader, attempt("e", 5), NEW)
+
+
+async def test_a_leader_that_sends_no_digest_and_a_worker_without_a_claim_use_the_same_ledger(bank):
+    await outcome_of(await bank.resource(cluster="cluster"), attempt("a"))
+    leader = await through_worker(bank)  # It has not asked for a description, so it knows of no ledger.
+    assert (await outcome_of(leader, attempt("a", number=2), NEW)).result == b'{"attempt":1}'
+    assert (bank.payments(), bank.ledger().fences[0].token) == (["a"], NEW)
+
+
+async def test_the_ledger_of_another_cluster_is_released_through_a_worker(bank):
+    await bank.resource(token=NEW, cluster="deleted")
+    leader = await through_worker(bank)
+    with pytest.raises(WrongCluster, match="fencepost resource release db"):
+        await leader.claim(OLD, "n1")
+    assert await leader.foreign_fence() == ("db", "deleted", NEW, "n2")
+    assert await leader.release(OLD, "n1", "deleted")
+    await leader.claim(OLD, "n1")
+
+
+async def test_workers_without_a_ledger_are_not_asked_about_one():
+    async with service(outbox_of(lambda *_: None, "fenced"), "fenced") as leader:
+        await leader.claim(OLD, "n1")
+        assert (await leader.fence(), await leader.forget(OLD, "n1", 9, 9)) == ((OLD, "n1"), False)
+        with pytest.raises(CommandInvalid, match="no ledger"):
+            await leader.foreign_fence()
+
+
+async def test_commands_wait_while_a_worker_cannot_reach_its_database(bank):
+    leader = await through_worker(bank)
+    await leader.claim(OLD, "n1")
+    path, bank.path = bank.path, bank.path / "missing"
+    outcome = await outcome_of(leader, attempt("a"))
+    assert outcome.status is AttemptStatus.NOT_ATTEMPTED
+    assert "unable to open database file; check the database" in outcome.error
+    with pytest.raises(ResourceUnavailable, match="unable to open database file; check the database"):
+        await leader.claim(OLD, "n1")
+    with pytest.raises(ResourceUnavailable, match="unable to open"):  # The leader repeats only a query that fails.
+        await leader.query(attempt("a"))
+    bank.path = path
+    assert (await outcome_of(leader, attempt("a"))).status is AttemptStatus.SUCCEEDED
