@@ -23,12 +23,13 @@ from .retention import forget_run
 from .state import ActivationRecord, ElectionRecord, FollowUp, OutboxState, Purge
 from .state_digest import command_hash_sum, other_hash_sum, sum_of
 
-FORMAT_VERSION = 6
+FORMAT_VERSION = 7
 """Version 2 added ``Head.hash_sum``. Version 3 added retention and the command fields after ``rows``.
 Version 4 added the archive and compact commands. Version 5 added the chunk of :class:`Additions`.
-Version 6 added two fields to that chunk."""
-_VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5, 4: 6}
+Version 6 added two fields to that chunk. Version 7 is that of feature level 5."""
+_VERSION_OF_LEVEL = {1: 3, 2: 4, 3: 5, 4: 6, 5: 7}
 """The version that is written at each feature level."""
+_LEVEL_OF_VERSION = {version: level for level, version in _VERSION_OF_LEVEL.items()}
 COMMANDS_PER_CHUNK = 256
 CHUNK_BYTES = 1 << 20
 """The target size of a chunk. Chunks are small because encoding holds the GIL, which blocks the node's loop."""
@@ -66,7 +67,7 @@ class ArchiveHead(NamedTuple):
 
 
 class Additions(msgspec.Struct, omit_defaults=True):
-    """The state of feature levels 3 and 4. It is stored as a map, so the field names are part of the format."""
+    """The state of the feature levels from 3. It is stored as a map, so the field names are part of the format."""
 
     fenced_terms: list[tuple[str, int]] = []
     purge: Purge | None = None
@@ -183,7 +184,7 @@ def load(chunks: Iterable[bytes]) -> OutboxState:
     if first[1] >= 5:
         hasher.update(third := next(stream, b""))
         _load_additions(state, third)
-        state.level = 3 if first[1] == 5 else 4
+        state.level = _LEVEL_OF_VERSION[first[1]]
     for chunk in stream:
         kind = chunk[:1]
         if kind == _TAIL:
