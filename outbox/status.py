@@ -7,7 +7,11 @@ from enum import StrEnum
 from msgspec import UNSET, Struct, UnsetType
 
 from ..base.replies import Int64, Token
+from ..base.units import SECOND
 from ..raft.reports import Pause
+
+STALL_AFTER_NS = 600 * SECOND
+"""The default time after which due work that has not advanced is no longer healthy."""
 
 
 class HealthState(StrEnum):
@@ -20,6 +24,13 @@ class HealthState(StrEnum):
     """Nothing gets through."""
     PAUSED = "paused"
     """An operator has paused the resource."""
+
+
+class Cause(Struct, frozen=True):
+    """Something that holds up work, and what an operator can do about it."""
+
+    message: str
+    remedy: str
 
 
 class Health(Struct, kw_only=True):

@@ -47,7 +47,7 @@ from ..outbox.service.submissions import ClientService
 from ..outbox.state.codec import Retention
 from ..outbox.state.machine import OutboxMachine
 from ..outbox.state.on_end import OnEndByEffect
-from ..outbox.status import ResourceStatus
+from ..outbox.status import STALL_AFTER_NS, ResourceStatus
 from ..raft.core.configuration import Configuration
 from ..raft.core.level import SUPPORTED_LEVEL, KnownLevels
 from ..raft.core.options import Options
@@ -157,6 +157,7 @@ class Settings:
     low_bytes: int = DEFAULT_LOW_BYTES
     snapshots_kept: int = KEPT
     log_commands: Lines = Lines.SOME
+    stall_after_ns: int = STALL_AFTER_NS
     definitions_digest: str = ""
     initial_level: int = SUPPORTED_LEVEL
 

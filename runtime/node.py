@@ -268,5 +268,6 @@ def _settings(configuration: NodeConfiguration, extensions: Extensions) -> Setti
         snapshots_kept=configuration.snapshots.kept,
         initial_level=configuration.cluster.initial_level,
         log_commands=Lines(configuration.node.log_commands),
+        stall_after_ns=configuration.outbox.stall_after_ns,
         definitions_digest=definitions_digest(configuration, extensions.described),
     )

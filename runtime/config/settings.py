@@ -16,6 +16,7 @@ from ...base import values
 from ...base.settings import ADDRESS, BOOL, DURATION, NAME, PATH, PAUSE, choice, count, setting, size
 from ...base.units import SECOND
 from ...outbox.service.command_log import Lines
+from ...outbox.status import STALL_AFTER_NS
 from ...raft.core.level import SUPPORTED_LEVEL
 from ...resources.common.registration import ResourceSettings
 from ..sources.settings import SourceSettings
@@ -212,6 +213,9 @@ class OutboxConfiguration:
         count(0, 1_000_000_000),
         "maximum finished commands remembered once ten minutes old; 0 for no limit",
         default=RETENTION_COUNT,
+    )
+    stall_after_ns: int = setting(
+        "stall_after", DURATION, "due work that has not advanced for this long is not healthy", default=STALL_AFTER_NS
     )
 
 

@@ -16,6 +16,8 @@ from ...api.cluster import TransferLeader
 from ...api.members import Member, Membership
 from ...base.errors import ConfigurationError, NoLeader, NotLeader, OutcomeUnknown, TransportError
 from ...base.times import Duration, seconds
+from ...base.units import SECOND
+from ...outbox.status import STALL_AFTER_NS
 from ...raft.reports import Consistency
 from ...transport.client.api import TTL_S
 from ...transport.client.backup import Backup, save_from_node
@@ -130,7 +132,13 @@ class Node(Generic[C, R]):
 
     @staticmethod
     def single(
-        data_dir: Path | str, *, outbox: Outbox, address: str = ADDRESS, http: bool = True, create_tables: bool = False
+        data_dir: Path | str,
+        *,
+        outbox: Outbox,
+        address: str = ADDRESS,
+        http: bool = True,
+        create_tables: bool = False,
+        stall_after_s: Duration = STALL_AFTER_NS / SECOND,
     ) -> SingleNode:
         """A cluster of one node, for an application's lifespan (docs/production.md).
 
@@ -139,8 +147,9 @@ class Node(Generic[C, R]):
 
         ``address`` is the peer address. Clients use the port 100 above it and, with ``http``, the status page and HTTP
         API the port 200 above. ``create_tables`` creates the sources' tables, for applications without migrations.
+        ``stall_after_s`` is as in :class:`NodeSettings`.
         """
-        return SingleNode(Node, Path(data_dir), outbox, address, http, create_tables)
+        return SingleNode(Node, Path(data_dir), outbox, address, http, create_tables, stall_after_s)
 
     # -- lifecycle ----------------------------------------------------------------------------------
 

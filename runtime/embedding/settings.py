@@ -14,6 +14,7 @@ from ...base.settings import format_duration
 from ...base.times import Duration, duration_ns
 from ...base.units import SECOND
 from ...outbox.service.command_log import Lines
+from ...outbox.status import STALL_AFTER_NS
 from ..config.file import load, problems_of
 from ..config.settings import (
     RETENTION_COUNT,
@@ -76,6 +77,8 @@ class NodeSettings:
     """How long a finished command is remembered; 0 for no limit. The leader's setting applies."""
     retention_count: int = RETENTION_COUNT
     """The most finished commands to remember; 0 for no limit. Those of the last ten minutes are always kept."""
+    stall_after_s: Duration = STALL_AFTER_NS / SECOND
+    """Due work that has not advanced for this long is not healthy. The leader's setting applies."""
 
 
 def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
@@ -94,8 +97,8 @@ def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
             http=settings.http,
             http_require_credential=settings.http_require_credential,
             insecure=settings.insecure,
-            # Keep per-command lines out of the application's log.
-            log_commands=Lines.NONE.value,
+            # Keep successes out of the application's log.
+            log_commands=Lines.UNSUCCESSFUL.value,
         ),
         peers=dict(sorted(settings.peers.items())),
         tls=settings.tls,
@@ -110,6 +113,7 @@ def configuration_of(settings: NodeSettings | Path | str) -> NodeConfiguration:
         outbox=OutboxConfiguration(
             retention_ns=duration_ns(settings.retention_s),
             retention_count=_count(settings.retention_count),
+            stall_after_ns=duration_ns(settings.stall_after_s),
         ),
     )
 
@@ -170,5 +174,6 @@ _FILE_KEYS: dict[str, tuple[str, Callable[[Any], object]]] = {
     "segment_bytes": ("storage.segment", lambda size: f"{int(_count(size))}B"),
     "retention_s": ("outbox.retention", _duration),
     "retention_count": ("outbox.retention_count", _count),
+    "stall_after_s": ("outbox.stall_after", _duration),
 }
 """For each field of :class:`NodeSettings`: its key in a file, and its value as a file would give it."""
