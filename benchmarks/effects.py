@@ -52,8 +52,8 @@ from fencepost import Command
 from fencepost.jepsen.cluster.local import node_command
 from fencepost.jepsen.rigs.nodes import LocalCluster
 from fencepost.jepsen.rigs.servers import find_program
-from fencepost.runtime.config.certificates import Authority, replace_files
-from fencepost.runtime.config.cluster_files import write_new
+from fencepost.runtime.config.certificates import Authority
+from fencepost.runtime.config.cluster_files import replace_files, write_new
 
 ApiCall = Callable[[str], Awaitable[Any]]
 PAYLOAD = {"account": "acct-0001", "cents": 12345}

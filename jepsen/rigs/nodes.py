@@ -48,7 +48,8 @@ class LocalCluster(NodeProcesses):
 
     def issue(self, name: str, *roles: str) -> Credentials:
         """Issue or replace the certificate for ``name``. The cluster must have been created with ``tls``."""
-        from ...runtime.config.certificates import Authority, replace_files
+        from ...runtime.config.certificates import Authority
+        from ...runtime.config.cluster_files import replace_files
 
         replace_files(Authority.open(self.folder / TLS_FOLDER).issue(name, roles, ["127.0.0.1"]))
         return self.credentials_of(name)

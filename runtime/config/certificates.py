@@ -7,18 +7,15 @@ import this module.
 from __future__ import annotations
 
 import ipaddress
-import os
 import re
 import secrets
-import tempfile
 from collections.abc import Sequence
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 from ...base.errors import ConfigurationError, TlsFailed
-from ...base.fsync import fsync
 from ...base.principal import PEER, parse_serial
 from ...transport.address import format_address, is_loopback, is_wildcard
 from ...transport.tls.certificate import role_uri, roles_in
@@ -42,7 +39,7 @@ _Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
 
 class Authority:
-    """A certificate authority. Methods return file contents by path, for :func:`replace_files` or ``write_new``."""
+    """A certificate authority. Methods return file contents by path, for ``replace_files`` or ``write_new``."""
 
     def __init__(self, folder: Path, certificate: x509.Certificate, key: _Key) -> None:
         self._folder = folder
@@ -181,27 +178,3 @@ def _describe(certificate: x509.Certificate) -> dict[str, Any]:
         "issuer": common_name(certificate.issuer),
         "expires_s": int(certificate.not_valid_after_utc.timestamp()),
     }
-
-
-def replace_files(files: dict[Path, str]) -> None:
-    """Write all files, then rename each into place. Owner and mode are kept, so that a node can still read them."""
-    targets = {Path(os.path.realpath(path)): text for path, text in files.items()}  # Follow symbolic links.
-    try:
-        with ExitStack() as stack:
-            written = {}
-            for path, text in targets.items():
-                if path.exists() and not path.is_file():
-                    raise ConfigurationError(f"{path} is not a regular file; nothing was written")
-                written[path] = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=path.parent)), path.name)
-                with open(written[path], "x", encoding="ascii") as file:
-                    os.fchmod(file.fileno(), 0o600)
-                    with suppress(FileNotFoundError, PermissionError):
-                        before = path.stat()
-                        os.fchmod(file.fileno(), before.st_mode)
-                        os.fchown(file.fileno(), before.st_uid, before.st_gid)
-                    print(text, end="", file=file, flush=True)
-                    fsync(file.fileno())
-            for path, temporary in written.items():
-                os.replace(temporary, path)
-    except OSError as error:
-        raise ConfigurationError(f"cannot write to {path.parent}: {error.strerror}") from error

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import json
 import os
+import tempfile
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 from ...base.errors import ConfigurationError, TlsFailed
+from ...base.fsync import fsync
 from ...base.principal import ADMIN_ROLES, PEER
 from ...base.settings import parse_address
 from ...raft.core.level import SUPPORTED_LEVEL
@@ -99,11 +103,22 @@ def tls_like(
             return table, {}, [f"fencepost node check-config FILE    # on {node}, to check {paths['cert'].name}"]
         _check_reused(node, paths, hosts[-1])
         return table, {}, []
+    hosts = list(dict.fromkeys([*hosts, *_loopback_names(Path(example.cert))]))
     if not os.access(folder / "ca.key", os.R_OK):
         return table, {}, [f"fencepost cert issue {node} --role peer --host {' --host '.join(hosts)}"]
     from .certificates import Authority
 
     return table, Authority.open(folder).issue(node, [PEER], hosts), []
+
+
+def _loopback_names(certificate: Path) -> list[str]:
+    """``localhost`` if a node's certificate has it. Health checks dial that name on every node, also on a new one."""
+    try:
+        from .certificates import describe
+
+        return [host for host in describe(certificate)["hosts"] if host == "localhost"]
+    except (ConfigurationError, TlsFailed):  # The certificate is on its node's machine, or the extra `tls` is missing.
+        return []
 
 
 def _check_reused(node: str, paths: Mapping[str, Path], host: str) -> None:
@@ -196,3 +211,26 @@ def write_new(out: Path, files: dict[Path, str]) -> None:
                 file.write(text)
     except OSError as error:
         raise ConfigurationError(f"cannot write {error.filename or out}: {error.strerror or error}") from error
+
+
+def replace_files(files: dict[Path, str], *, new_mode: int = 0o600) -> None:
+    """Write all files, then rename each into place. Owner and mode are kept, so that a node can still read them."""
+    targets = {Path(os.path.realpath(path)): text for path, text in files.items()}  # Follow symbolic links.
+    try:
+        with ExitStack() as stack:
+            written = {}
+            for path, text in targets.items():
+                if path.exists() and not path.is_file():
+                    raise ConfigurationError(f"{path} is not a regular file; nothing was written")
+                written[path] = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=path.parent)), path.name)
+                with open(written[path], "x", encoding="utf-8", opener=partial(os.open, mode=new_mode)) as file:
+                    with suppress(FileNotFoundError, PermissionError):
+                        before = path.stat()
+                        os.fchmod(file.fileno(), before.st_mode)
+                        os.fchown(file.fileno(), before.st_uid, before.st_gid)
+                    print(text, end="", file=file, flush=True)
+                    fsync(file.fileno())
+            for path, temporary in written.items():
+                os.replace(temporary, path)
+    except OSError as error:
+        raise ConfigurationError(f"cannot write to {path.parent}: {error.strerror}") from error

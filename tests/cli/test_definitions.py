@@ -176,3 +176,16 @@ def test_source_init_and_check_config_read_the_shared_file():
     assert definitions_digest(load(Path("resources.toml"), or_shared=True)) != digest
     Path("resources.toml").write_text(text.replace('effect = "settle"', 'effect = "setle"'))
     assert "did you mean 'settle'" in run("node", "check-config", "resources.toml").stderr
+
+
+def test_out_replaces_the_file_in_one_step_and_an_error_leaves_it_alone():
+    file, printed = Path("resources.toml"), run(*DEFINITIONS).stdout
+    file.write_text("before")
+    file.chmod(0o640)
+    assert run(*DEFINITIONS, "--out", "resources.toml", "--set", "absent.concurrency=3").exit_code == 2
+    with file.open() as opened_by_a_node:
+        assert run(*DEFINITIONS, "--out", "resources.toml").stdout == "wrote resources.toml\n"
+        assert opened_by_a_node.read() == "before"
+    assert (file.read_text(), file.stat().st_mode & 0o777) == (printed, 0o640)
+    assert run(*DEFINITIONS, "--out", "new.toml").exit_code == 0
+    assert Path("new.toml").stat().st_mode == Path("defined_shop.py").stat().st_mode

@@ -4,7 +4,8 @@ import pytest
 from structlog.testing import capture_logs
 
 from fencepost import Credentials, TlsFailed
-from fencepost.runtime.config.cluster_files import tls_like, write_cluster
+from fencepost.runtime.config.certificates import describe
+from fencepost.runtime.config.cluster_files import replace_files, tls_like, write_cluster
 from fencepost.runtime.config.file import load
 from fencepost.runtime.config.settings import TlsSettings
 from fencepost.runtime.config.tls import client_hosts, load_tls
@@ -62,3 +63,13 @@ def test_a_client_warns_when_its_certificate_expires_soon(tmp_path):
     pki = Pki(tmp_path)
     assert pki.client(days=9).expiry_warnings() == ["its certificate expires in 9.0 days; fencepost cert renew shop"]
     assert pki.client().expiry_warnings() == Credentials(ca=pki.ca).expiry_warnings() == []
+
+
+@pytest.mark.parametrize(("host", "is_local"), [("localhost", True), ("one.test", False)])
+def test_a_new_node_is_valid_for_localhost_if_the_example_is(tmp_path, host, is_local):
+    pki = Pki(tmp_path)
+    pki.issue("n1", host=host)
+    example = TlsSettings(ca=pki.ca, cert=pki.folder / "n1.crt", key=pki.folder / "n1.key")
+    replace_files(tls_like(example, "n4", ["four.test:7001"], tmp_path)[1])
+    local = {"localhost", "127.0.0.1", "::1"} if is_local else set()
+    assert set(describe(pki.folder / "n4.crt")["hosts"]) == {"four.test", *local}

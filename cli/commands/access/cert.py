@@ -85,7 +85,8 @@ def renew(
     finish: bool,
     folder: Path | None,
 ) -> None:
-    from ....runtime.config.certificates import AUTHORITY_DAYS, CERTIFICATE_DAYS, Authority, describe, replace_files
+    from ....runtime.config.certificates import AUTHORITY_DAYS, CERTIFICATE_DAYS, Authority, describe
+    from ....runtime.config.cluster_files import replace_files
 
     folder = folder or _default_folder(session)
     if ("ca" in names or finish) and (names != ("ca",) or hosts):

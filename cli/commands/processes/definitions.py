@@ -13,6 +13,7 @@ import click
 from ....base.errors import CheckFailed, ConfigurationError
 from ....base.settings import read_file_text, toml_value
 from ....resources.common.shared_settings import parse_http_url
+from ....runtime.config.cluster_files import replace_files
 from ....runtime.config.file import problems_of_definitions
 from ....transport.address import is_loopback
 from ...app import PATH, Session, UsageProblem, subcommand
@@ -25,8 +26,8 @@ from ...app import PATH, Session, UsageProblem, subcommand
     ),
     short_help="Print the nodes' definitions of an outbox.",
     help="Print the TOML that nodes need to execute an Outbox through workers: its sources, resources, effects, "
-    "retries and follow-ups. Save it as the file that node.definitions names. What it cannot express is reported. "
-    "It reads no secret and connects to nothing.",
+    "retries and follow-ups. With --out, write the file that node.definitions names. "
+    "What it cannot express is reported. It reads no secret and connects to nothing.",
 )
 @click.argument("target", metavar="MODULE:OUTBOX")
 @click.option(
@@ -48,6 +49,7 @@ from ...app import PATH, Session, UsageProblem, subcommand
     help="The most commands in one call, except for naked resources and databases.",
 )
 @click.option("--set", "overrides", multiple=True, metavar="RESOURCE.KEY=VALUE", help="Set any key of one resource.")
+@click.option("--out", metavar="FILE", type=PATH, help="Replace FILE atomically. An error leaves it as it was.")
 @click.option("--check", metavar="FILE", type=PATH, help="Compare with FILE instead; exit with 8 if it differs.")
 def definitions(
     session: Session,
@@ -57,12 +59,15 @@ def definitions(
     secret_file: str | None,
     batch_limit: int | None,
     overrides: tuple[str, ...],
+    out: Path | None,
     check: Path | None,
 ) -> None:
     from ....runtime.application.shared_file import differences, tables_of, toml_lines
     from ....runtime.application.worker.secrets import VARIABLE
     from ....runtime.application.worker.serving import load_outbox
 
+    if out and check:
+        raise UsageProblem("give either --out or --check")
     try:
         host = urlsplit(parse_http_url(service, with_path=True)).hostname
     except ValueError as error:
@@ -88,13 +93,18 @@ def definitions(
         lines = [f"# Written by `fencepost definitions {target}`. Change the module, not this file."]
         lines.append("# A relative path starts at the folder of this file.")
         lines += [*(f"# Left out: {sentence}." for sentence in left_out), *toml_lines(tables)]
-        session.render.show_text("Definitions", {"toml": "\n".join(lines) + "\n", "left_out": left_out}, lines)
+        text = "\n".join(lines) + "\n"
+        if out is not None:
+            replace_files({out: text}, new_mode=0o666)
+        session.render.show_text(
+            "Definitions", {"toml": text, "left_out": left_out}, [f"wrote {out}"] if out else lines
+        )
         return
     try:
         found = list(differences(tomllib.loads(read_file_text(check)), tables))
     except ValueError as error:
         found = [str(error)]
     if found:
-        step = f"repeat this with > {check} in place of --check, and reload the nodes"
+        step = f"repeat this with --out {check} in place of --check, and reload the nodes"
         raise CheckFailed(f"{check} differs from {target}", tried=found, next_step=step)
     session.render.show_text("DefinitionsCheck", {"file": str(check), "ok": True}, [f"{check}: ok"])
