@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, nullcontext
@@ -137,7 +138,14 @@ class Server(ConfiguredNode):
 
     def client(self, *, token: str = "", on_behalf_of: Certificate | None = None) -> Client:
         node = self.configuration.node
-        credentials = NodeCredentials(self.tls, token=token, on_behalf_of=on_behalf_of)
+        # Other nodes name this one by its peer host, if it listens on a wildcard.
+        own = {node.client, dialable(node.client, node.advertise, node.peer)}
+
+        def local(address: str) -> socket.socket | None:
+            is_for_itself = not token and on_behalf_of is None  # Callers from outside count against the port's limit.
+            return self._listener.connect_locally() if is_for_itself and address in own else None
+
+        credentials = NodeCredentials(self.tls, token=token, on_behalf_of=on_behalf_of, local=local)
         return Client(
             [node.client],
             cluster_id=self.configuration.cluster.id,

@@ -55,6 +55,7 @@ class Acceptor:
         self._handshakes = HandshakeQueue()
         self.sockets: list[socket.socket] = []
         self._simulated: asyncio.AbstractServer | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
         self._listen = listen
         self.kind = port_kind
         self._make = make
@@ -73,6 +74,7 @@ class Acceptor:
     async def start(self) -> None:
         """Accept connections. Binds first if necessary, and raises what :meth:`bind` raises."""
         await self.bind()
+        self._loop = asyncio.get_running_loop()
         for listening in self.sockets:
             self._watch(listening)
 
@@ -153,13 +155,30 @@ class Acceptor:
             if accepted.fileno() >= ceiling(self.kind):
                 self._refuse(accepted)
             else:
-                task = loop.create_task(self._connect(accepted))
-                self._connecting.add(task)
-                task.add_done_callback(self._connecting.discard)
+                self._take(accepted)
+
+    def connect_locally(self) -> socket.socket | None:
+        """Return a socket that is connected to this port without the network; None unless the port is listening.
+
+        This is for clients in the node's own process, and may be called on any thread.
+        """
+        if self._loop is None or self._loop.is_closed() or not self.sockets:
+            return None
+        ours, theirs = socket.socketpair()
+        withhold(ours)
+        withhold(theirs)
+        self._loop.call_soon_threadsafe(lambda: self._take(ours) if self.sockets else ours.close())
+        return theirs
+
+    def _take(self, accepted: socket.socket) -> None:
+        task = asyncio.create_task(self._connect(accepted))
+        self._connecting.add(task)
+        task.add_done_callback(self._connecting.discard)
 
     async def _connect(self, accepted: socket.socket) -> None:
         try:
-            accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if accepted.family != socket.AF_UNIX:
+                accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             await asyncio.get_running_loop().connect_accepted_socket(self._protocol, accepted)
         except OSError:  # The other end has already reset the connection.
             accepted.close()

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from socket import AF_UNIX
 from typing import Any, cast
 
 from ..base.errors import FrameInvalid
@@ -236,8 +237,14 @@ class FramedConnection(asyncio.Protocol):
         self._probes[self._probe_number] = alive
         self.ping(self._probe_number)
 
+    @property
+    def is_local(self) -> bool:
+        """Whether the other end is in this process (``Acceptor.connect_locally``)."""
+        socket = None if self._transport is None else self._transport.get_extra_info("socket")
+        return getattr(socket, "family", None) == AF_UNIX
+
     def remote_address(self) -> str:
-        return self._address("peername")
+        return "local" if self.is_local else self._address("peername")
 
     def local_address(self) -> str:
         return self._address("sockname")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Callable
 from typing import Any, TypeVar
 
@@ -70,6 +71,9 @@ async def dial(
     failure = OSError(f"{address} does not resolve")
     name, port = parse_address(address)
     async with asyncio.timeout(timeout_s):
+        if (local := credentials._local_socket(address)) is not None:
+            connection = make()
+            return await _connect(connection, credentials._layer(connection, name), credentials, name, port, local)
         for target in await resolver.resolve(name, port):
             connection = make()
             layer = credentials._layer(connection, name)
@@ -85,10 +89,21 @@ async def dial(
     raise failure
 
 
-async def _connect(connection: C, layer: ClientLayer | None, credentials: Credentials, host: str, port: int) -> C:
+async def _connect(
+    connection: C,
+    layer: ClientLayer | None,
+    credentials: Credentials,
+    host: str,
+    port: int,
+    local: socket.socket | None = None,
+) -> C:
     connection.hello = credentials._introduce(connection.hello, format_address(host, port), encrypted=layer is not None)
     withhold(connection)
-    transport, _ = await asyncio.get_running_loop().create_connection(lambda: layer or connection, host, port)
+    loop = asyncio.get_running_loop()
+    if local is None:
+        transport, _ = await loop.create_connection(lambda: layer or connection, host, port)
+    else:
+        transport, _ = await loop.create_unix_connection(lambda: layer or connection, sock=local)
     try:
         await connection.ready
     except BaseException:  # Also on timeout or cancellation: the socket must not outlive the attempt.

@@ -146,6 +146,9 @@ class Port(Acceptor):
             # This connection was accepted just before the port closed, so nothing else would close it.
             connection.abort("this node is closing")
             return
+        if connection.is_local:  # No crowd of other clients may keep a program from its own node.
+            self.connections.add(connection)
+            return
         full = len(self.connections) >= self._most
         if full or len(self._handshaking) >= HANDSHAKES_MAX:
             victim = self._expendable() or connection

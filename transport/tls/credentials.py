@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 import time
 from codecs import BOM_UTF16_LE
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -72,6 +74,10 @@ class Credentials:
                 self._context, self._stamp = self._files.context(server=False), stamp
         return ClientLayer(inner, self._context, host.removesuffix("."))
 
+    def _local_socket(self, address: str) -> socket.socket | None:
+        """A connected socket, if the node at ``address`` runs in this process."""
+        return None
+
     def _introduce(self, hello: Hello, address: str, *, encrypted: bool) -> Hello:
         if self._token_file is not None and os.path.isfile(self._token_file):  # A pipe can be read only once.
             with suppress(TlsFailed):  # The file may be half written; the next connection tries again.
@@ -106,19 +112,30 @@ def _read_token(path: Path) -> str:
 class NodeCredentials(Credentials):
     """The credentials with which a node connects as a client to node ``to``, or to any node.
 
-    The node acts as itself, or on behalf of a caller whose token or certificate is given.
+    The node acts as itself, or on behalf of a caller whose token or certificate is given. ``local`` connects to
+    the node itself, and returns None for any other address.
     """
 
     def __init__(
-        self, tls: NodeTls | None, to: str = "", *, token: str = "", on_behalf_of: Certificate | None = None
+        self,
+        tls: NodeTls | None,
+        to: str = "",
+        *,
+        token: str = "",
+        on_behalf_of: Certificate | None = None,
+        local: Callable[[str], socket.socket | None] = lambda address: None,
     ) -> None:
         # Only a node that accepts plain connections dials without TLS. An attacker who can read that traffic already
         # controls the node, so sending the token adds no risk.
         super().__init__(token=token, insecure=True)
         self._tls = tls
         self._to = to
+        self._local = local
         self._on_behalf_of = on_behalf_of
         self._allow_plain = tls is not None and tls.allow_plain and on_behalf_of is None
 
     def _layer(self, inner: asyncio.Protocol, host: str) -> ClientLayer | None:
         return None if self._tls is None else self._tls.layer(inner, self._to)
+
+    def _local_socket(self, address: str) -> socket.socket | None:
+        return self._local(address)
