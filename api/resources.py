@@ -31,6 +31,20 @@ class GetFences(Request[Fences]):
     """Ask each resource for its fence."""
 
 
+class EffectFields(Struct):
+    """`required` has the dotted names that every payload needs. It is empty if the node does not know of any."""
+
+    required: list[str]
+
+
+@method("resource.fields", READ)
+class GetEffectFields(Request[EffectFields]):
+    """The fields that an effect takes from a payload."""
+
+    resource: str
+    effect: str
+
+
 class Claimed(Struct):
     resource: str
     token: Token

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, cast
 
 from ..base.token import FencingToken
@@ -34,6 +34,10 @@ class Capabilities:
     def remedy(self, error: str) -> str:
         """What an operator can do about an outcome's error; empty if nothing is known."""
         return ""
+
+    def _required_fields(self, effect: str) -> Iterable[str]:
+        """The dotted names without which no payload fits this effect, as far as they are known. For any thread."""
+        return ()
 
     def _overdue_call(self) -> str:
         """The operation id of a call that its timeout has not ended, if any. Called on the node's thread."""

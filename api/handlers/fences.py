@@ -1,4 +1,4 @@
-"""``resource.fences``, ``resource.mode`` and ``resource.release``: the calls that read or change a fence."""
+"""The calls that go to a resource's adapter: its fence, the fence's mode, and the fields of its effects."""
 
 from __future__ import annotations
 
@@ -19,8 +19,17 @@ from ...outbox.dispatch.coordinator import EffectsCoordinator
 from ...outbox.dispatch.modes import modal, mode_json
 from ...outbox.resource import Fence, FenceMode, ReleasableResource, Resource
 from ..method import serves
+from ..resources import (
+    EffectFields,
+    Fences,
+    GetEffectFields,
+    GetFences,
+    Release,
+    ReleaseResource,
+    ResourceMode,
+    SetMode,
+)
 from ..resources import Fence as FenceRow
-from ..resources import Fences, GetFences, Release, ReleaseResource, ResourceMode, SetMode
 
 _log = get_logger("fencepost.effects")
 
@@ -28,6 +37,13 @@ _log = get_logger("fencepost.effects")
 class FenceCalls:
     def __init__(self, effects: EffectsCoordinator) -> None:
         self._effects = effects
+
+    @serves(GetEffectFields)
+    def fields(self, request: GetEffectFields, reply: Reply[EffectFields]) -> None:
+        resource = self._effects.resources.get(request.resource)
+        if resource is None or request.effect not in resource.effects:
+            raise NotFound(f"this node has no effect {request.effect!r} of a resource {request.resource!r}")
+        reply(EffectFields(sorted(capabilities(resource)._required_fields(request.effect))), None)
 
     @serves(GetFences)
     def fences(self, request: GetFences, reply: Reply[Fences]) -> None:

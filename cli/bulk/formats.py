@@ -20,6 +20,7 @@ Record = tuple[int, str | CommandInvalid]
 
 _PREAMBLE_CHARACTERS_MAX = 1 << 20
 _HEADER_CHARACTERS_MAX = 1 << 16
+_LABEL_ROWS_MAX = 20
 _ARRAY = re.compile(r"\s*\[(\s*[{\]]|[ \t]*([\r\n]|\Z))")
 _INDENTED = re.compile(r'\s*\{[ \t]*[\r\n]\s*"')
 _UNDECIDED = re.compile(r"\s*+[{[]?\s*+")
@@ -44,7 +45,9 @@ def records(
         if _INDENTED.match(start) or (_ARRAY.match(start) and not id_field.split(".")[0].isdigit()):
             found = enumerate(_elements(chunks), 1)
         else:
-            found = _by_line(_lines(chunks), id_field, other_fields, allow_sums)
+            found = _by_line(
+                _lines(chunks), id_field, other_fields, allow_sums, _LABEL_ROWS_MAX if stream.seekable() else 1
+            )
         for number, record in found:
             yield number, record
     except CommandInvalid as error:
@@ -70,23 +73,32 @@ def _lines(chunks: Iterator[str]) -> Iterator[str]:
         yield rest
 
 
-def _by_line(lines: Iterator[str], id_field: str, other_fields: Sequence[str], allow_sums: bool) -> Iterator[Record]:
-    """The first line that starts like JSON, or is a CSV header with the id column, decides the format."""
+def _by_line(
+    lines: Iterator[str], id_field: str, other_fields: Sequence[str], allow_sums: bool, ahead: int
+) -> Iterator[Record]:
+    """The first line that starts like JSON, or is a CSV header with the id column, decides the format.
+
+    ``ahead`` is how many rows may be read to tell a header from labels. In a pipe, they delay the first command.
+    """
     head: list[str] = []
     size = 0
-    for line in lines:
+    while line := next(lines, ""):
         head.append(line)
         if line.lstrip("\ufeff \t").startswith(("{", "[")) or len(line) > RECORD_CHARACTERS_MAX:
             return _json_lines(chain(head, lines))
         if (size := size + len(line)) > _PREAMBLE_CHARACTERS_MAX:
             break
         for delimiter in ",;\t|":
-            cells = next(csv.reader([line[:_HEADER_CHARACTERS_MAX]], delimiter=delimiter, skipinitialspace=True))
-            header = [cell.strip() for cell in cells]
+            header = _cells(line, delimiter)
             # A header that spells the id in another letter case is read with the options' spelling of all fields.
             spelling = {} if id_field in header else {each.casefold(): each for each in (*other_fields, id_field)}
             names = [spelling.get(name.casefold(), name) for name in header]
             if id_field in names:
+                if spelling:
+                    read, is_labels = _read_to_exact_header(lines, id_field, names, delimiter, ahead)
+                    lines = chain(read, lines)
+                    if is_labels:
+                        break
                 rows = _csv_rows(head, lines, header, names, delimiter)
                 rows = rows if allow_sums else without_sums(rows, id_field)
                 return ((number, row if isinstance(row, CommandInvalid) else dumps(row)) for number, row in rows)
@@ -95,6 +107,34 @@ def _by_line(lines: Iterator[str], id_field: str, other_fields: Sequence[str], a
             f"the input is not JSON, nor CSV with a column {id_field!r} (see --id-field); it starts with {first[:80]!r}"
         )
     return _json_lines(chain(head, lines))
+
+
+def _cells(line: str, delimiter: str) -> list[str]:
+    cells = next(csv.reader([line[:_HEADER_CHARACTERS_MAX]], delimiter=delimiter, skipinitialspace=True))
+    return [cell.strip() for cell in cells]
+
+
+def _read_to_exact_header(
+    lines: Iterator[str], id_field: str, names: list[str], delimiter: str, rows_max: int
+) -> tuple[list[str], bool]:
+    """Look below a row such as ``ID,Remark`` for a header that spells the id exactly, which makes that row mere labels.
+
+    Returns the lines that were read, and whether the last one is such a header. A row that fits ``names`` and has
+    ``id`` in some other column is data: that is also the code of a language.
+    """
+    read: list[str] = []
+    quotes = 0
+    for line in lines:
+        read.append(line)
+        cells = _cells(line, delimiter)
+        is_data = len(cells) == len(names) and cells[names.index(id_field)] != id_field
+        if id_field in cells and not is_data and quotes % 2 == 0:
+            return read, True
+        quotes += line.count('"')
+        rows_max -= any(cells)
+        if not rows_max or len(read) > 2 * _LABEL_ROWS_MAX:
+            break
+    return read, False
 
 
 def _json_lines(lines: Iterator[str]) -> Iterator[Record]:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import threading
-from collections.abc import AsyncGenerator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -16,6 +17,7 @@ from .formats import Record
 
 _READ_AHEAD = 1024
 _MISSING = object()
+_ROUNDED = re.compile(r"\d(?:[.,]\d+)?[Ee]\+\d+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +99,10 @@ def find(value: Any, path: str) -> Any:
     return _MISSING
 
 
+def has_field(value: Any, path: str) -> bool:
+    return find(value, path) is not _MISSING
+
+
 def _name(value: Any, path: str, what: str) -> str:
     found = find(value, path)
     if found is _MISSING or found is None or found == "":
@@ -114,6 +120,24 @@ def _metadata(value: Any, paths: tuple[str, ...]) -> dict[str, str]:
         found |= each if isinstance(each, dict) else {path.rpartition(".")[2]: each}
     given = {key: each for key, each in found.items() if each not in (_MISSING, None, "")}
     return {key: str(each) if type(each) is int else each for key, each in given.items()}
+
+
+async def with_warnings(
+    rows: AsyncIterator[Row | Refusal], id_prefix: str, warn: Callable[[str], None]
+) -> AsyncIterator[Row | Refusal]:
+    """Pass the rows on, and warn of input that is valid but hardly intended."""
+    empty, rounded = True, False
+    async for row in rows:
+        empty = False
+        if not rounded and isinstance(row, Row) and _ROUNDED.fullmatch(row.command.operation_id, len(id_prefix)):
+            rounded = True
+            warn(
+                f"line {row.line}: the id {row.command.operation_id} looks like a number that a spreadsheet has "
+                "rounded, so different rows may share it; export that column as text"
+            )
+        yield row
+    if empty:
+        warn("the input has no commands")
 
 
 async def read_ahead(records: Iterator[Record]) -> AsyncGenerator[Record, None]:

@@ -20,7 +20,7 @@ from .dry_run import DryRun
 from .formats import records
 from .journal import Journal
 from .progress import count_records, progress_display
-from .rows import Fields, Refusal, Row, parse_row, read_ahead
+from .rows import Fields, Refusal, Row, parse_row, read_ahead, with_warnings
 from .run import BulkRun, Fate, Summary
 
 PROBLEMS_SHOWN = 20
@@ -85,9 +85,11 @@ async def _submit(
     submitter = DryRun() if dry_run else ReplayingRounded(client, render.warning)
     run = BulkRun(submitter, wait, options["window"], options["stop_on_error"], journal, on_problem)
     async with client, names:
+        if isinstance(submitter, DryRun):
+            await submitter.learn_fields(client, resource, effect, render.warning)
         try:
             async with nullcontext() if dry_run else progress_display(render, run.summary, total):
-                await run.run(rows)
+                await run.run(with_warnings(rows, options["id_prefix"], render.warning))
         finally:
             # An interrupted run also prints its summary.
             if shown > PROBLEMS_SHOWN and not render.machine:

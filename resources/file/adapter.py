@@ -58,6 +58,9 @@ class FileResource(BoundedAdapter):
         self._store = FileStore(self.name, self._path, cluster_id, settings.kept, calls or Calls())
         self._thread = ResourceThread(self.name)
 
+    def _required_fields(self, effect: str) -> set[str]:
+        return {name for step in self._steps[effect] for name in step.required_fields()}
+
     async def open(self) -> None:
         """Create missing folders and check that the state file is readable."""
         self._thread.start()

@@ -15,7 +15,7 @@ from ...outbox.resource import Attempt
 from ..common.errors import unusable
 from ..common.shared_settings import STEPS
 from ..common.templates.escaping import document, file_name
-from ..common.templates.template import NotBindable, Template, Values
+from ..common.templates.template import NotBindable, Template, Values, required_fields
 from .calls import Calls
 
 STATE_FOLDER = ".fencepost"
@@ -55,6 +55,9 @@ class Step:
                 raise ValueError(f"{words[1]!r} leads out of the folder")
         except ValueError as error:
             raise unusable(resource, effect, "steps are", error) from error
+
+    def required_fields(self) -> set[str]:
+        return required_fields(self._path, self._content)
 
     def bind(self, values: Values) -> tuple[str, bytes]:
         """Fill in the step's path and content from the payload. Raises :class:`NotBindable`."""

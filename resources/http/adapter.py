@@ -120,6 +120,9 @@ class HttpResource(LocalFenceAdapter):
 
     # -- the port ------------------------------------------------------------------------------------
 
+    def _required_fields(self, effect: str) -> set[str]:
+        return self._templates[effect].required_fields()
+
     async def open(self) -> None:
         """Prepare the client without connecting. Raises :class:`ConfigurationError` for a missing library or file."""
         await self._client.open()

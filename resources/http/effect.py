@@ -12,7 +12,7 @@ from ...outbox.resource import Attempt
 from ..common.errors import unusable
 from ..common.http.client import charset_of
 from ..common.templates.escaping import document, url
-from ..common.templates.template import NotBindable, Template, Values
+from ..common.templates.template import NotBindable, Template, Values, required_fields
 from .form import FormTemplate, is_form
 from .headers import HEADERS, as_sent
 
@@ -72,6 +72,9 @@ class RequestTemplate:
             self._headers = [(name, Template(value)) for name, value in definition.headers]
         except ValueError as error:
             raise unusable(resource, effect, "request is", error) from error
+
+    def required_fields(self) -> set[str]:
+        return required_fields(self._path, self._body, *(value for _, value in self._headers))
 
     def bind(self, attempt: Attempt) -> Request:
         """Build the request for an attempt. Raises :class:`NotBindable` if the payload does not fit."""

@@ -61,6 +61,9 @@ class NatsResource(LocalFenceAdapter):
         self._subjects: list[str] = []
         self._window_ns = 0
 
+    def _required_fields(self, effect: str) -> set[str]:
+        return self._templates[effect].required_fields()
+
     async def open(self) -> None:
         """Does nothing, because connections are made on demand."""
 

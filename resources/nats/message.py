@@ -11,7 +11,7 @@ from urllib.parse import quote
 from ...base.errors import ConfigurationError
 from ...outbox.resource import Attempt
 from ..common.templates.escaping import document
-from ..common.templates.template import NotBindable, Template, Values
+from ..common.templates.template import NotBindable, Template, Values, required_fields
 
 SUBJECT_BYTES_MAX = 2048
 """The longest subject allowed. By default, a server disconnects a client whose protocol line exceeds 4 KiB."""
@@ -29,6 +29,9 @@ class MessageTemplate:
             self.pattern = _pattern(subject)
         except ValueError as error:
             raise ConfigurationError(f"resource {resource!r}, effect {effect!r}: {error}") from None
+
+    def required_fields(self) -> set[str]:
+        return required_fields(self._subject, self._body)
 
     def bind(self, attempt: Attempt) -> tuple[str, bytes]:
         """Fill in the subject and body for an attempt. Raises :class:`NotBindable`."""

@@ -101,6 +101,9 @@ class PostgresResource(LedgerAdapter):
 
     # -- the port ------------------------------------------------------------------------------------
 
+    def _required_fields(self, effect: str) -> set[str]:
+        return self._statements[effect].required_fields()
+
     async def open(self) -> None:
         """Connect, create the ledger, execute the schema and check every statement.
 

@@ -12,7 +12,7 @@ from ...base.settings import SQL, setting
 from ...outbox.resource import Attempt
 from ..common.errors import unusable
 from ..common.sql.named_parameters import number_parameters
-from ..common.sql.values import parameters_of, result_keys, result_of
+from ..common.sql.values import parameters_of, required_fields, result_keys, result_of
 from .connection import Session
 from .plans import ScaleProbe, plan_of, targets_of
 from .run import Runs
@@ -100,6 +100,9 @@ class Statement:
     async def targets(self, connection: Any) -> set[tuple[str, str]]:
         """The tables that the statement modifies directly, not through triggers or functions. Raises server errors."""
         return targets_of(await plan_of(connection, self.sql, [None] * len(self._names)))
+
+    def required_fields(self) -> set[str]:
+        return required_fields(self._names)
 
     def bind(self, attempt: Attempt) -> list[Any]:
         """The values of ``$1``, ``$2`` … Raises :class:`NotBindable`, naming what is missing or does not fit."""

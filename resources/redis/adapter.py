@@ -97,6 +97,9 @@ class RedisResource(LedgerAdapter):
 
     # -- the port ------------------------------------------------------------------------------------
 
+    def _required_fields(self, effect: str) -> set[str]:
+        return self._templates[effect].required_fields()
+
     async def open(self) -> None:
         """Connect and read the server's settings. Raises :class:`ConfigurationError` or
         :class:`ResourceUnavailable`."""

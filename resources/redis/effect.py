@@ -16,7 +16,7 @@ from ..common.outcomes import RESULT_BYTES_MAX
 from ..common.shared_settings import word_lists
 from ..common.templates import template as payload_template
 from ..common.templates.escaping import document
-from ..common.templates.template import Escape, NotBindable, Slot, Values
+from ..common.templates.template import Escape, NotBindable, Slot, Values, required_fields
 from .script import KEY_PREFIX, READS, undo_commands, unpack
 
 COMMANDS = frozenset(
@@ -69,6 +69,9 @@ class Template:
             return [payload_template.Template(word, _argument) for word in (name, *words[1:])]
         except ValueError as error:
             raise self._error(f"{shown!r}: {error}") from error
+
+    def required_fields(self) -> set[str]:
+        return required_fields(*(word for command in self._commands for word in command))
 
     def bind(self, attempt: Attempt) -> list[list[bytes]]:
         """Fill in the Redis commands from the payload. Raises :class:`NotBindable`, naming what is missing."""

@@ -83,6 +83,9 @@ class S3Resource(BoundedAdapter):
     def guarantee_reason(self) -> str:
         return self._object.shortfall
 
+    def _required_fields(self, effect: str) -> set[str]:
+        return {name for step in self._steps[effect] for name in step.required_fields()}
+
     async def open(self) -> None:
         """Connect and test the store. Raises :class:`ConfigurationError` if it ignores the conditions of writes."""
         async with self._lock:

@@ -16,7 +16,7 @@ from ...outbox.resource import Attempt
 from ..common.errors import unusable
 from ..common.shared_settings import STEPS
 from ..common.templates.escaping import document
-from ..common.templates.template import NotBindable, Template, Values
+from ..common.templates.template import NotBindable, Template, Values, required_fields
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +51,9 @@ class Step:
     @property
     def grows(self) -> bool:
         return self._operation in ("set", "append", "add")
+
+    def required_fields(self) -> set[str]:
+        return required_fields(self._key, self._value)
 
     def run(self, values: dict[str, Raw], named: Values) -> Any:
         """Apply the step to ``values`` and return its result. Raises :class:`NotBindable`."""

@@ -89,6 +89,9 @@ class SqliteResource(LedgerAdapter):
 
     # -- the port: a thin asyncio shell ---------------------------------------------------------------
 
+    def _required_fields(self, effect: str) -> set[str]:
+        return self._statements[effect].required_fields()
+
     async def open(self) -> None:
         """Open or create the file, execute the schema and check every statement.
 

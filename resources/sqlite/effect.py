@@ -13,7 +13,7 @@ from ...base.errors import ConfigurationError
 from ...base.settings import PAUSE, SQL, setting
 from ...outbox.resource import Attempt
 from ..common.errors import unusable
-from ..common.sql.values import columns_of, parameters_of, result_keys, result_of
+from ..common.sql.values import columns_of, parameters_of, required_fields, result_keys, result_of
 from ..common.templates.template import NotBindable
 from .guard import GUARD_PREFIX
 from .multi_insert import MultiInsert, plain_insert
@@ -113,6 +113,9 @@ class Statement:
 
     def _error(self, why: str) -> ConfigurationError:
         return unusable(self.resource, self.effect, "SQL is", why.replace(_DOT, "."), self._source.strip())
+
+    def required_fields(self) -> set[str]:
+        return required_fields(self._fields)
 
     def bind(self, attempt: Attempt) -> dict[str, Any]:
         """The statement's parameters from a payload. Raises :class:`NotBindable`, naming what is missing."""

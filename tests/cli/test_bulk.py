@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import os
 import pty
@@ -291,6 +292,52 @@ def test_a_dry_run_checks_every_line_and_submits_nothing(cluster, tmp_path):
     assert (cluster.tap.submissions, (tmp_path / "journal").exists()) == ([], False)
     offline = run(*words[:4], write(tmp_path / "rows", [{"id": 1}]), "--dry-run", "--endpoints", unused_address())
     assert (offline.exit_code, "nothing was submitted" in offline.stdout) == (0, True)
+
+
+EFFECTS_WITH_FIELDS = """
+[resources.sql]
+kind = "sqlite"
+path = "notes.db"
+effects.e.sql = "SELECT :operation_id, :note, :id.optional"
+[resources.files]
+kind = "file"
+path = "."
+effects.e.steps = [["append", "{id}.txt", "{lane} {note}"]]
+[resources.api]
+kind = "http"
+url = "http://127.0.0.1:1"
+guarantee = "keyed"
+effects.e = {path = "/{id}", headers = {X-Note = "{note}"}}
+"""
+
+
+def test_a_dry_run_names_the_fields_that_the_effect_misses(tmp_path):
+    texts = ("ID;Note\n1;a", '{"id": 1, "Note": "a"}', '[\n{"id": 1, "Note": "a"}\n]')
+    with Cluster(tmp_path, definitions=EFFECTS_WITH_FIELDS) as cluster:
+        for resource, text in itertools.product(("sql", "files", "api"), texts):
+            words = ("submit", resource, "e", "--bulk", "--dry-run", "--endpoints", cluster.endpoints)
+            result = run(*words, write(tmp_path / "rows", [text]))
+            assert result.exit_code == 2
+            assert "the effect needs 'note', but the payload has" in result.stderr
+            corrected = run(*words, write(tmp_path / "rows", [text.lower()]))
+            assert (corrected.exit_code, corrected.stderr) == (0, "")
+
+
+@pytest.mark.parametrize("flags", [(), ("--dry-run",), ("--id-prefix", "p-")])
+@pytest.mark.parametrize(
+    ("text", "warning"),
+    [
+        ("", "no commands"),
+        ("id,note", "no commands"),
+        ("[]", "no commands"),
+        ("id\n1.23457E+15\n2E+15", "spreadsheet"),
+        ("id;a\n1,23457E+15;b", "spreadsheet"),
+    ],
+)
+def test_input_that_is_hardly_intended_gives_one_warning(cluster, tmp_path, flags, text, warning):
+    source = write(tmp_path / "rows", [text])
+    result = run("submit", "ledger", "credit", "--bulk", source, "--endpoints", cluster.endpoints, *flags)
+    assert (result.exit_code, result.stderr.count(warning)) == (0, 1)
 
 
 def test_an_id_prefix_changes_the_id_and_not_the_payload(cluster, tmp_path):

@@ -96,12 +96,22 @@ def test_a_malformed_element_in_an_open_pipe_is_reported_at_once():
     ("text", "row"),
     [
         ("ID,Account,Note\n1,a,x\nID,Account,Note\n", {"id": "1", "account": "a", "Note": "x"}),
+        ("ID,Language\n1,id\n", {"id": "1", "Language": "id"}),
+        ('ID,Note\n1,"a\nid,b\nc"\n', {"id": "1", "Note": "a\nid,b\nc"}),
         ("ID,id,Account\n1,2,a\n", {"ID": "1", "id": "2", "Account": "a"}),
     ],
 )
 def test_a_header_in_another_letter_case_is_read_as_the_options_spell_it(text, row):
     found = records(io.BufferedReader(io.BytesIO(text.encode())), "id", other_fields=["account"])
     assert [json.loads(each) for _, each in found] == [row]
+
+
+@pytest.mark.parametrize("labels", ["ID,Remark\n", "Id,Remark\n\n", "ID,Remark\nNummer,Text\n", "Export,ID,7\n"])
+def test_labels_above_the_header_are_neither_the_header_nor_commands(labels):
+    found = records(io.BufferedReader(io.BytesIO(f"{labels}id,note\na,b\n".encode())), "id")
+    *above, row = [each for _, each in found]
+    assert [each.message for each in above] == ["the line is above the CSV header"] * len(labels.split())
+    assert json.loads(row) == {"id": "a", "note": "b"}
 
 
 def test_json_lines_that_hold_arrays_are_read_line_by_line(tmp_path):

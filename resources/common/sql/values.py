@@ -49,6 +49,11 @@ def parameters_of(names: Sequence[str], attempt: Attempt, fit: Callable[[str, An
     return found
 
 
+def required_fields(names: Sequence[str]) -> set[str]:
+    """The keys that these parameters need in a payload. A nested key may be missing."""
+    return {name.partition(".")[0] for name in names if name not in _BUILT_IN}
+
+
 def columns_of(names: Sequence[str], attempts: Sequence[Attempt]) -> list[list[Any]]:
     """For each parameter, its unconverted value in every attempt. Raises :class:`NotBindable` without details."""
     try:

@@ -125,6 +125,12 @@ class Template:
         return self.fill(values)
 
 
+def required_fields(*templates: Template | None) -> set[str]:
+    """The fields that these templates take from a payload."""
+    parts = (part for each in templates if each is not None for part in each._parts)
+    return {part.name for part in parts if isinstance(part, _Field)} - {"operation_id", "lane", "log_index", "payload"}
+
+
 class _Field(NamedTuple):
     name: str
     as_json: bool
